@@ -6,7 +6,7 @@ import pytest
 from msgspec import structs
 
 from lockd.raft.errors import JournalCorrupt
-from lockd.raft.peer_messages import Content, Envelope, PeerStatus
+from lockd.raft.peer_messages import Content, Envelope, PeerStatus, Propose
 from lockd.raft.safeguards import standing
 from lockd.raft.safeguards.divergence import Resolution
 from tests.raft.cluster import Cluster, Member
@@ -208,6 +208,25 @@ def test_choice_of_a_node_that_matched_only_before_the_damage_does_not_clear_an_
     cluster.until(lambda: damaged.replica.divergence.is_outvoted)
     assert damaged.replica.divergence.resolve(absent.id) is Resolution.NOT_COMPARED
     assert conditions(damaged) == ["outvoted"]
+
+
+def test_node_that_diverges_while_joining_recovers_when_its_data_directory_is_emptied():
+    cluster = start(5)
+    damaged, joining = cluster.leader, cluster.followers[0]
+    leave_behind(cluster, joining)
+    cluster.taps.append(lambda _source, _target, sent: None if isinstance(sent.content, Propose) else sent.content)
+    set_owner(damaged, WRONG_OWNER)
+    joining.lose_disk()
+    joining.boot()
+    cluster.until(lambda: conditions(damaged, joining) == ["outvoted"] * 2)
+    assert not joining.replica.has_joined
+
+    cluster.taps.clear()
+    joining.kill()
+    joining.lose_disk()
+    joining.boot()
+    cluster.until(lambda: joining.replica.has_joined)
+    assert not is_damaged(joining)
 
 
 def test_rejected_node_of_two_voters_is_not_told_to_empty_its_store():

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from tests.simulation.run import Simulation, many, mutated, run_simulation, simulate
+from tests.simulation.run import Simulation, many, mutated, run_simulation
 
 SEEDS = range(1, 21)
 SEEDS_OF_FIVE_NODES = range(1, 3)
@@ -51,10 +51,3 @@ def test_invariants_hold_when_leaders_with_slow_disks_transfer_leadership() -> N
         result = run_simulation(Simulation, 1, 3)
     assert not result.failure
     assert result.counts["transfers for slow_disk"] > 1
-
-
-@pytest.mark.slow
-def test_node_that_diverges_while_joining_recovers_when_its_data_directory_is_emptied() -> None:
-    result = simulate(277, nodes=5)
-    assert not result.failure
-    assert result.counts["diverged while joining"], "the simulation has changed: choose a seed that reaches this case"
