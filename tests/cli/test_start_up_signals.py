@@ -13,9 +13,11 @@ SIGNAL_BEFORE_THE_DAEMON = """
 import os, signal, sys
 import lockd.cli, lockd.daemon.node
 
+stdout = os.dup(1)  # A node diverts its standard output to its log.
+
 def serve(*_):
     os.kill(os.getpid(), signal.SIGHUP)
-    print("SIGHUP was ignored", flush=True)
+    os.write(stdout, b"SIGHUP was ignored\\n")
     os.kill(os.getpid(), signal.SIGTERM)
     sys.exit("SIGTERM was ignored")
 

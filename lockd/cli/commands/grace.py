@@ -22,7 +22,7 @@ PAUSE_S = 0.2
 
 
 class _Running(NamedTuple):
-    """A running grace period, with the address of the node that times it."""
+    """A running grace period, with the address of the node that reported it."""
 
     endpoint: str
     message: str
@@ -54,7 +54,7 @@ def grace_command(end: bool, end_in: float | None, yes: bool, cluster: Cluster, 
     with connected(cluster, timeout) as client:
         from lockd_client._sync.grace import shorten_grace
 
-        running = _find(client, time.monotonic() + timeout)
+        running = _find(client, time.monotonic() + timeout, from_any_node=remaining is None)
         if running is None:
             click.echo("no grace period is running: the cluster is serving")
             return
@@ -68,30 +68,32 @@ def grace_command(end: bool, end_in: float | None, yes: bool, cluster: Cluster, 
     click.echo(f"the grace period ends in {duration(remaining)}" if remaining else "the grace period has ended")
 
 
-def _find(client: "LockdClient", until: float) -> _Running | None:
+def _find(client: "LockdClient", until: float, *, from_any_node: bool) -> _Running | None:
     """Returns the running grace period, or None if the cluster has a leader.
 
-    Nodes that have just started know of neither, so this asks again until the deadline, and then exits.
+    Unless `from_any_node` is set, only the answer of the node that times the period counts. Nodes that have just
+    started may not answer, or know of neither, so this asks again until the deadline, and then exits.
     """
+    endpoints = dict.fromkeys(client.endpoints)
     while True:
-        answers = query_nodes(client, tuple(client.endpoints))
-        found = []
+        answers = query_nodes(client, tuple(endpoints))
+        what = f"no node reports a grace period or a leader. Start all nodes, and {see('status')}"
+        asked = len(endpoints)
         for answer in answers:
             status = answer.status
             for problem in status.problems if status else ():
                 if status and problem.kind == "grace_period":
-                    if problem.node_id == status.node_id:
+                    if from_any_node or problem.node_id == status.node_id:
                         return _Running(answer.endpoint, problem.message)
-                    peers = (peer for peer in status.peers if peer.node_id == problem.node_id)
-                    found += [_Running(peer.address, problem.message) for peer in peers]
-        if found:
-            return found[0]
+                    what = f"nothing was changed, because node {problem.node_id}, which was restored, does not answer"
+                    endpoints |= {peer.address: None for peer in status.peers if peer.node_id == problem.node_id}
+        if len(endpoints) > asked:
+            continue
         if any(answer.status and answer.status.leader_id for answer in answers):
             return None
         if refusal := next((answer.refusal for answer in answers if answer.refusal), None):
             raise refusal
         if time.monotonic() >= until:
             errors = [escaped(shorten_grpc_error(answer.error)) for answer in answers if answer.status is None]
-            what = f"no node reports a grace period or a leader. Start all nodes, and {see('status')}"
             exits.fail("\n".join([what, *errors]), exits.UNAVAILABLE)
         time.sleep(PAUSE_S)
