@@ -17,7 +17,6 @@ import httpx
 import psutil
 
 from lockd.log_queue import BYTES_MAX
-from lockd_client import LockdClient, LockdError
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.load import Load, LoadProcesses
@@ -48,6 +47,9 @@ class BlockedCluster(Cluster):
         program = f"from lockd import cli, log_queue; log_queue.BYTES_MAX = {self._queue_bytes}; cli.main()"
         return [sys.executable, "-c", program, *super().command(id)[3:], "--http", self._http[id]]
 
+    def http_client(self, id: int) -> httpx.Client:
+        return httpx.Client(base_url=f"http://{self._http[id]}", timeout=TIMEOUT_S, trust_env=False)
+
     def dropped(self, id: int) -> dict[str, int]:
         """Returns a node's counts of dropped lines, according to its metrics."""
         text = httpx.get(f"http://{self._http[id]}/metrics", timeout=TIMEOUT_S, trust_env=False).text
@@ -73,12 +75,13 @@ def check(folder: Path, seconds: float, queue_bytes: int = BYTES_MAX) -> Iterato
         cluster.wait_until_healthy()
         answered = dict.fromkeys(cluster.nodes, 0)
 
-        def act(id: int, client: LockdClient, _tally: Tally) -> None:
-            with suppress(LockdError):  # This client's only node may be the one that is killed.
-                client.set_size(LONG_NAME, 1 + answered[id] % 2)
+        def act(id: int, client: httpx.Client, _tally: Tally) -> None:
+            """Makes an audited call over HTTP, because a gRPC client would move to the leader."""
+            with suppress(httpx.HTTPError):  # The node may be the one that is killed.
+                client.post("/v1/sizes", json={"name": LONG_NAME, "size": 1 + answered[id] % 2}).raise_for_status()
                 answered[id] += 1
 
-        actors = {f"admin{id}": partial(act, id, stack.enter_context(cluster.client(id))) for id in cluster.nodes}
+        actors = {f"admin{id}": partial(act, id, stack.enter_context(cluster.http_client(id))) for id in cluster.nodes}
         with (
             LoadProcesses(steady, cluster.client_environments(1), interval_s=STEADY_TASKS / LOCKS_PER_S) as load,
             Load(actors, interval_s=AUDIT_INTERVAL_S),

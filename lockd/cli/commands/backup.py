@@ -67,8 +67,8 @@ def backup_command(file: str, allow_incomplete: bool, output: str, cluster: Clus
     kept = str(target.kept) if target.kept else None
     if not head.is_complete:
         warning = (
-            "no node reached a leader and had its state confirmed, so the backup may lack the cluster's latest changes. "
-            f"It has the data of node {head.node}; {see('status')}."
+            "no node reached a leader and had its state confirmed, so the backup may lack the cluster's latest "
+            f"changes. It has the data of node {head.node}; {see('status')}."
         )
         print_stderr(f"lockd: warning: {warning}")
         if kept:
