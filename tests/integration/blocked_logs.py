@@ -108,10 +108,10 @@ def check(folder: Path, seconds: float, queue_bytes: int = BYTES_MAX) -> Iterato
 
         for id, collector in cluster.collectors.items():
             eventually(partial(lambda id: cluster.reported(id) == cluster.dropped(id), id))
-            assert len(collector.data) <= queue_bytes + WRITING_BYTES
             if id != killed:  # Each audited call is either in the log or counted.
                 eventually(partial(_is_accounted_for, cluster, id, answered[id]))
-            yield f"node {id} wrote {len(collector.data)} bytes afterwards, and had dropped {cluster.reported(id)}"
+            assert len(collector.data) <= queue_bytes + WRITING_BYTES
+            yield f"node {id} reports that it dropped {cluster.reported(id)}"
 
         cluster.collectors[killed].block()
         stopped_at = time.monotonic()
