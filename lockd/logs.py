@@ -55,10 +55,9 @@ class _StderrHandler(logging.Handler):
             rank = Rank.ACTION if record.levelno == logging.INFO else Rank.DENIAL
         try:
             line = self._encode(record)
-        except Exception:  # noqa: BLE001  # A line that cannot be formatted must not fail the code that logs it.
-            self.handleError(record)
-        else:
-            self.queue.put(line, rank)
+        except Exception as error:  # noqa: BLE001  # A bad line must not fail the code that logs it.
+            line = self._describe_failure(record, error)
+        self.queue.put(line, rank)
 
     def drain(self) -> bool:
         """Waits for the pending lines to be written, unless the log is blocked. Returns whether they all were."""
@@ -67,6 +66,11 @@ class _StderrHandler(logging.Handler):
 
     def _encode(self, record: logging.LogRecord) -> bytes:
         return f"{self.format(record)}\n".encode(self._encoding, "backslashreplace")
+
+    def _describe_failure(self, record: logging.LogRecord, error: Exception) -> bytes:
+        """Returns a line that replaces one that cannot be formatted. It omits the values, which may be secret."""
+        fields = {"name": record.name, "levelname": "ERROR", "error": type(error).__name__}
+        return self._encode(logging.makeLogRecord({"msg": "a log line could not be formatted", **fields}))
 
     def _report(self, dropped: Counter[Rank]) -> bytes:
         """Returns the line that reports dropped lines. It belongs to the audit log if that has a gap."""

@@ -1,5 +1,6 @@
 """Tests that `lockd grace` finds the node that times the grace period, even while that node is starting."""
 
+import json
 from typing import Any
 
 import grpc
@@ -46,3 +47,4 @@ def test_grace_end_waits_for_a_restored_node_that_does_not_answer_yet():
 def test_grace_is_shown_without_the_restored_node():
     with Node(RESTORED, failures=1000) as restored, Node(2, restored_at=restored.endpoint) as other:
         assert run(other.endpoint, "grace").stdout == "It waits.\n"
+        assert json.loads(run(other.endpoint, "grace", "--json").stdout) == {"is_running": True, "message": "It waits."}

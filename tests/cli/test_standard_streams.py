@@ -68,6 +68,13 @@ def test_process_runs_to_its_end_while_its_log_is_blocked(kind: str):
             os.close(reader)
 
 
+def test_line_that_cannot_be_formatted_is_replaced_without_showing_its_values():
+    done = run("logging.getLogger('library').error('%d', 'private')")
+    line = json.loads(done.stderr)
+    assert (done.returncode, line["logger"], line["error"]) == (0, "library", "TypeError")
+    assert "private" not in done.stderr
+
+
 def test_process_without_standard_streams_can_log():
     assert (
         run(EVERY_WAY.replace("sys.stdout", "sys.stderr"), "sh", "-c", 'exec "$@" <&- >&- 2>&-', "sh").returncode == 0

@@ -18,7 +18,7 @@ import psutil
 
 from lockd.log_queue import BYTES_MAX
 from tests.support.cluster import Cluster
-from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
 from tests.support.load import Load, LoadProcesses
 from tests.support.log_collector import Collector
 from tests.support.ports import free_port
@@ -120,12 +120,12 @@ def check(folder: Path, seconds: float, queue_bytes: int = BYTES_MAX) -> Iterato
 
 
 def _is_accounted_for(cluster: BlockedCluster, id: int, calls: int) -> bool:
-    written = sum(line["event"] == "semaphore size set" for line in cluster.collectors[id].read())
+    written: int = sum(line["event"] == "semaphore size set" for line in cluster.collectors[id].read())
     return written + cluster.reported(id)["audit"] >= calls
 
 
 def _pause_until(moment: float) -> None:
-    time.sleep(max(0.0, moment - time.monotonic()))
+    sleep_in_real_time(moment - time.monotonic())
 
 
 def main() -> None:

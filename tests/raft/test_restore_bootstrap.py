@@ -156,6 +156,7 @@ def test_all_nodes_know_the_grace_period_until_it_is_shortened(backup: bytes):
     boot(cluster)
     cluster.run(3.0)
     for member in cluster.members.values():
+        assert member.replica.grace is not None
         assert member.replica.grace.node == 2
         blocked = cluster.acquire(9, member)
         cluster.run(6.0)
@@ -177,6 +178,7 @@ def test_shortened_grace_period_begins_again_after_a_restart(backup: bytes):
     cluster.run(5.0)
     restored.kill()
     restored.boot()
+    assert restored.replica.grace is not None
     assert restored.replica.grace.remaining_ms == pytest.approx(10_000, abs=100)
 
 

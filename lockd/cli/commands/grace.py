@@ -8,9 +8,10 @@ import click
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
 from lockd.cli.diagnosis.queries import query_nodes
-from lockd.cli.options import cluster_options, yes_option
+from lockd.cli.options import cluster_options, output_option, yes_option
 from lockd.cli.output import terminal
 from lockd.cli.output.hints import see
+from lockd.cli.output.locks import as_json
 from lockd.cli.params import DURATION
 from lockd.escape import escaped
 from lockd.wording import duration, shorten_grpc_error
@@ -32,8 +33,9 @@ class _Running(NamedTuple):
 @click.option("--end", is_flag=True, help="End the grace period now.")
 @click.option("--end-in", type=DURATION, help="End the grace period after this time, unless it ends sooner anyway.")
 @yes_option
+@output_option
 @cluster_options
-def grace_command(end: bool, end_in: float | None, yes: bool, cluster: Cluster, timeout: float) -> None:
+def grace_command(end: bool, end_in: float | None, yes: bool, output: str, cluster: Cluster, timeout: float) -> None:
     """Show or shorten the grace period, during which a cluster that was restored from a backup grants nothing.
 
     Locks acquired after the backup are not in it, but their holders may still be working. End the grace period only
@@ -56,16 +58,24 @@ def grace_command(end: bool, end_in: float | None, yes: bool, cluster: Cluster, 
 
         running = _find(client, time.monotonic() + timeout, from_any_node=remaining is None)
         if running is None:
-            click.echo("no grace period is running: the cluster is serving")
+            _print(output, "no grace period is running: the cluster is serving", is_running=False)
             return
         if remaining is None:
-            terminal.print_wrapped(escaped(running.message))
+            _print(output, running.message, is_running=True)
             return
         if not yes:
             when = f"in {duration(remaining)}" if remaining else "now"
             terminal.confirm(f"A lock can get two holders unless all old holders are gone {when}. Start the cluster?")
         remaining = shorten_grace(client, running.endpoint, remaining)
-    click.echo(f"the grace period ends in {duration(remaining)}" if remaining else "the grace period has ended")
+    message = f"the grace period ends in {duration(remaining)}" if remaining else "the grace period has ended"
+    _print(output, message, is_running=remaining > 0)
+
+
+def _print(output: str, message: str, *, is_running: bool) -> None:
+    if output == "json":
+        click.echo(as_json({"is_running": is_running, "message": message}))
+    else:
+        terminal.print_wrapped(escaped(message))
 
 
 def _find(client: "LockdClient", until: float, *, from_any_node: bool) -> _Running | None:
