@@ -47,4 +47,7 @@ def test_grace_end_waits_for_a_restored_node_that_does_not_answer_yet():
 def test_grace_is_shown_without_the_restored_node():
     with Node(RESTORED, failures=1000) as restored, Node(2, restored_at=restored.endpoint) as other:
         assert run(other.endpoint, "grace").stdout == "It waits.\n"
-        assert json.loads(run(other.endpoint, "grace", "--json").stdout) == {"is_running": True, "message": "It waits."}
+        assert json.loads(run(other.endpoint, "grace", "-o", "json").stdout) == {
+            "is_running": True,
+            "message": "It waits.",
+        }
