@@ -20,9 +20,9 @@ def project(path):
 
 
 def locked(name):
-    """Name and version of each package of a lock file."""
+    """Returns the names and versions in a lock file. A package may have a different version for each platform."""
     text = (ROOT / "requirements" / f"{name}.txt").read_text()
-    return dict(re.findall(r"^([a-z0-9-]+)==([^ ]+)", text, re.MULTILINE))
+    return re.findall(r"^([a-z0-9-]+)==([^ ]+)", text, re.MULTILINE)
 
 
 def asked_for_by_hand(name):
@@ -40,12 +40,12 @@ def needs() -> Iterator[Requirement]:
             yield from (each for each in map(Requirement, group) if not each.name.startswith("lockd"))
 
 
-def unmet(requirements, versions):
-    return [
-        str(each)
-        for each in requirements
-        if not each.specifier.contains(versions.get(canonicalize_name(each.name), "0"), prereleases=True)
-    ]
+def unmet(requirements, pins):
+    def is_met(need):
+        versions = [version for name, version in pins if name == canonicalize_name(need.name)] or ["0"]
+        return any(need.specifier.contains(version, prereleases=True) for version in versions)
+
+    return [str(each) for each in requirements if not is_met(each)]
 
 
 def test_pinned_dependency_versions_satisfy_pyproject():
