@@ -96,7 +96,8 @@ async def test_http_and_grpc_probes_both_fail_for_a_slow_disk(monkeypatch: pytes
         monkeypatch.setattr(node.services.health, "needlessly_slow", lambda: "it is slow")
         answer = await http.get("/readyz")
         assert (answer.status_code, answer.json()["checks"]["disk"]) == (503, "it is slow")
-        watch = health_pb2_grpc.HealthStub(channel).Watch(health_pb2.HealthCheckRequest(), timeout=TIMEOUT_S)
+        stub: Any = health_pb2_grpc.HealthStub(channel)
+        watch = stub.Watch(health_pb2.HealthCheckRequest(), timeout=TIMEOUT_S)
         while (await watch.read()).status != health_pb2.HealthCheckResponse.NOT_SERVING:
             pass
         monkeypatch.undo()
