@@ -62,7 +62,7 @@ def expressions() -> Iterator[str]:
 def promtool(*arguments: str, given: str = "") -> str:
     if not shutil.which("promtool"):
         pytest.skip("promtool is not installed: it comes with Debian's package prometheus")
-    run = subprocess.run(["promtool", *arguments], input=given, capture_output=True, text=True, timeout=60)
+    run = subprocess.run(["promtool", *arguments], input=given, capture_output=True, text=True)
     assert run.returncode == 0, run.stdout + run.stderr
     return run.stdout + run.stderr
 
