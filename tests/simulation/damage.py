@@ -120,7 +120,7 @@ class DamagedSimulation(OperatedSimulation):
         super()._stop_time()
 
     def _is_repaired(self) -> bool:
-        replicas = [node.replica for node in self.nodes if node.id in self.roster.voters | self.roster.learners]
+        replicas = [node.replica for node in self.nodes if node.id in (*self.roster.voters, *self.roster.learners)]
         is_quiet = all(
             each.reaches_leader and each.members.is_member and not each.monitor.problems for each in replicas
         )
