@@ -134,12 +134,13 @@ def test_client_retries_with_the_same_request_id_after_a_lost_response(client: C
 
 def test_lock_with_an_unknown_outcome_is_reported_and_cancelled(client: Client) -> None:
     with FakeNode() as node, Program(client, [node.endpoint], timeout=6.0) as program:
+        eventually(lambda: program.ask("many first 1") == "done")  # A JVM's first call can use up the timeout.
         node.after.extend([LOST_ANSWER] * 200)
         assert program.ask("lock job 30 0") == "OutcomeUnknown"
         node.after.clear()
         eventually(lambda: "job" not in node.holds)
-        asked = {call.request.id for call in node.calls(lockd_pb2.LockRequest)}
-        assert {call.request.id for call in node.calls(lockd_pb2.CancelRequest)} == asked
+        (asked,) = {call.request.id for call in node.calls(lockd_pb2.LockRequest) if call.name == "job"}
+        assert asked in {call.request.id for call in node.calls(lockd_pb2.CancelRequest)}
 
 
 # ---- blocks, and closing the client
