@@ -26,8 +26,7 @@ class VersionGate:
     def __init__(self, supported: int, limit: int = 0) -> None:
         self.supported = supported
         """The newest version that this node supports."""
-        self.offered = min(supported, limit or supported)
-        """The newest version that this node lets the cluster enable. It still follows a newer one that is in force."""
+        self._limit = limit
         self.announced: dict[int, tuple[int, int]] = {}
         """The (supported, wanted) versions that each connected peer has announced.
 
@@ -36,6 +35,11 @@ class VersionGate:
         self._wanted: list[int] = []
         self.wanted = 0
         """The newest version that a caller of this node is waiting for, or 0."""
+
+    @property
+    def offered(self) -> int:
+        """The newest version that this node lets the cluster enable. It still follows a newer one that is in force."""
+        return min(self.supported, self._limit or self.supported)
 
     def forget(self, peer: int) -> None:
         """Forgets a disconnected peer's versions, because it may come back with another release."""
