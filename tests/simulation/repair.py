@@ -59,7 +59,7 @@ class Repairer:
         return {node for node in self._sim.nodes if node.id in followers and node.replica.journal.last < first}
 
     def _decide(self) -> None:
-        """Keeps a sound state. If no sound voter can catch up any more, the leader's damaged state has to do."""
+        """Keeps a sound voter that the dispute names. If none can catch up, the leader's damaged state has to do."""
         leader = self._sim._leader()
         if leader is None:
             return
@@ -67,9 +67,10 @@ class Repairer:
         nodes = [node for node in self._sim.nodes if node.id in members]
         voters = [node for node in nodes if node.replica.engine.is_voter]
         sound = [node for node in voters if node not in lagging and node.replica.is_tainted == self._taint.is_accepted]
-        if sound and not any(node.replica.divergence.is_disputed for node in nodes):
+        disputes = [node.replica.divergence.mismatches for node in nodes if node.replica.divergence.is_disputed]
+        if sound and not disputes:
             return
-        keep = sound[0] if sound else leader
+        keep = max(sound, key=lambda node: sum(node.id in peers for peers in disputes), default=leader)
         self._counts["disputes decided" if sound else "damage accepted"] += 1
         self._taint.is_accepted |= not sound
         for node in sorted(nodes, key=lambda node: node is keep):
