@@ -49,9 +49,12 @@ def load(flags: Flags, environ: Mapping[str, str] | None = None, hosts: HostLook
 
 
 def load_to_serve(flags: Flags) -> Config:
-    """Works like load(), but also raises UnresolvedHost if a name that the node has to listen on does not resolve."""
+    """Works like load(), but also raises UnresolvedHost if a name that the node has to listen on does not resolve, and
+    ConfigError if its data is in the wrong place.
+    """
     hosts = HostLookups()
     config = load(flags, hosts=hosts)
+    _reject_misplaced_store(config)
     names = [config.listen_host]
     if len(config.nodes) > 1:
         names.append(config.peer_bind_address[0])
@@ -59,6 +62,25 @@ def load_to_serve(flags: Flags) -> Config:
         names.append(config.http[0])
     hosts.require(names, "listen", config.source)
     return config
+
+
+def _reject_misplaced_store(config: Config) -> None:
+    """Raises ConfigError if the node would start empty although there is a store one directory above or below.
+
+    `--data-dir X` means X, but `data_dir: X` means X/ID. Confusing them after a restore would start a cluster that has
+    neither the locks nor a grace period.
+    """
+    own, node = config.data_dir, str(config.me.id)
+    if own is None or os.path.isdir(own / "store"):
+        return
+    for other in [own / node, *([own.parent] if own.name == node else [])]:
+        if os.path.isdir(other / "store"):
+            raise ConfigError(
+                "data_dir",
+                f"{own} has no data, but {other} has. `--data-dir DIR` means DIR itself, and `data_dir: DIR` means "
+                f"DIR/{node}. Move {other / 'store'} into its node's data directory, or away if it is obsolete",
+                config.source,
+            )
 
 
 def load_again(flags: Flags, running: Config) -> Config:

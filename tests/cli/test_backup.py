@@ -10,6 +10,8 @@ from click.testing import CliRunner
 from lockd.backup.format import read
 from lockd.cli import main
 from lockd.cli.output import terminal
+from lockd.config import ConfigError, Flags
+from lockd.config.load import load_to_serve
 from lockd.persistence.errors import StoreFailed
 from lockd.persistence.leveldb import LevelStore
 from lockd.persistence.open_store import open_store
@@ -62,6 +64,18 @@ def test_default_grace_period_covers_a_higher_limit_of_the_old_cluster(data: Pat
     file = tmp_path / "backup"
     file.write_bytes(b"".join(with_head(ttl_max_ms=7 * 86_400_000)))
     assert json.loads(restore(data, "-o", "json", file=file)[1])["grace_ms"] == 7 * 86_400_000
+
+
+@pytest.mark.parametrize("restores_with_flag", [True, False])
+def test_node_refuses_to_start_empty_next_to_a_restored_store(data: Path, tmp_path: Path, restores_with_flag: bool):
+    file = tmp_path / "cluster.yml"
+    file.write_text(f"nodes: [{{id: 1, host: 127.0.0.1}}]\ndata_dir: {data}\n")
+    flag = ("--data-dir", str(data)) if restores_with_flag else ()
+    assert run(None, "restore", str(SAMPLE), "--cluster", str(file), *flag).exit_code == 0
+    right, wrong = (data, None) if restores_with_flag else (None, data)
+    with pytest.raises(ConfigError, match="has no data, but"):
+        load_to_serve(Flags(cluster=file, data_dir=wrong))
+    load_to_serve(Flags(cluster=file, data_dir=right))
 
 
 def test_restore_says_how_long_the_cluster_waits_and_why_and_how_to_shorten_that(data: Path):
