@@ -70,7 +70,10 @@ class BackupHeader:
     nodes: dict[str, str] = field(default_factory=dict)
     """The client address of each member of the cluster, by node ID."""
     is_complete: bool = True
-    """Whether the backup is known to contain every change acknowledged before it began. That requires a leader."""
+    """Whether the backup is known to contain every change acknowledged before it began.
+
+    That requires a leader, and a witness that has the same state.
+    """
     clock_ms: int = 0
     index: int = 0
     """The index of the last log entry that the backup includes."""
@@ -84,6 +87,8 @@ class BackupHeader:
     cluster_id: str = ""
     runs: int = 0
     """The number of run records in the backup."""
+    ttl_max_ms: int = 0
+    """The longest TTL that the cluster allowed, or 0 if the release did not record it."""
 
 
 @dataclass(frozen=True, slots=True)
