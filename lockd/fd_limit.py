@@ -22,26 +22,32 @@ class ConnectionLimits(NamedTuple):
 
     grpc: int
     http: int
+    redis: int = 0
 
 
-def connection_limits(wanted: int, *, serves_http: bool, reserve: int = RESERVE) -> ConnectionLimits:
+def connection_limits(
+    wanted: int, *, serves_http: bool, serves_redis: bool = False, reserve: int = RESERVE
+) -> ConnectionLimits:
     """Returns `wanted` for each port, or less if the ports together could otherwise use up the file descriptors.
 
     This also raises the soft limit on open files as far as the system allows.
     """
     limit = _raise_soft_limit()
-    available = 2 * wanted if limit == resource.RLIM_INFINITY else limit - min(reserve, limit // 2)
+    available = 3 * wanted if limit == resource.RLIM_INFINITY else limit - min(reserve, limit // 2)
+    redis = min(wanted, available // (2 + serves_http)) if serves_redis else 0
+    available -= redis
     http = min(wanted, max(available // HTTP_SHARE, available - wanted)) if serves_http else 0
     grpc = min(wanted, available - http)
-    if grpc < wanted:
+    if grpc < wanted or 0 < redis < wanted:
         log.warning(
             "fewer connections than configured: raise the limit on open files (ulimit -n)",
             connections=grpc,
             http_connections=http,
+            **({"redis_connections": redis} if serves_redis else {}),
             connections_max=wanted,
             open_files_max=limit,
         )
-    return ConnectionLimits(grpc, http)
+    return ConnectionLimits(grpc, http, redis)
 
 
 def _raise_soft_limit() -> int:

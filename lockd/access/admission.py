@@ -277,10 +277,11 @@ class Admission:
             caller_limits.opened(outcome.session, caller)
         return self.policy.redact_outcome(caller.credential, pending.command, outcome)
 
-    def abandon(self, pending: Pending) -> None:
+    def abandon(self, pending: Pending, *, withdraws: bool = True) -> None:
         """Abandons a command whose caller has disconnected, at whatever stage the command is.
 
         A wait or an undelivered grant without a session is withdrawn, unless the client retries the request in time.
+        If `withdraws` is False, the command is no longer sent, but whatever it has done stays.
         """
         if task := self._deferred.pop(pending, None):
             self._awaiting_version.pop(pending, None)
@@ -288,8 +289,11 @@ class Admission:
         if pending.outcome is None:
             self.caller_limits.end(pending.caller.key, pending.weight, is_parked=pending.is_parked)
             pending.outcome, pending.is_parked = o.Withdrawn(), False
-            self.replica.calls.abandon(pending.command.call, disconnected=True)
-        elif isinstance(pending.outcome, o.Granted):
+            if withdraws:
+                self.replica.calls.abandon(pending.command.call, disconnected=True)
+            else:
+                self.replica.calls.forget(pending.command.call)
+        elif withdraws and isinstance(pending.outcome, o.Granted):
             self.replica.calls.abandon_answered(pending.command)
 
     # -- without the log

@@ -8,8 +8,19 @@ from pathlib import Path
 from typing import TypeGuard
 
 from lockd.config.fields import Reader
+from lockd.config.redis import redis_section
 from lockd.config.security import auth_section, tls_section
-from lockd.config.values import Auth, Compaction, ConfigError, HistoryLimits, Limits, NodeAddress, Timing, Tls
+from lockd.config.values import (
+    Auth,
+    Compaction,
+    ConfigError,
+    HistoryLimits,
+    Limits,
+    NodeAddress,
+    RedisSettings,
+    Timing,
+    Tls,
+)
 from lockd.pki.names import is_ip
 from lockd_client._config import files, strict_yaml
 from lockd_client._config.files import BadFile
@@ -20,7 +31,7 @@ PEER_PORT_OFFSET = 2
 PORT_MAX = 65535
 GO_PEER_PORT_OFFSET = 10_000
 
-_NODE_FIELDS = ("id", "host", "port", "http_port", "peer_port", "listen", "peer_listen", "priority")
+_NODE_FIELDS = ("id", "host", "port", "http_port", "redis_port", "peer_port", "listen", "peer_listen", "priority")
 _TIMING_FIELDS = tuple(each.name for each in fields(Timing))
 _COMPACTION_FIELDS = tuple(f"compact_{each.name}" for each in fields(Compaction))
 _LIMITS_FIELDS = tuple(each.name for each in fields(Limits))
@@ -40,6 +51,7 @@ _FIELDS = (
     "history",
     "tls",
     "auth",
+    "redis",
 )
 
 
@@ -65,6 +77,7 @@ class ClusterFile:
     history: HistoryLimits = HistoryLimits()
     tls: Tls | None = None
     auth: Auth | None = None
+    redis: RedisSettings = RedisSettings()
 
 
 def read_cluster(path: Path) -> str:
@@ -160,12 +173,13 @@ class _Reader(Reader):
             history=HistoryLimits(**self.integers(history, _HISTORY_FIELDS, "history.")),
             tls=tls_section(self, top["tls"]) if "tls" in top else None,
             auth=auth_section(self, top["auth"]) if "auth" in top else None,
+            redis=redis_section(self, top.get("redis")),
         )
 
     def node(self, entry: object, index: int) -> NodeAddress:
         prefix = f"nodes[{index}]"
         node = self.mapping(entry, prefix, _NODE_FIELDS)
-        numbers = self.integers(node, ("id", "port", "http_port", "peer_port", "priority"), f"{prefix}.")
+        numbers = self.integers(node, ("id", "port", "http_port", "redis_port", "peer_port", "priority"), f"{prefix}.")
         if "id" not in numbers:
             raise self.error(f"{prefix}.id", "is missing; give each node a unique number, starting from 1")
         host = self.string(node, "host", "a host name or an address", f"{prefix}.")
@@ -182,6 +196,7 @@ class _Reader(Reader):
             host=host,
             port=port,
             http_port=numbers.get("http_port", 0),
+            redis_port=numbers.get("redis_port", 0),
             peer_port=peer_port,
             listen=self.bind_address(node, "listen", port, prefix),
             peer_listen=self.bind_address(node, "peer_listen", peer_port, prefix),

@@ -41,12 +41,12 @@ class Reader:
             values[name] = number
         return values
 
-    def boolean(self, content: Mapping[str, object], name: str, *, default: bool = False) -> bool:
+    def boolean(self, content: Mapping[str, object], name: str, prefix: str = "", *, default: bool = False) -> bool:
         """Returns a boolean field, or the default if it is missing."""
         value = content.get(name)
         result = default if value is None else as_bool(value)
         if result is None:
-            raise self.error(name, f"must be true or false, not {infer_types(value)!r}")
+            raise self.error(f"{prefix}{name}", f"must be true or false, not {infer_types(value)!r}")
         return result
 
     def string(self, content: Mapping[str, object], name: str, expected: str, prefix: str = "") -> str | None:
@@ -60,13 +60,13 @@ class Reader:
             raise self.error(f"{prefix}{name}", f"must be a string: {expected}")
         return None if value is None else str(value)
 
-    def strings(self, content: Mapping[str, object], name: str, expected: str) -> tuple[str, ...]:
+    def strings(self, content: Mapping[str, object], name: str, expected: str, prefix: str = "") -> tuple[str, ...]:
         """Returns a field that is a list of strings, or an empty tuple if it is missing."""
         value = content.get(name)
         if value is None:
             return ()
         if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
-            raise self.error(name, f"must be {expected}")
+            raise self.error(f"{prefix}{name}", f"must be {expected}")
         return tuple(map(str, value))
 
     def path(self, content: Mapping[str, object], name: str, prefix: str = "") -> str | None:

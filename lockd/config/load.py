@@ -135,6 +135,8 @@ def resolve(cluster: ClusterFile, flags: Flags, environ: Mapping[str, str], is_l
         http=_http(flags, me, listen_host),
         http_is_default=not cluster.source and not flags.http,
         http_origins=cluster.http_origins,
+        redis_listen=(listen_host, me.redis_port) if me.redis_port else None,
+        redis=cluster.redis,
         peer_secret_files=(
             _optional_path(cluster, cluster.peer_secret_file, FIELD),
             _optional_path(cluster, cluster.next_peer_secret_file, NEXT_FIELD),

@@ -122,7 +122,11 @@ def _check_nodes(config: Config, source: str) -> None:
 def _check_listen(config: Config) -> None:
     _check_address("--listen", (config.listen_host, config.listen_port), "")
     me = config.me
-    for kind, port in (("http_port", me.http_port), ("peer_port", config.peer_bind_address[1])):
+    for kind, port in (
+        ("http_port", me.http_port),
+        ("redis_port", me.redis_port),
+        ("peer_port", config.peer_bind_address[1]),
+    ):
         if port == config.listen_port:
             raise ConfigError("--listen", f"{port} is already the {kind} of node {me.id}")
 
@@ -149,6 +153,7 @@ def _check_node(node: NodeAddress, source: str, *, alone: bool) -> None:
     _check_port(f"{name}: port", node.port, source, lowest=1)
     _check_port(f"{name}: peer_port", node.peer_port, source, lowest=1)
     _check_port(f"{name}: http_port", node.http_port, source, lowest=0)
+    _check_port(f"{name}: redis_port", node.redis_port, source, lowest=0)
     for field, host_port in (("listen", node.listen), ("peer_listen", node.peer_listen)):
         if host_port is not None:
             _check_address(f"{name}: {field}", host_port, source)
@@ -172,7 +177,8 @@ def _check_unique(config: Config, source: str) -> None:
         if node.id in ids:
             raise ConfigError("nodes", f"two nodes have the id {node.id}", source)
         ids.add(node.id)
-        for kind, port in (("port", node.port), ("http_port", node.http_port), ("peer_port", node.peer_port)):
+        for kind in ("port", "http_port", "redis_port", "peer_port"):
+            port = getattr(node, kind)
             host_port, user = (node.host.lower(), port), f"{kind} of node {node.id}"
             if port and host_port in taken:
                 raise ConfigError("nodes", f"{address(*host_port)} is both {taken[host_port]} and {user}", source)

@@ -1,6 +1,7 @@
 """Defines the dataclasses of a node's configuration, with their defaults, and ConfigError."""
 
 import socket
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -31,8 +32,8 @@ def address(host: str, port: int) -> str:
 class NodeAddress:
     """Describes one node of cluster.yml, with the host and ports at which peers and clients reach it.
 
-    An `http_port` of 0 disables HTTP. `listen` and `peer_listen` are the addresses that the node binds to for clients
-    and for peers, if they differ from the advertised ones.
+    An `http_port` or `redis_port` of 0 disables that port. `listen` and `peer_listen` are the addresses that the node
+    binds to for clients and for peers, if they differ from the advertised ones.
     """
 
     id: int
@@ -40,6 +41,7 @@ class NodeAddress:
     port: int
     http_port: int
     peer_port: int
+    redis_port: int = 0
     listen: tuple[str, int] | None = None
     peer_listen: tuple[str, int] | None = None
     priority: int = 0
@@ -195,6 +197,31 @@ class Auth:
     certificates: tuple[CertificateGrant, ...] = ()
 
 
+RedisOperation = Literal[
+    "acquire",
+    "release",
+    "release_or_report_missing",
+    "extend",
+    "extend_if_positive",
+    "extend_or_acquire",
+    "set_again",
+    "add_or_extend",
+    "add_or_extend_if_positive",
+]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RedisSettings:
+    """Holds the `redis` section of cluster.yml, which applies to the nodes that have a `redis_port`."""
+
+    allow_unchecked_writes: bool = False
+    """Whether clients may use DEL, SET XX and EXPIRE, which do not compare the lock's value."""
+    master_names: tuple[str, ...] = ("mymaster", "lockd")
+    """The names that SENTINEL MASTERS lists."""
+    scripts: Mapping[str, RedisOperation] = field(default_factory=dict, hash=False)
+    """The operations of scripts that lockd does not know by itself, by their SHA-1 in lower case."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Flags:
     """Holds the command-line options of `lockd serve`."""
@@ -238,6 +265,9 @@ class Config:
     """
     http_origins: tuple[str, ...] = ()
     """The origins of other sites whose web pages may call the HTTP API."""
+    redis_listen: tuple[str, int] | None = None
+    """The address to bind to for Redis clients, or None if that port is off."""
+    redis: RedisSettings = RedisSettings()
     slow_leader_steps_aside: bool = True
     peer_secret: bytes = field(default=b"", repr=False)
     """The secret that authenticates peers. It is empty for a single node."""

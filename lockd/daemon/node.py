@@ -46,6 +46,7 @@ from lockd.raft.replica import Replica
 from lockd.raft.settings import Preferences, Settings, Timing
 from lockd.raft.transport import TcpLink
 from lockd.raft.transport.tls import Security, contexts
+from lockd.redis_port.listener import RedisListener
 from lockd.server.listener import CONNECTIONS, ServerOptions
 from lockd.server.tls import ServerTls
 
@@ -158,7 +159,7 @@ class Node:
         self._nodes, self._has_peers = config.nodes, len(config.nodes) > 1
         self._reloader = Reloader(config, self._renew_certificates, self._apply_auth, self._apply_peer_secrets)
         self._policy = AccessPolicy(config.auth, lambda: self.replica.state)
-        rng = random.Random()
+        rng, clock = random.Random(), clock or SystemClock()
         self._link = TcpLink(
             config.me.id,
             {node.id: (node.host, node.peer_port) for node in config.nodes},
@@ -177,7 +178,7 @@ class Node:
             store=store,
             snapshot_files=snapshots,
             link=self._link,
-            clock=clock or SystemClock(),
+            clock=clock,
             rng=rng,
             offload=offload,
             settings=_settings(config, cpu, wall),
@@ -186,18 +187,30 @@ class Node:
         self._tls = _server_tls(config, self._reloader.material)
         client_certs = self._tls.client_certs if self._tls else None
         self.services = Services(
-            config, self.replica, self._policy, self._is_node, self._reloader.expires, client_certs, wall
+            config,
+            self.replica,
+            self._policy,
+            self._is_node,
+            self._reloader.expires,
+            client_certs,
+            wall,
+            self._count_redis_connections if config.redis_listen else None,
         )
         self.services.cluster.has_next_peer_secret = bool(config.next_peer_secret)
         self._systemd = SystemdNotifier(os.environ, self.services.health.live, self.services.health.serving)
         self._reconnecting: asyncio.Task[None] | None = None
-        connections = connection_limits(config.limits.connections_max, serves_http=config.http is not None)
+        connections = connection_limits(
+            config.limits.connections_max,
+            serves_http=config.http is not None,
+            serves_redis=config.redis_listen is not None,
+        )
+        requires_client_certs = config.tls is not None and config.tls.client_certificates == "required"
         http = HttpListener(
             self.services.web,
             config.http,
             self._reloader.material,
             connections_max=connections.http,
-            requires_client_certs=config.tls is not None and config.tls.client_certificates == "required",
+            requires_client_certs=requires_client_certs,
             is_optional=config.http_is_default,
         )
         self.listeners = Listeners(
@@ -209,6 +222,15 @@ class Node:
             watchers_max=config.limits.watchers_max,
             options=options,
         )
+        self.redis: RedisListener | None = None
+        if config.redis_listen:
+            self.redis = RedisListener(
+                self.services.redis_commands(config, clock),
+                config.redis_listen,
+                self._reloader.material,
+                connections_max=connections.redis,
+                requires_client_certs=requires_client_certs,
+            )
         self._revoked = 0
         """The number of access tokens that had been revoked at the last check."""
         self._stop = asyncio.Event()
@@ -222,6 +244,11 @@ class Node:
     def http_port(self) -> int:
         """The HTTP port, or 0 while the node does not serve HTTP."""
         return self.listeners.http.port
+
+    @property
+    def redis_port(self) -> int:
+        """The Redis port, or 0 while the node does not serve Redis clients."""
+        return self.redis.port if self.redis else 0
 
     @property
     def is_stopped(self) -> bool:
@@ -256,6 +283,8 @@ class Node:
             stop.cancel()
             if self._reconnecting:
                 self._reconnecting.cancel()
+            if self.redis:
+                await self.redis.close()
             await self.listeners.stop(grace=None if replica.done() else 1.0)
             self.replica.stop()
             try:
@@ -271,17 +300,22 @@ class Node:
         await self.listeners.start(config.listen_host, config.listen_port)
         if self._tls:
             self._tls.client_certs.port = self.port
-        if self._has_peers:
-            try:
+        try:
+            if self.redis:
+                self.redis.open()
+            if self._has_peers:
                 await self._link.start(self.replica)
-            except OSError as error:
-                await self.listeners.stop(grace=None)  # A gRPC server complains if it is dropped while it runs.
-                raise CannotListen(error.strerror or str(error)) from error
+        except OSError as error:
+            if self.redis:
+                await self.redis.close()
+            await self.listeners.stop(grace=None)  # A gRPC server complains if it is dropped while it runs.
+            raise CannotListen(error.strerror or str(error)) from error
         log.info(
             "serving",
             node=config.me.id,
             clients=address(config.listen_host, config.listen_port),
             http=address(config.http[0], self.http_port) if config.http and self.http_port else None,
+            **({"redis": address(config.listen_host, self.redis_port)} if self.redis else {}),
             peers=address(*config.peer_bind_address) if self._has_peers else None,
             data_dir=str(config.data_dir) if config.data_dir else None,
             tls=config.tls is not None,
@@ -315,6 +349,9 @@ class Node:
 
     # -- while running
 
+    def _count_redis_connections(self) -> int:
+        return len(self.redis.connections) if self.redis else 0
+
     def _reload_config(self) -> None:
         """Reloads cluster.yml after SIGHUP. If the file is invalid, the current configuration stays in effect."""
         try:
@@ -324,6 +361,8 @@ class Node:
             return
         self.services.allow_origins(config)
         self._reloader.reload(config)
+        if self.redis:
+            self.redis.commands.settings, self.redis.commands.nodes = config.redis, config.nodes
         self.replica.succession.preferences = _preferences(config)
         if self._has_peers and config.nodes != self._nodes:
             self._update_nodes(config.nodes)
@@ -350,6 +389,8 @@ class Node:
         security = self._security(material)
         assert security is not None
         self.listeners.renew(material)
+        if self.redis:
+            self.redis.renew(material)
         self._link.renew(security)
         if self._reconnecting:
             self._reconnecting.cancel()
@@ -426,6 +467,8 @@ class Node:
         self._systemd.stopping()
         self.services.begin_shutdown()
         self.listeners.health.set_status(serving=False)
+        if self.redis:
+            await self.redis.drain()
         deadline = asyncio.get_running_loop().time() + DRAIN_S
         while asyncio.get_running_loop().time() < deadline:
             self.replica.transfer_leadership()

@@ -179,7 +179,7 @@ class _FileGroup:
 
 
 _PEER_SECRETS = ("peer_secret", "next_peer_secret", "peer_secret_files")
-_RELOADED = frozenset({"nodes", "tls", "auth", "http_origins", "slow_leader_steps_aside", *_PEER_SECRETS})
+_RELOADED = frozenset({"nodes", "tls", "auth", "http_origins", "redis", "slow_leader_steps_aside", *_PEER_SECRETS})
 """The fields of Config that a running node applies. Any other field, including a future one, needs a restart."""
 
 _NOT_SETTINGS = frozenset({"warnings", "source", "http_is_default"})

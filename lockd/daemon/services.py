@@ -15,6 +15,7 @@ from lockd.access.authorization import AccessPolicy
 from lockd.access.limits.send_buffers import SendBuffers
 from lockd.access.limits.shared import SharedLimits
 from lockd.access.read_barrier import ReadBarrier
+from lockd.clock import Clock
 from lockd.config import Config, NodeAddress, address
 from lockd.daemon.precheck import precheck
 from lockd.gateway.application import application
@@ -29,6 +30,7 @@ from lockd.metrics.prometheus import Exporter, Sources
 from lockd.metrics.writes import WriteMetrics
 from lockd.raft.event_buffer import Write
 from lockd.raft.replica import Replica
+from lockd.redis_port.commands import Commands
 from lockd.server.callers import Callers
 from lockd.server.client_certs import ClientCertTracker
 from lockd.server.rpc import FrontEnd
@@ -72,11 +74,13 @@ class Services:
         expires: Callable[[], datetime | None],
         client_certs: ClientCertTracker | None,
         wall: Callable[[], float],
+        redis_connections: Callable[[], int] | None,
     ) -> None:
         """Creates all services of a node on top of its replica.
 
         `is_node` checks whether a certificate's names belong to a member, and `expires` returns when this node's
         certificate expires. `client_certs` is None without TLS. `wall` returns the Unix time.
+        `redis_connections` counts the connections to the Redis port, and is None if that port is off.
         """
         limits = config.limits
         self.admission = Admission(replica, limits, policy)
@@ -148,6 +152,7 @@ class Services:
                 runs_max=limits.runs_max,
                 expires=expires,
                 disk=self.disk,
+                redis_connections=redis_connections,
             )
         )
         self.http_context = HttpContext(
@@ -172,6 +177,13 @@ class Services:
             shared,
             calls,
             lambda: replica.cluster_id,
+        )
+
+    def redis_commands(self, config: Config, clock: Clock) -> Commands:
+        """Creates the commands of the Redis port, with the authentication, limits and metrics of the other ports."""
+        shared = self.http_context
+        return Commands(
+            config, self.admission, shared.authentication, shared.refusals, shared.limits, shared.calls, clock
         )
 
     def _publish(self, events: Sequence[Event], revision: int) -> None:

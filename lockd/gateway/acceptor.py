@@ -19,7 +19,7 @@ BATCH = 64
 RETRY_S = 0.1
 """The number of seconds to wait after accept() fails, as it does when the system runs out of descriptors or memory."""
 
-ProtocolFactory = Callable[[Callable[[], None]], asyncio.Protocol]
+ProtocolFactory = Callable[[Callable[[], None]], asyncio.BaseProtocol]
 """Creates the protocol of a connection. The protocol must call the given function when it loses the connection."""
 
 

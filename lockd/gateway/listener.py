@@ -86,7 +86,7 @@ class HttpListener:
         if address is None:
             return
         try:
-            sock = _bind(*address)
+            sock = bind(*address)
         except OSError as error:
             if not self._is_optional:
                 raise
@@ -114,7 +114,7 @@ class HttpListener:
             await self._server.stop()
 
 
-def _bind(host: str, port: int) -> socket.socket:
+def bind(host: str, port: int) -> socket.socket:
     """Returns a non-blocking socket bound to the first address that `host` resolves to. Raises OSError on failure.
 
     The host `::` stands for all addresses of both families, or of IPv4 on a system without IPv6.

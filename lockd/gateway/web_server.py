@@ -132,7 +132,7 @@ class _Protocol(H11Protocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # uvicorn's signature
         super().connection_made(transport)
         if peer_cert := transport.get_extra_info("peercert"):
-            self.app_state = {**self.app_state, CERTIFICATE: _certificate(peer_cert)}
+            self.app_state = {**self.app_state, CERTIFICATE: certificate_of(peer_cert)}
             self.close_after(ssl.cert_time_to_seconds(peer_cert["notAfter"]) - time.time() + CERTIFICATE_GRACE_S)
         self._start_header_timer()
 
@@ -176,7 +176,7 @@ class _Protocol(H11Protocol):
             self._header_timer = None
 
 
-def _certificate(peer_cert: dict[str, Any]) -> Certificate:
+def certificate_of(peer_cert: dict[str, Any]) -> Certificate:
     """Extracts the common name and the alternative names from the result of SSLSocket.getpeercert()."""
     common = [value for name in peer_cert.get("subject", ()) for key, value in name if key == "commonName"]
     return Certificate(

@@ -80,6 +80,7 @@ class Sources:
     expires: Callable[[], datetime | None]
     """Returns when the node's certificate expires, or None without TLS."""
     disk: Disk
+    redis_connections: Callable[[], int] | None = None
 
 
 class Exporter:
@@ -184,6 +185,8 @@ class NodeCollector(Collector):
         for method, count in sources.open.items():
             streams.add_metric([method], count())
         yield streams
+        if sources.redis_connections:
+            yield Gauge("lockd_redis_connections", "Connections to the Redis port.", sources.redis_connections())
 
     def _totals(self) -> Iterator[Metric]:
         for name, help, value in _LOCKS:

@@ -216,6 +216,11 @@ class PendingCalls:
             self.withdrawals.add(call, key, disconnected=disconnected)
             self._may_wait |= batch.is_queued  # This node's lease must outlast the client's time to reconnect.
 
+    def forget(self, call: CallId) -> None:
+        """Stops sending a call's command and waiting for its answer, without undoing it."""
+        if batch := self.batches.get(call.number):
+            self._drop(batch, call.number)
+
     def abandon_answered(self, command: Command) -> None:
         """Withdraws a lock request whose answer arrived but was never delivered, as if its caller had disconnected."""
         if key := withdrawal_key(command):

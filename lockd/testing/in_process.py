@@ -14,11 +14,12 @@ from typing import Self
 import structlog
 
 from lockd import logs
+from lockd.config import RedisSettings
 from lockd.testing.capture import Capture
 from lockd.testing.clients import Clients, running_loop
 from lockd.testing.manual_clock import ManualClock
 from lockd.testing.node import IdleState, NodeThread
-from lockd.testing.proxy import TcpProxy
+from lockd.testing.proxy import HOST, TcpProxy
 from lockd_client import AsyncLockdClient, LockdClient, clock, now
 from lockd_client.aio_locks import AsyncLock, AsyncSession
 from lockd_client.errors import NotOwned
@@ -70,14 +71,20 @@ class InProcessLockd:
 
     Nothing expires in real time. `patience` is the real-time timeout, in seconds, for things that should be immediate,
     such as the response to a call. When it runs out, a TimeoutError says what is stuck. It may be infinite.
+
+    `redis=True` opens a port for Redis lock libraries, at `redis_url`. To change the settings of cluster.yml's `redis`
+    section, pass a `lockd.config.RedisSettings` instead.
     """
 
-    def __init__(self, *, patience: float = PATIENCE_S, capture: bool = True) -> None:
+    def __init__(
+        self, *, patience: float = PATIENCE_S, capture: bool = True, redis: bool | RedisSettings = False
+    ) -> None:
         """Creates the server without starting it. Raises ValueError unless `patience` is positive."""
         if not patience > 0:
             raise ValueError(f"patience must be a positive number of seconds, not {patience}")
         self._patience = min(patience, threading.TIMEOUT_MAX)
         self._captures = capture
+        self._redis = RedisSettings() if redis is True else redis or None
         self._moving = threading.Lock()
         self._open: ExitStack | None = None
 
@@ -101,7 +108,7 @@ class InProcessLockd:
             stack.enter_context(_clients_follow(self._clock))
             stack.enter_context(_logs_go_to_logging())
             self._all_clients = Clients(self._clock, self._patience, self._reaches)
-            self._node = NodeThread(self._clock, self._patience, self._all_clients.skip_backoff)
+            self._node = NodeThread(self._clock, self._patience, self._all_clients.skip_backoff, self._redis)
             self._node.start()
             self._started = self._clock.now
             stack.callback(self._node.stop)
@@ -149,6 +156,18 @@ class InProcessLockd:
         They share it, so partitioning one partitions them all.
         """
         return self._node.main_proxy.endpoint
+
+    @property
+    def redis_port(self) -> int:
+        """The port on 127.0.0.1 for Redis lock libraries. Raises RuntimeError unless `redis` was set."""
+        if self._redis is None:
+            raise RuntimeError("the Redis port is not open: use InProcessLockd(redis=True)")
+        return self._node.redis_port
+
+    @property
+    def redis_url(self) -> str:
+        """The `redis://` URL of that port. Its locks expire by the test clock, but its clients poll in real time."""
+        return f"redis://{HOST}:{self.redis_port}"
 
     def client(self, *, timeout: float = 10.0) -> LockdClient:
         """Returns a new client that can be partitioned on its own. `timeout` is in seconds of the test clock."""

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from lockd.config import Compaction, Config, Limits, NodeAddress, Timing
+from lockd.config import Compaction, Config, Limits, NodeAddress, RedisSettings, Timing
 from lockd.daemon.node import Node
 from lockd.persistence.memory import MemorySnapshots, MemoryStore
 from lockd.testing.manual_clock import ManualClock, ManualClockLoop
@@ -47,11 +47,15 @@ class IdleState:
 class NodeThread:
     """Runs the test node on its own event loop, and lets other threads run code on that loop."""
 
-    def __init__(self, clock: ManualClock, timeout_s: float, on_tick: Callable[[], None]) -> None:
+    def __init__(
+        self, clock: ManualClock, timeout_s: float, on_tick: Callable[[], None], redis: RedisSettings | None
+    ) -> None:
         """Prepares the node's thread and event loop without starting them.
 
         `timeout_s` is the real-time limit on each operation. `on_tick` is called on the node's loop every TICK_S.
+        The node serves Redis clients unless `redis` is None.
         """
+        self._redis = redis
         self._clock, self._timeout_s, self._on_tick = clock, timeout_s, on_tick
         self._loop = ManualClockLoop(clock)
         self._ready: Future[None] = Future()
@@ -102,6 +106,11 @@ class NodeThread:
     def endpoint(self) -> str:
         """The node's own `host:port`, which bypasses the proxies and cannot be partitioned."""
         return f"{HOST}:{self._node.port}"
+
+    @property
+    def redis_port(self) -> int:
+        """The port for Redis clients, or 0 if it is not open."""
+        return self._node.redis_port
 
     @property
     def main_proxy(self) -> TcpProxy:
@@ -191,7 +200,7 @@ class NodeThread:
         await main.open()
         self._proxies.append(main)
         with ThreadPoolExecutor(1, "lockd-testing-worker", mark_essential_thread) as worker:
-            config = _config(main.port)
+            config = _config(main.port, self._redis)
             with _preserve_fd_limit():
                 self._node = Node(
                     config,
@@ -227,7 +236,7 @@ class NodeThread:
             self._clock.move(self._clock.now + 0.001)
 
 
-def _config(port: int) -> Config:
+def _config(port: int, redis: RedisSettings | None) -> Config:
     """Returns the test node's configuration. `port` is the port that it advertises to clients."""
     me = NodeAddress(id=1, host=HOST, port=port, http_port=0, peer_port=0)
     return Config(
@@ -241,6 +250,8 @@ def _config(port: int) -> Config:
         timing=Timing(election_timeout_max_ms=FOREVER_MS, renewal_delay_max_ms=0),  # no time passes during a call
         compaction=Compaction(),
         limits=Limits(connections_max=CONNECTIONS_MAX),
+        redis_listen=(HOST, 0) if redis else None,
+        redis=redis or RedisSettings(),
     )
 
 

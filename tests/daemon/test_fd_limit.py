@@ -19,7 +19,7 @@ def limits(monkeypatch):
 
 def test_soft_open_file_limit_is_raised_to_fit_all_connections(limits):
     with capture_logs() as said:
-        assert connection_limits(10_000, serves_http=True) == (10_000, 10_000)
+        assert connection_limits(10_000, serves_http=True) == (10_000, 10_000, 0)
     assert limits["set"] == (65_536, 65_536)
     assert said == []
 
@@ -30,20 +30,20 @@ def test_grpc_and_http_connection_limits_together_fit_a_low_open_file_limit(limi
     limits.update(soft=hard, hard=hard)
     http = allowed // 4 if serves_http else 0
     with capture_logs() as said:
-        assert connection_limits(10_000, serves_http=serves_http) == (allowed - http, http)
+        assert connection_limits(10_000, serves_http=serves_http) == (allowed - http, http, 0)
     assert limits["set"] is None
-    assert (said[0]["connections"], said[0]["http_connections"]) == (allowed - http, http)
+    assert (said[0]["connections"], said[0]["http_connections"]) == (allowed - http, http, 0)
     assert said[0]["open_files_max"] == hard
 
 
 def test_http_connection_limit_is_lowered_before_the_grpc_limit_if_file_descriptors_are_scarce(limits):
     limits.update(hard=20_000)
-    assert connection_limits(10_000, serves_http=True, reserve=500) == (10_000, 9_500)
+    assert connection_limits(10_000, serves_http=True, reserve=500) == (10_000, 9_500, 0)
 
 
 def test_connection_limit_is_not_lowered_if_file_descriptors_are_unlimited(limits):
     limits.update(soft=resource.RLIM_INFINITY, hard=resource.RLIM_INFINITY)
-    assert connection_limits(10_000, serves_http=True) == (10_000, 10_000)
+    assert connection_limits(10_000, serves_http=True) == (10_000, 10_000, 0)
 
 
 @pytest.mark.parametrize("kernel_max", [256, 10_240])

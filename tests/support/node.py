@@ -14,7 +14,7 @@ from typing import Any
 import grpc
 import httpx
 
-from lockd.config import Auth, Compaction, Config, Limits, NodeAddress, Timing
+from lockd.config import Auth, Compaction, Config, Limits, NodeAddress, RedisSettings, Timing
 from lockd.daemon.node import Node as DaemonNode
 from lockd.machine.constants import VERSION
 from lockd.persistence.memory import MemorySnapshots, MemoryStore
@@ -155,6 +155,7 @@ async def running(
     auth: Auth | None = None,
     machine_version: int = VERSION,
     http_port: int | None = None,
+    redis: RedisSettings | None = None,
     records: dict[bytes, bytes] | None = None,
     **limits: int,
 ) -> AsyncIterator[Node]:
@@ -162,7 +163,8 @@ async def running(
 
     If `leads` is false, the node is one of two members and never reaches the other, so it has no leader.
     `machine_version` is the newest version that the node supports. The node serves HTTP only if `http_port`
-    is given; 0 selects a free port. `records` are the initial contents of its store.
+    is given; 0 selects a free port. `records` are the initial contents of its store. It serves Redis clients on a
+    free port if `redis` is given.
     """
     http = None if http_port is None else (HOST, http_port)
     with socket.socket() as absent_peer, ThreadPoolExecutor(1) as worker:
@@ -178,6 +180,8 @@ async def running(
             listen_host=HOST,
             listen_port=0,
             http=http,
+            redis_listen=(HOST, 0) if redis else None,
+            redis=redis or RedisSettings(),
             data_dir=None,
             persistence="memory",
             insecure=True,

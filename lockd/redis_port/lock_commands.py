@@ -1,0 +1,176 @@
+"""Parses the Redis commands that use locks: SET and its relatives, the reads, and scripts."""
+
+import hashlib
+import re
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import structlog
+
+from lockd.config import RedisSettings
+from lockd.machine.constants import NAMES_PER_REQUEST_MAX
+from lockd.rate_limited_log import RateLimitedLog
+from lockd.redis_port.errors import PURPOSE, RedisError, shown, unsupported
+from lockd.redis_port.locks import Locks, Target
+from lockd.redis_port.resp import OK, Reply, integer
+from lockd.redis_port.scripts import DIGESTS, OPERATIONS, Call, positive_ttl
+from lockd.redis_port.session import Job, Session
+
+log = structlog.get_logger("lockd.redis")
+
+_DIGEST = re.compile(r"[0-9a-f]{40}")
+_MILLISECONDS = {b"EX": 1000, b"PX": 1}
+
+
+class LockCommands:
+    """Turns each command into a job. Its methods take the arguments after the command's name."""
+
+    def __init__(self, locks: Locks, settings: Callable[[], RedisSettings]) -> None:
+        self._locks, self._settings = locks, settings
+        self._log = RateLimitedLog(log)
+
+    def _target(self, session: Session, keys: list[bytes]) -> Target:
+        if len(keys) > NAMES_PER_REQUEST_MAX:
+            raise RedisError(f"the command has {len(keys)} keys; the limit is {NAMES_PER_REQUEST_MAX}")
+        return self._locks.target(session, keys)
+
+    # -- acquiring
+
+    def set(self, session: Session, arguments: list[bytes]) -> Job:
+        key, value, *options = arguments
+        condition, ttl_ms = _set_options(options)
+        if not condition:
+            raise unsupported("SET without NX")
+        target = self._target(session, [key])
+        if condition == b"NX":
+            acquire = partial(self._locks.acquire, target, value, ttl_ms)
+            return Job(partial(_ok_or_nil, acquire), target.names, is_acquire=True)
+        self._check_is_allowed("SET with XX")
+        if not ttl_ms:
+            raise unsupported("SET with XX but without EX or PX")
+        return Job(partial(_ok_or_nil, partial(self._locks.replace, target, value, ttl_ms)), target.names)
+
+    def setnx(self, session: Session, arguments: list[bytes]) -> Job:
+        target = self._target(session, arguments[:1])
+        return Job(partial(self._locks.acquire, target, arguments[1], 0), target.names, is_acquire=True)
+
+    # -- reading
+
+    def get(self, session: Session, arguments: list[bytes]) -> Job:
+        target = self._target(session, arguments)
+        return Job(partial(self._locks.get, target), target.names)
+
+    def exists(self, session: Session, arguments: list[bytes]) -> Job:
+        target = self._target(session, arguments)
+
+        async def run() -> int:
+            holders = dict(zip(dict.fromkeys(arguments), await self._locks.holders(target), strict=True))
+            return sum(holders[key] is not None for key in arguments)
+
+        return Job(run, target.names)
+
+    def ttl(self, session: Session, arguments: list[bytes], *, unit_ms: int) -> Job:
+        target = self._target(session, arguments)
+
+        async def run() -> int:
+            remaining_ms = await self._locks.remaining_ms(target)
+            return remaining_ms if remaining_ms < 0 else (remaining_ms + unit_ms // 2) // unit_ms
+
+        return Job(run, target.names)
+
+    # -- writes that do not compare the value
+
+    def delete(self, session: Session, arguments: list[bytes]) -> Job:
+        self._check_is_allowed("DEL")
+        target = self._target(session, arguments)
+
+        async def run() -> int:
+            return (await self._locks.release(target, None)).locks
+
+        return Job(run, target.names)
+
+    def expire(self, session: Session, arguments: list[bytes], *, unit_ms: int) -> Job:
+        self._check_is_allowed("EXPIRE" if unit_ms > 1 else "PEXPIRE")
+        target, ttl_ms = self._target(session, arguments[:1]), unit_ms * integer(arguments[1])
+        return Job(partial(self._locks.expire, target, None, ttl_ms), target.names, is_renewal=True)
+
+    def _check_is_allowed(self, command: str) -> None:
+        if not self._settings().allow_unchecked_writes:
+            raise RedisError(
+                f"{command} does not compare the lock's value, so a late holder could end its successor's lock. "
+                "lockd refuses it unless cluster.yml sets redis.allow_unchecked_writes"
+            )
+
+    # -- scripts
+
+    def eval(self, session: Session, arguments: list[bytes]) -> Job:
+        return self._script(session, self._known_digest(session, arguments[0]), arguments[1:])
+
+    def evalsha(self, session: Session, arguments: list[bytes]) -> Job:
+        digest = arguments[0].decode("latin-1").lower()
+        if not self._is_known(digest):
+            if _DIGEST.fullmatch(digest):
+                self._log_unknown(session, digest)
+            raise RedisError(f"No matching script: {shown(arguments[0])}; {PURPOSE}", "NOSCRIPT")
+        return self._script(session, digest, arguments[1:])
+
+    def script(self, session: Session, arguments: list[bytes]) -> Reply:
+        match [arguments[0].upper(), *arguments[1:]]:
+            case [b"LOAD", text]:
+                return self._known_digest(session, text)
+            case [b"EXISTS", *digests] if digests:
+                return [int(self._is_known(digest.decode("latin-1").lower())) for digest in digests]
+        raise unsupported(f"this form of SCRIPT {shown(arguments[0])}")
+
+    def _is_known(self, digest: str) -> bool:
+        return digest in DIGESTS or digest in self._settings().scripts
+
+    def _known_digest(self, session: Session, text: bytes) -> str:
+        """Returns the digest of a script's text. Raises RedisError if the script is unknown."""
+        digest = hashlib.sha1(text, usedforsecurity=False).hexdigest()
+        if not self._is_known(digest):
+            self._log_unknown(session, digest)
+            raise RedisError(
+                f"lockd runs no Lua, and does not know the script with the SHA-1 {digest}. If it is a lock library's, "
+                "an operator can map it to an operation under redis.scripts in cluster.yml"
+            )
+        return digest
+
+    def _log_unknown(self, session: Session, digest: str) -> None:
+        self._log.warning("unknown Redis script", sha1=digest, detail=f"sent by {session.name or session.address}")
+
+    def _script(self, session: Session, digest: str, arguments: list[bytes]) -> Job:
+        """Parses the number of keys, the keys and the arguments of a known script."""
+        name = DIGESTS.get(digest) or self._settings().scripts[digest]
+        operation, count = OPERATIONS[name], integer(arguments[0])
+        if count < 1 or (count > 1 and not operation.takes_sets):
+            expected = "at least one key" if operation.takes_sets else "one key"
+            raise RedisError(f"the operation {name} takes {expected}, not {count}")
+        keys, rest = arguments[1 : count + 1], arguments[count + 1 :]
+        if len(rest) != operation.arguments:
+            raise RedisError(
+                f"the operation {name} takes {operation.arguments} arguments after its keys, not {len(rest)}"
+            )
+        call = Call(self._target(session, keys), count, rest[0], rest[1:])
+        is_acquire = name == "acquire"
+        is_renewal = operation.arguments > 1 and not is_acquire
+        return Job(partial(operation.run, self._locks, call), call.target.names, is_acquire, is_renewal)
+
+
+async def _ok_or_nil(run: Callable[[], Awaitable[bool]]) -> Reply:
+    return OK if await run() else None
+
+
+def _set_options(options: list[bytes]) -> tuple[bytes, int]:
+    """Returns the condition of a SET, which is NX, XX or empty, and its TTL in milliseconds, or 0 for none."""
+    condition, ttl_ms, words = b"", 0, iter(options)
+    for word in map(bytes.upper, words):
+        if word in (b"NX", b"XX") and condition in (b"", word):
+            condition = word
+        elif word in _MILLISECONDS and not ttl_ms and (number := next(words, None)) is not None:
+            ttl_ms = _MILLISECONDS[word] * positive_ttl(number)
+        elif word in (b"NX", b"XX", *_MILLISECONDS):
+            raise RedisError("syntax error")
+        else:
+            raise unsupported(f"the option {shown(word)} of SET")
+    return condition, ttl_ms

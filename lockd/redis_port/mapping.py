@@ -1,0 +1,67 @@
+"""Maps Redis keys to lock names, values to metadata, and TTLs to leases."""
+
+import base64
+import re
+
+from lockd.access.validation import check_name, invalid
+from lockd.config import Limits
+from lockd.machine.commands import Mode
+from lockd.machine.outcomes import Holder
+from lockd.redis_port.errors import shown
+
+Metadata = tuple[tuple[str, str], ...]
+
+TEXT, BINARY = "redis", "redis-base64"
+"""A hold stores its Redis value under one of these metadata keys, depending on whether the value is valid UTF-8."""
+
+DRIFT_PERCENT = 101
+"""A lease is this percentage of the TTL, because the leader's clock may run faster than the client's."""
+
+_DATABASE_PREFIX = re.compile(r"redis-db[1-9][0-9]*/")
+
+
+def lock_name(key: bytes, database: int, limits: Limits) -> str:
+    """Returns the lock name of a key in a database. Raises Refused if it is not a valid name."""
+    try:
+        name = key.decode()
+    except UnicodeDecodeError:
+        raise invalid("key", f"{shown(key)} is not valid UTF-8, so it cannot be a lock name") from None
+    if database:
+        name = f"redis-db{database}/{name}"
+    elif reserved := _DATABASE_PREFIX.match(name):
+        raise invalid("key", f"starts with {reserved[0]!r}, which is reserved for the keys of another database")
+    check_name(name, limits, "key")
+    return name
+
+
+def to_metadata(value: bytes) -> Metadata:
+    """Returns the metadata of a hold that has this Redis value. Different values give different metadata."""
+    try:
+        return ((TEXT, value.decode()),)
+    except UnicodeDecodeError:
+        return ((BINARY, base64.b64encode(value).decode()),)
+
+
+def value_of(holder: Holder) -> bytes | None:
+    """Returns the Redis value of a hold, or None if the lock was not taken through the Redis port."""
+    if holder.mode is not Mode.EXCLUSIVE or holder.session or holder.run_key or len(holder.metadata) != 1:
+        return None
+    ((key, text),) = holder.metadata
+    try:
+        return text.encode() if key == TEXT else base64.b64decode(text, validate=True) if key == BINARY else None
+    except ValueError:  # Any client can write anything into the metadata.
+        return None
+
+
+def lease_ms(ttl_ms: int, limits: Limits) -> int:
+    """Returns the length of a lease that outlasts a TTL. Raises Refused if it would exceed the maximum."""
+    padded_ms = -(-ttl_ms * DRIFT_PERCENT // 100)
+    if padded_ms > limits.ttl_max_ms:
+        longest = f"{guaranteed_ms(limits.ttl_max_ms)} ms, which is limits.ttl_max_ms less 1 % for clock drift"
+        raise invalid("the TTL", f"is {ttl_ms} ms; the limit is {longest}", "ttl_max_ms")
+    return max(padded_ms, limits.ttl_min_ms)
+
+
+def guaranteed_ms(remaining_ms: int) -> int:
+    """Returns how long a lease with this much time left lasts on the client's clock."""
+    return remaining_ms * 100 // DRIFT_PERCENT

@@ -1,0 +1,49 @@
+"""Defines the state of one Redis connection, and the work that a command leaves to be done."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from lockd.access.authentication import Certificate
+from lockd.access.caller import Caller
+from lockd.redis_port.resp import Reply
+
+
+@dataclass(slots=True, kw_only=True)
+class Session:
+    """Holds what a client has set up on its connection."""
+
+    id: int
+    address: str
+    """The client's `host:port`."""
+    local_address: tuple[str, int]
+    is_connected: Callable[[], bool]
+    """This function returns False once the client has closed the connection, even if input remains to be read."""
+    certificate: Certificate | None = None
+    caller: Caller | None = None
+    """The authenticated caller, or None until the client has authenticated."""
+    name: str = ""
+    database: int = 0
+    protocol: int = 2
+    channels: set[bytes] = field(default_factory=set)
+    """The Sentinel channels to which the client has subscribed."""
+    in_transaction: bool = False
+    is_ending: bool = False
+    """True if the connection accepts no more commands, and closes after its last reply."""
+    newest_token: int = 0
+    """The fencing token of the latest lock that was granted on this connection."""
+
+    @property
+    def peer(self) -> str:
+        """The client's address as the audit log and the limits know it."""
+        return f"redis:{self.address}"
+
+
+class Job(NamedTuple):
+    """Describes the part of a command that has to wait."""
+
+    run: Callable[[], Awaitable[Reply]]
+    names: tuple[str, ...] = ()
+    """The locks that it uses. Jobs on different locks run at once. One without locks delays all later commands."""
+    is_acquire: bool = False
+    is_renewal: bool = False
