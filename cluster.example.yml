@@ -26,6 +26,8 @@ nodes:
 # container, or on Debian and Ubuntu, where a host's own name resolves to 127.0.1.1:
 #   - {id: 1, host: db1, listen: 0.0.0.0, peer_listen: 0.0.0.0}
 
+# To serve Redis lock libraries (docs/redis.md), add a port to each node, such as `redis_port: 6380`.
+
 # The data directory. The node's id is appended: ./lockd-data/1, …
 data_dir: ./lockd-data
 

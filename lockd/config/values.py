@@ -204,7 +204,8 @@ RedisOperation = Literal[
     "extend",
     "extend_if_positive",
     "extend_or_acquire",
-    "set_again",
+    "extend_all",
+    "extend_seconds",
     "add_or_extend",
     "add_or_extend_if_positive",
 ]

@@ -475,7 +475,8 @@ class Node:
             self.replica.calls.end_waiting_calls()
             self.replica.calls.withdrawals.flush()
             is_leading = self.replica.is_leader and self.replica.connected
-            if not is_leading and not self.replica.calls.in_flight and self.services.admission.idless_calls.is_quiet:
+            is_busy = self.replica.calls.in_flight or (self.redis and self.redis.is_busy)
+            if not is_leading and not is_busy and self.services.admission.idless_calls.is_quiet:
                 return
             await asyncio.sleep(0.01)
 

@@ -17,6 +17,7 @@ from lockd.clock import Clock
 from lockd.config import Config, NodeAddress, RedisSettings
 from lockd.metrics.calls import LEFT, NOT_DONE, OK, CallMetrics
 from lockd.redis_port import sentinel, session_commands
+from lockd.redis_port.arrivals import ArrivalClock
 from lockd.redis_port.errors import NODE_FAILURES, PURPOSE, RedisError, from_refusal, shown, unsupported
 from lockd.redis_port.freshness import Freshness
 from lockd.redis_port.lock_commands import LockCommands
@@ -59,6 +60,7 @@ class Commands:
         self.settings: RedisSettings = config.redis
         self.nodes: Sequence[NodeAddress] = config.nodes
         """A reload of cluster.yml replaces `settings` and `nodes`."""
+        self.arrivals = ArrivalClock(lambda: admission.replica.state.scalars.last_token)
         freshness = Freshness(admission.replica, config.timing.election_timeout_min_ms)
         self.handshake = session_commands.Handshake(authentication, admission.limits)
         self._table = _table(

@@ -15,7 +15,7 @@ from lockd.access.limits.scheduler import RENEWALS
 from lockd.config import address
 from lockd.gateway.web_server import certificate_of
 from lockd.redis_port.commands import Commands
-from lockd.redis_port.errors import ProtocolError, RedisError
+from lockd.redis_port.errors import DISCONNECTED, ProtocolError, RedisError
 from lockd.redis_port.resp import COMMAND_BYTES_MAX, Parser, Reply, encode
 from lockd.redis_port.session import Job, Session
 
@@ -93,6 +93,7 @@ class Connection(asyncio.BufferedProtocol):
         if self.session.is_ending:
             return
         self._parser.feed(data)
+        self.session.arrival = self._commands.arrivals.now()
         if self._parser.buffered > COMMAND_BYTES_MAX and not self._is_reading_paused:
             self._is_reading_paused = True
             self._transport.pause_reading()
@@ -127,6 +128,10 @@ class Connection(asyncio.BufferedProtocol):
         asyncio.get_running_loop().call_soon(self._flush)
 
     # -- for the listener
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._slots) and not self._is_lost
 
     @property
     def is_idle(self) -> bool:
@@ -247,7 +252,7 @@ class Connection(asyncio.BufferedProtocol):
             if self._latest.get(lock) is task:
                 del self._latest[lock]
         if slot.data is None:
-            slot.data = encode(RedisError("the client has closed the connection"), slot.protocol)
+            slot.data = encode(RedisError(DISCONNECTED), slot.protocol)
             self._flush()
 
     def _reply(self, reply: Reply) -> None:

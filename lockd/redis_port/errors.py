@@ -6,10 +6,13 @@ SHOWN_BYTES = 64
 
 PURPOSE = "this is lockd, which serves only locks on this port: SET with NX, and the scripts of known lock libraries"
 
+DISCONNECTED = "the client has closed the connection"
+
 _CODES = {
     Reason.UNAUTHENTICATED: "NOAUTH",
     Reason.PERMISSION_DENIED: "NOPERM",
     Reason.LIMIT_REACHED: "TRYAGAIN",
+    Reason.BUSY: "TRYAGAIN",
     Reason.NO_LEADER: "READONLY",
     Reason.STOPPING: "READONLY",
 }

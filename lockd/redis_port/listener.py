@@ -48,6 +48,11 @@ class RedisListener:
         self.port = 0
         """The port in use, or 0 until the listener is open."""
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether any client is waiting for a reply."""
+        return any(connection.is_busy for connection in self.connections)
+
     def open(self) -> None:
         """Starts serving. Raises OSError if the port cannot be bound."""
         try:
@@ -64,6 +69,7 @@ class RedisListener:
             sock, self._create_connection, self._evict, limit=self._connections_max, tls=tls, handshake_s=STALL_S
         )
         self._acceptor.start()
+        self.commands.arrivals.start()
         self.port = sock.getsockname()[1]
         self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._check_periodically)
 
@@ -122,6 +128,7 @@ class RedisListener:
     async def close(self) -> None:
         """Closes the port and all connections, without waiting for their commands."""
         await self.drain()
+        self.commands.arrivals.stop()
         if self._timer:
             self._timer.cancel()
         connections = list(self.connections)

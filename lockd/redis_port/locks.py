@@ -7,6 +7,7 @@ If the hold has been replaced in between, the action changes nothing and the com
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
+from time import monotonic
 from typing import NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
@@ -17,7 +18,7 @@ from lockd.clock import Clock
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.redis_port import mapping
-from lockd.redis_port.errors import RedisError
+from lockd.redis_port.errors import DISCONNECTED, NODE_FAILURES, RedisError
 from lockd.redis_port.freshness import Freshness
 from lockd.redis_port.proposer import Proposer
 from lockd.redis_port.session import Session
@@ -29,7 +30,7 @@ LATE_SHARES = (0.1, 0.1, 0.5, 0.5)
 """If an answer took more than its share of the lease, the lease is renewed before the client is told."""
 
 STALE_S = 1.0
-"""A command that has waited this long may no longer end or shorten a hold that is newer than the command."""
+"""A command that has waited this long may no longer shorten a lease, or end a hold that is newer than the command."""
 
 REFUSED_MAX = 10_000
 """A node remembers this many refused attempts, so that it can answer the releases that some libraries send next."""
@@ -50,6 +51,8 @@ class Target(NamedTuple):
     arrived: float
     last_token: int
     """The newest fencing token that this node knew of when the command arrived."""
+    own_token: int
+    """The newest fencing token that had been granted on the connection by then."""
 
 
 class Released(NamedTuple):
@@ -78,9 +81,9 @@ class Locks:
         assert session.caller is not None
         admission = self._admission
         names = tuple({mapping.lock_name(key, session.database, admission.limits): None for key in keys})
-        last_token = admission.replica.state.scalars.last_token
+        arrived = self._clock.monotonic() - (monotonic() - session.arrival.time)
         owner = session.name or session.address
-        return Target(session, session.caller, owner, names, self._clock.monotonic(), last_token)
+        return Target(session, session.caller, owner, names, arrived, session.arrival.last_token, session.newest_token)
 
     # -- acquiring
 
@@ -116,7 +119,7 @@ class Locks:
             try:
                 if await self._renew(target, outcome.token, lease_ms) is None:
                     return False
-            except (Refused, RedisError):
+            except Refused:
                 self._proposer.release_later(outcome.token, target.caller)
                 raise
         target.session.newest_token = max(target.session.newest_token, outcome.token)
@@ -178,7 +181,7 @@ class Locks:
             holders = known if is_known and value is not None and not attempt else await self.holders(target)
             if (result := await act(holders)) is not None:
                 return result
-        raise RedisError("the lock keeps changing", "TRYAGAIN")
+        raise Refused(Reason.BUSY, "the lock keeps changing")
 
     # -- releasing
 
@@ -231,15 +234,22 @@ class Locks:
         return not isinstance(outcome, o.NotHeld)
 
     def _check_is_timely(self, target: Target, token: int) -> None:
-        """Raises RedisError if the hold may have been granted after the client gave up on this command.
+        """Raises Refused if the hold may have been granted after the client gave up on this command.
 
         Some libraries use one value for all their acquisitions. Such a client may have left a frozen or isolated node,
         released the lock through another, and acquired it again. Its old command must not end the new hold.
         """
-        if token > target.session.newest_token:
-            _check_connected(target)
-            if token > target.last_token and self._clock.monotonic() - target.arrived > STALE_S:
-                raise RedisError("the command was delayed, and the lock has changed since it arrived", "TRYAGAIN")
+        if token <= target.own_token:
+            return
+        _check_connected(target)
+        replica = self._admission.replica
+        hold = replica.state.holds.get(token)
+        is_from_elsewhere = hold is None or hold.call is None or hold.call.node != replica.me
+        if token > target.last_token and is_from_elsewhere and self._is_stale(target):
+            raise Refused(Reason.BUSY, "the command was delayed, and the lock has changed since it arrived")
+
+    def _is_stale(self, target: Target) -> bool:
+        return self._clock.monotonic() - target.arrived > STALE_S
 
     # -- extending
 
@@ -305,12 +315,13 @@ class Locks:
     ) -> bool:
         """Makes a hold's lease this long, and returns False if the hold has ended.
 
-        A lease is shortened only if that affects no other locks, and if all nodes support it. A longer one is safe.
+        A longer lease is safe, so it stays if shortening it would affect other locks, or is refused.
         """
         holder = hold[0]
         may_shorten, value = may_shorten and len(hold) == holder.names, mapping.value_of(holder)
         assert value is not None
         if not holder.ttl_ms:
+            await self.holders(target)  # The deadline of a take-over needs a current reading of the cluster clock.
             return await self._take_over(target, holder.token, holder.owner, value, lease_ms)
         remaining_ms = await self._renew(target, holder.token, lease_ms)
         if remaining_ms is None or remaining_ms <= lease_ms or not may_shorten:
@@ -318,9 +329,9 @@ class Locks:
         try:
             return await self._take_over(target, holder.token, holder.owner, value, lease_ms)
         except Refused as refused:
-            if refused.reason is not Reason.OLDER_NODES:
+            if refused.reason in NODE_FAILURES:
                 raise
-            return True
+        return await self._renew(target, holder.token, lease_ms) is not None
 
     async def _renew(self, target: Target, token: int, lease_ms: int) -> int | None:
         """Extends a lease to at least this length. Returns the time that is left, or None if the hold has ended.
@@ -337,11 +348,16 @@ class Locks:
                 return None
             if not self._is_late(sent, lease_ms, share):
                 return outcome.lease_remaining_ms
-        raise RedisError(f"the cluster answers too slowly for a lease of {lease_ms} ms", "TRYAGAIN")
+        raise Refused(Reason.BUSY, f"the cluster answers too slowly for a lease of {lease_ms} ms")
 
     async def _take_over(self, target: Target, token: int, owner: str, value: bytes, lease_ms: int) -> bool:
-        """Replaces a hold with one that has this owner, value and lease. Returns False if the hold has ended."""
-        self._check_is_timely(target, token)
+        """Replaces a hold with one that has this owner, value and lease. Returns False if the hold has ended.
+
+        This must happen promptly or not at all. The client may give up and extend the same hold through another node.
+        """
+        _check_connected(target)
+        if self._is_stale(target):
+            raise Refused(Reason.BUSY, "the command was delayed for too long to shorten a lease")
 
         def build(call: c.CallId, request: c.Request) -> c.TakeOver:
             return c.TakeOver(
@@ -356,7 +372,7 @@ class Locks:
             )
 
         sent = self._clock.monotonic()
-        outcome = await self._proposer.commit_request(build, target.caller)
+        outcome = await self._proposer.commit_request(build, target.caller, within_ms=int(1000 * STALE_S))
         if not isinstance(outcome, o.Granted):
             return False
         return not self._is_late(sent, lease_ms) or await self._renew(target, outcome.token, lease_ms) is not None
@@ -369,7 +385,7 @@ def _first_holder(outcome: o.Outcome) -> o.Holder | None:
 
 def _check_connected(target: Target) -> None:
     if not target.session.is_connected():
-        raise RedisError("the client has closed the connection")
+        raise Refused(Reason.CANCELLED, DISCONNECTED)
 
 
 def _own_holds(target: Target, holders: Sequence[o.Holder], value: bytes | None) -> list[list[o.Holder]]:

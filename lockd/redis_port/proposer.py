@@ -15,6 +15,9 @@ from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.raft.proposals import weight
 
+_NOT_RETRIED = b"\x01"
+"""This replaces a request's digest. Unlike with GENERATED_DIGEST, the node does not retry it once it has expired."""
+
 Build = Callable[[c.CallId, c.Request], c.Command]
 """This function builds a command from its call ID and its request ID."""
 
@@ -63,18 +66,22 @@ class Proposer:
             self._admission.abandon(pending, withdraws=False)
             raise
 
-    async def commit_request(self, build: Build, caller: Caller, *, is_numbered: bool = True) -> o.Outcome:
+    async def commit_request(
+        self, build: Build, caller: Caller, *, is_numbered: bool = True, within_ms: int = 0
+    ) -> o.Outcome:
         """Works like commit(), for a command that needs a request ID.
 
         A numbered request identifies this port as its client. The cluster then waits for the holder when an operator
-        stops it, and takes a release as its confirmation.
+        stops it, and takes a release as its confirmation. With `within_ms`, the cluster refuses a numbered request that
+        reaches the log later than that.
         """
         call, clock_ms = self.new_call(), self._admission.clock_ms
         if not is_numbered:
             return await self.commit(build(call, generate_request(call, caller.identity, clock_ms)), caller)
         self._unanswered[call.number] = None
         key = c.Key(caller.identity, c.CLIENT_ID + self._client + call.number.to_bytes(8))
-        request = c.Request(key, GENERATED_DIGEST, clock_ms + NOT_AFTER_MS, c.Answered(next(iter(self._unanswered))))
+        digest, answered = _NOT_RETRIED if within_ms else GENERATED_DIGEST, c.Answered(next(iter(self._unanswered)))
+        request = c.Request(key, digest, clock_ms + (within_ms or NOT_AFTER_MS), answered)
         try:
             return await self.commit(build(call, request), caller)
         except Refused as refused:

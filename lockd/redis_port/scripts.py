@@ -22,14 +22,14 @@ DIGESTS: Mapping[str, RedisOperation] = {
     # node-redlock 4.1
     "e5a322e2634ef59a516e8ea150cb085afafee684": "acquire",
     "517e7ed95f00c0c4a209c6a7afcc6ab797d30b85": "release",
-    "1d48b4c6fea2cdadc46b3346de5c2eaf121c7bb3": "set_again",
+    "1d48b4c6fea2cdadc46b3346de5c2eaf121c7bb3": "extend_all",
     # node-redlock 4.2, which has the same acquire
     "0f0f23b9048b36752b5be114f357ba083449f908": "release",
-    "ce46f80993d5dac20dd066eb301a4e37994bdbed": "set_again",
+    "ce46f80993d5dac20dd066eb301a4e37994bdbed": "extend_all",
     # node-redlock 5.0.0-beta.1 and beta.2
     "96da70f7716f27d278a5218544df37fd8b0a5e4c": "acquire",
     "e4612211c9f8f51c257e26e056b0a654b3187242": "release",
-    "aed6f382e410db8ba7926d4e5e9aab410bf2a78a": "set_again",
+    "aed6f382e410db8ba7926d4e5e9aab410bf2a78a": "extend_all",
     # redis-semaphore's Mutex: its release in 4.1 to 5.8, and its refresh in 4.1 to 5.0 and in 5.5 to 5.8
     "7157921a7cc7cfba979acf6d63f073151df17d12": "release",
     "15c8f9866a66624fdde522d8ee86a463c6a7b821": "extend_or_acquire",
@@ -41,8 +41,9 @@ DIGESTS: Mapping[str, RedisOperation] = {
     # redsync 4.12 to 4.14, which also have the previous script
     "e950836ed1e694540c503ef9972b8de518044d3b": "release_or_report_missing",
     "b6b55c439e02c6f52ffb8be7ec8c0d0ac816ea79": "extend_or_acquire",
-    # Laravel 5.8 to 12
+    # Laravel 5.8 to 13, and the refresh of later releases of 13
     "647c65a442733a1aa440f99908d249d13b4d6c4a": "release",
+    "d5f94f1848f0c54fff99d99dbc4d54184a157c02": "extend_seconds",
     # ShedLock 6.7 to 7.9, with safeUpdate
     "194f3902b2dd08557818d09fc2e7682d91480e53": "release",
     "67256370c2d1c87e2250898075542b1a7fa5b917": "extend",
@@ -93,8 +94,16 @@ async def _extend(locks: Locks, call: Call) -> int:
     return int(await locks.expire(call.target, call.value, integer(call.rest[0])))
 
 
-async def _set_again(locks: Locks, call: Call) -> int:
+async def _extend_all(locks: Locks, call: Call) -> int:
     return call.key_count * await locks.expire(call.target, call.value, positive_ttl(call.rest[0]))
+
+
+async def _extend_seconds(locks: Locks, call: Call) -> int:
+    if (seconds := integer(call.rest[0])) > 0:
+        return int(await locks.expire(call.target, call.value, 1000 * seconds))
+    if await locks.has_value(call.target, call.value, needs_expiry=True):
+        raise RedisError("lockd cannot remove the TTL of a held lock")
+    return int(await locks.has_value(call.target, call.value))
 
 
 async def _extend_if_positive(locks: Locks, call: Call) -> int:
@@ -127,7 +136,8 @@ OPERATIONS: Mapping[RedisOperation, Operation] = {
     "extend": Operation(_extend, 2),
     "extend_if_positive": Operation(_extend_if_positive, 2),
     "extend_or_acquire": Operation(_extend_or_acquire, 2),
-    "set_again": Operation(_set_again, 2, takes_sets=True),
+    "extend_all": Operation(_extend_all, 2, takes_sets=True),
+    "extend_seconds": Operation(_extend_seconds, 2),
     "add_or_extend": Operation(_add_or_extend, 3),
     "add_or_extend_if_positive": Operation(_add_or_extend_if_positive, 3),
 }

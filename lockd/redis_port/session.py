@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from lockd.access.authentication import Certificate
 from lockd.access.caller import Caller
+from lockd.redis_port.arrivals import Arrival
 from lockd.redis_port.resp import Reply
 
 
@@ -30,6 +31,8 @@ class Session:
     in_transaction: bool = False
     is_ending: bool = False
     """True if the connection accepts no more commands, and closes after its last reply."""
+    arrival: Arrival = Arrival()  # noqa: RUF009  # it is immutable
+    """When the connection's latest input arrived."""
     newest_token: int = 0
     """The fencing token of the latest lock that was granted on this connection."""
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 import yaml
 
-from lockd.config import cluster_file, security
+from lockd.config import cluster_file, redis, security
 from lockd.config.cluster_file import parse
 from lockd.config.validate import RANGES
 from lockd_client._config import settings
@@ -32,6 +32,7 @@ def test_documented_configuration_fields_match_the_code() -> None:
     numbers = {name for name in RANGES if "." not in name}
     nodes, top = set(cluster_file._NODE_FIELDS), set(cluster_file._FIELDS) - numbers - {"nodes", "limits", "history"}
     sections = {f"tls.{name}" for name in security._TLS_FIELDS} | {f"auth.{name}" for name in security._AUTH_FIELDS}
+    sections |= {f"redis.{name}" for name in redis._FIELDS}
     documented = {row[0].strip("`") for row in rows()}
     expected = nodes | top | sections | set(security._TOKEN_FIELDS) | set(RANGES) | set(settings._FIELDS)
     assert {name for name in documented if name.islower()} == expected

@@ -32,8 +32,14 @@ def test_grpc_and_http_connection_limits_together_fit_a_low_open_file_limit(limi
     with capture_logs() as said:
         assert connection_limits(10_000, serves_http=serves_http) == (allowed - http, http, 0)
     assert limits["set"] is None
-    assert (said[0]["connections"], said[0]["http_connections"]) == (allowed - http, http, 0)
+    assert (said[0]["connections"], said[0]["http_connections"]) == (allowed - http, http)
     assert said[0]["open_files_max"] == hard
+
+
+def test_redis_port_gets_a_third_of_scarce_file_descriptors(limits):
+    assert connection_limits(10_000, serves_http=True, serves_redis=True) == (10_000, 10_000, 10_000)
+    limits.update(soft=1_024, hard=3_000 + RESERVE)
+    assert connection_limits(10_000, serves_http=True, serves_redis=True) == (1_500, 500, 1_000)
 
 
 def test_http_connection_limit_is_lowered_before_the_grpc_limit_if_file_descriptors_are_scarce(limits):

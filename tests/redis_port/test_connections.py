@@ -1,0 +1,232 @@
+"""Tests the connections of the Redis port: handshakes, access, pipelining, limits, discovery and shutdown."""
+
+import asyncio
+import hashlib
+import socket
+
+import pytest
+
+from lockd.config import Auth, DeclaredToken
+from lockd.raft.replica import Replica
+from lockd.redis_port import listener, sentinel
+from lockd.redis_port.connection import LOGIN_BYTES_MAX, PIPELINE_MAX, STALL_S
+from lockd_client.proto import lockd_pb2 as pb
+from tests.redis_port.raw_client import connected, packed, script, serving
+from tests.support.eventually import async_eventually
+
+
+def token(name, role, *prefixes):
+    return DeclaredToken(name=name, role=role, prefixes=prefixes, sha256=hashlib.sha256(name.encode()).digest())
+
+
+AUTH = Auth(tokens=(token("ann", "lock"), token("bob", "lock"), token("ci", "lock", "ci/"), token("viewer", "read")))
+
+
+@pytest.fixture(autouse=True)
+def manual_checks(monkeypatch):
+    """Stops the listener from counting real seconds, so that only pass_seconds() does."""
+    monkeypatch.setattr(listener, "CHECK_S", 3600)
+
+
+def pass_seconds(node, seconds):
+    for _ in range(seconds):
+        node.daemon.redis.check()
+
+
+async def assert_closed(client):
+    with pytest.raises(EOFError):
+        await client.read()
+
+
+async def test_hello_switches_the_protocol_and_client_list_shows_only_the_caller():
+    async with serving() as (node, redis), connected(node.daemon.redis_port) as other:
+        assert await other("CLIENT", "SETNAME", "other") == "+OK"
+        assert (await redis("HELLO", 4)).startswith("-NOPROTO")
+        assert (await redis("HELLO", 3, "SETNAME", "me"))[b"proto"] == 3
+        (line,) = (await redis("CLIENT", "LIST")).splitlines()
+        assert b" name=me db=0 resp=3" in line
+        assert await redis("INFO", "replication") == b"# Replication\r\nrole:master\r\nconnected_slaves:0\r\n"
+        redis.writer.write(b"PING\r\nQUIT\r\nPING\r\n")
+        assert [await redis.read(), await redis.read()] == ["+PONG", "+OK"]
+        await assert_closed(redis)
+
+
+async def test_commands_of_a_transaction_do_not_run():
+    async with serving() as (_, redis):
+        replies = [await redis(*command) for command in (["MULTI"], ["SETNX", "k", "v"], ["EXEC"], ["GET", "k"])]
+        assert [reply and reply.split()[0] for reply in replies] == ["+OK", "-ERR", "-EXECABORT", None]
+
+
+async def test_nothing_is_served_before_authentication():
+    async with serving(auth=AUTH) as (_, redis):
+        for command in ("PING",), ("HELLO", 3), ("SETNX", "k", "v"), ("SENTINEL", "MASTERS"), ("INFO",):
+            assert (await redis(*command)).startswith("-NOAUTH")
+        for command in ("AUTH", "wrong"), ("AUTH", ""), ("AUTH", b"\xff"), ("HELLO", 3, "AUTH", "ann", "wrong"):
+            assert (await redis(*command)).startswith("-WRONGPASS")
+        assert f"the limit is {LOGIN_BYTES_MAX}" in await redis("AUTH", "x" * LOGIN_BYTES_MAX)
+        await assert_closed(redis)
+
+
+async def test_commands_pipelined_behind_auth_run_as_its_identity():
+    async with serving(auth=AUTH) as (node, redis):
+        redis.writer.write(packed("HELLO", 3, "AUTH", "default", "ann") + packed("SETNX", "k", "v"))
+        assert [(await redis.read())[b"role"], await redis.read()] == [b"master", 1]
+        assert [hold.key.caller for hold in node.replica.state.holds.values()] == ["ann"]
+
+
+async def test_another_identity_cannot_use_a_value_that_it_has_read():
+    async with serving(auth=AUTH) as (node, ann), connected(node.daemon.redis_port, "bob") as bob:
+        await ann("AUTH", "ann")
+        await ann("SET", "k", "secret", "NX", "EX", 600)
+        value = await bob("GET", "k")
+        for command in script("release", "k", value), script("extend", "k", value, 0):
+            assert await bob(*command) == "-NOPERM 'k' is held by another identity"
+        assert await ann(*script("release", "k", value)) == 1
+
+
+@pytest.mark.parametrize("password", ["ci", "viewer"])
+async def test_roles_and_prefixes_apply_also_to_polls_of_a_held_lock(password):
+    async with serving(auth=AUTH) as (node, ann), connected(node.daemon.redis_port, password) as other:
+        await ann("AUTH", "ann")
+        await ann("SETNX", "held", "v")
+        for command in ("SETNX", "held", "w"), ("SETNX", "free", "w"), script("release", "held", "w"):
+            assert (await other(*command)).startswith("-NOPERM")
+
+
+async def test_connection_is_closed_when_its_token_is_revoked():
+    async with serving(auth=AUTH) as (node, redis):
+        await redis("AUTH", "ann")
+        node.authority.declare(Auth())
+        assert (await redis("SETNX", "k", "v")).startswith("-NOAUTH")
+        pass_seconds(node, 1)
+        await assert_closed(redis)
+
+
+async def test_redis_locks_and_other_locks_exclude_each_other():
+    async with serving() as (node, redis):
+        await redis("SETNX", "redis", "v")
+        assert not (await node.lock("redis")).acquired
+        await node.lock("shared", mode=pb.SHARED, owner="reader")
+        await node.lock("frozen/", mode=pb.EXCLUSIVE_TREE)
+        assert [await redis("SETNX", name, "v") for name in ("shared", "frozen/a")] == [0, 0]
+        assert b"held by 'reader'" in await redis("GET", "shared")
+
+
+async def test_holder_of_a_lock_that_is_being_broken_cannot_extend_but_can_release():
+    async with serving() as (node, redis):
+        await redis("SET", "k", "v", "NX", "EX", 600)
+        (holder,) = (await node.get("k")).holders
+        await node.unlock(token=holder.token, force=True, stop_ms=600_000)
+        assert await redis("GET", "k") not in (b"v", None)
+        assert await redis(*script("extend", "k", "v", 600_000)) == 0
+        assert await redis(*script("release", "k", "v")) == 1
+
+
+async def test_long_pipeline_is_answered_in_order_shares_entries_and_leaves_few_records():
+    count = 4 * PIPELINE_MAX
+    async with serving() as (node, redis):
+        before = node.replica.journal.last
+        for index in range(count):
+            redis.send("SET", index, "v", "NX", "EX", 600)
+            redis.send("ECHO", index)
+            redis.send(*script("release", str(index), "v"))
+        for index in range(count):
+            assert [await redis.read() for _ in range(3)] == ["+OK", b"%d" % index, 1]
+        assert node.replica.journal.last - before < count
+        assert len(node.replica.state.records) <= PIPELINE_MAX
+        assert node.daemon.services.http_context.calls.counts()["Redis.SET", "OK"] == count
+
+
+async def test_set_that_has_not_been_sent_is_dropped_when_its_client_disconnects(monkeypatch):
+    async with serving() as (node, redis):
+        with monkeypatch.context() as leaderless:
+            leaderless.setattr(Replica, "_send_calls", lambda *_: None)
+            redis.send("SETNX", "k", "v")
+            await async_eventually(lambda: node.admission.caller_limits.in_flight)
+            redis.writer.close()
+            await async_eventually(lambda: not node.daemon.redis.connections)
+        assert not node.admission.caller_limits.in_flight
+        assert not (await node.get("k")).holders
+
+
+async def test_incomplete_command_times_out_but_an_idle_connection_stays_open():
+    async with serving() as (node, idle), connected(node.daemon.redis_port) as stalled:
+        stalled.writer.write(packed("PING") + b"*2\r\n$3\r\nGET\r\n$100\r\nk")
+        assert [await stalled.read(), await idle("PING")] == ["+PONG", "+PONG"]
+        pass_seconds(node, STALL_S + 1)
+        await assert_closed(stalled)
+        assert await idle("PING") == "+PONG"
+
+
+async def test_connection_that_does_not_authenticate_times_out():
+    async with serving(auth=AUTH) as (node, redis):
+        for _ in range(STALL_S + 1):
+            await redis("PING")
+            pass_seconds(node, 1)
+        await assert_closed(redis)
+
+
+async def test_client_that_does_not_read_is_not_served_further_and_is_disconnected():
+    async with serving() as (node, redis), connected(node.daemon.redis_port) as other:
+        redis.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        redis.writer.write(packed("ECHO", "x" * 60_000) * 400)
+        await async_eventually(lambda: node.unsent._bytes)
+        assert sum(node.unsent._bytes.values()) < 200_000
+        assert await other("PING") == "+PONG"
+
+        def is_disconnected():
+            pass_seconds(node, STALL_S + 1)
+            return len(node.daemon.redis.connections) == 1
+
+        await async_eventually(is_disconnected)
+        assert not node.unsent._bytes
+
+
+async def test_new_connection_at_the_limit_replaces_only_an_idle_one():
+    async with serving(connections_max=2) as (node, idle), connected(node.daemon.redis_port) as busy:
+        assert [await idle("PING"), await busy("PING")] == ["+PONG", "+PONG"]
+        async with connected(node.daemon.redis_port) as refused:
+            await assert_closed(refused)
+        pass_seconds(node, listener.IDLE_GRACE_S)
+        await busy("PING")
+        async with connected(node.daemon.redis_port) as admitted:
+            assert [await admitted("PING"), await busy("PING")] == ["+PONG", "+PONG"]
+        await assert_closed(idle)
+
+
+async def test_node_names_itself_as_the_master():
+    async with serving() as (node, redis):
+        address = [b"127.0.0.1", b"%d" % node.daemon.redis_port]
+        assert await redis("SENTINEL", "get-master-addr-by-name", "anything") == address
+        assert [master[:2] for master in await redis("SENTINEL", "masters")] == [
+            [b"name", b"mymaster"],
+            [b"name", b"lockd"],
+        ]
+        assert [await redis("SENTINEL", "sentinels", "any"), await redis("ROLE")] == [[], [b"master", 0, []]]
+        assert "not supported" in await redis("SUBSCRIBE", "news")
+        assert await redis("SUBSCRIBE", "+switch-master") == [b"subscribe", b"+switch-master", 1]
+        assert await redis("PING") == [b"pong", b""]
+
+
+async def test_node_without_a_leader_sends_its_clients_elsewhere(monkeypatch):
+    monkeypatch.setattr(sentinel, "ELECTION_WAIT_S", 0)
+    async with serving(leads=False, default_deadline_ms=100) as (_, redis):
+        assert "cannot reach a leader" in await redis("SENTINEL", "get-master-addr-by-name", "any")
+        assert (await redis("SETNX", "k", "v")).startswith("-READONLY")
+        await assert_closed(redis)
+
+
+async def test_draining_node_answers_the_commands_in_flight_and_closes_its_connections(monkeypatch):
+    async with serving() as (node, redis), connected(node.daemon.redis_port) as idle:
+        await idle("PING")
+        with monkeypatch.context() as slow:
+            slow.setattr(Replica, "_send_calls", lambda *_: None)
+            redis.send("SETNX", "k", "v")
+            await async_eventually(lambda: node.admission.caller_limits.in_flight)
+            await node.daemon.redis.drain()
+            await assert_closed(idle)
+            assert node.daemon.redis.is_busy
+        assert await redis.read() == 1
+        await assert_closed(redis)
+        with pytest.raises(ConnectionRefusedError):
+            await asyncio.open_connection("127.0.0.1", node.daemon.redis_port)
