@@ -118,6 +118,10 @@ holders: $(STAMP)  ## check each kind of holder under each failure for overlap a
 one-build: $(STAMP)  ## check that 2,000 callers get one build while builders and the leader die; ARGS: --callers N
 	@$(BIN)/python -m tests.integration.one_build $(ARGS)
 
+.PHONY: redis-clients
+redis-clients: $(STAMP)  ## check Redis lock libraries against Redis, in failovers and in crowds; ARGS: --part NAME --seed N
+	@$(BIN)/python -m tests.redis_clients.run $(ARGS)
+
 .PHONY: kills
 kills: $(STAMP)  ## run handovers while services, workers, RabbitMQ and lockd's leader are killed 100 times; ARGS: --kills N --seed N
 	@$(BIN)/python -m tests.workflows.trial.run $(ARGS)
@@ -161,7 +165,7 @@ mutants: $(STAMP)  ## disable each defence in turn, and check that the simulator
 	@$(BIN)/python -m tests.simulation.members --hunt --seeds 1000
 
 .PHONY: fuzz
-fuzz: $(STAMP)  ## send bad input to each interface for ten minutes; ARGS: --surface rpc|peers|disk|connections --seconds N --seed N
+fuzz: $(STAMP)  ## send bad input to each interface for ten minutes; ARGS: --surface rpc|redis|peers|disk|connections --seconds N --seed N
 	@$(BIN)/python -m tests.fuzz.run $(ARGS)
 
 .PHONY: bench
@@ -171,7 +175,7 @@ bench: $(STAMP)  ## measure one lock, fail-over, and what HTTP costs, about two 
 	@$(BIN)/python -m bench.beside --rounds 14
 
 .PHONY: compare
-compare: $(STAMP)  ## compare with etcd and Redis, and write docs/performance.md, under ten minutes; ARGS: --part, --rounds
+compare: $(STAMP)  ## compare with etcd and Redis, and write docs/performance.md, about ten minutes; ARGS: --part, --rounds
 	@$(BIN)/python -m bench.compare $(ARGS)
 
 .PHONY: bench-deployments

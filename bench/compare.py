@@ -4,8 +4,9 @@ It starts three lockd nodes, three etcd nodes and one Redis server on loopback. 
 respond. Tasks in this process lock and unlock as fast as they can. The services are measured in short alternating
 rounds, so background load affects them equally: ratios are comparable between runs, but rates are not.
 
-The parts are own (uncontended locks), tls (the same with TLS), one (a contended lock), kills (failover), leader (a CPU
-profile), held (100,000 locks) and million (1,000,000 locks). By default, all but the last run, in under ten minutes.
+The parts are own (uncontended locks), tls (the same with TLS), redis (the same through lockd's Redis port), one (a
+contended lock), kills (failover), leader (a CPU profile), held (100,000 locks) and million (1,000,000 locks). By
+default, all but the last run, in about ten minutes.
 """
 
 import argparse
@@ -25,15 +26,17 @@ from bench.etcd import Etcd
 from bench.figures import load, machine, table, with_range
 from bench.gaps import longest_gaps
 from bench.loops import NameOf, Rows, in_rounds, one_name, overtaken, own_names
-from bench.services import EtcdService, Lockd, Redis, Service
+from bench.services import EtcdService, Lockd, LockdRedisPort, Redis, Service
 from bench.shares import leaders_shares
+from tests.redis_clients.nodes import running_with_redis
 from tests.support.cluster import ROOT, Cluster, running
 
 MANUAL = ROOT / "docs" / "performance.md"
 DETAILS = ROOT / "bench" / "README.md"
-IN_THE_MANUAL = ("own", "kills", "held")
-PARTS = ("own", "tls", "one", "kills", "leader", "held", "million")
+IN_THE_MANUAL = ("own", "redis", "kills", "held")
+PARTS = ("own", "tls", "redis", "one", "kills", "leader", "held", "million")
 TASKS = (1, 16, 64, 256)
+REDIS_TASKS = (1, 64, 256)
 CONTENDERS = (2, 4, 16, 64)
 NEEDED = ("etcd", "redis-server")
 SESSIONS = 10_000
@@ -106,6 +109,18 @@ async def only_rates(services: Sequence[Service], plan: Plan) -> str:
     return rates(rows, services, tasks)
 
 
+async def redis_port(ours: Sequence[Service], etcd: Service, redis: Service, plan: Plan) -> str:
+    """Returns a table of throughput, with the ratios of each of `ours` to etcd and to Redis."""
+    rows, tasks = await plan.rows([*ours, etcd, redis], REDIS_TASKS, own_names)
+    lines = []
+    for service in (*ours, etcd, redis):
+        lines.append([service.title, *(with_range(rows[service.title, count].rates) for count in tasks)])
+        for label, other in (("× etcd", etcd), ("× Redis", redis)) if service in ours else ():
+            ratios = (rows[service.title, count].ratios_to(rows[other.title, count]) for count in tasks)
+            lines.append([label, *(with_range(each, digits=2) if each else "" for each in ratios)])
+    return table(["tasks", *map(str, tasks)], lines)
+
+
 async def one(services: Sequence[Service], plan: Plan) -> str:
     rows, tasks = await plan.rows(services, CONTENDERS, one_name)
     order = [
@@ -148,6 +163,14 @@ def measured(folder: Path, parts: Sequence[str], plan: Plan) -> Iterator[tuple[s
     if "tls" in parts:
         with running(folder / "lockd-tls", tls="none") as cluster, Etcd(folder / "etcd-tls", is_secured=True) as etcd:
             yield "tls", uvloop.run(only_rates([*lockds(cluster), EtcdService(etcd)], plan))
+    if "redis" in parts:
+        with (
+            running_with_redis(folder / "lockd-port") as cluster,
+            Etcd(folder / "etcd-port") as etcd,
+            Redis(folder / "redis-port") as redis,
+        ):
+            ours = [LockdRedisPort(cluster, only_leader=only_leader) for only_leader in (True, False)]
+            yield "redis", uvloop.run(redis_port(ours, EtcdService(etcd), redis, plan))
     if "leader" in parts:
         yield "leader", uvloop.run(leaders_shares(folder / "leader", SHARES_S))
     for part, locks, ttl_s, rows_max in (("held", 100_000, 60, HELD_ROWS), ("million", 1_000_000, 120, None)):

@@ -4,7 +4,7 @@ import asyncio
 import os
 import subprocess
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from types import TracebackType
@@ -18,6 +18,7 @@ from bench.etcd import Etcd, EtcdClient
 from lockd_client import AsyncLockdClient, LockLost
 from lockd_client.aio_locks import AsyncLock, AsyncSession
 from lockd_client.proto import lockd_pb2, lockd_pb2_grpc
+from tests.redis_clients.nodes import RedisCluster
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 from tests.support.ports import free_port, is_free
@@ -200,6 +201,29 @@ class RedisLocker:
         await self._lock.release()
 
 
+@asynccontextmanager
+async def redis_lockers(count: int, ports: Sequence[int]) -> AsyncIterator[list[RedisLocker]]:
+    lockers = [RedisLocker(ports[number % len(ports)]) for number in range(count)]
+    await in_batches([locker.connection.initialize() for locker in lockers])
+    yield lockers
+    await in_batches([locker.connection.aclose() for locker in lockers])
+
+
+class LockdRedisPort(Service):
+    """The Redis port of a lockd cluster. Its clients spread over all nodes, unless `only_leader` is set."""
+
+    def __init__(self, cluster: RedisCluster, *, only_leader: bool) -> None:
+        self.title = f"lockd's Redis port, {'on the leader' if only_leader else 'on all nodes'}"
+        self._cluster, self._only_leader = cluster, only_leader
+
+    def lockers(self, count: int) -> Any:
+        ids = [self._cluster.wait_for_leader()] if self._only_leader else self._cluster.nodes
+        return redis_lockers(count, [self._cluster.redis_ports[id] for id in ids])
+
+    def pids(self) -> Mapping[str, int]:
+        return Lockd(self._cluster, is_shared=False).pids()
+
+
 class Redis(Service):
     """A single Redis server that syncs every write to disk."""
 
@@ -228,11 +252,8 @@ class Redis(Service):
         self._process.kill()
         self._process.wait()
 
-    @asynccontextmanager
-    async def lockers(self, count: int) -> AsyncIterator[list[RedisLocker]]:
-        lockers = [RedisLocker(self._port) for _ in range(count)]
-        yield lockers
-        await in_batches([locker.connection.aclose() for locker in lockers])
+    def lockers(self, count: int) -> Any:
+        return redis_lockers(count, [self._port])
 
     def pids(self) -> Mapping[str, int]:
         return {"redis": self._process.pid}

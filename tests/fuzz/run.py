@@ -17,8 +17,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from tests.fuzz import connections, disk, peers, rpc
+from tests.fuzz import connections, disk, peers, resp, rpc
 from tests.fuzz.watching import GROWTH_MAX, Findings, Memory, Sentinel, Target, check_end
+from tests.redis_clients.nodes import WITH_PLAIN_DELETES, running_with_redis
 from tests.support.cluster import Cluster, running
 
 LIMITS = {"records_per_caller_max": 10_000_000, "sessions_per_caller_max": 1_000_000}
@@ -63,6 +64,25 @@ def _target(cluster: Cluster, token: str) -> Target:
     if not cluster.settings.get("tls"):
         return Target(endpoint)
     return Target(endpoint, cluster.secured.secret(token), cluster.secured.authority.ca)
+
+
+def run_redis(findings: Findings, seconds: float, folder: Path, steps: list[dict[str, object]] | None = None) -> str:
+    """Fuzzes the Redis port, with every optional command allowed."""
+    settings = {"limits": LIMITS, "compact_entries": 2_000, **WITH_PLAIN_DELETES}
+    with running_with_redis(folder, 1, settings=settings) as cluster:
+        sentinel = Sentinel(Target(cluster.nodes[1].endpoint), findings)
+        memory = Memory(cluster.nodes[1].pid)
+        try:
+            with sentinel.load():
+                summary = resp.fuzz(cluster.redis_ports[1], findings, seconds, steps)
+        finally:
+            memory.stop()
+        if cluster.nodes[1].is_running:
+            sentinel.check_held()
+        sentinel.close()
+        check_memory(memory, findings)
+        check_end(cluster, [1], findings)
+        return f"{summary}; {describe_sentinel(sentinel)}; {memory}"
 
 
 def run_disk(findings: Findings, seconds: float, folder: Path, steps: list[dict[str, object]] | None = None) -> str:
@@ -125,6 +145,7 @@ def describe_sentinel(sentinel: Sentinel) -> str:
 
 SURFACES: dict[str, Callable[..., str]] = {
     "rpc": run_rpc,
+    "redis": run_redis,
     "peers": run_peers,
     "disk": run_disk,
     "connections": run_connections,

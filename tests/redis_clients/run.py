@@ -1,0 +1,70 @@
+"""Checks the Redis port with unchanged lock libraries, at full size. It takes about ten minutes.
+
+The parts are sequences (random calls, compared with a real Redis), contention (20 Redis clients and five `lockd run`
+loops while leaders fail), pollers (200 of them on a held lock) and connections (2,000 to one node).
+"""
+
+import argparse
+import os
+import random
+import tempfile
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from tests.adapters.peers import redis_server
+from tests.redis_clients import crowds
+from tests.redis_clients.contention import trial
+from tests.redis_clients.libraries import LIBRARIES
+from tests.redis_clients.nodes import WITH_PLAIN_DELETES, running_with_redis
+from tests.redis_clients.sequences import Comparison
+
+SEQUENCES, STEPS = 5, 200
+
+
+def sequences(folder: Path, seed: int) -> Iterator[str]:
+    """Sends the calls to a follower. The short tests use a single node."""
+    with running_with_redis(folder, settings=WITH_PLAIN_DELETES) as cluster, redis_server() as real:
+        port = cluster.redis_ports[cluster.others(cluster.wait_for_leader())[0]]
+        for name, library in LIBRARIES.items():
+            with cluster.client() as client, Comparison(library, real.port, port, client) as comparison:
+                for number in range(SEQUENCES):
+                    comparison.run(f"{name}/{seed}/{number}", STEPS, with_expiry=number == 0)
+            assert comparison.never_succeeded() == set()
+            yield f"{name}: the same answers to {comparison.answers.total()} calls"
+
+
+def contention(folder: Path, seed: int) -> Iterator[str]:
+    yield trial(folder, seed, clients=20, loops=5, locks=5, faults=10, calm_s=1.0)
+
+
+def pollers(folder: Path, _seed: int) -> Iterator[str]:
+    with running_with_redis(folder) as cluster:
+        yield crowds.polls_write_nothing(cluster, 200, 10.0)
+        yield crowds.polls_cost_no_lease(cluster, 200, 30.0)
+
+
+def connections(folder: Path, _seed: int) -> Iterator[str]:
+    yield crowds.connections(folder / "default", 2_000)
+    yield "connections_max 500: " + crowds.connections(folder / "limit", 2_000, limits={"connections_max": 500})
+    yield "1,024 open files: " + crowds.connections(folder / "files", 2_000, files_max=1_024)
+
+
+PARTS: dict[str, Callable[[Path, int], Iterator[str]]] = {
+    part.__name__: part for part in (sequences, contention, pollers, connections)
+}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--part", choices=[*PARTS], action="append", help="may be repeated; default: all")
+    parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))
+    options = parser.parse_args()
+    print(f"seed {options.seed}", flush=True)
+    for part in options.part or PARTS:
+        with tempfile.TemporaryDirectory(prefix="lockd-redis-") as folder:
+            for line in PARTS[part](Path(folder), options.seed):
+                print(f"{part}: {line} (load {os.getloadavg()[0]:.1f})", flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,28 @@
+"""Runs the contention trial and the crowds of `make redis-clients` at a small size."""
+
+import pytest
+
+from tests.redis_clients import crowds
+from tests.redis_clients.contention import trial
+from tests.redis_clients.observer import Hold, overlaps
+
+
+def test_observer_finds_each_hold_that_begins_during_another_of_the_same_lock():
+    long, first, second = Hold("a", "long", 0, 10), Hold("a", "first", 1, 2), Hold("a", "second", 3, 4)
+    harmless = [Hold("a", "next", 10, 11), Hold("b", "other", 1, 2), Hold("a", "answered after its TTL", 6, 5)]
+    assert overlaps([second, *harmless, first, long]) == [(long, first), (long, second)]
+
+
+@pytest.mark.external
+def test_clients_find_the_next_node_through_sentinel_and_never_share_a_lock(tmp_path):
+    assert "no overlap" in trial(tmp_path, seed=1, clients=3, loops=1, locks=3, faults=2)
+
+
+@pytest.mark.slow
+def test_pollers_write_no_log_entries(cluster):
+    assert "no log entry" in crowds.polls_write_nothing(cluster, 20, seconds=0.0)
+
+
+@pytest.mark.slow
+def test_connections_beyond_the_limit_are_turned_away(tmp_path):
+    assert crowds.connections(tmp_path, 100, limits={"connections_max": 50}).startswith("50 of 100")
