@@ -12,6 +12,7 @@ from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
+from lockd.redis_port.scripts import DIGESTS
 from tests.fuzz.watching import Findings
 
 HOST = "127.0.0.1"
@@ -44,7 +45,8 @@ FORMS = (
     *("HELLO 3 AUTH value value", "AUTH value", "SELECT number", "PING value", "INFO value", "ROLE", "CLIENT LIST"),
     *("CLIENT SETNAME key", "CLIENT GETNAME", "CLIENT SETINFO LIB-NAME value", "word", "word word key"),
     *("SENTINEL GET-MASTER-ADDR-BY-NAME key", "SENTINEL SENTINELS key", "SENTINEL REPLICAS key"),
-    *("SENTINEL MASTERS", "SENTINEL MASTER key"),
+    *("SENTINEL MASTERS", "SENTINEL MASTER key", "SUBSCRIBE +switch-master", "UNSUBSCRIBE key", "PEXPIRE key number"),
+    *("EVALSHA digest 1 key 1", "EVALSHA digest 1 key 1 5000", "EVALSHA digest 1 key 1 number 0"),
 )
 """The commands to send. A word in lower case is replaced by a random one of that kind."""
 
@@ -53,7 +55,7 @@ KINDS: dict[str, Sequence[bytes]] = {
     "value": VALUES,
     "number": NUMBERS,
     "word": WORDS,
-    "digest": (b"0" * 40,),
+    "digest": (b"0" * 40, *(digest.encode() for digest in DIGESTS)),
 }
 FRAGMENTS = (
     *(b"\r\n", b"\r", b"\n", b"\x00", b"*", b"$", b"*0\r\n", b"*-1\r\n", b"$-1\r\n", b"$?\r\n", b"%1\r\n"),

@@ -12,7 +12,7 @@ from tests.support.ports import free_port
 
 HOST = "127.0.0.1"
 
-WITH_PLAIN_DELETES: dict[str, Any] = {"redis": {"allow_del": True}}
+UNCHECKED_WRITES: dict[str, Any] = {"redis": {"allow_unchecked_writes": True}}
 """The settings that allow the commands which do not compare a lock's value."""
 
 

@@ -15,7 +15,7 @@ from tests.adapters.peers import redis_server
 from tests.redis_clients import crowds
 from tests.redis_clients.contention import trial
 from tests.redis_clients.libraries import LIBRARIES
-from tests.redis_clients.nodes import WITH_PLAIN_DELETES, running_with_redis
+from tests.redis_clients.nodes import UNCHECKED_WRITES, running_with_redis
 from tests.redis_clients.sequences import Comparison
 
 SEQUENCES, STEPS = 5, 200
@@ -23,7 +23,7 @@ SEQUENCES, STEPS = 5, 200
 
 def sequences(folder: Path, seed: int) -> Iterator[str]:
     """Sends the calls to a follower. The short tests use a single node."""
-    with running_with_redis(folder, settings=WITH_PLAIN_DELETES) as cluster, redis_server() as real:
+    with running_with_redis(folder, settings=UNCHECKED_WRITES) as cluster, redis_server() as real:
         port = cluster.redis_ports[cluster.others(cluster.wait_for_leader())[0]]
         for name, library in LIBRARIES.items():
             with cluster.client() as client, Comparison(library, real.port, port, client) as comparison:
