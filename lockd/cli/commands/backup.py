@@ -46,9 +46,9 @@ def backup_command(file: str, allow_incomplete: bool, output: str, cluster: Clus
     """Save a consistent snapshot of the locks, waiters, sessions, run records and access tokens to FILE. The nodes keep
     serving. Requires the admin role.
 
-    The backup comes from the first node that can reach the leader. If none can, the backup may lack the latest changes.
-    It is still written, but the command prints a warning, keeps the previous FILE under another name, and exits with
-    75.
+    The backup comes from the first node that reaches the leader and whose state another node confirms. If there is
+    none, the backup may lack the latest changes. It is still written, but the command prints a warning, keeps the
+    previous FILE under another name, and exits with 75. A node whose state has diverged gives no backup.
 
     A regular file is replaced only once the new backup is verified and on disk. Symbolic links are followed. Pipes and
     devices are written to directly, and - means stdout.
@@ -67,8 +67,8 @@ def backup_command(file: str, allow_incomplete: bool, output: str, cluster: Clus
     kept = str(target.kept) if target.kept else None
     if not head.is_complete:
         warning = (
-            f"no node reached a leader, so the backup may lack the cluster's latest changes. It has the data of node "
-            f"{head.node}; {see('status')}."
+            "no node reached a leader and had its state confirmed, so the backup may lack the cluster's latest changes. "
+            f"It has the data of node {head.node}; {see('status')}."
         )
         print_stderr(f"lockd: warning: {warning}")
         if kept:
@@ -150,8 +150,9 @@ def restore_command(
     and session starts afresh. New fencing tokens are far higher than any that the old cluster can have issued.
 
     Locks acquired after the backup are not in it, so the new cluster grants nothing until their leases must have
-    expired. This grace period is the longest TTL that cluster.yml allows, which is one day by default. If you have
-    stopped all clients of the old cluster, skip it with --grace 0, or end it later with `lockd grace --end`.
+    expired. This grace period is the longest TTL that the old or the new cluster allows, which is one day by default.
+    If you have stopped all clients of the old cluster, skip it with --grace 0, or end it later with `lockd grace
+    --end`.
 
     \b
     Examples:
@@ -176,7 +177,7 @@ def restore_command(
         require_empty(config.data_dir)
         now_ms = int(time.time() * 1000)
         change = rebase_state(found.state, now_ms - found.header.taken_unix_ms, now_ms, keeps_tokens=not without_tokens)
-        safe_ms = max(config.limits.ttl_max_ms, change.longest_ttl_ms)
+        safe_ms = max(config.limits.ttl_max_ms, found.header.ttl_max_ms, change.longest_ttl_ms)
         grace_ms = _choose_grace_ms(safe_ms) if grace is None else round(grace * 1000)
         make_directory(config.data_dir, found, config.me.id, grace_ms)
     except ConfigError as error:
@@ -234,9 +235,9 @@ def _explain_grace(grace_ms: int, safe_ms: int) -> str:
         else f"That does not cover a lock with a longer TTL, which can be up to {duration(safe_ms / 1000)}."
     )
     return (
-        f"The new cluster grants nothing for {duration(grace_ms / 1000)} after this node starts, because locks that "
-        f"were acquired after the backup may still be in use. {limit} Once all their holders have been stopped, end "
-        "the wait with `lockd grace --end`."
+        f"The new cluster grants nothing for {duration(grace_ms / 1000)} after all its nodes have started, because "
+        f"locks that were acquired after the backup may still be in use. {limit} Once all their holders have been "
+        "stopped, end the wait with `lockd grace --end`."
     )
 
 
@@ -257,7 +258,7 @@ def _next_steps(found: "Backup", others: list[int], first_token: int, without_to
 
 def _summary(found: "Backup") -> str:
     head = found.header
-    missing = "" if head.is_complete else "; no leader was reachable, so the latest changes may be missing"
+    missing = "" if head.is_complete else "; the cluster could not confirm it, so the latest changes may be missing"
     return f"{_counts(head)}, as of {head.taken}, from node {head.node} of lockd {escaped(head.lockd)}{missing}"
 
 

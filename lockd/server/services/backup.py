@@ -34,10 +34,12 @@ T = TypeVar("T")
 
 
 class BackupService:
-    def __init__(self, replica: Replica, policy: AccessPolicy, addresses: Mapping[int, str], version: str) -> None:
+    def __init__(
+        self, replica: Replica, policy: AccessPolicy, addresses: Mapping[int, str], version: str, ttl_max_ms: int
+    ) -> None:
         """Creates the service. `addresses` maps node IDs to client addresses, and `version` is this lockd's release."""
         self._replica, self._policy = replica, policy
-        self._addresses, self._version = addresses, version
+        self._addresses, self._version, self._ttl_max_ms = addresses, version, ttl_max_ms
         self._slots = FairSlots("backups", BACKUPS_MAX)
 
     async def Backup(self, _message: pb.BackupRequest, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
@@ -57,9 +59,10 @@ class BackupService:
         is_complete = await self._catch_up()
         snapshot, now = await replica.state_view(), time()
         try:
-            check = StateCheck(replica, snapshot.index) if is_complete else None
-            if check:
+            check = StateCheck(replica, snapshot.index)
+            if is_complete:
                 await check.wait(CHECK_FIRST_S)
+                is_complete = check.may_pass
             self._require_trust()
             head = BackupHeader(
                 lockd=self._version,
@@ -69,6 +72,7 @@ class BackupService:
                 nodes={str(node): address for node, address in sorted(self._addresses.items())},
                 is_complete=is_complete,
                 index=snapshot.index,
+                ttl_max_ms=self._ttl_max_ms,
                 **await self._in_worker(partial(header_fields, snapshot.view)),
             )
             parts = encode_backup(head, snapshot.view)
@@ -76,7 +80,7 @@ class BackupService:
             while following := await self._in_worker(partial(next, parts, None)):
                 await send(_response(*part, head))
                 part = following
-            if check:
+            if is_complete:
                 await self._finish_check(check, head, send)
             self._require_trust()
             await send(_response(*part, head))
@@ -84,14 +88,15 @@ class BackupService:
             snapshot.view.close()
 
     async def _finish_check(self, check: StateCheck, head: BackupHeader, send: Send) -> None:
-        """Waits for the comparison, and keeps the stream alive meanwhile. Raises Refused if no peer answers."""
+        """Waits for the comparison, and keeps the stream alive meanwhile. Raises Refused unless it passes."""
         for _ in range(CHECK_LAST_S + head.records // CHECK_RECORDS_PER_S):
             await check.wait(1.0)
             if check.is_finished:
-                return
+                break
             await send(_response(b"", head.records, head))
-        if not check.is_compared:
-            message = f"node {head.node} could not compare its state with that of another node; run `lockd doctor`"
+        self._require_trust()
+        if not check.has_passed:
+            message = f"no other node has confirmed the state of node {head.node}; run `lockd doctor`"
             raise Refused(Reason.NO_LEADER, message)
 
     def _require_trust(self) -> None:
