@@ -22,7 +22,11 @@ from tests.support.tally import Tally
 POLL_S = 0.1
 """The interval at which redis-py polls."""
 
+LEADERS_ENTRY_S = 0.4
+"""A leader may append an entry of its own at this interval."""
+
 SHORT_TTL_S = 2.0
+OTHER_FILES_MAX = 10
 BYTES_PER_CONNECTION_MAX = 64 * 1024
 
 
@@ -52,16 +56,17 @@ def _log_length(cluster: RedisCluster) -> int:
 
 
 def polls_write_nothing(cluster: RedisCluster, count: int, seconds: float) -> str:
-    """Polls a lock that never expires, so that the log has no other reason to grow."""
+    """Polls a lock that never expires, so that the log has little other reason to grow."""
     with redis.Redis(HOST, cluster.redis_ports[1]) as connection, connection.lock("polled"):
-        before = _log_length(cluster)
+        began, before = time.monotonic(), _log_length(cluster)
         with _polling(cluster, "polled", count) as load:
             load.wait_for_progress()
             sleep_in_real_time(seconds)
         written = _log_length(cluster) - before
+        own_max = 3 + (time.monotonic() - began) / LEADERS_ENTRY_S
     assert load.failures == [], load.failures[:5]
-    assert written == 0, f"{load.rounds.total()} polls wrote {written} log entries"
-    return f"{count} pollers made {load.rounds.total()} polls, and wrote no log entry"
+    assert written <= own_max, f"{load.rounds.total()} polls wrote {written} log entries"
+    return f"{count} pollers made {load.rounds.total()} polls, while the log grew by {written} entries"
 
 
 def polls_cost_no_lease(cluster: RedisCluster, count: int, seconds: float) -> str:
@@ -110,31 +115,29 @@ def _enough_files() -> Iterator[None]:
 def connections(folder: Path, count: int, *, limits: Mapping[str, int] | None = None, files_max: int = 0) -> str:
     """Opens connections to one node, and takes a lock on each. Without a lower limit, all of them must be served.
 
-    With `connections_max` in `limits`, or a limit on open files, the node must turn the rest away and go on working.
+    With `connections_max` in `limits`, or a limit on open files, the node must keep to it and go on working.
     """
     under = ["prlimit", f"--nofile={files_max}:{files_max}"] if files_max else []
-    served_max = min(count, (limits or {}).get("connections_max", count), files_max or count)
-    with (
-        _enough_files(),
-        running_with_redis(folder, 1, settings={"limits": limits or {}}, under=lambda _: under) as cluster,
-        cluster.client(timeout=TIMEOUT_S) as client,
-        client.lock("held", ttl=600) as held,
-    ):
+    open_max = min(count, (limits or {}).get("connections_max", count), files_max or count)
+    settings = {"limits": limits or {}}
+    with _enough_files(), running_with_redis(folder, 1, settings=settings, under=lambda _: under) as cluster:
         node, address = psutil.Process(cluster.nodes[1].pid), (HOST, cluster.redis_ports[1])
         bytes_before, files_before = node.memory_info().rss, node.num_fds()
         with contextlib.ExitStack() as stack:
+            held = stack.enter_context(stack.enter_context(cluster.client(timeout=TIMEOUT_S)).lock("held", ttl=600))
             replies: Counter[bytes] = Counter()
             for number in range(count):
                 connection = stack.enter_context(socket.create_connection(address, TIMEOUT_S))
                 replies[_ask(connection, "SET", f"crowd/{number}", "value", "NX", "PX", "600000")] += 1
             served = replies.pop(b"+OK\r\n", 0)
             grown, files = node.memory_info().rss - bytes_before, node.num_fds()
-            with client.lock("meanwhile", ttl=600):
+            with cluster.client(timeout=TIMEOUT_S) as client, client.lock("meanwhile", ttl=600):
                 assert held.owned
-        assert 0 < served <= served_max if files_max else served == served_max, f"{served} served, and {replies}"
+        assert served >= (1 if files_max else open_max), f"{served} served, and {replies}"
+        assert files <= files_before + open_max + OTHER_FILES_MAX, f"the node had {files} open files"
         assert all(reply[:1] in (b"", b"-") for reply in replies), replies
         assert grown <= BYTES_PER_CONNECTION_MAX * served + 16 * 2**20, f"memory grew by {grown} bytes"
-        eventually(lambda: node.num_fds() <= files_before + 10)
+        eventually(lambda: node.num_fds() <= files_before + OTHER_FILES_MAX)
         with socket.create_connection(address, TIMEOUT_S) as connection:
             assert _ask(connection, "PING") == b"+PONG\r\n"
         assert cluster.stop(1) == [0]

@@ -28,7 +28,7 @@ def sequences(folder: Path, seed: int) -> Iterator[str]:
         for name, library in LIBRARIES.items():
             with cluster.client() as client, Comparison(library, real.port, port, client) as comparison:
                 for number in range(SEQUENCES):
-                    comparison.run(f"{name}/{seed}/{number}", STEPS, with_expiry=number == 0)
+                    comparison.run(seed * SEQUENCES + number, STEPS, with_expiry=number == 0)
             assert comparison.never_succeeded() == set()
             yield f"{name}: the same answers to {comparison.answers.total()} calls"
 

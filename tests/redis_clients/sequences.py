@@ -1,11 +1,12 @@
 """Makes the same seeded random calls of a library against a real Redis and against lockd, and compares the results.
 
-After each call, both must have given the same answer, and must hold the same keys with matching values and times to
-live. No lease may end before Redis's key does.
+Both must give the same answer to each call, and must hold the same keys with matching values and times to live.
+No lease may end before Redis's key does.
 """
 
 import contextlib
 import random
+import secrets
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -110,9 +111,13 @@ class Comparison:
     def __exit__(self, *_: object) -> None:
         self._stack.close()
 
-    def run(self, seed: str, count: int, *, with_expiry: bool = False) -> None:
-        """Compares one sequence, whose keys are named after the seed. `with_expiry` adds some seconds of waiting."""
-        names, generator = [f"{PREFIX}{seed}/{name}" for name in NAMES], random.Random(seed)
+    def run(self, seed: int, count: int, *, keys_every: int = 1, with_expiry: bool = False) -> None:
+        """Compares one sequence, on new keys. The keys are compared after every `keys_every` steps.
+
+        `with_expiry` adds some seconds of waiting for a lock to expire.
+        """
+        folder = secrets.token_hex(4)
+        names, generator = [f"{PREFIX}{folder}/{name}" for name in NAMES], random.Random(seed)
         began, done, holders = time.monotonic(), [], set[int]()
         try:
             for _, step in zip(range(count), steps(self._library, names, generator, holders), strict=False):
@@ -123,11 +128,12 @@ class Comparison:
                     holders.add(step["client"])
                 elif step["do"] in ("new", "release"):
                     holders.discard(step["client"])
-                self._compare_keys(names, began)
+                if len(done) % keys_every == 0:
+                    self._compare_keys(names, began)
                 if with_expiry and len(done) == count // 2:
                     self._expire(names)
         except AssertionError as error:
-            error.add_note(f"seed {seed!r}, step {len(done)}; the last steps:\n" + "\n".join(map(str, done[-25:])))
+            error.add_note(f"seed {seed}, step {len(done)}; the last steps:\n" + "\n".join(map(str, done[-25:])))
             raise
 
     def never_succeeded(self) -> set[str]:

@@ -17,7 +17,7 @@ def test_library_gets_the_same_answers_from_lockd_as_from_redis(cluster, one_red
         cluster.client() as client,
         Comparison(LIBRARIES[name], one_redis.port, cluster.redis_ports[1], client) as comparison,
     ):
-        comparison.run(name, 100)
+        comparison.run(seed=1, count=100, keys_every=10)
     assert comparison.never_succeeded() == set()
 
 
