@@ -159,7 +159,8 @@ class Admission:
         """
         if self._awaiting_version and not is_prepared:
             self._submit_enabled()
-        caller, limits, policy, caller_limits = batch[0].caller, self.limits, self.policy, self.caller_limits
+        caller, policy, caller_limits = batch[0].caller, self.policy, self.caller_limits
+        limits = caller.limits or self.limits
         version = self.replica.state.scalars.version or FIRST
         admitted: dict[int, P] = {}
         refused: list[tuple[P, Answer]] = []
@@ -301,7 +302,7 @@ class Admission:
     def check(self, command: c.Command, caller: Caller) -> None:
         """Raises Refused if the command is unauthorized or invalid, without submitting it."""
         self.policy.check(caller.credential, command)
-        rule_of(command).check(command, self.limits)
+        rule_of(command).check(command, caller.limits or self.limits)
 
     def read_stale(self, command: c.Command, caller: Caller) -> o.Outcome:
         """Answers a read from this node's applied state, without going through the log.

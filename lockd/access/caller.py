@@ -2,6 +2,8 @@
 
 from dataclasses import dataclass, field
 
+from lockd.config import Limits
+
 
 @dataclass(frozen=True, slots=True)
 class Caller:
@@ -14,6 +16,8 @@ class Caller:
     timeout_s: float | None = None
     identity: str = ""
     credential: str = ""
+    limits: Limits | None = None
+    """The limits on the fields of this caller's commands, if its front end needs others than the node's."""
     key: str = field(init=False)
     """The key under which per-caller limits count this call. Without an identity, each connection counts
     as a caller.

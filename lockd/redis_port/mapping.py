@@ -2,6 +2,7 @@
 
 import base64
 import re
+from dataclasses import replace
 
 from lockd.access.validation import check_name, invalid
 from lockd.config import Limits
@@ -54,12 +55,15 @@ def value_of(holder: Holder) -> bytes | None:
 
 
 def lease_ms(ttl_ms: int, limits: Limits) -> int:
-    """Returns the length of a lease that outlasts a TTL. Raises Refused if it would exceed the maximum."""
-    padded_ms = -(-ttl_ms * DRIFT_PERCENT // 100)
-    if padded_ms > limits.ttl_max_ms:
-        longest = f"{guaranteed_ms(limits.ttl_max_ms)} ms, which is limits.ttl_max_ms less 1 % for clock drift"
-        raise invalid("the TTL", f"is {ttl_ms} ms; the limit is {longest}", "ttl_max_ms")
-    return max(padded_ms, limits.ttl_min_ms)
+    """Returns the length of a lease that outlasts a TTL. Raises Refused if the TTL exceeds the maximum."""
+    if ttl_ms > limits.ttl_max_ms:
+        raise invalid("the TTL", f"is {ttl_ms} ms; limits.ttl_max_ms is {limits.ttl_max_ms}", "ttl_max_ms")
+    return max(-(-ttl_ms * DRIFT_PERCENT // 100), limits.ttl_min_ms)
+
+
+def with_room_for_drift(limits: Limits) -> Limits:
+    """Returns limits that allow the lease of the longest TTL. By default that is one day, which many programs use."""
+    return replace(limits, ttl_max_ms=lease_ms(limits.ttl_max_ms, limits))
 
 
 def guaranteed_ms(remaining_ms: int) -> int:

@@ -31,7 +31,7 @@ class Session:
     in_transaction: bool = False
     is_ending: bool = False
     """True if the connection accepts no more commands, and closes after its last reply."""
-    arrival: Arrival = Arrival()  # noqa: RUF009  # it is immutable
+    arrival: Arrival = Arrival()
     """When the connection's latest input arrived."""
     newest_token: int = 0
     """The fencing token of the latest lock that was granted on this connection."""

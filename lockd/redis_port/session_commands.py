@@ -10,6 +10,7 @@ from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.config import Limits, address
 from lockd.redis_port.errors import RedisError, shown, unsupported
+from lockd.redis_port.mapping import with_room_for_drift
 from lockd.redis_port.resp import OK, Reply, Status, integer
 from lockd.redis_port.session import Job, Session
 
@@ -39,7 +40,7 @@ class Handshake:
     """Authenticates connections and names them."""
 
     def __init__(self, authentication: Authenticator, limits: Limits) -> None:
-        self._authentication, self._limits = authentication, limits
+        self._authentication, self._limits = authentication, with_room_for_drift(limits)
 
     async def identify(self, session: Session) -> None:
         """Authenticates a new connection if it needs no access token."""
@@ -49,7 +50,7 @@ class Handshake:
     async def _authenticate(self, session: Session, secret: bytes) -> Reply:
         authorization = [SCHEME + secret.decode(errors="replace")] if secret else []
         identity = await self._authentication.identity(authorization, session.certificate)
-        session.caller = Caller(session.peer, None, identity.name, identity.credential)
+        session.caller = Caller(session.peer, None, identity.name, identity.credential, self._limits)
         return OK
 
     def auth(self, session: Session, arguments: list[bytes]) -> Job:

@@ -23,7 +23,7 @@ async def serving(
     leads: bool = True,
     **limits: int,
 ) -> AsyncIterator[tuple[httpx.AsyncClient, Node]]:
-    async with running(auth=auth, leads=leads, records=None, **limits) as node:
+    async with running(auth=auth, leads=leads, redis=None, records=None, **limits) as node:
         edge = HttpContext(
             node.services, node.authentication, node.refusals, node.room, node.admission.limits.message_bytes
         )

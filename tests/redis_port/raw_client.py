@@ -6,11 +6,12 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from lockd.config import RedisSettings
+from lockd.redis_port.listener import RedisListener
 from lockd.redis_port.scripts import DIGESTS
 from tests.support.eventually import TIMEOUT_S
 from tests.support.node import HOST, Node, running
 
-DIGEST_OF = {operation: digest for digest, operation in DIGESTS.items()}
+DIGEST_OF: dict[str, str] = {operation: digest for digest, operation in DIGESTS.items()}
 
 
 def packed(*words: object) -> bytes:
@@ -58,6 +59,11 @@ class RawClient:
                 return {await self.read(): await self.read() for _ in range(int(rest))}
         assert line in (b"$-1\r\n", b"_\r\n")
         return None
+
+
+def listener_of(node: Node) -> RedisListener:
+    assert node.daemon.redis is not None
+    return node.daemon.redis
 
 
 @asynccontextmanager

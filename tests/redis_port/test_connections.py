@@ -11,7 +11,7 @@ from lockd.raft.replica import Replica
 from lockd.redis_port import listener, sentinel
 from lockd.redis_port.connection import LOGIN_BYTES_MAX, PIPELINE_MAX, STALL_S
 from lockd_client.proto import lockd_pb2 as pb
-from tests.redis_port.raw_client import connected, packed, script, serving
+from tests.redis_port.raw_client import connected, listener_of, packed, script, serving
 from tests.support.eventually import async_eventually
 
 
@@ -30,7 +30,7 @@ def manual_checks(monkeypatch):
 
 def pass_seconds(node, seconds):
     for _ in range(seconds):
-        node.daemon.redis.check()
+        listener_of(node).check()
 
 
 async def assert_closed(client):
@@ -61,8 +61,8 @@ async def test_nothing_is_served_before_authentication():
     async with serving(auth=AUTH) as (_, redis):
         for command in ("PING",), ("HELLO", 3), ("SETNX", "k", "v"), ("SENTINEL", "MASTERS"), ("INFO",):
             assert (await redis(*command)).startswith("-NOAUTH")
-        for command in ("AUTH", "wrong"), ("AUTH", ""), ("AUTH", b"\xff"), ("HELLO", 3, "AUTH", "ann", "wrong"):
-            assert (await redis(*command)).startswith("-WRONGPASS")
+        for login in ("AUTH", "wrong"), ("AUTH", ""), ("AUTH", b"\xff"), ("HELLO", 3, "AUTH", "ann", "wrong"):
+            assert (await redis(*login)).startswith("-WRONGPASS")
         assert f"the limit is {LOGIN_BYTES_MAX}" in await redis("AUTH", "x" * LOGIN_BYTES_MAX)
         await assert_closed(redis)
 
@@ -144,7 +144,7 @@ async def test_set_that_has_not_been_sent_is_dropped_when_its_client_disconnects
             redis.send("SETNX", "k", "v")
             await async_eventually(lambda: node.admission.caller_limits.in_flight)
             redis.writer.close()
-            await async_eventually(lambda: not node.daemon.redis.connections)
+            await async_eventually(lambda: not listener_of(node).connections)
         assert not node.admission.caller_limits.in_flight
         assert not (await node.get("k")).holders
 
@@ -176,7 +176,7 @@ async def test_client_that_does_not_read_is_not_served_further_and_is_disconnect
 
         def is_disconnected():
             pass_seconds(node, STALL_S + 1)
-            return len(node.daemon.redis.connections) == 1
+            return len(listener_of(node).connections) == 1
 
         await async_eventually(is_disconnected)
         assert not node.unsent._bytes
@@ -223,9 +223,9 @@ async def test_draining_node_answers_the_commands_in_flight_and_closes_its_conne
             slow.setattr(Replica, "_send_calls", lambda *_: None)
             redis.send("SETNX", "k", "v")
             await async_eventually(lambda: node.admission.caller_limits.in_flight)
-            await node.daemon.redis.drain()
+            await listener_of(node).drain()
             await assert_closed(idle)
-            assert node.daemon.redis.is_busy
+            assert listener_of(node).is_busy
         assert await redis.read() == 1
         await assert_closed(redis)
         with pytest.raises(ConnectionRefusedError):

@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+from collections.abc import Callable
 from contextlib import asynccontextmanager
 from typing import get_args
 
@@ -38,7 +39,8 @@ class HeldAnswers:
     """Keeps the node's next answer of one kind from its caller, as a slow network or a pause of the node would."""
 
     def __init__(self, monkeypatch, lockd, kind):
-        self._lockd, self._held, answer_all = lockd, [], PendingCalls.answer_all
+        self._lockd, answer_all = lockd, PendingCalls.answer_all
+        self._held: list[Callable[[], None]] = []
 
         def hold(calls, answers):
             if not self._held and (chosen := [each for each in answers if isinstance(each.outcome, kind)]):
@@ -75,7 +77,7 @@ def test_every_configurable_operation_is_implemented():
 
 
 def test_lease_outlasts_its_ttl_and_pttl_gives_the_ttl_back():
-    for ttl_ms in (*range(1981, 2200), 9500, 85_544_554):
+    for ttl_ms in (*range(1981, 2200), 9500, 86_400_000):
         lease_ms = mapping.lease_ms(ttl_ms, Limits())
         assert 100 * lease_ms >= 101 * ttl_ms
         assert mapping.guaranteed_ms(lease_ms) == ttl_ms
@@ -109,6 +111,7 @@ async def test_lock_lasts_for_its_ttl_and_a_late_holder_cannot_touch_its_success
     ("ttl", "call", "result", "pttl"),
     [
         (10_000, ("extend", "v", 30_000), 1, 30_000),
+        (86_400_000, ("extend", "v", 86_400_000), 1, 86_400_000),
         (10_000, ("extend", "v", 3_000), 1, 3_000),
         (10_000, ("extend", "v", 1), 1, 1_980),
         (10_000, ("extend", "v", 0), 1, -2),
@@ -186,7 +189,7 @@ async def test_owner_is_the_clients_name_or_else_its_address():
         (("SET", "k", "v", "NX", "XX"), "syntax error"),
         (("SET", "k", "v", "NX", "PX"), "syntax error"),
         (("SET", "k", "v", "NX", "PX", 0), "invalid expire time"),
-        (("SET", "k", "v", "NX", "EX", 86_400), "the TTL is 86400000 ms; the limit is 85544554 ms"),
+        (("SET", "k", "v", "NX", "EX", 86_401), "the TTL is 86401000 ms; limits.ttl_max_ms is 86400000"),
         (("SET", "k", "v" * 5000, "NX"), "the limit is 4096"),
         (("SET", "", "v", "NX"), "key is empty"),
         (("SET", b"\xff", "v", "NX"), "not valid UTF-8"),
@@ -319,6 +322,7 @@ async def test_stale_release_does_not_end_a_newer_hold_with_the_same_value(monke
 async def test_stale_command_does_not_shorten_a_lease_that_was_extended_since(monkeypatch, how):
     async with stopped_clock() as (lockd, redis), connected(lockd.redis_port) as other:
         await redis("SET", "k", "v", "NX", "EX", 60)
+        held: HeldAnswers
         if how.endswith("leader"):
             held = HeldCommands(monkeypatch, lockd, c.TakeOver)
         else:

@@ -8,7 +8,8 @@ from tests.redis_port.raw_client import packed
 
 
 def parsed(data: bytes, step: int) -> list[list[bytes]]:
-    parser, commands = Parser(), []
+    parser = Parser()
+    commands: list[list[bytes]] = []
     for start in range(0, len(data), step):
         parser.feed(data[start : start + step])
         commands += iter(parser.next_command, None)
