@@ -33,7 +33,7 @@ NUMBERS = (
 )
 WORDS = (
     b"SET SETNX GET DEL UNLINK EXISTS TTL PTTL EXPIRE PEXPIRE EVAL EVALSHA SCRIPT LOAD FLUSH HELLO AUTH PING ECHO "
-    b"SELECT CLIENT SETNAME GETNAME SETINFO LIST ID INFO ROLE SENTINEL MASTERS COMMAND MULTI EXEC FLUSHDB NX XX EX PX "
+    b"SELECT CLIENT SETNAME GETNAME SETINFO LIST ID INFO ROLE SENTINEL MASTERS COMMAND EXEC FLUSHDB NX XX EX PX "
     b"EXAT PXAT KEEPTTL default"
 ).split()
 FORMS = (
@@ -45,7 +45,7 @@ FORMS = (
     *("HELLO 3 AUTH value value", "AUTH value", "SELECT number", "PING value", "INFO value", "ROLE", "CLIENT LIST"),
     *("CLIENT SETNAME key", "CLIENT GETNAME", "CLIENT SETINFO LIB-NAME value", "word", "word word key"),
     *("SENTINEL GET-MASTER-ADDR-BY-NAME key", "SENTINEL SENTINELS key", "SENTINEL REPLICAS key"),
-    *("SENTINEL MASTERS", "SENTINEL MASTER key", "SUBSCRIBE +switch-master", "UNSUBSCRIBE key", "PEXPIRE key number"),
+    *("SENTINEL MASTERS", "SENTINEL MASTER key", "PEXPIRE key number"),
     *("EVALSHA digest 1 key 1", "EVALSHA digest 1 key 1 5000", "EVALSHA digest 1 key 1 number 0"),
 )
 """The commands to send. A word in lower case is replaced by a random one of that kind."""
@@ -57,6 +57,9 @@ KINDS: dict[str, Sequence[bytes]] = {
     "word": WORDS,
     "digest": (b"0" * 40, *(digest.encode() for digest in DIGESTS)),
 }
+MODES = (*5 * [b""], b"*1\r\n$5\r\nMULTI\r\n", b"*3\r\n$9\r\nSUBSCRIBE\r\n$2\r\n+a\r\n$2\r\n+b\r\n")
+"""These openings change the replies to later commands, so they are sent only where replies are not counted."""
+
 FRAGMENTS = (
     *(b"\r\n", b"\r", b"\n", b"\x00", b"*", b"$", b"*0\r\n", b"*-1\r\n", b"$-1\r\n", b"$?\r\n", b"%1\r\n"),
     *(b"PING\r\n", b'SET "a\\x', b"*1\r\n" * 2_000, b"*1\r\n$4\r\nQUIT\r\n"),
@@ -113,7 +116,7 @@ def _steps(seed: int, until: float) -> Iterator[Step]:
             data += encode([b"PING", MARK])
             step["replies"] = len(commands) + 1
         elif kind == "damaged":
-            data = _damaged(data, generator)
+            data = _damaged(generator.choice(MODES) + data, generator)
         else:
             data, repeated = generator.choice(FLOODS)
             step |= {"repeated": repeated.decode("latin-1"), "bytes": generator.choice((50_000, 200_000, 5_000_000))}

@@ -2,7 +2,6 @@
 
 // Drives Laravel's cache lock. libraries.py describes the protocol.
 
-error_reporting(E_ALL & ~E_DEPRECATED); // Debian's Predis is older than its PHP.
 require __DIR__ . '/laravel.php';
 
 [, $variant, , $port] = $argv;
@@ -12,7 +11,7 @@ while (($line = fgets(STDIN)) !== false) {
     $asked = json_decode($line);
     try {
         if ($asked->do === 'new') {
-            $store = $stores["$asked->client/$asked->db"] ??= redisStore($variant, (int) $port, $asked->db);
+            $store = $stores["$asked->client/$asked->db"] ??= application($variant, (int) $port, $asked->db)['cache'];
             $name = $asked->names[0];
             $clients[$asked->client] = [$store, $name, $store->lock($name, intdiv($asked->ttl ?? 0, 1000))];
         }

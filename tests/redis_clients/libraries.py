@@ -28,7 +28,6 @@ HERE = Path(__file__).parent
 NODE = HERE / "node"
 OLD_REDIS_PY = ROOT / "build" / "redis-py"
 LARAVEL = Path("/usr/share/php/Illuminate")
-PHP_PACKAGES = "php-cli php-illuminate-cache php-illuminate-redis php-nrk-predis php-redis"
 
 
 class Missing(Exception):
@@ -74,8 +73,8 @@ def node() -> list[str]:
 
 
 def php() -> list[str]:
-    if not (shutil.which("php") and (LARAVEL / "Cache").exists() and (LARAVEL / "Redis").exists()):
-        raise Missing(f"Debian's {PHP_PACKAGES}")
+    if not (shutil.which("php") and all((LARAVEL / part).exists() for part in ("Cache", "Config", "Redis"))):
+        raise Missing("PHP with the Debian packages of Laravel that .ci/run lists")
     return ["php"]
 
 

@@ -5,6 +5,7 @@ No lease may end before Redis's key does.
 """
 
 import contextlib
+import math
 import random
 import secrets
 import time
@@ -33,6 +34,9 @@ TTLS_MS = (1_000_000, 2_000_000, 5_000_000)
 ACQUIRING = ("acquire", "acquire_as")
 SHORT_TTL_MS = 2_000
 ROUNDING_MS = 50
+
+STALL_S = 0.4
+"""lockd leaves a lease as it is if a command to shorten it was delayed. That may happen once a step takes this long."""
 
 Step = dict[str, Any]
 Key = tuple[int, str]
@@ -102,6 +106,7 @@ class Comparison:
         with contextlib.ExitStack() as stack:
             self._real, self._ours = (Side(library, port, stack) for port in (redis_port, lockd_port))
             self._stack = stack.pop_all()
+        self._has_stalled = False
         self.answers: Counter[tuple[str, str]] = Counter()
         """How often each call gave each answer."""
 
@@ -119,6 +124,7 @@ class Comparison:
         folder = secrets.token_hex(4)
         names, generator = [f"{PREFIX}{folder}/{name}" for name in NAMES], random.Random(seed)
         began, done, holders = time.monotonic(), [], set[int]()
+        self._has_stalled, latest = False, began
         try:
             for _, step in zip(range(count), steps(self._library, names, generator, holders), strict=False):
                 done.append(step)
@@ -128,10 +134,13 @@ class Comparison:
                     holders.add(step["client"])
                 elif step["do"] in ("new", "release"):
                     holders.discard(step["client"])
+                self._has_stalled |= time.monotonic() - latest > STALL_S
+                latest = time.monotonic()
                 if len(done) % keys_every == 0:
                     self._compare_keys(names, began)
                 if with_expiry and len(done) == count // 2:
                     self._expire(names)
+                    latest = time.monotonic()
         except AssertionError as error:
             error.add_note(f"seed {seed}, step {len(done)}; the last steps:\n" + "\n".join(map(str, done[-25:])))
             raise
@@ -178,7 +187,8 @@ class Comparison:
         tolerance_ms = 1000 * (time.monotonic() - began) + ROUNDING_MS
         for (db, name), ttl in ttls.items():
             ours = our_ttls[db, name]
-            is_close = abs(ours - ttl) <= tolerance_ms if ttl >= 0 else ours == ttl
+            longest = math.inf if self._has_stalled else ttl + tolerance_ms
+            is_close = ttl - tolerance_ms <= ours <= longest if ttl >= 0 else ours == ttl
             assert is_close, f"the PTTL of {name} is {ttl} in Redis, and {ours} in lockd"
             if db == 0:
                 assert len(leases[name]) == (ttl != -2), f"{name} has the PTTL {ttl}, and the leases {leases[name]}"
