@@ -66,16 +66,16 @@ FRAGMENTS = (
     *(b"POST / HTTP/1.1\r\nHost: a\r\n\r\n", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"),
     *(b"%s%s\r\n" % (mark, number) for mark in (b"*", b"*1\r\n$") for number in NUMBERS),
 )
+VALID_FLOODS = (b"\r\n", b"*1\r\n$4\r\nINFO\r\n")
 FLOODS = (
     (b"", b"a"),
-    (b"", b"\r\n"),
     (b"", b"*0\r\n"),
     (b"*", b"0"),
     (b"*1\r\n$", b"1"),
     (b"*1\r\n$536870912\r\n", b"a"),
     (b"*1000000\r\n", b"$0\r\n\r\n"),
     (b"*1000\r\n", b"$4000\r\n" + b"a" * 4_000 + b"\r\n"),
-    (b"", b"*1\r\n$4\r\nINFO\r\n"),
+    *((b"", repeated) for repeated in VALID_FLOODS),
 )
 """An opening, and what is repeated after it."""
 
@@ -120,8 +120,8 @@ def _steps(seed: int, until: float) -> Iterator[Step]:
         else:
             data, repeated = generator.choice(FLOODS)
             step |= {"repeated": repeated.decode("latin-1"), "bytes": generator.choice((50_000, 200_000, 5_000_000))}
-            if b"INFO" in repeated and step["end"] == "finish":
-                step["bytes"] = 50_000  # Every one of these commands will be answered.
+            if repeated in VALID_FLOODS and step["end"] == "finish":
+                step["bytes"] = 50_000  # The node works through all of it.
         cuts = sorted(generator.randint(0, len(data)) for _ in range(generator.choice((0, 1, 8))))
         pieces = zip([0, *cuts], [*cuts, len(data)], strict=True)
         yield step | {"pieces": [data[start:end].decode("latin-1") for start, end in pieces]}
