@@ -6,13 +6,15 @@ import socket
 
 import pytest
 
-from lockd.config import Auth, DeclaredToken
+from lockd.config import Auth, DeclaredToken, RedisSettings
 from lockd.raft.replica import Replica
 from lockd.redis_port import listener, sentinel
 from lockd.redis_port.connection import LOGIN_BYTES_MAX, PIPELINE_MAX, STALL_S
 from lockd_client.proto import lockd_pb2 as pb
 from tests.redis_port.raw_client import connected, listener_of, packed, script, serving
 from tests.support.eventually import async_eventually
+from tests.support.metrics import metrics
+from tests.support.node import running_with_http
 
 
 def token(name, role, *prefixes):
@@ -135,6 +137,16 @@ async def test_long_pipeline_is_answered_in_order_shares_entries_and_leaves_few_
         assert node.replica.journal.last - before < count
         assert len(node.replica.state.records) <= PIPELINE_MAX
         assert node.daemon.services.http_context.calls.counts()["Redis.SET", "OK"] == count
+
+
+async def test_metrics_count_connections_and_commands():
+    async with running_with_http(redis=RedisSettings()) as (daemon, http), connected(daemon.redis_port) as redis:
+        for command in ("SETNX", "k", "v"), ("SETNX", "k", "w"), ("HSET", "k", "v"):
+            await redis(*command)
+        found = await metrics(http)
+        assert found.value("lockd_redis_connections") == 1
+        for method, outcome in ("SETNX", "OK"), ("SETNX", "NOT_DONE"), ("other", "INVALID_ARGUMENT"):
+            assert found.value("lockd_calls_total", method=f"Redis.{method}", outcome=outcome) == 1
 
 
 async def test_set_that_has_not_been_sent_is_dropped_when_its_client_disconnects(monkeypatch):

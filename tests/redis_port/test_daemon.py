@@ -12,7 +12,7 @@ from lockd.config import ConfigError, Flags, RedisSettings
 from lockd.config.cluster_file import parse
 from lockd.config.load import resolve
 from tests.redis_port.raw_client import connected
-from tests.support.cluster import Cluster
+from tests.support.cluster import DAYS, Cluster
 from tests.support.ports import free_port
 
 NODE = "nodes: [{id: 1, host: 127.0.0.1, redis_port: 6380}]\n"
@@ -91,7 +91,10 @@ def test_real_node_requires_tls_accepts_certificates_reloads_its_settings_and_st
                 write_redis_settings(cluster, port, allow_unchecked_writes=True)
                 cluster.nodes[1].send(signal.SIGHUP)
                 await asyncio.to_thread(cluster.wait_for_log, 1, "cluster.yml reloaded")
+                cluster.secured.authority.node(1, days=DAYS)
+                await asyncio.to_thread(cluster.wait_for_log, 1, "certificates renewed")
                 async with connected(port, cluster.secured.secret("admin"), ssl=certified) as admin:
+                    assert admin.writer.get_extra_info("peercert") != redis.writer.get_extra_info("peercert")
                     assert (await admin("DEL", "k")).startswith("-NOPERM")
                 assert await redis("DEL", "k") == 1
                 assert await asyncio.to_thread(cluster.stop, 1) == [0]
