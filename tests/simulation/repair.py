@@ -29,9 +29,8 @@ class Repairer:
         nodes, now = self._sim.nodes, self._world.now
         is_up = self._may_act() and all(node.process.alive for node in nodes)
         verdicts = (node.replica.divergence for node in nodes)
-        if not is_up or not any(each.is_outvoted or each.is_disputed for each in verdicts):
-            self._waiting_since = now
-        elif any(self._empty(node) for node in nodes if node.replica.divergence.is_outvoted):
+        has_work = is_up and any(each.is_outvoted or each.is_disputed for each in verdicts)
+        if not has_work or any(self._empty(node) for node in nodes if node.replica.divergence.is_outvoted):
             self._waiting_since = now
         elif self._sim.calm and now - self._waiting_since > DECIDE_AFTER_S:
             self._waiting_since = now
@@ -60,7 +59,7 @@ class Repairer:
         return {node for node in self._sim.nodes if node.id in followers and node.replica.journal.last < first}
 
     def _decide(self) -> None:
-        """Keeps a sound state. If no sound voter can catch up any more, the leader's damaged state has to do."""
+        """Keeps a sound voter that the dispute names. If none can catch up, the leader's damaged state has to do."""
         leader = self._sim._leader()
         if leader is None:
             return
@@ -68,9 +67,10 @@ class Repairer:
         nodes = [node for node in self._sim.nodes if node.id in members]
         voters = [node for node in nodes if node.replica.engine.is_voter]
         sound = [node for node in voters if node not in lagging and node.replica.is_tainted == self._taint.is_accepted]
-        if sound and not any(node.replica.divergence.is_disputed for node in nodes):
+        disputes = [node.replica.divergence.mismatches for node in nodes if node.replica.divergence.is_disputed]
+        if sound and not disputes:
             return
-        keep = sound[0] if sound else leader
+        keep = max(sound, key=lambda node: sum(node.id in peers for peers in disputes), default=leader)
         self._counts["disputes decided" if sound else "damage accepted"] += 1
         self._taint.is_accepted |= not sound
         for node in sorted(nodes, key=lambda node: node is keep):
