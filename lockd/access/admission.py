@@ -159,7 +159,8 @@ class Admission:
         """
         if self._awaiting_version and not is_prepared:
             self._submit_enabled()
-        caller, limits, policy, caller_limits = batch[0].caller, self.limits, self.policy, self.caller_limits
+        caller, policy, caller_limits = batch[0].caller, self.policy, self.caller_limits
+        limits = caller.limits or self.limits
         version = self.replica.state.scalars.version or FIRST
         admitted: dict[int, P] = {}
         refused: list[tuple[P, Answer]] = []
@@ -277,10 +278,11 @@ class Admission:
             caller_limits.opened(outcome.session, caller)
         return self.policy.redact_outcome(caller.credential, pending.command, outcome)
 
-    def abandon(self, pending: Pending) -> None:
+    def abandon(self, pending: Pending, *, withdraws: bool = True) -> None:
         """Abandons a command whose caller has disconnected, at whatever stage the command is.
 
         A wait or an undelivered grant without a session is withdrawn, unless the client retries the request in time.
+        If `withdraws` is False, the command is no longer sent, but whatever it has done stays.
         """
         if task := self._deferred.pop(pending, None):
             self._awaiting_version.pop(pending, None)
@@ -288,8 +290,11 @@ class Admission:
         if pending.outcome is None:
             self.caller_limits.end(pending.caller.key, pending.weight, is_parked=pending.is_parked)
             pending.outcome, pending.is_parked = o.Withdrawn(), False
-            self.replica.calls.abandon(pending.command.call, disconnected=True)
-        elif isinstance(pending.outcome, o.Granted):
+            if withdraws:
+                self.replica.calls.abandon(pending.command.call, disconnected=True)
+            else:
+                self.replica.calls.forget(pending.command.call)
+        elif withdraws and isinstance(pending.outcome, o.Granted):
             self.replica.calls.abandon_answered(pending.command)
 
     # -- without the log
@@ -297,7 +302,7 @@ class Admission:
     def check(self, command: c.Command, caller: Caller) -> None:
         """Raises Refused if the command is unauthorized or invalid, without submitting it."""
         self.policy.check(caller.credential, command)
-        rule_of(command).check(command, self.limits)
+        rule_of(command).check(command, caller.limits or self.limits)
 
     def read_stale(self, command: c.Command, caller: Caller) -> o.Outcome:
         """Answers a read from this node's applied state, without going through the log.
