@@ -4,11 +4,13 @@ import pytest
 from structlog.testing import capture_logs
 
 from lockd.machine.outcomes import Granted
+from lockd.machine.tables import REMOVED
 from lockd.machine.versions import IDENTITY
-from lockd.raft.errors import NoLeader
+from lockd.raft.errors import NoLeader, Removed
 from lockd.raft.peer_messages import Content, Envelope, PeerStatus
 from lockd.raft.safeguards.problems import ProblemKind
 from tests.raft.cluster import Cluster, Member
+from tests.raft.membership import ask
 from tests.raft.safeguards import BEFORE, attach, ids, problems, started, upgrade
 
 
@@ -56,6 +58,24 @@ def test_a_cluster_gets_its_id_when_its_last_node_is_upgraded():
     (cluster_id,) = ids(cluster)
     assert cluster_id
     assert not any(map(problems, cluster.alive))
+
+
+def test_node_that_was_removed_before_it_learned_the_cluster_id_is_told_so():
+    cluster = started(version=BEFORE)
+    absent = next(member for member in cluster.alive if member is not cluster.leader)
+    absent.machine_version = IDENTITY
+    attach(absent, absent.disk.records)
+    cluster.do(range(3, 6))
+    cluster.run(1.0)
+    absent.kill()
+    assert ask(cluster, REMOVED, absent.id) == ""
+    for member in cluster.alive:
+        member.machine_version = IDENTITY
+        attach(member, member.disk.records)
+    cluster.until(lambda: all(ids(cluster)))
+    cluster.do(range(10, 12))
+    absent.boot()
+    cluster.until(lambda: isinstance(absent.failure, Removed))
 
 
 def test_node_with_the_cluster_id_only_in_its_log_can_be_elected():

@@ -228,8 +228,7 @@ class Members:
             self._removed_storage_id = content.storage_id
             return None
         if storage_id in self.config.removed:
-            if storage_id in self.settled_config.removed:  # until then the others may need its vote
-                self._send(peer, RemovalNotice(storage_id))
+            self.notify_if_removed(peer, storage_id)
             return None
         if isinstance(content, LogQuery) and content.wants_admission:
             self._join_requests[peer] = JoinRequest(storage_id, now, content.connected)
@@ -240,6 +239,11 @@ class Members:
         if content["type"] == "response_vote" or self.config.is_replicated or peer not in self.config.voters:
             return None
         return {**content, "success": False, "reset": True}  # a rejoining voter may only report its position
+
+    def notify_if_removed(self, peer: int, storage_id: int) -> None:
+        """Tells a peer that it was removed, once the others no longer need its vote."""
+        if storage_id in self.settled_config.removed:
+            self._send(peer, RemovalNotice(storage_id))
 
     def report(self) -> LogReport:
         """Returns this node's answer to a LogQuery."""
