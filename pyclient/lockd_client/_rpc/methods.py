@@ -60,6 +60,9 @@ RENEWALS = (RENEW, KEEP_ALIVE)
 STATUS = Method("/lockd.v1.ClusterService/Status", lockd_pb2.StatusRequest, lockd_pb2.StatusResponse, "status")
 
 RESOLVE = Method("/lockd.v1.ClusterService/Resolve", lockd_pb2.ResolveRequest, lockd_pb2.ResolveResponse)
+SHORTEN_GRACE = Method(
+    "/lockd.v1.ClusterService/ShortenGrace", lockd_pb2.ShortenGraceRequest, lockd_pb2.ShortenGraceResponse
+)
 TRANSFER = Method("/lockd.v1.ClusterService/Transfer", lockd_pb2.TransferRequest, lockd_pb2.TransferResponse)
 BACKUP = Method("/lockd.v1.ClusterService/Backup", lockd_pb2.BackupRequest, lockd_pb2.BackupResponse)  # server stream
 CHANGE_MEMBER = Method(

@@ -1,4 +1,4 @@
-"""Implements the calls behind `lockd backup`, `transfer` and `resolve`, which are not part of the public client."""
+"""Implements the calls behind `lockd backup`, `transfer`, `resolve` and `grace`, which are not in the public client."""
 
 import threading
 from collections.abc import Generator, Iterator
@@ -99,6 +99,19 @@ def resolve(client: LockdClient, endpoint: str, keep: int) -> bool | None:
             method=methods.RESOLVE,
             message=methods.RESOLVE.request(keep_node=keep),
             decode=lambda answer, _: bool(answer.kept) if answer.kept or answer.rejected else None,
+            repeat=Repeat.READ,  # repeating the call is harmless
+            endpoint=endpoint,
+        )
+    )
+
+
+def shorten_grace(client: LockdClient, endpoint: str, remaining: float) -> float:
+    """Asks the restored node to end its grace period within `remaining` seconds, and returns the seconds left."""
+    return client._transport.ask(
+        Call(
+            method=methods.SHORTEN_GRACE,
+            message=methods.SHORTEN_GRACE.request(remaining_ms=round(remaining * 1000)),
+            decode=lambda answer, _: float(answer.remaining_ms / 1000),
             repeat=Repeat.READ,  # repeating the call is harmless
             endpoint=endpoint,
         )
