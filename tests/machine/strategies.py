@@ -27,6 +27,7 @@ NARROWER = {
     "max_attempts": uint32s,
     "size": uint32s,
     "wait_ms": st.integers(-(2**63), 2**63 - 1),
+    "stop_ms": st.integers(-(2**63), 2**63 - 1),
 }
 PLAIN: dict[object, st.SearchStrategy[Any]] = {int: uint64s, str: texts, bytes: blobs, bool: st.booleans()}
 
