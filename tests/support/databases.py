@@ -14,7 +14,6 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any
 
 from sqlalchemy import create_engine, text
 from sqlalchemy.engine import make_url
@@ -37,12 +36,12 @@ def postgresql() -> Iterator[str]:
     with tempfile.TemporaryDirectory(prefix="postgresql-") as folder:
         data, as_user = f"{folder}/data", _not_root(folder)
         create = [initdb, "-D", data, "-U", "lockd", "-A", "trust", "--no-sync", "-E", "UTF8", "--locale=C.UTF-8"]
-        _run(create, folder, **as_user)
-        server = [str(Path(initdb).with_name("postgres")), "-D", data, "-k", folder]
+        _run([*as_user, *create], folder)
+        server = [*as_user, str(Path(initdb).with_name("postgres")), "-D", data, "-k", folder]
         server += ["-c", "listen_addresses=", "-c", "fsync=off"]
         driver = "psycopg" if find_spec("psycopg") else "psycopg2"  # The tests with SQLAlchemy 1.4 use psycopg2.
         url = f"postgresql+{driver}://lockd@/postgres?host={folder}"
-        with _serving(server, folder, f"{folder}/.s.PGSQL.5432", url, **as_user):
+        with _serving(server, folder, f"{folder}/.s.PGSQL.5432", url):
             yield url
 
 
@@ -70,22 +69,25 @@ def mariadb(port: int = 0, *options: str) -> Iterator[str]:
             yield str(make_url(url).set(database="guarded"))
 
 
-def _not_root(folder: str) -> dict[str, Any]:
-    """Returns the Popen arguments that run PostgreSQL as `nobody` if the tests run as root, which it refuses to be."""
+def _not_root(folder: str) -> list[str]:
+    """Returns the command prefix that runs PostgreSQL as `nobody` if the tests run as root, which it refuses to be.
+
+    Popen's `user` would make it call fork(), and so run gRPC's fork handlers, which can crash the child.
+    """
     if os.getuid() != 0:
-        return {}
+        return []
     nobody = pwd.getpwnam("nobody")
     os.chown(folder, nobody.pw_uid, nobody.pw_gid)
-    return {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
+    return ["setpriv", f"--reuid={nobody.pw_uid}", f"--regid={nobody.pw_gid}", "--clear-groups"]
 
 
-def _run(command: Sequence[str], folder: str, **options: Any) -> None:
-    done = subprocess.run(command, capture_output=True, text=True, cwd=folder, check=False, **options)
+def _run(command: Sequence[str], folder: str) -> None:
+    done = subprocess.run(command, capture_output=True, text=True, cwd=folder, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
 @contextlib.contextmanager
-def _serving(command: Sequence[str], folder: str, address: str, url: str, **options: Any) -> Iterator[None]:
+def _serving(command: Sequence[str], folder: str, address: str, url: str) -> Iterator[None]:
     def answers() -> bool:
         with contextlib.suppress(OSError, OperationalError):
             _connect(address)  # A driver that fails to connect leaks its socket, which causes a ResourceWarning.
@@ -93,7 +95,7 @@ def _serving(command: Sequence[str], folder: str, address: str, url: str, **opti
             return True
         return False
 
-    with serving(command, Path(folder), answers, ended_by=signal.SIGQUIT, **options):
+    with serving(command, Path(folder), answers, ended_by=signal.SIGQUIT):
         yield
 
 

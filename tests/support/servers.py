@@ -37,7 +37,7 @@ def serving(
         )
 
     def is_ready() -> bool:
-        assert process.poll() is None, f"{command[0]} ended by itself: {log.read_text(errors='replace')}"
+        assert process.poll() is None, f"{command} ended with {process.returncode}: {log.read_text(errors='replace')}"
         return answers()
 
     try:
