@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from lockd.machine import commands as c
 from lockd.machine import constants, transaction
 from lockd.machine.outcomes import Applied
+from lockd.machine.state import State
 from tests.machine.comparison import without_cycle
 from tests.machine.model import Model
 from tests.machine.model_state import Limits
@@ -33,23 +34,24 @@ def tiny_limits(seed: int) -> AbstractContextManager[object]:
 
 
 class Reference:
-    """Applies the committed entries to the model, which must give the same answers, events and notices."""
+    """Applies the committed entries to the model, which must give the same answers, events, notices and jobs."""
 
     def __init__(self) -> None:
         self._model = Model(LIMITS)
 
-    def problem(self, term: int, entry: c.Entry, applied: Applied, *, has_backlog: bool) -> str:
+    def problem(self, term: int, entry: c.Entry, applied: Applied, state: State) -> str:
         """Returns a description of the first difference, or an empty string. The model has no members."""
         ignored = set()
         if isinstance(entry, c.Batch):
             ignored = {command.call for command in entry.commands if isinstance(command, c.ChangeMember)}
             entry = replace(entry, commands=tuple(each for each in entry.commands if each.call not in ignored))
         answers = [without_cycle(answer) for answer in applied.answers if answer.call not in ignored]
-        expected = self._model.apply(entry, term, tuple(answers) if has_backlog else None)
+        expected = self._model.apply(entry, term, tuple(answers) if state.scalars.has_backlog else None)
         for found, wanted in (
             (answers, list(map(without_cycle, expected.answers))),
             (applied.events, expected.events),
             (applied.notices, expected.notices),
+            (sorted(state.jobs.items()), sorted(self._model.jobs.items())),
         ):
             for one, other in zip([*found, None], [*wanted, None], strict=False):
                 if one != other:

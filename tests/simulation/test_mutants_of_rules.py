@@ -25,7 +25,7 @@ FIRST_SEEDS = {
     "waiters-ignore-success": 3,
     "backlog-ignores-success": 12,
     "unused-grant-counts": 2,
-    "failure-postpones-report": 4,
+    "failure-postpones-report": 1,
     "stop-ends-early": 1,
     "stopping-hold-renewed": 6,
     "any-release-confirms": 1,
