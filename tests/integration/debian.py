@@ -248,6 +248,7 @@ def live_through(hosts: list[Host], next_package: Path, folder: Path) -> None:
         "endpoints": [f"{host.name}:2080" for host in hosts],
         "cacert": folder / "ca.crt",
         "token_file": folder / "admin.token",
+        "timeout": 30,  # An election in this cluster can take as long as the default.
     }
     events: dict[str, Callable[[], object]] = {
         f"{first.name} hung": lambda: hang(first, folder),
