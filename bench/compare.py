@@ -5,8 +5,11 @@ respond. Tasks in this process lock and unlock as fast as they can. The services
 rounds, so background load affects them equally: ratios are comparable between runs, but rates are not.
 
 The parts are own (uncontended locks), tls (the same with TLS), redis (the same through lockd's Redis port), one (a
-contended lock), kills (failover), leader (a CPU profile), held (100,000 locks) and million (1,000,000 locks). By
-default, all but the last run, in about ten minutes.
+contended lock), blocking (the blocking client), kills (failover), leader (a CPU profile), held (100,000 locks) and
+million (1,000,000 locks). By default, all but the last run, in about ten minutes.
+
+With --checkout, another checkout's nodes and client take part in the rounds of own, tls, one and blocking. The ratios
+to it are printed, and not written into the pages.
 """
 
 import argparse
@@ -16,28 +19,30 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import uvloop
 
 from bench import many_locks
+from bench.checkouts import Counterpart, serving, title_in_checkout
 from bench.etcd import Etcd
 from bench.figures import load, machine, table, with_range
 from bench.gaps import longest_gaps
 from bench.loops import NameOf, Rows, in_rounds, one_name, overtaken, own_names
-from bench.services import EtcdService, Lockd, LockdRedisPort, Redis, Service
+from bench.services import BlockingEtcd, EtcdService, LockdRedisPort, Redis, Service, lockd_services
 from bench.shares import leaders_shares
 from tests.redis_clients.nodes import running_with_redis
-from tests.support.cluster import ROOT, Cluster, running
+from tests.support.cluster import ROOT, running
+from tests.support.json_process import JsonProcess
 
 MANUAL = ROOT / "docs" / "performance.md"
 DETAILS = ROOT / "bench" / "README.md"
-IN_THE_MANUAL = ("own", "redis", "kills", "held")
-PARTS = ("own", "tls", "redis", "one", "kills", "leader", "held", "million")
+IN_THE_MANUAL = ("own", "one", "blocking", "redis", "kills")
+PARTS = ("own", "tls", "redis", "one", "blocking", "kills", "leader", "held", "million")
 TASKS = (1, 16, 64, 256)
 REDIS_TASKS = (1, 64, 256)
-CONTENDERS = (2, 4, 16, 64)
+CONTENDERS = (2, 64, 256)
 NEEDED = ("etcd", "redis-server")
 SESSIONS = 10_000
 HELD_ROWS = 8  # the manual omits the later rows, about latency and pauses
@@ -54,16 +59,33 @@ class Plan:
     seconds: float
     kills: int
     tasks_max: int
+    checkout: JsonProcess | None = None
+    """The process that measures another checkout's counterparts of lockd's services."""
 
     async def rows(self, services: Sequence[Service], tasks: Sequence[int], name_of: NameOf) -> tuple[Rows, list[int]]:
         """Measures the services, and returns the results with the numbers of tasks that were used."""
         some = [count for count in tasks if count <= self.tasks_max]
-        return await in_rounds(services, some, self.rounds, self.seconds, name_of), some
+        ours = [service.title for service in services if service.title.startswith("lockd, ")]
+        others = [Counterpart(self.checkout, title) for title in ours] if self.checkout else []
+        rows = await in_rounds([*services, *others], some, self.rounds, self.seconds, name_of)
+        if others:
+            print(f"\n{against_checkout(rows, ours, some)}", flush=True)
+        return rows, some
+
+
+def against_checkout(rows: Rows, titles: Sequence[str], tasks: Sequence[int]) -> str:
+    """Formats the ratios of these services' throughput to that of their counterparts in the other checkout."""
+    lines = []
+    for title in titles:
+        ratios = (rows[title, count].ratios_to(rows[title_in_checkout(title), count]) for count in tasks)
+        lines.append([title, *(with_range(each, digits=2) if each else "" for each in ratios)])
+    return table(["× the other checkout, by tasks", *map(str, tasks)], lines)
 
 
 def rates(rows: Rows, services: Sequence[Service], tasks: Sequence[int]) -> str:
     """Formats the throughput of each service as a table, with its ratio to etcd's in the row below."""
-    etcd, lines = EtcdService.title, []
+    etcd = next(service.title for service in services if isinstance(service, EtcdService | BlockingEtcd))
+    lines = []
     for title in (service.title for service in services):
         lines.append([title, *(with_range(rows[title, count].rates) for count in tasks)])
         if title != etcd:
@@ -136,33 +158,44 @@ The most times that one request was overtaken by later ones:
 {table(["tasks", *map(str, tasks)], order)}"""
 
 
+async def blocking(services: Sequence[Service], plan: Plan) -> str:
+    alone, one_task = await plan.rows(services, (1,), own_names)
+    rows, tasks = await plan.rows(services, CONTENDERS, one_name)
+    return rates(alone | rows, services, one_task + tasks)
+
+
 def held(folder: Path, locks: int, ttl_s: float, rows_max: int | None) -> str:
     seen = many_locks.measured(folder, locks, SESSIONS, rounds=5, calls=20, ttl_s=ttl_s)
     return table([f"{locks:,} locks in {SESSIONS:,} sessions", "measured"], [*many_locks.rows(seen, locks)][:rows_max])
 
 
-def lockds(cluster: Cluster) -> list[Service]:
-    return [Lockd(cluster, is_shared=False), Lockd(cluster, is_shared=True)]
-
-
-def measured(folder: Path, parts: Sequence[str], plan: Plan) -> Iterator[tuple[str, str]]:
+def measured(folder: Path, parts: Sequence[str], plan: Plan, checkout: Path | None) -> Iterator[tuple[str, str]]:
     """Runs the benchmarks, and yields the name and the tables of each part."""
-    if not {"own", "one", "kills"}.isdisjoint(parts):
+    if not {"own", "one", "blocking", "kills"}.isdisjoint(parts):
         with (
             running(folder / "lockd") as cluster,
             Etcd(folder / "etcd") as etcd,
             Redis(folder / "redis") as redis,
+            serving(checkout, folder / "other") as other,
         ):
-            services = [*lockds(cluster), EtcdService(etcd), redis]
+            each, shared, threads = lockd_services(cluster)
+            services, beside = [each, shared, EtcdService(etcd), redis], replace(plan, checkout=other)
             if "own" in parts:
-                yield from uvloop.run(own(services, plan)).items()
+                yield from uvloop.run(own(services, beside)).items()
             if "one" in parts:
-                yield "one", uvloop.run(one(services, plan))
+                yield "one", uvloop.run(one(services, beside))
+            if "blocking" in parts:
+                yield "blocking", uvloop.run(blocking([threads, BlockingEtcd(etcd)], beside))
             if "kills" in parts:
                 yield "kills", uvloop.run(longest_gaps(cluster, etcd, plan.kills))
     if "tls" in parts:
-        with running(folder / "lockd-tls", tls="none") as cluster, Etcd(folder / "etcd-tls", is_secured=True) as etcd:
-            yield "tls", uvloop.run(only_rates([*lockds(cluster), EtcdService(etcd)], plan))
+        with (
+            running(folder / "lockd-tls", tls="none") as cluster,
+            Etcd(folder / "etcd-tls", is_secured=True) as etcd,
+            serving(checkout, folder / "other-tls", tls="none") as other,
+        ):
+            each, shared, _ = lockd_services(cluster)
+            yield "tls", uvloop.run(only_rates([each, shared, EtcdService(etcd)], replace(plan, checkout=other)))
     if "redis" in parts:
         with (
             running_with_redis(folder / "lockd-port") as cluster,
@@ -197,6 +230,7 @@ def main() -> int:
     parser.add_argument("--kills", type=int, default=5, help="times to kill and to freeze each leader; default: 5")
     parser.add_argument("--tasks-max", type=int, default=max(TASKS), help="skip rows with more tasks; default: 256")
     parser.add_argument("--part", choices=PARTS, action="append", help="may be given more than once")
+    parser.add_argument("--checkout", type=Path, help="another checkout of lockd to compare with")
     parser.add_argument("--page", type=Path, help="write all tables here; default: the page that has each part")
     parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
     arguments = parser.parse_args()
@@ -211,7 +245,7 @@ def main() -> int:
         folder = Path(scratch)
         print(f"{machine(folder)}; {load()}", flush=True)
         parts = arguments.part or PARTS[:-1]
-        for part, text in measured(folder, parts, plan):
+        for part, text in measured(folder, parts, plan, arguments.checkout):
             print(f"\n{part}, after {time.monotonic() - began:.0f} s ({load()}):\n\n{text}", flush=True)
             write(arguments.page or (MANUAL if part in IN_THE_MANUAL else DETAILS), part, text)
         write(arguments.page or MANUAL, "machine", f"Measured on {time.strftime('%Y-%m-%d')}: {machine(folder)}.")

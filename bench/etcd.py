@@ -228,3 +228,25 @@ class EtcdClient:
     async def close(self) -> None:
         await self._revoke(M["RevokeRequest"](id=self._lease))
         await self._channel.close(None)
+
+
+class BlockingEtcdClient:
+    """An etcd client like EtcdClient that makes blocking calls."""
+
+    def __init__(self, endpoint: str) -> None:
+        self._channel = grpc.insecure_channel(endpoint, options=[("grpc.use_local_subchannel_pool", 1)])
+        self._lock = _unary(self._channel, "/v3lockpb.Lock/Lock", "LockRequest", "LockResponse")
+        self._unlock = _unary(self._channel, "/v3lockpb.Lock/Unlock", "UnlockRequest", "Empty")
+        grant = _unary(self._channel, "/etcdserverpb.Lease/LeaseGrant", "GrantRequest", "GrantResponse")
+        self._lease, self._key = grant(M["GrantRequest"](ttl=LEASE_S)).id, b""
+
+    def acquire(self, name: str) -> None:
+        self._key = self._lock(M["LockRequest"](name=name.encode(), lease=self._lease)).key
+
+    def release(self) -> None:
+        self._unlock(M["UnlockRequest"](key=self._key))
+
+    def close(self) -> None:
+        revoke = _unary(self._channel, "/etcdserverpb.Lease/LeaseRevoke", "RevokeRequest", "Empty")
+        revoke(M["RevokeRequest"](id=self._lease))
+        self._channel.close()

@@ -7,12 +7,15 @@ import statistics
 import time
 from bisect import bisect_right, insort
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import partial
+from typing import Protocol
 
 import psutil
 from msgspec import Struct
 
-from bench.services import Locker, Service
+from bench.services import BlockingLocker, Locker, Service
 
 WARM_UP_S = 0.3
 WARM_UP_PAIRS = 35
@@ -86,6 +89,15 @@ Rows = dict[tuple[str, int], Row]
 """The results, by the service's title and the number of tasks."""
 
 
+class Elsewhere(Protocol):
+    """A service that another process measures."""
+
+    @property
+    def title(self) -> str: ...
+
+    async def measure(self, tasks: int, seconds: float, name_of: NameOf) -> Window: ...
+
+
 def own_names(task: int, number: int) -> str:
     return f"own/{task}/{number % OWN_NAMES}"
 
@@ -104,6 +116,16 @@ async def _take(locker: Locker, task: int, name_of: NameOf, end: float) -> list[
     return pairs
 
 
+def _take_blocking(locker: BlockingLocker, task: int, name_of: NameOf, end: float) -> list[Pair]:
+    pairs: list[Pair] = []
+    while (asked := time.monotonic()) < end:
+        locker.acquire(name_of(task, len(pairs)))
+        granted = time.monotonic()
+        locker.release()
+        pairs.append(Pair(len(pairs), asked, granted, time.monotonic()))
+    return pairs
+
+
 def _cpu(pids: Mapping[str, int]) -> dict[str, float]:
     return {name: sum(psutil.Process(pid).cpu_times()[:2]) for name, pid in pids.items()}
 
@@ -114,29 +136,40 @@ async def measure(service: Service, tasks: int, seconds: float, name_of: NameOf)
     async with service.lockers(tasks) as lockers:
         gc.collect()  # Otherwise this measurement might pay for collecting the clients of earlier ones.
         for _ in range(WARM_UP_PAIRS):
-            await lockers[0].acquire("warm-up")
-            await lockers[0].release()
+            if service.is_blocking:
+                lockers[0].acquire("warm-up")
+                lockers[0].release()
+            else:
+                await lockers[0].acquire("warm-up")
+                await lockers[0].release()
         begin = time.monotonic() + WARM_UP_S
         end = begin + seconds
-        working = [asyncio.create_task(_take(locker, task, name_of, end)) for task, locker in enumerate(lockers)]
-        await asyncio.sleep(begin - time.monotonic())
-        before = _cpu(pids)
-        await asyncio.sleep(end - time.monotonic())
-        after = _cpu(pids)
-        pairs = [pair for one in await asyncio.gather(*working) for pair in one]
+        with ThreadPoolExecutor(tasks) as threads:
+            working = [
+                asyncio.wrap_future(threads.submit(_take_blocking, locker, task, name_of, end))
+                if service.is_blocking
+                else asyncio.create_task(_take(locker, task, name_of, end))
+                for task, locker in enumerate(lockers)
+            ]
+            await asyncio.sleep(begin - time.monotonic())
+            before = _cpu(pids)
+            await asyncio.sleep(end - time.monotonic())
+            after = _cpu(pids)
+            pairs = [pair for one in await asyncio.gather(*working) for pair in one]
     inside = [pair for pair in pairs if begin <= pair.released < end]
     return Window(inside, seconds, {name: after[name] - before[name] for name in pids})
 
 
 async def in_rounds(
-    services: Sequence[Service], tasks: Sequence[int], rounds: int, seconds: float, name_of: NameOf
+    services: Sequence[Service | Elsewhere], tasks: Sequence[int], rounds: int, seconds: float, name_of: NameOf
 ) -> Rows:
     """Measures the services one after another, in a new random order each time."""
     rows: Rows = {(service.title, count): Row() for service in services for count in tasks}
     for _ in range(rounds):
         for count in tasks:
             for service in random.sample(services, len(services)):
-                rows[service.title, count].windows.append(await measure(service, count, seconds, name_of))
+                run = partial(measure, service) if isinstance(service, Service) else service.measure
+                rows[service.title, count].windows.append(await run(count, seconds, name_of))
     return rows
 
 

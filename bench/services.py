@@ -5,7 +5,8 @@ import os
 import subprocess
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from itertools import cycle, islice
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Protocol, Self
@@ -14,8 +15,8 @@ import grpc
 import redis.asyncio
 from redis.asyncio.lock import Lock as RedisLock
 
-from bench.etcd import Etcd, EtcdClient
-from lockd_client import AsyncLockdClient, LockLost
+from bench.etcd import BlockingEtcdClient, Etcd, EtcdClient
+from lockd_client import AsyncLockdClient, LockdClient, LockLost
 from lockd_client.aio_locks import AsyncLock, AsyncSession
 from lockd_client.proto import lockd_pb2, lockd_pb2_grpc
 from tests.redis_clients.nodes import RedisCluster
@@ -37,8 +38,18 @@ class Locker(Protocol):
     async def release(self) -> object: ...
 
 
+class BlockingLocker(Protocol):
+    """A client like Locker whose calls block."""
+
+    def acquire(self, name: str) -> object: ...
+
+    def release(self) -> object: ...
+
+
 class Service(ABC):
     title: str
+    is_blocking = False
+    """Whether the service's clients are BlockingLockers, each of which gets a thread."""
 
     @abstractmethod
     def lockers(self, count: int) -> Any:
@@ -103,6 +114,47 @@ class Lockd(Service):
         leader = self._cluster.wait_for_leader()
         roles = {id: "leader" if id == leader else f"follower {id}" for id in self._cluster.nodes}
         return {roles[id]: node.pid for id, node in self._cluster.nodes.items()}
+
+
+class BlockingLockdLocker:
+    def __init__(self, client: LockdClient) -> None:
+        self._client, self._session = client, client.open_session(TTL_S)
+
+    def acquire(self, name: str) -> None:
+        self._lock = self._client.lock(name, session=self._session)
+        self._lock.acquire()
+
+    def release(self) -> None:
+        self._lock.release()
+
+    def close(self) -> None:
+        self._session.close()
+        self._client.close()
+
+
+class BlockingLockd(Service):
+    """A lockd cluster whose callers are threads, with a blocking client each."""
+
+    title, is_blocking = "lockd, blocking clients", True
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    @asynccontextmanager
+    async def lockers(self, count: int) -> AsyncIterator[list[BlockingLockdLocker]]:
+        leader = self._cluster.wait_for_leader()
+        endpoints = self._cluster.endpoints(leader, *self._cluster.others(leader))
+        with ExitStack() as stack:
+            clients = (LockdClient(endpoints=endpoints, timeout=CALL_S) for _ in range(count))
+            yield [stack.enter_context(closing(BlockingLockdLocker(client))) for client in clients]
+
+    def pids(self) -> Mapping[str, int]:
+        return Lockd(self._cluster, is_shared=False).pids()
+
+
+def lockd_services(cluster: Cluster) -> tuple[Service, Service, Service]:
+    """Returns a cluster as three services: with an asyncio client for each task, a shared one, and blocking ones."""
+    return Lockd(cluster, is_shared=False), Lockd(cluster, is_shared=True), BlockingLockd(cluster)
 
 
 class SingleCallLocker:
@@ -184,6 +236,24 @@ class EtcdService(Service):
     def pids(self) -> Mapping[str, int]:
         leader = self._etcd.leader()
         return {"leader" if name == leader else name: process.pid for name, process in self._etcd.processes.items()}
+
+
+class BlockingEtcd(Service):
+    """An etcd cluster whose callers are threads, with a blocking client each. They spread over all nodes."""
+
+    title, is_blocking = "etcd, blocking clients", True
+
+    def __init__(self, etcd: Etcd) -> None:
+        self._etcd = etcd
+
+    @asynccontextmanager
+    async def lockers(self, count: int) -> AsyncIterator[list[BlockingEtcdClient]]:
+        endpoints = islice(cycle(self._etcd.endpoints()), count)
+        with ExitStack() as stack:
+            yield [stack.enter_context(closing(BlockingEtcdClient(endpoint))) for endpoint in endpoints]
+
+    def pids(self) -> Mapping[str, int]:
+        return EtcdService(self._etcd).pids()
 
 
 class RedisLocker:

@@ -8,7 +8,7 @@ import structlog
 
 from lockd.clock import Clock
 from lockd.machine import versions
-from lockd.machine.commands import Batch, BeginEpoch, ChangeMember, Entry
+from lockd.machine.commands import Acquire, Batch, BeginEpoch, ChangeMember, Command, Entry, Mode
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
 from lockd.proto import log_pb2 as pb
@@ -23,6 +23,9 @@ from lockd.raft.succession.planner import Planner
 from lockd.raft.version_gate import VersionGate
 
 log = structlog.get_logger("lockd.raft.leading")
+
+FRESH_HOLD_MS, HELD_BACK_MAX = 50, 16
+"""Up to this many requests for locks that were granted this recently wait for the next entry. See awaits_release()."""
 
 
 class Leader:
@@ -78,6 +81,24 @@ class Leader:
         """Queues a follower's commands. A former leader drops them, and the follower sends them to the next one."""
         if self.active_term and self._engine.is_leader:
             self.queue.put_forwarded(peer, decode_forwarded(commands, peer, state))
+
+    def awaits_release(self, state: State) -> bool:
+        """Returns whether all queued commands would only wait for locks that have just been granted to others.
+
+        A busy lock's last holder asks for it again at about the time when its new holder releases it. If the request
+        got an entry of its own, the release would have to wait for that entry. Instead the request joins the entry of
+        the release or of any other command, or that of the next tick. It keeps its place, and loses no time, because
+        only an entry can free the lock.
+        """
+        if len(self.queue) > HELD_BACK_MAX or not self.active_term:
+            return False
+        fresh_from_ms = self.active_term.read_clock(self._clock.monotonic()) - FRESH_HOLD_MS
+        for proposals in self.queue.queues.values():
+            for proposal in proposals:
+                for command in proposal.commands:
+                    if not _meets_fresh_hold(command, state, fresh_from_ms):
+                        return False
+        return True
 
     def append_batch(self, state: State) -> None:
         """Appends the queued commands as one entry (group commit), if the pipeline has room for it.
@@ -181,6 +202,18 @@ class Leader:
         answered, self.answered_nodes = self.answered_nodes, set()
         if self._engine.sent_commit_index < self._journal.commit:
             self._engine.send_commit_index(self._members.followers if is_idle else answered)
+
+
+def _meets_fresh_hold(command: Command, state: State, fresh_from_ms: int) -> bool:
+    """Returns whether the command will wait for an exclusive lock that another agent has held since this time."""
+    if type(command) is not Acquire or not command.wait_ms:
+        return False
+    lock = state.lock(command.wants[0].name)
+    if lock.mode is not Mode.EXCLUSIVE or not lock.holders:
+        return False
+    hold = state.holds[next(iter(lock.holders))]
+    is_own = hold.key == command.request.key or (hold.agent == command.agent != "" and hold.session == command.session)
+    return hold.acquired_ms >= fresh_from_ms and not is_own
 
 
 def build_batch(

@@ -125,16 +125,17 @@ def test_reports_benchmark_prints_a_row_for_each_query(tmp_path):
 def test_comparison_benchmark_updates_the_result_tables_in_a_markdown_file(tmp_path):
     page, state = tmp_path / "page.md", tmp_path / "state"
     state.mkdir()
-    parts = ("own", "one", "kills", "tls", "redis", "leader")
+    parts = ("own", "one", "blocking", "kills", "tls", "redis", "leader")
     blocks = (*parts, "cpu", "machine")
     page.write_text("\n".join(f"<!-- bench/compare.py --part {block} -->\nold\n<!-- end -->" for block in blocks))
     few = ("--rounds", "1", "--seconds", "0.1", "--kills", "1", "--tasks-max", "4")
     chosen = [word for part in parts for word in ("--part", part)]
-    printed("compare", *few, *chosen, "--page", str(page), "--folder", str(state))
+    output = printed("compare", *few, *chosen, "--checkout", str(ROOT), "--page", str(page), "--folder", str(state))
+    assert "× the other checkout" in output
     text = page.read_text()
     assert "old" not in text
     assert text.count("lockd, one client for all tasks") >= 3, text
-    assert rows(text).keys() >= {"leader killed", "leader frozen", "× Redis"}
+    assert rows(text).keys() >= {"leader killed", "leader frozen", "× Redis", "lockd, blocking clients"}
     assert list(state.iterdir()) == []
 
 
