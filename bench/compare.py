@@ -5,8 +5,8 @@ respond. Tasks in this process lock and unlock as fast as they can. The services
 rounds, so background load affects them equally: ratios are comparable between runs, but rates are not.
 
 The parts are own (uncontended locks), tls (the same with TLS), redis (the same through lockd's Redis port), one (a
-contended lock), blocking (the blocking client), kills (failover), leader (a CPU profile), held (100,000 locks) and
-million (1,000,000 locks). By default, all but the last run, in about ten minutes.
+contended lock), blocking (the blocking client), kills (failover), leader (a CPU profile) and million (1,000,000
+locks). By default, all but the last run, in about ten minutes.
 
 With --checkout, another checkout's nodes and client take part in the rounds of own, tls, one and blocking. The ratios
 to it are printed, and not written into the pages.
@@ -39,13 +39,12 @@ from tests.support.json_process import JsonProcess
 MANUAL = ROOT / "docs" / "performance.md"
 DETAILS = ROOT / "bench" / "README.md"
 IN_THE_MANUAL = ("own", "one", "blocking", "redis", "kills")
-PARTS = ("own", "tls", "redis", "one", "blocking", "kills", "leader", "held", "million")
+PARTS = ("own", "tls", "redis", "one", "blocking", "kills", "leader", "million")
 TASKS = (1, 16, 64, 256)
 REDIS_TASKS = (1, 64, 256)
 CONTENDERS = (2, 64, 256)
 NEEDED = ("etcd", "redis-server")
-SESSIONS = 10_000
-HELD_ROWS = 8  # the manual omits the later rows, about latency and pauses
+LOCKS, SESSIONS = 1_000_000, 10_000
 SHARES_S = 4.0
 
 
@@ -164,9 +163,9 @@ async def blocking(services: Sequence[Service], plan: Plan) -> str:
     return rates(alone | rows, services, one_task + tasks)
 
 
-def held(folder: Path, locks: int, ttl_s: float, rows_max: int | None) -> str:
-    seen = many_locks.measured(folder, locks, SESSIONS, rounds=5, calls=20, ttl_s=ttl_s)
-    return table([f"{locks:,} locks in {SESSIONS:,} sessions", "measured"], [*many_locks.rows(seen, locks)][:rows_max])
+def million(folder: Path) -> str:
+    seen = many_locks.measured(folder, LOCKS, SESSIONS, rounds=5, calls=20, ttl_s=120)
+    return table([f"{LOCKS:,} locks in {SESSIONS:,} sessions", "measured"], many_locks.rows(seen, LOCKS))
 
 
 def measured(folder: Path, parts: Sequence[str], plan: Plan, checkout: Path | None) -> Iterator[tuple[str, str]]:
@@ -206,9 +205,8 @@ def measured(folder: Path, parts: Sequence[str], plan: Plan, checkout: Path | No
             yield "redis", uvloop.run(redis_port(ours, EtcdService(etcd), redis, plan))
     if "leader" in parts:
         yield "leader", uvloop.run(leaders_shares(folder / "leader", SHARES_S))
-    for part, locks, ttl_s, rows_max in (("held", 100_000, 60, HELD_ROWS), ("million", 1_000_000, 120, None)):
-        if part in parts:
-            yield part, held(folder / part, locks, ttl_s, rows_max)
+    if "million" in parts:
+        yield "million", million(folder / "million")
 
 
 def write(page: Path, part: str, text: str) -> None:
