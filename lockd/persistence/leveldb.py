@@ -153,8 +153,10 @@ class AckFile:
     def write(self, number: int) -> None:
         """Records a batch number. This takes a few microseconds, because it does not wait for the disk."""
         encoded = number.to_bytes(8, "big")
-        with translate_os_errors(self._path):
+        try:
             os.pwrite(self._descriptor, _ACK_RECORD.pack(number, google_crc32c.value(encoded)), 0)
+        except OSError as error:  # translate_os_errors() would take longer than the write.
+            raise StoreFailed(self._path, error.strerror or str(error)) from error
 
     def release(self) -> None:
         """Closes the file, which releases the lock on the directory."""

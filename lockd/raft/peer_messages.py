@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError
 from msgspec import Struct
+from msgspec.structs import astuple
 
 from lockd.proto import peers_pb2 as pb
 from lockd.raft.engine.filters import Message
@@ -118,7 +119,7 @@ class PeerStatus:
 Content = Message | Propose | LogQuery | LogReport | RemovalNotice | SnapshotManifest | PeerStatus
 
 
-class Origin(NamedTuple):
+class Origin(Struct, frozen=True, gc=False):
     """The cluster, process and store that an envelope comes from. Releases before machine version 5 send zeros."""
 
     cluster_id: int = 0
@@ -151,7 +152,8 @@ def encode(envelope: Envelope) -> bytes:
     message = pb.Envelope()
     message.term, message.sequence, message.disk = envelope.term, envelope.sequence, envelope.storage_id
     message.machine_version, message.wanted_version = envelope.machine_version, envelope.wanted_version
-    message.cluster_id, message.cluster_since, message.life, message.writes, message.writes_at_start = envelope.origin
+    origin = astuple(envelope.origin)
+    message.cluster_id, message.cluster_since, message.life, message.writes, message.writes_at_start = origin
     match envelope.content:
         case dict() as raft:
             _encode_raft(message, raft)

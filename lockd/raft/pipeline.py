@@ -3,7 +3,8 @@
 import math
 from collections import deque
 from statistics import median_low
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from lockd.machine.commands import Batch, ChangeMember, Entry, RevokeCredential
 
@@ -22,7 +23,7 @@ BARRIER_COMMANDS = frozenset({ChangeMember, RevokeCredential})
 """The commands that change what a leader may append next, or who has to acknowledge it."""
 
 
-class InFlight(NamedTuple):
+class InFlight(Struct, frozen=True):
     """Describes an entry that the leader has appended but not applied."""
 
     log_index: int

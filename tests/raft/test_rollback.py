@@ -1,6 +1,7 @@
 """A node whose store went back in time is found by any peer that saw its later writes."""
 
 import pytest
+from msgspec.structs import replace
 
 from lockd.machine.versions import IDENTITY
 from lockd.raft.errors import RolledBack
@@ -110,7 +111,7 @@ def test_node_keeps_running_after_a_stale_clone_of_it_contacts_a_peer():
     cluster = started()
     original, peer = cluster.followers
     journal = original.replica.journal
-    origin = original.replica.monitor.origin()._replace(incarnation=777, writes_at_start=journal.writes)
+    origin = replace(original.replica.monitor.origin(), incarnation=777, writes_at_start=journal.writes)
     cluster.do(range(3, 6))
     peer.kill()
     cluster.cut.add((original.id, peer.id))

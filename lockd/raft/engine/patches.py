@@ -44,6 +44,11 @@ class EngineContext:
 class _RandomProxy:
     """Replaces the `random` module in PySyncObj with the active engine's random number generator."""
 
+    def random(self) -> float:
+        """Returns a random number. It is needed for every message from the leader, so it bypasses __getattr__()."""
+        number: float = (_active[-1].rng if _active else _originals["random"]).random()
+        return number
+
     def __getattr__(self, name: str) -> Any:
         return getattr(_active[-1].rng if _active else _originals["random"], name)
 

@@ -20,8 +20,8 @@ but it cannot lead: every legitimate leader has all committed entries, and so it
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from lockd.machine.commands import BeginEpoch
@@ -44,7 +44,7 @@ def format_id(cluster_id: int) -> str:
     return f"{cluster_id:016x}" if cluster_id else ""
 
 
-class Claim(NamedTuple):
+class Claim(Struct, frozen=True, gc=False):
     """States which cluster a node believes that it belongs to."""
 
     cluster_id: int
@@ -95,14 +95,15 @@ class Identity:
         if not self._journal.is_id_ready and type(content) is dict and not origin.cluster_since:
             self._journal.set_id_ready()
         own, before = self.own, self._claims.get(peer)
-        commit = content.commit if type(content) is PeerStatus else 0
-        # An earlier release counts as ready, so that it is told to upgrade.
-        is_ready = not origin.incarnation or envelope.machine_version >= IDENTITY
-        claim = Claim(origin.cluster_id, origin.cluster_since, commit, is_ready)
-        if claim.since:
-            claim = Claim(claim.cluster_id, claim.since)
-        elif before and type(content) is not PeerStatus and peer in self.foreign and origin.incarnation:
-            claim = claim._replace(commit=before.commit)  # only the next status can show that it has another store
+        if origin.cluster_since:
+            claim = Claim(origin.cluster_id, origin.cluster_since)
+        else:
+            commit = content.commit if type(content) is PeerStatus else 0
+            if before and type(content) is not PeerStatus and peer in self.foreign and origin.incarnation:
+                commit = before.commit  # only the next status can show that it has another store
+            # An earlier release counts as ready, so that it is told to upgrade.
+            is_ready = not origin.incarnation or envelope.machine_version >= IDENTITY
+            claim = Claim(origin.cluster_id, 0, commit, is_ready)
         if claim != before or own != self._compared_with:
             self._claims[peer], self._compared_with = claim, own
             self.foreign = frozenset(node for node, each in self._claims.items() if self._is_foreign(own, each))
