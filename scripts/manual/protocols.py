@@ -16,11 +16,12 @@ from google.protobuf.descriptor import (
 from lockd_client.proto import event_pb2, handover_pb2, lockd_pb2
 from scripts.manual import ROOT, after_introduction
 
-PAGES: Mapping[str, FileDescriptor] = {
-    "api.md": lockd_pb2.DESCRIPTOR,
-    "handover-api.md": handover_pb2.DESCRIPTOR,
-    "event-api.md": event_pb2.DESCRIPTOR,
+PAGES: Mapping[str, list[FileDescriptor]] = {
+    "api.md": [lockd_pb2.DESCRIPTOR],
+    "workflow-api.md": [handover_pb2.DESCRIPTOR, event_pb2.DESCRIPTOR],
 }
+# These packages share a page and have messages of the same name, so their headings are qualified.
+QUALIFIERS = {handover_pb2.DESCRIPTOR.package: "handover", event_pb2.DESCRIPTOR.package: "event"}
 COMMENTS: Mapping[str, str] = json.loads((ROOT / "lockd" / "gateway" / "openapi" / "comments.json").read_text())
 
 KINDS = {
@@ -29,8 +30,8 @@ KINDS = {
 
 
 def pages() -> Iterator[tuple[Path, str]]:
-    for name, file in PAGES.items():
-        yield after_introduction(name, reference(file))
+    for name, files in PAGES.items():
+        yield after_introduction(name, "\n".join(map(reference, files)))
 
 
 def reference(file: FileDescriptor) -> str:
@@ -38,7 +39,8 @@ def reference(file: FileDescriptor) -> str:
     own = _messages_of_one_call(calls)
     shared = [message for message in file.message_types_by_name.values() if message not in own]
     lines = [line for service in file.services_by_name.values() for line in _service(service, own)]
-    lines += ["## Shared messages and enums", ""]
+    qualifier = QUALIFIERS.get(file.package)
+    lines += [f"## Shared messages and enums{f' of the {qualifier} service' if qualifier else ''}", ""]
     for message in shared:
         lines += _message(message, "###")
     for enum in file.enum_types_by_name.values():
@@ -67,7 +69,7 @@ def _service(service: ServiceDescriptor, own: list[Descriptor]) -> Iterator[str]
 
 
 def _message(message: Descriptor, level: str) -> Iterator[str]:
-    yield from (f"{level} {message.name}", "")
+    yield from (f"{level} {_heading(message)}", "")
     yield from _comment(message.full_name)
     if not message.fields:
         yield from ("This message has no fields.", "")
@@ -79,7 +81,7 @@ def _message(message: Descriptor, level: str) -> Iterator[str]:
 
 
 def _enum(enum: EnumDescriptor) -> Iterator[str]:
-    yield from (f"### {enum.name}", "")
+    yield from (f"### {_heading(enum)}", "")
     yield from _comment(enum.full_name)
     yield from ("| value | number | meaning |", "| --- | --- | --- |")
     for value in enum.values:
@@ -108,6 +110,12 @@ def _field_type(field: FieldDescriptor) -> str:
     return f"list of {one}" if field.is_repeated else one
 
 
+def _heading(named: Descriptor | EnumDescriptor) -> str:
+    qualifier = QUALIFIERS.get(named.file.package)
+    return f"{qualifier}.{named.name}" if qualifier else named.name
+
+
 def _type(named: Descriptor | EnumDescriptor) -> str:
     is_ours = named.full_name.startswith("lockd.")
-    return f"[{named.name}](#{named.name.lower()})" if is_ours else f"`{named.full_name}`"
+    anchor = _heading(named).replace(".", "").lower()
+    return f"[{named.name}](#{anchor})" if is_ours else f"`{named.full_name}`"

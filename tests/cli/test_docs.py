@@ -49,33 +49,16 @@ def test_exit_code_table_is_complete() -> None:
     assert {int(row[0]): row[1] for row in table("Exit codes")} == exits.MEANINGS
 
 
+def test_documented_json_fields_of_a_lock_match_the_cli_output() -> None:
+    free = lockd_client.LockInfo(
+        name="a", holders=(), waiters=(), holders_count=0, waiters_count=0, delayed_until_ms=0, clock_ms=0
+    )
+    assert documented("The lock") == set(info_json(free))
+
+
 @pytest.mark.parametrize(
-    ("heading", "emitted"),
-    [
-        ("A hold", names(lockd_client.Holder)),
-        (
-            "The lock",
-            set(
-                info_json(
-                    lockd_client.LockInfo(
-                        name="a",
-                        holders=(),
-                        waiters=(),
-                        holders_count=0,
-                        waiters_count=0,
-                        delayed_until_ms=0,
-                        clock_ms=0,
-                    )
-                )
-            ),
-        ),
-    ],
+    "name", ["Holder", "Waiter", "Event", "History", "Report", "Status", "Member", "AccessToken", "Quota"]
 )
-def test_documented_json_fields_match_the_cli_output(heading: str, emitted: set[str]) -> None:
-    assert documented(heading) == emitted
-
-
-@pytest.mark.parametrize("name", ["Waiter", "Event", "History", "Report", "Status", "Member", "AccessToken", "Quota"])
 def test_the_python_reference_has_every_field_of_an_object(name: str) -> None:
     kind = getattr(lockd_client, name)
     assert f"`{name}`" in TEXT
@@ -84,17 +67,18 @@ def test_the_python_reference_has_every_field_of_an_object(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("page", "message"),
+    ("service", "message"),
     [
-        ("handover-api.md", handover_pb2.Handover),
-        ("handover-api.md", handover_pb2.Report),
-        ("event-api.md", event_pb2.Job),
+        ("handover", handover_pb2.Handover),
+        ("handover", handover_pb2.Report),
+        ("event", event_pb2.Job),
     ],
 )
-def test_the_api_reference_has_every_field_of_a_message(page: str, message: Any) -> None:
+def test_the_api_reference_has_every_field_of_a_message(service: str, message: Any) -> None:
     name = message.DESCRIPTOR.name
-    assert f"({page}#{name.lower()})" in TEXT
-    section = DOCS.with_name(page).read_text().partition(f"### {name}\n")[2].partition("\n#")[0]
+    assert f"(workflow-api.md#{service}{name.lower()})" in TEXT
+    page = DOCS.with_name("workflow-api.md").read_text()
+    section = page.partition(f"### {service}.{name}\n")[2].partition("\n#")[0]
     assert set(re.findall(r"^\| `(\w+)`", section, re.MULTILINE)) == set(message.DESCRIPTOR.fields_by_name)
 
 

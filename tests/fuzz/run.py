@@ -4,6 +4,16 @@
 
 For each finding it prints the seed and the name of a file with the steps that led to it. `--replay FILE` repeats them.
 The seed alone repeats the input, but not the order in which parallel calls run. Exits with 1 if something was found.
+
+These count as findings:
+
+- a wrong response to the well-behaved client, or none within 10 s, and any call that is unanswered after 25 s;
+- an INTERNAL error, an error that lockd/server/status_codes.py does not list, or an INVALID_ARGUMENT without a field;
+- an error or traceback in the log, unless it reports the member that the fuzzer plays;
+- more than 200 log lines from libraries;
+- memory growth above 48 MiB after warm-up, or for `connections`, total use above 1 GiB;
+- a node that crashes, does not stop cleanly, or restarts with acknowledged writes missing or altered;
+- a node that rejects damaged data but accepts it on the next start.
 """
 
 import argparse

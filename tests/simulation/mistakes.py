@@ -2,6 +2,16 @@
 
 Some defences need a running peer to detect the mistake (docs/backup.md). Such mistakes are made during a *truce*, in
 which no other fault begins and the network loses nothing. The rest mix freely with all other faults.
+
+    mistake                                                 expected result
+    a node starts on another cluster's directory            it grants nothing and changes nothing
+    some nodes' cluster.yml names only part of the cluster  they refuse to start, or form no quorum
+    one node's state is edited, bypassing Raft              only that node and its copies are outvoted
+    a node starts on a single-node cluster's directory *    it grants nothing
+    a follower's disk is rolled back, the leader paused *   the follower rejoins empty, and no grant is lost
+    a follower can send but not receive *                   the leader keeps its term
+
+Each seed has up to three mistakes. Those marked with * need a truce.
 """
 
 from collections.abc import Callable
