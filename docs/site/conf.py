@@ -65,17 +65,7 @@ def add_navigation(_app: "Sphinx", page: str, text: list[str]) -> None:
         text[0] += navigation(page, text[0])
 
 
-def add_front_door(app: "Sphinx", error: Exception | None) -> None:
-    """The site's folder opens with the table of contents, also from a disk."""
-    if error is None:
-        to = f"{CONTENTS}.html"
-        head = f'<meta charset="utf-8"><title>lockd</title><meta http-equiv="refresh" content="0; url={to}">'
-        page = f'<!doctype html><html lang="en">{head}<a href="{to}">The manual</a></html>\n'
-        (Path(app.outdir) / "index.html").write_text(page)
-
-
 def setup(app: "Sphinx") -> None:
     app.add_lexer("crontab", TextLexer)
     app.add_lexer("haproxy", TextLexer)
     app.connect("source-read", add_navigation)
-    app.connect("build-finished", add_front_door)
