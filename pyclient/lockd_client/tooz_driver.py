@@ -5,7 +5,7 @@
     with coordinator.get_lock(b"nightly-report"):
         ...
 
-docs/adapters.md lists the driver's options and its differences from other drivers. Groups are not implemented.
+docs/migrating.md lists the driver's options and its differences from other drivers. Groups are not implemented.
 Elections work without them, because leading a group just means holding a lock.
 """
 

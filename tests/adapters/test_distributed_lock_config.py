@@ -39,6 +39,7 @@ from tests.adapters.distributed_lock_user import User
 from tests.adapters.peers import Peer, redis_server, zookeeper_server
 from tests.support.cluster import ROOT, running
 from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.examples import blocks
 from tests.support.ports import free_port
 
 VARIABLE = "ISF_DISTRIBUTED_LOCK_CONFIG"
@@ -183,8 +184,7 @@ def test_forked_child_gets_its_own_client(file: Path, one_redis: Peer) -> None:
 
 def test_documented_configs_are_valid() -> None:
     """The last example is the default configuration."""
-    text = (ROOT / "docs" / "adapters.md").read_text()
-    safe, first, second = (yaml.safe_load(part.split("```")[0]) for part in text.split("```yaml\n")[1:])
+    safe, first, second = map(yaml.safe_load, blocks("migrating.md", "distributed_lock", "yaml"))
     assert [entry.given["type"] for entry in entries_of(first, "it")] == ["lockd", "redis", "zookeeper", "file"]
     assert len(entries_of(safe, "it")) == 1
     assert second == list(DEFAULT_CONFIG)

@@ -18,7 +18,7 @@ import pytest
 import yaml
 
 from lockd.testing import InProcessLockd
-from lockd_client import LockdClient, LockLost
+from lockd_client import LockdClient
 from tests.cli.command import FOLDERS, Started
 from tests.cli.stacks import MAIN
 from tests.client.fake_node import FakeNode
@@ -30,7 +30,9 @@ PIP, DEBIAN = "/usr/local/bin", "/usr/bin"
 """The directories into which pip and the Debian packages install the command."""
 CRON_PATH = "/usr/bin:/bin"
 SYSTEMD_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-TIMER, LEADER = "systemd timers", "A leader among workers"
+TIMER, LEADER, GPU = "With systemd timers", "Leader election", "One GPU for each job"
+PAGES = {TIMER: "scheduled-jobs.md", GPU: "semaphores.md"}
+"""The pages of the sections that are not in recipes.md."""
 
 WORK = """#!/bin/sh
 echo "begins $(basename "$0") $*" >> "$LOG"
@@ -41,7 +43,7 @@ echo "ends" >> "$LOG"
 
 def blocks(heading: str, language: str) -> list[str]:
     """Returns the code blocks of one language in the section with this heading."""
-    found = examples.blocks("recipes.md", heading, language)
+    found = examples.blocks(PAGES.get(heading, "recipes.md"), heading, language)
     assert found, (heading, language)
     return found
 
@@ -107,10 +109,10 @@ def option(command: str, name: str) -> str:
     return words[words.index(name) + 1]
 
 
-def cron_jobs(page: str) -> list[tuple[str, str, dict[str, str]]]:
+def cron_jobs(page: str, heading: str = "") -> list[tuple[str, str, dict[str, str]]]:
     """Returns the schedule, the command and the environment of each job in a page's crontabs, as cron reads them."""
     jobs = []
-    for crontab in examples.blocks(page, "", "crontab"):
+    for crontab in examples.blocks(page, heading, "crontab"):
         environment = {"PATH": CRON_PATH}
         for line in crontab.splitlines():
             if setting := re.fullmatch(r"(\w+)=(.*)", line):
@@ -133,10 +135,9 @@ def test_readme_crontab_makes_one_backup_on_two_hosts_without_output(hosts: Host
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", ["recipes.md", "scheduled-jobs.md"])
-def test_each_crontab_line_of_the_manual_runs_its_job_without_output(hosts: Hosts, page: str) -> None:
+def test_each_crontab_line_of_the_manual_runs_its_job_without_output(hosts: Hosts) -> None:
     hosts.finish()
-    for _, command, environment in cron_jobs(page):
+    for _, command, environment in cron_jobs("scheduled-jobs.md"):
         program = command.split()[-1]
         hosts.program(program)
         with hosts.starts(command, **environment) as job:
@@ -145,8 +146,8 @@ def test_each_crontab_line_of_the_manual_runs_its_job_without_output(hosts: Host
 
 
 def test_recipes_give_lockd_the_same_schedule_as_the_scheduler() -> None:
-    for schedule, command, _ in cron_jobs("../README.md") + cron_jobs("recipes.md"):
-        assert "--every" in command or option(command, "--cron") == schedule
+    for schedule, command, _ in cron_jobs("../README.md") + cron_jobs("scheduled-jobs.md", "With cron"):
+        assert option(command, "--cron") == schedule
     hour, minute = map(int, unit(TIMER, 1)["Timer"]["OnCalendar"].split(":"))
     assert option(unit(TIMER)["Service"]["ExecStart"], "--cron") == f"{minute} {hour} * * *"
 
@@ -165,7 +166,7 @@ def runs_at(lockd: InProcessLockd, expression: str, *times: str) -> list[str]:
 
 
 def test_monthly_recipe_runs_once_in_a_month_of_31_days(lockd_server: InProcessLockd) -> None:
-    (command,) = [command for _, command, _ in cron_jobs("recipes.md") if "invoices" in command]
+    (command,) = [command for _, command, _ in cron_jobs("scheduled-jobs.md") if "invoices" in command]
     ran = runs_at(lockd_server, option(command, "--cron"), "01-01T06:01", "01-31T23:00", "02-01T06:01")
     assert ran == ["01-01T06:01", "02-01T06:01"]
 
@@ -200,15 +201,22 @@ def test_minimum_hold_example_runs_the_job_on_one_host_and_skips_it_silently_on_
     assert hosts.log() == ["begins sync-mirror ", "ends"]
 
 
-def test_scheduled_function_example_runs_once_for_two_calls(lockd_server: InProcessLockd) -> None:
-    (example,) = examples.examples("scheduled-jobs.md")
-    sent: list[str] = []
-    page: dict[str, Any] = {"send_invoices": lambda: sent.append("invoices")}
+def test_scheduled_function_examples_run_once_in_each_period(lockd_server: InProcessLockd) -> None:
+    _, example = examples.examples("scheduled-jobs.md", "In Python")
+    done: list[str] = []
+    page: dict[str, Any] = {
+        "send_invoices": lambda: done.append("invoices"),
+        "make_backup": lambda: done.append("backup"),
+    }
     exec(example, page)
     with page["client"]:
-        page["invoice_customers"]()
-        page["invoice_customers"]()
-    assert sent == ["invoices"]
+        for _ in range(2):
+            page["invoice_customers"]()
+            page["backup"]()
+        assert done == ["invoices", "backup"]
+        lockd_server.advance(86_400)
+        page["backup"]()
+    assert done == ["invoices", "backup", "backup"]
 
 
 def unit(heading: str, place: int = 0) -> configparser.ConfigParser:
@@ -274,7 +282,7 @@ def test_leader_service_is_restarted_however_often_it_fails() -> None:
 def test_systemd_accepts_every_line_of_the_units_and_finds_lockd(hosts: Hosts) -> None:
     folder = hosts.root / "etc/systemd/system"
     folder.mkdir(parents=True)
-    units = {Path(text.splitlines()[0]).name: text for text in examples.blocks("recipes.md", "", "ini")}
+    units = {Path(text.splitlines()[0]).name: text for text in blocks(TIMER, "ini") + blocks(LEADER, "ini")}
     for name, text in (units | {"sysinit.target": "[Unit]"}).items():
         (folder / name).write_text(text)
     verify = ["systemd-analyze", "verify", "--man=no", f"--root={hosts.root}", *units]
@@ -336,29 +344,6 @@ def test_leader_election_example_fails_over_when_the_leading_host_dies(
             assert second.end()[0] == 0
 
 
-def test_python_leader_election_example_regains_leadership_after_its_lease_expires(
-    lockd_server: InProcessLockd, lockd_client: LockdClient
-) -> None:
-    names: dict[str, Any] = {}
-    exec(blocks("A leader among workers", "python")[0], names)  # the page's own code
-    tokens: list[int] = []
-
-    def work(token: int) -> bool:
-        tokens.append(token)
-        leader = lockd_client.leader("leader/scheduler")
-        assert leader is not None
-        assert (leader.value, leader.token) == ("http://web1", token)
-        if len(tokens) == 1:
-            lockd_server.expire("leader/scheduler")
-            lockd_server.advance(10)
-        return len(tokens) < 3
-
-    names["lead"](lockd_client, "http://web1", work)
-    assert len(tokens) == 3
-    assert tokens[0] < tokens[1] == tokens[2]
-    assert issubclass(names["LockLost"], LockLost)
-
-
 @pytest.mark.parametrize("script", ci_commands().values(), ids=ci_commands())
 def test_ci_examples_are_valid_shell_syntax(script: str) -> None:
     assert subprocess.run(["sh", "-n", "-c", script], check=False).returncode == 0
@@ -367,7 +352,7 @@ def test_ci_examples_are_valid_shell_syntax(script: str) -> None:
 @pytest.mark.slow
 def test_gpu_semaphore_example_gives_each_job_its_own_gpu(hosts: Hosts) -> None:
     hosts.program("train", WORK.replace("$*", "$CUDA_VISIBLE_DEVICES"))
-    (command,) = blocks("One GPU for each job", "sh")
+    (command,) = blocks(GPU, "sh")
     with hosts.starts(command) as first, hosts.starts(command) as second:
         eventually(lambda: len(hosts.log()) == 2)
         assert sorted(hosts.log()) == ["begins train 0", "begins train 1"]

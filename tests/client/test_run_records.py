@@ -304,18 +304,17 @@ def test_scheduled_job_outlasts_an_outage_of_up_to_15_minutes(lockd_server, pool
         assert isinstance(job.exception(TIMEOUT_S), Unavailable)
 
 
-def test_documented_run_once_examples_run_once_per_key_or_period(lockd_server, capsys):
-    page = {name: Mock() for name in ("remove_partial_index", "write_index", "make_backup", "migrate")}
+def test_documented_run_once_examples_run_once_per_key(lockd_server, capsys):
+    page = {name: Mock() for name in ("remove_partial_index", "write_index", "migrate")}
     decorators, block = examples("once.md", "In Python")
     exec(decorators, page)
     with page["client"]:
         for _ in range(2):
             for _ in range(2):
                 page["build_index"]("abc")
-                page["backup"]()
             exec(block, page)
             lockd_server.advance(DAY_S)
-    assert [page[name].call_count for name in ("write_index", "make_backup", "migrate")] == [1, 2, 1]
+    assert [page[name].call_count for name in ("write_index", "migrate")] == [1, 1]
     assert "migrated by" in capsys.readouterr().out
 
 

@@ -24,7 +24,7 @@ def test_semaphore_examples_use_and_release_their_slots(client):
 
 
 def test_handover_example_passes_the_lock_to_a_worker_only_once(client, other):
-    request, task = examples("passing-locks.md")
+    request, task = examples("changing-a-lock.md", "Handing a lock over")
     queue, written = list[int](), list[int]()
     web = {"client": client, "export": SimpleNamespace(delay=queue.append)}
     exec(request, web)
@@ -51,7 +51,7 @@ def test_documented_tree_lock_examples_lock_the_names_under_their_prefix(client)
 
 
 def test_release_request_examples_end_their_work_when_asked_for_the_lock(lockd_server, client, other, capsys):
-    loop, ask, callbacks = examples("asking.md")
+    loop, ask, callbacks = examples("changing-a-lock.md", "Asking for a lock")
     steps = iter(range(10))
 
     def be_asked(*_):
@@ -69,7 +69,7 @@ def test_release_request_examples_end_their_work_when_asked_for_the_lock(lockd_s
 
 
 def test_lock_upgrade_and_conversion_examples_in_the_docs_hold_the_right_locks_at_each_step(client):
-    upgrade, convert = examples("converting.md")
+    upgrade, convert = examples("changing-a-lock.md", "Upgrading and downgrading")
     seen = []
 
     def work(*_, **__):
