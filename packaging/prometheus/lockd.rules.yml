@@ -1,5 +1,6 @@
 # Prometheus alert rules; see docs/monitoring.md. Each cluster needs its own job, with a name that starts with "lockd".
-# The severity is page (act now) or ticket (act this week).
+# The severity is page (act now) or ticket (act this week). The runbook is the alert's section in lockd's manual, which
+# the Debian package installs in /usr/share/doc/lockd.
 groups:
   - name: lockd
     rules:
@@ -9,6 +10,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.job }} has no leader and cannot grant, renew or release locks"
+          runbook: docs/alerts.md#lockdnoleader
           description: >-
             The cluster elects a leader as soon as a quorum of nodes can reach each other. Start the nodes that are
             down, and check /readyz on the others. The cluster keeps all locks, but clients consider a lock lost when
@@ -20,6 +22,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} is not responding"
+          runbook: docs/alerts.md#lockdnodedown
           description: >-
             The cluster works as long as it has a quorum, but now tolerates one failure fewer. The end of the node's log
             shows why it stopped. If its disk is lost, start it with an empty data directory.
@@ -32,6 +35,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: 'Prometheus has no targets for {{ or $labels.job "lockd" }}, so its other alerts cannot fire'
+          runbook: docs/alerts.md#lockdnotargets
           description: >-
             The nodes were deleted, or service discovery no longer finds them. Check the targets in Prometheus, and that
             the job's name starts with "lockd". If you have retired one of several clusters, silence this for a day.
@@ -42,6 +46,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} is running but should get no requests"
+          runbook: docs/alerts.md#lockdnotready
           description: >-
             Find the failing check with curl http://{{ $labels.instance }}/readyz. If it is "leader", the node cannot
             reach its peers. Check the network, the peer_port and the certificates. If it is "disk", the node's disk
@@ -52,6 +57,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "The nodes of {{ $labels.job }} have different state after the same log entry"
+          runbook: docs/alerts.md#lockdreplicasdiverged
           description: >-
             They may disagree about who holds a lock. Run lockd doctor, which names the node to repair or, if the nodes
             cannot decide, gives the command with which you choose. Do not empty a data directory before that.
@@ -62,6 +68,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "A node of {{ $labels.job }} is ignored by the others: {{ $labels.kind }}"
+          runbook: docs/alerts.md#lockdwrongnode
           description: >-
             A node is running on another cluster's data directory or on an old copy of its own, or two processes use the
             same node ID. The cluster may tolerate one failure fewer. Run lockd doctor for instructions.
@@ -71,9 +78,10 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} is losing lines of its audit log"
+          runbook: docs/alerts.md#lockdauditlinesdropped
           description: >-
             Nothing is reading the process's standard error, or the log's disk is full. Repair the log collector. Do not
-            restart the process, which would also lose the lines that wait in its memory. See docs/logs.md.
+            restart the process, which would also lose the lines that wait in its memory.
 
       - alert: LockdCallsFail
         expr: >-
@@ -83,6 +91,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.job }} are failing"
+          runbook: docs/alerts.md#lockdcallsfail
           description: >-
             NO_LEADER and OUTCOME_UNKNOWN mean that the nodes cannot reach each other in time. Check for slow disks and
             overloaded CPUs. INTERNAL is a bug in lockd, and the node's log has the traceback.
@@ -94,6 +103,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "Disk writes on {{ $labels.instance }} take {{ $value | humanizeDuration }}"
+          runbook: docs/alerts.md#lockdslowdisk
           description: >-
             Every grant waits until a quorum has written it. Give the data directory its own disk, or find out what else
             is writing there. Writes that exceed the election timeout (0.4 s by default) can trigger elections.
@@ -105,6 +115,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.method }} calls to {{ $labels.job }} take {{ $value | humanizeDuration }}"
+          runbook: docs/alerts.md#lockdslowcalls
           description: >-
             This does not include time spent waiting for a lock. Check the disks, the leader's CPU (a node uses at most
             one core), and whether one caller is sending an unusual number of requests.
@@ -119,6 +130,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.job }} has had {{ $value | humanize }} elections in 15 minutes"
+          runbook: docs/alerts.md#lockdmanyelections
           description: >-
             Every election delays calls. Check for overloaded CPUs, slow disks and packet loss. On a slow network, raise
             election_timeout_min_ms and election_timeout_max_ms in cluster.yml.
@@ -129,6 +141,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "Node {{ $labels.peer }} of {{ $labels.job }} is {{ $value }} log entries behind"
+          runbook: docs/alerts.md#lockdpeerlags
           description: >-
             The node cannot help to commit new entries until it has caught up. If it is down, start it. Otherwise, check
             its disk and its log.
@@ -139,6 +152,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left for its data"
+          runbook: docs/alerts.md#lockddisknearlyfull
           description: >-
             The node stops when its disk is full. No lock is lost, and the cluster works as long as it has a quorum.
             Free some space on the file system of data_dir; the node needs a few hundred MiB.
@@ -148,9 +162,10 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          runbook: docs/alerts.md#lockdcertificateexpires
           description: >-
             After that, clients and peers cannot connect to the node. Replace the files listed under tls in cluster.yml,
-            and the node picks them up within a second. See docs/security.md for the commands.
+            and the node picks them up within a second.
 
       - alert: LockdLimitReached
         expr: sum by (job, limit) (rate(lockd_limit_refusals_total[5m])) > 0.1
@@ -158,6 +173,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.job }} is rejecting calls because of {{ $labels.limit }}"
+          runbook: docs/alerts.md#lockdlimitreached
           description: >-
             Find the client that gets LIMIT_REACHED errors. It may be retrying without a delay, or leaking locks or
             sessions. If it needs more, raise {{ $labels.limit }} under limits in cluster.yml.
@@ -168,6 +184,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its memory for locks"
+          runbook: docs/alerts.md#lockdstatefull
           description: >-
             At 100%, new locks are rejected, but existing ones can still be renewed and released. Use lockd list to see
             who holds so many. Remembered request ids expire within minutes. If the machine has spare memory, raise
@@ -179,6 +196,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.prefix }}{{ $labels.identity }} has used {{ $value | humanizePercentage }} of its quota of {{ $labels.counted }}"
+          runbook: docs/alerts.md#lockdquotanearlyused
           description: >-
             At 100%, new requests are rejected with QUOTA_REACHED, but existing locks can still be renewed and released.
             Use lockd list to see the holders, and lockd quota set to raise the quota.
@@ -189,6 +207,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "The last attempt of the periodic job {{ $labels.name }} failed"
+          runbook: docs/alerts.md#lockdperiodicjobfailed
           description: >-
             Its command failed, or its holder died or lost the lock. Use lockd runs list NAME to see where and when.
             The alert ends with the job's next success, or with lockd runs forget NAME --job.
@@ -200,6 +219,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "The periodic job {{ $labels.name }} has been overdue for {{ $value | humanizeDuration }}"
+          runbook: docs/alerts.md#lockdperiodicjoboverdue
           description: >-
             The job fails, hangs or is no longer started. Use lockd explain NAME to see its holder and its last
             attempts. If the job was retired, remove it with lockd runs forget NAME --job.
@@ -212,6 +232,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.job }} has used {{ $value | humanizePercentage }} of its room for run records"
+          runbook: docs/alerts.md#lockdrunrecordsnearlyfull
           description: >-
             At 100%, work with a new key is refused, except for periodic jobs that have run before. Use lockd runs list
             to see whose records these are, and lockd runs forget --prefix to remove them. Keep them for a shorter time,
@@ -225,6 +246,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value | humanize }} locks of {{ $labels.job }} expired instead of being released"
+          runbook: docs/alerts.md#lockdleasesexpire
           description: >-
             Their holders died, were paused for longer than the TTL or lost the network, and may now be working
             alongside the next holder. Use lockd watch to see whose locks expire. A with block ensures that a lock is
@@ -236,6 +258,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its file descriptors"
+          runbook: docs/alerts.md#lockdfilesrunout
           description: >-
             At the limit, the node accepts no more connections. Raise the limit (LimitNOFILE= in systemd), or have
             clients share connections. One LockdClient can serve all threads of a process.

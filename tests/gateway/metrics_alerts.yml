@@ -218,6 +218,7 @@ tests:
           - exp_labels: {job: lockd, severity: page}
             exp_annotations:
               summary: The nodes of lockd have different state after the same log entry
+              runbook: docs/alerts.md#lockdreplicasdiverged
               description: >-
                 They may disagree about who holds a lock. Run lockd doctor, which names the node to repair or, if the
                 nodes cannot decide, gives the command with which you choose. Do not empty a data directory before that.

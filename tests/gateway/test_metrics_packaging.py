@@ -19,6 +19,7 @@ from tests.support.node import running_with_http
 
 RULES = ROOT / "packaging/prometheus/lockd.rules.yml"
 DASHBOARD = ROOT / "packaging/grafana/lockd.json"
+RUNBOOKS = ROOT / "docs/alerts.md"
 ALERTS = Path(__file__).with_name("metrics_alerts.yml")
 
 NAMES = re.compile(r"\b(?:lockd|process|python)_[a-z_]+\b")
@@ -48,8 +49,8 @@ def told() -> str:
     return asyncio.run(go())
 
 
-def alerts() -> list[dict[str, Any]]:
-    return [rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]]
+def alerts(file: Path = RULES) -> list[dict[str, Any]]:
+    return [rule for group in yaml.safe_load(file.read_text())["groups"] for rule in group["rules"]]
 
 
 def expressions() -> Iterator[str]:
@@ -83,6 +84,30 @@ def test_each_alert_has_a_severity_and_a_description():
     for rule in alerts():
         assert rule["labels"]["severity"] in ("page", "ticket")
         assert len(rule["annotations"]["description"]) > 100
+
+
+def test_each_alert_has_a_section_under_its_severity():
+    _, *parts = re.split(r"(?m)^## Severity: (\w+)$", RUNBOOKS.read_text())
+    sections = [
+        (name, severity)
+        for severity, text in zip(parts[::2], parts[1::2], strict=True)
+        for name in re.findall(r"(?m)^### (\w+)\n\n[^#\s]", text)
+    ]
+    assert sorted(sections) == sorted((rule["alert"], rule["labels"]["severity"]) for rule in alerts())
+
+
+def test_each_alert_links_to_its_section():
+    for rule in alerts():
+        assert rule["annotations"]["runbook"] == f"{RUNBOOKS.relative_to(ROOT)}#{rule['alert'].lower()}"
+
+
+def test_documented_command_turns_each_runbook_into_a_url(tmp_path: Path):
+    (command,) = re.findall(r"```sh\n(.*?)```", RUNBOOKS.read_text(), re.DOTALL)
+    copy = Path(shutil.copy(RULES, tmp_path))
+    subprocess.run(["sh", "-ec", command], cwd=tmp_path, check=True)
+    for before, after in zip(alerts(), alerts(copy), strict=True):
+        url = f"https://git.example.com/lockd/blob/main/{before['annotations']['runbook']}"
+        assert after["annotations"]["runbook_url"] == url
 
 
 def test_grafana_dashboard_panels_do_not_overlap():
