@@ -30,6 +30,9 @@ def connection_limits(
 ) -> ConnectionLimits:
     """Returns `wanted` for each port, or less if the ports together could otherwise use up the file descriptors.
 
+    If descriptors are short, the Redis port gets a third of them, or half if HTTP is off. Of the rest, HTTP gets at
+    least a quarter, and gRPC gets what remains. The reserve is never more than half of the limit.
+
     This also raises the soft limit on open files as far as the system allows.
     """
     limit = _raise_soft_limit()

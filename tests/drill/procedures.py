@@ -75,7 +75,7 @@ def upgrade_for_good(hosts: Hosts) -> None:
 
 
 def replace_peer_secret(hosts: Hosts) -> None:
-    """Follows docs/changing-security.md. No node may refuse another meanwhile."""
+    """Follows docs/security.md. No node may refuse another meanwhile."""
     hosts.configure(next_peer_secret_file=NEW_SECRET)
     hosts.lockd("certs", "init")
     for id in hosts.nodes:
@@ -107,7 +107,7 @@ def return_with_old_secret(hosts: Hosts) -> None:
 
 
 def repair_diverged_node(hosts: Hosts) -> None:
-    """Damages the state of node 3, and follows docs/divergence.md."""
+    """Damages the state of node 3, and follows docs/backup.md."""
     hosts.stop(3)
     add_stray_record(hosts, 3)
     hosts.start(3)

@@ -1,1 +1,1 @@
-"""Computes contention reports, timelines and activity from a node's history. docs/reports.md defines the figures."""
+"""Computes contention reports, timelines and activity from a node's history, as docs/inspecting.md describes."""

@@ -3,7 +3,8 @@
 At any instant, a waiter's time is divided equally among the holds that conflict with it. If there are none, it is
 divided among the holders of the semaphores that it wants. If there are none of those either, the waiter is only queued
 behind another, and its time goes where the time of the oldest such waiter goes. Anything else is unattributed.
-All times are on the cluster's clock, so nobody is blamed for an outage.
+A hold that conflicts on two names gets two parts, and waiters for exactly the same locks all follow the oldest among
+them. All times are on the cluster's clock, so nobody is blamed for an outage.
 
 The computation replays the period. To keep it linear in long queues and with many shared holders, holds with the same
 claim form a pool, and waiters with the same claims form a queue. A pool has a meter that shows how much waiting a hold
