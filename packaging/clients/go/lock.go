@@ -55,8 +55,8 @@ func newLock(ctx context.Context, calls *calls, request *lockdpb.LockRequest, gr
 	return l, nil
 }
 
-// Lost returns a channel that is closed when the lock is lost, before anyone else can acquire it. Closing the client
-// counts as a loss.
+// Lost returns a channel that is closed when the lock is lost. An expiry is reported before anyone else can acquire
+// the lock, and a break at the next renewal. Closing the client counts as a loss.
 func (l *Lock) Lost() <-chan struct{} { return l.lost }
 
 // Held reports whether the lock is still held. It checks the clock, so it is correct even after the process was paused.

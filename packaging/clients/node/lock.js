@@ -41,7 +41,7 @@ export class Lock {
     this.#sleep()
   }
 
-  /** An AbortSignal that fires when the lock is lost, before anyone else can acquire it. */
+  /** An AbortSignal that fires before an expired lock can pass to anyone else, or at the next renewal after a break. */
   get lost() {
     this.#checkDeadline()
     return this.#lost.signal

@@ -56,7 +56,7 @@ export declare class Lock {
   readonly slots: number[]
   /** Whether the lock is still held, by the local clock. */
   readonly held: boolean
-  /** An AbortSignal that fires when the lock is lost, before anyone else can acquire it. */
+  /** An AbortSignal that fires before an expired lock can pass to anyone else, or at the next renewal after a break. */
   readonly lost: AbortSignal
   /** Throws LockLost unless the lock is held. */
   check(): void

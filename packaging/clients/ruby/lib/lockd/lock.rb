@@ -51,8 +51,8 @@ module Lockd
       raise LockLost, "#{name} is not held any more" unless held?
     end
 
-    # Calls the block in another thread when the lock is lost, before anyone else can acquire it, or immediately if it
-    # is already lost.
+    # Calls the block in another thread when the lock is lost, or immediately if it is already lost. An expiry is
+    # reported before anyone else can acquire the lock, and a break at the next renewal.
     def on_lost(&listener)
       is_lost = @guard.synchronize do
         @listeners << listener

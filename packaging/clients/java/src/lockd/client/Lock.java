@@ -79,8 +79,8 @@ public final class Lock implements AutoCloseable {
     }
 
     /**
-     * Runs the callback in another thread when the lock is lost, before anyone else can acquire it, or immediately if
-     * it is already lost.
+     * Runs the callback in another thread when the lock is lost, or immediately if it is already lost. An expiry is
+     * reported before anyone else can acquire the lock, and a break at the next renewal.
      */
     public synchronized void onLost(Runnable listener) {
         if (state == State.LOST) {
