@@ -142,6 +142,36 @@ def test_console_reports_a_history_gap_as_incomplete_data_rather_than_no_activit
     page.unroute_all(behavior="ignoreErrors")
 
 
+def test_charts_name_their_averages_and_leave_unknown_steps_blank(page: Page) -> None:
+    def with_unknown_end(route: Route) -> None:
+        known = {"fromUnixMs": "0", "grants": "7", "held": 2.5, "waiting": 0, "complete": True}
+        unknown = known | {"fromUnixMs": "60000", "grants": "0", "held": 0, "complete": False}
+        coverage = {"fromUnixMs": "0", "untilUnixMs": "120000", "complete": False, "gaps": [], "outages": []}
+        route.fulfill(json={"buckets": [known, unknown], "coverage": coverage})
+
+    page.route("**/v1/activity?*", with_unknown_end)
+    page.goto("/ui/")
+    captions = page.locator("figcaption small")
+    expect(captions).to_have_text(["per 1 min, ≥ 7 in total", "unknown", "highest 1 min average: ≥ 2.5"])
+    is_blank_on_the_right = """canvas => {
+        const {data} = canvas.getContext("2d").getImageData(0.75 * canvas.width, 0, 1, canvas.height);
+        return data.every((red, at) => at % 4 || data[at + 2] - red < 60);  // Only the series is blue.
+    }"""
+    assert page.locator("canvas").first.evaluate(is_blank_on_the_right)
+    page.unroute_all(behavior="ignoreErrors")
+
+
+def test_details_panel_covers_no_row_of_the_timeline_on_a_wide_screen(page: Page, night: Night) -> None:
+    open_the_incident(page, night)
+    page.get_by_role("button", name=f"{DELAYED} waited").click()
+    expect(details(page)).to_contain_text(CULPRIT)
+    chart, panel = page.locator("#chart").bounding_box(), details(page).bounding_box()
+    assert chart
+    assert panel
+    assert chart["x"] + chart["width"] <= panel["x"]
+    assert (split_words(page), fits(page)) == ([], True)
+
+
 def test_history_pages_show_unusual_names_as_plain_text(page: Page, node: Nodes) -> None:
     names = [f"odd/{name[:500]}" for name in ODD_NAMES]
     for name in names:

@@ -24,8 +24,11 @@ def test_jobs_page_lists_overdue_jobs_first_and_links_to_their_runs(page, node):
         ["overdue", "none recorded", "attempt 1 failed"]
     )
     expect(row(page, "cron/backup").locator("td")).to_contain_text(["succeeded", "ago", "cron@web2", "2"])
+    expect(page.locator("#summary .bad")).to_have_text(["1 overdue", "1 failed"])
     check(page)
     page.get_by_role("link", name="cron/backup").click()
     expect(page.locator("#runs tr").first).to_contain_text(f"{ODD_NAMES[0]}succeededcron@web22")
     page.get_by_role("navigation", name="Pages of run records").get_by_role("button", name="Next").click()
     expect(page.locator("#runs th")).to_have_text(["day 0"])
+    page.goto("/ui/lock?name=cron/sync")
+    expect(page.locator("#runs .badge.bad")).to_have_text("failed")

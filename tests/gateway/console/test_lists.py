@@ -56,6 +56,15 @@ def test_console_links_a_client_session_to_its_locks(page: Page, node: Nodes) ->
     expect(page.get_by_role("rowheader")).to_have_text([f"of/{sessions[1]}"])
 
 
+def test_console_does_not_offer_to_close_the_session_of_another_identity(page: Page) -> None:
+    session = {"sessionId": "1", "leaseRemainingMs": "9000", "holds": 0, "waiters": 0}
+    sessions = [session | {"owner": "mine", "identity": ""}, session | {"sessionId": "2", "identity": "ci"}]
+    page.route("**/v1/sessions?*", lambda route: route.fulfill(json={"sessions": sessions, "next": "", "clockMs": "1"}))
+    page.goto("/ui/sessions")
+    expect(page.locator("#rows td:last-child")).to_have_text(["Close…", ""])
+    page.unroute_all(behavior="ignoreErrors")
+
+
 def test_console_can_add_a_quota_show_its_usage_and_remove_it(page: Page, client: LockdClient) -> None:
     page.goto("/ui/quotas")
     page.get_by_role("button", name="Add a quota").click()

@@ -35,7 +35,7 @@ def test_console_lock_page_shows_an_enclosing_tree_lock_and_can_release_it(page:
     summary = page.get_by_role("region", name="Summary")
     expect(summary).to_contain_text("ops has frozen every name that begins with cold/")
     expect(summary).to_contain_text("disk swap")
-    page.get_by_role("button", name="Release cold/").click()
+    page.get_by_role("button", name="Release cold/ as owner…").click()
     page.get_by_role("button", name="Release", exact=True).click()
     expect(page.get_by_text("This lock is free.")).to_be_visible()
 

@@ -25,7 +25,7 @@ def test_console_can_acquire_find_and_release_a_lock(page: Page, client: LockdCl
     page.get_by_role("link", name="deploy/shop", exact=True).click()
     expect(page.get_by_text("ann has held this lock")).to_be_visible()
     assert [(each.owner, each.reason) for each in client.get("deploy/shop").holders] == [("ann", "maintenance")]
-    page.get_by_role("button", name="Release…", exact=True).click()
+    page.get_by_role("button", name="Release as owner…").click()
     page.get_by_role("button", name="Release", exact=True).click()
     expect(page.get_by_text("This lock is free.")).to_be_visible()
     assert not client.IsLocked("deploy/shop")
@@ -35,7 +35,7 @@ def test_lock_page_shows_the_holder_and_can_break_the_lock(page: Page, node: Nod
     node.post("lock", name="db/main", ttlMs=600_000, owner="ada@host1", reason="backup")
     page.goto("/ui/lock?name=db%2Fmain")
     expect(page.get_by_text("ada@host1 has held this lock")).to_be_visible()
-    page.get_by_role("button", name="Break…").click()
+    page.get_by_role("button", name="Break by force…").click()
     page.get_by_label("Reason").fill("host1 is gone")
     page.get_by_label("Your name").fill("ann")
     page.get_by_role("button", name="Break the lock").click()
@@ -121,8 +121,14 @@ def test_console_respects_the_role_and_prefixes_of_an_access_token(chromium: Bro
             expect(page.locator("#totals")).to_contain_text("Holds1")
             page.get_by_role("link", name="Quotas", exact=True).click()
             expect(page.get_by_text("No sizes are set.")).to_be_visible()
+            expect(page.get_by_role("link", name="Fine: Certificates valid for")).to_be_visible()
+            page.goto("/ui/lock?name=ci/build")  # Only the identity that holds a lock can release it.
+            expect(page.locator("#todo button")).to_have_text(["Ask to release…"])
             page.get_by_role("button", name="Sign out").click()
             enter(page, cluster.secured.secret("admin"))
+            expect(page.locator("#todo button")).to_have_text(
+                ["Ask to release…", "Release as owner…", "Break by force…"]
+            )
             page.get_by_role("link", name="Tokens").click()
             page.get_by_role("button", name="Create a token").click()
             page.get_by_label("Name", exact=True).fill("backup")
@@ -132,6 +138,15 @@ def test_console_respects_the_role_and_prefixes_of_an_access_token(chromium: Bro
             expect(page.get_by_role("row", name="backup")).to_be_visible()
             assert secret.startswith("lockd_")
             assert [each.name for each in client.list_tokens()] == ["backup"]
+
+
+def test_health_bar_does_not_call_a_missing_protection_fine(page: Page) -> None:
+    page.goto("/ui/sessions")
+    for name in ("Fine: Nodes 1 of 1 up", "Note: Quorum no node to spare", "Note: Certificates no TLS"):
+        expect(page.get_by_role("link", name=name)).to_be_visible()
+    marks = page.locator(".off .mark, .well:first-child .mark")
+    fine, *notes = marks.evaluate_all("marks => marks.map(mark => getComputedStyle(mark).backgroundColor)")
+    assert fine not in notes
 
 
 def test_console_shows_the_cluster_id_and_flags_a_node_from_another_cluster(chromium: Browser, node: Nodes) -> None:
@@ -187,7 +202,7 @@ def test_console_reports_node_failures_and_recovery(chromium: Browser, tmp_path:
         page.goto("/")
         expect(page.get_by_role("link", name="kept")).to_be_visible()
         cluster.kill(1)
-        expect(page.get_by_text("This node is not responding.")).to_be_visible()
+        expect(page.get_by_text("This server is not responding.")).to_be_visible()
         cluster.start()
         cluster.wait_until_healthy()
         expect(page.get_by_role("alert")).to_be_hidden()

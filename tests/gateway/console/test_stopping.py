@@ -28,7 +28,7 @@ def token(node: Nodes) -> str:
 
 
 def submit_break(page: Page, how: str = "") -> None:
-    page.get_by_role("button", name="Break…").click()
+    page.get_by_role("button", name="Break by force…").click()
     if how:
         page.get_by_label("If the holder is still working").select_option(label=how)
     page.get_by_label("Reason").fill("it hangs")
@@ -76,7 +76,7 @@ def test_silent_holder_gets_ten_seconds_and_one_request_id_despite_errors(
     if button == "Break":
         submit_break(page)
     else:
-        page.get_by_role("button", name="Release…", exact=True).click()
+        page.get_by_role("button", name="Release as owner…").click()
         page.get_by_role("button", name="Release", exact=True).click()
     warning = re.compile(r"worker did not confirm that it has stopped\. It may go on working until .+, for \d+\smin")
     expect(page.locator("#notices")).to_contain_text(warning)

@@ -98,8 +98,10 @@ export function release(holder, done) {
       ? ` It is told to stop, and the next waiter gets the lock when it has, or after ${duration(STOP_MS.usual)}.`
       : " Release it only if the protected work has finished. The next waiter gets it immediately.",
   );
+  const hint = h("p", { class: "hint" }, "This counts as a normal release. If the holder has failed, break the lock.");
   const unlock = unlocker(holder, "released", done);
-  dialog(["Release ", nameOf(holder), "?"], text, "Release", () => unlock({ stopMs: STOP_MS.usual, owner: myName() }));
+  const act = () => unlock({ stopMs: STOP_MS.usual, owner: myName() });
+  dialog(["Release ", nameOf(holder), "?"], [text, hint], "Release", act);
 }
 
 /** Opens the dialog that breaks a lock whose owner has crashed or hangs. */

@@ -1,6 +1,5 @@
 // A client for the JSON API. The access token, if one is required, is kept until the tab is closed.
 
-import { SILENT } from "./home.js";
 import { clock, syncClock } from "./times.js";
 
 // A proxy may serve several consoles from one origin, each under its own prefix. They must not share a token.
@@ -39,7 +38,7 @@ export async function ask(verb, path, { query = {}, body, timeoutMs = TIMEOUT_MS
     answer = await fetch(url, { method: verb, headers, body: body && JSON.stringify(body), signal, cache: "no-store" });
     found = await answer.json();
   } catch {
-    throw new Problem(0, "", SILENT, "");
+    throw new Problem(0, "", "This server is not responding", "");
   }
   if (!answer.ok) {
     throw new Problem(answer.status, found.reason ?? "", found.title ?? "The request failed", found.detail ?? "");

@@ -2,7 +2,7 @@
 
 import { rangeOf } from "./coverage.js";
 import { h } from "./dom.js";
-import { briefMoment, count, day, fromUntil, timeOfDay } from "./times.js";
+import { briefMoment, count, day, fromUntil, preciseDuration, timeOfDay } from "./times.js";
 
 const HEIGHT = matchMedia("(max-width: 42rem)").matches ? 105 : 150;
 const COMPACT = new Intl.NumberFormat(undefined, { notation: "compact", maximumSignificantDigits: 3 });
@@ -12,13 +12,23 @@ const AVERAGE = new Intl.NumberFormat(undefined, {
   roundingPriority: "morePrecision",
 });
 
-const total = (values) => `${count(values.reduce((sum, value) => sum + value, 0))} in total`;
-const peak = (values) => `peak ${AVERAGE.format(Math.max(0, ...values))}`;
+// The node reports a total or an average for each step of the period, and never a peak. These objects describe one
+// value and all values, given the length of a step and a prefix that marks a lower bound.
+const TOTALS = {
+  one: (value, step, bound) => `${bound}${count(value)} in ${step}`,
+  all: (values, step, bound) => `per ${step}, ${bound}${count(values.reduce((sum, each) => sum + each, 0))} in total`,
+};
+const AVERAGES = {
+  one: (value, step, bound) => `${bound}${AVERAGE.format(value)} on average over ${step}`,
+  all: (values, step, bound) => `highest ${step} average: ${bound}${AVERAGE.format(Math.max(0, ...values))}`,
+};
+
+const bound = ({ complete }) => (complete ? "" : "≥ ");
 
 const CHARTS = [
-  { title: "Grants", field: "grants", colour: "--hold", summary: total, unit: "" },
-  { title: "Waiting requests", field: "waiting", colour: "--wait", summary: peak, unit: " on average" },
-  { title: "Held locks", field: "held", colour: "--held", summary: peak, unit: " on average" },
+  { title: "Grants", field: "grants", colour: "--hold", text: TOTALS },
+  { title: "Waiting requests", field: "waiting", colour: "--wait", text: AVERAGES },
+  { title: "Held locks", field: "held", colour: "--held", text: AVERAGES },
 ];
 
 /** Returns a function that reads a colour from the style sheet, so that a chart follows the colour scheme. */
@@ -36,21 +46,21 @@ export function activityCharts(parent, picked) {
 }
 
 function chart(parent, kind, picked) {
-  const figure = h("strong", {});
+  const figure = h("small", {});
   const canvas = h("div", { class: "plot", role: "img", "aria-label": kind.title });
   parent.append(h("figure", { class: "card" }, h("figcaption", {}, kind.title, figure), canvas));
   let buckets = [];
   let coverage = { complete: true, gaps: [], outages: [] };
+  let step = "";
+  let summary = "";
 
-  function summary(values) {
-    if (coverage.complete) return kind.summary(values);
-    return values.some(Boolean) ? `${kind.summary(values)} or more` : "unknown";
-  }
+  /** Returns the value of a bucket, or null if it is unknown. The chart is blank there, as 0 would mean no activity. */
+  const valueOf = (bucket) => Number(bucket[kind.field]) || (bucket.complete ? 0 : null);
 
-  function describe({ cursor, data }) {
+  function describe({ cursor }) {
     const bucket = buckets[cursor.idx];
-    if (!bucket) return void (figure.textContent = buckets.length > 0 ? summary(data[1].slice(0, -1)) : "");
-    const value = `${bucket.complete ? "" : "≥ "}${AVERAGE.format(bucket[kind.field])}${kind.unit}`;
+    if (!bucket) return void (figure.textContent = summary);
+    const value = valueOf(bucket) === null ? "unknown" : kind.text.one(valueOf(bucket), step, bound(bucket));
     figure.textContent = `${timeOfDay(bucket.fromUnixMs)}: ${value}`;
   }
 
@@ -63,7 +73,9 @@ function chart(parent, kind, picked) {
   return (activity) => {
     ({ buckets, coverage } = activity);
     const [from, until] = [activity.coverage.fromUnixMs, activity.coverage.untilUnixMs].map(Number);
-    const values = buckets.map((each) => Number(each[kind.field]));
+    const values = buckets.map(valueOf);
+    step = preciseDuration((until - from) / buckets.length);
+    summary = coverage.complete || values.some(Boolean) ? kind.text.all(values, step, bound(coverage)) : "unknown";
     // The last value is repeated at the end of the period, so that its step has a width.
     plot.setData([
       [...buckets.map((each) => Number(each.fromUnixMs)), until],
@@ -72,7 +84,7 @@ function chart(parent, kind, picked) {
     describe(plot);
     const highest = buckets[values.indexOf(Math.max(...values))];
     const when = values.some(Boolean) ? `, highest on ${briefMoment(highest.fromUnixMs)}` : "";
-    canvas.ariaLabel = `${kind.title}, ${fromUntil(from, until)}: ${summary(values)}${when}`;
+    canvas.ariaLabel = `${kind.title}, ${fromUntil(from, until)}: ${summary}${when}`;
   };
 }
 

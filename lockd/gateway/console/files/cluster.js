@@ -1,5 +1,6 @@
 // The cluster page, which shows the nodes as this node sees them.
 
+import { badge } from "./badges.js";
 import { byId, cell, facts, h, put, said } from "./dom.js";
 import { isBound, live, node } from "./frame.js";
 import { sentence } from "./health.js";
@@ -16,7 +17,7 @@ function show() {
 }
 
 function findingItem({ about, what, advice }) {
-  const label = h("span", { class: "badge waits" }, about.replaceAll("_", " "));
+  const label = badge("warn", about.replaceAll("_", " "));
   return h(
     "li",
     { class: "card finding" },
@@ -47,7 +48,7 @@ function nodeRow({ id, address, http, role, state, lag, status }) {
     "tr",
     { key: id },
     h("th", { scope: "row" }, label, id === node.nodeId && " (this node)"),
-    cell("State", h("span", { class: `badge ${state === "up" ? "good" : "bad"}` }, state)),
+    cell("State", badge(state)),
     cell("Role", state === "up" && role),
     cell("Address", address),
     cell("Version", status?.version),

@@ -18,6 +18,9 @@ export function may(role) {
 /** Returns whether the user's access token is restricted to prefixes. If so, the node reports no totals. */
 export const isBound = () => node.prefixes.length > 0;
 
+/** Returns whether a hold or a session has the user's identity, which releasing or closing it requires. */
+export const isMine = ({ identity }) => identity === node.identity;
+
 /** Returns whether the user may administer the cluster itself. */
 export const isOperator = () => may("ADMIN") && !isBound();
 

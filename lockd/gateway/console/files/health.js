@@ -14,53 +14,63 @@ export const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}${tex
  *  `consoleUrl` is the URL of lockd's console, if the bar is on a page of another service.
  */
 export function health(node, consoleUrl = "") {
-  const check = (name, text, isWell, page = "cluster") => checkItem(name, text, isWell, consoleUrl + page);
   const { findings, nodes } = node.diagnosis;
-  const passes = (about) => !findings.some((each) => each.about === about);
+  /** Returns an item. A finding on its subject makes it a problem, however good its own figure is. */
+  function check(name, [text, level], page = "cluster") {
+    const isFlagged = level !== "bad" && findings.some((each) => each.about === name.toLowerCase());
+    return checkItem(name, text, isFlagged ? "unwell" : level, consoleUrl + page);
+  }
   const { up, voters, needed } = quorum(node);
+  const doctor = findings.length ? [plural(findings.length, "problem", "problems"), "unwell"] : ["no problems", "well"];
   const checks = [
-    check("Nodes", `${up} of ${voters} up`, up === voters && passes("nodes")),
-    check("Quorum", quorumText(node, up - needed), node.leaderId && (up > needed || up === voters)),
-    check("Disks", diskText(nodes), passes("disks")),
-    check("Quotas", quotaText(node.quotas), passes("quotas"), "quotas"),
-    check("Certificates", certificateText(nodes), passes("certificates")),
-    check("Doctor", findings.length ? plural(findings.length, "problem", "problems") : "no problems", !findings.length),
+    check("Nodes", [`${up} of ${voters} up`, up === voters ? "well" : "bad"]),
+    check("Quorum", quorumState(node, up - needed, up === voters)),
+    check("Disks", diskState(nodes)),
+    check("Quotas", quotaState(node.quotas), "quotas"),
+    check("Certificates", certificateState(nodes)),
+    check("Doctor", doctor),
   ];
   const listsThemItself = location.pathname.endsWith("/cluster");
   return [h("ul", { class: "checks" }, checks), findings.length > 0 && !listsThemItself && problems(findings, consoleUrl)];
 }
 
+/** The levels of an item, with their names for screen readers. "off" means that a protection is not configured. */
+const LEVELS = { well: "Fine:", off: "Note:", unwell: "Problem:", bad: "Problem:" };
+
 /** Returns one item of the health bar. */
-export function checkItem(name, text, isWell, href) {
-  const mark = h("span", { class: "mark", role: "img", "aria-label": isWell ? "Fine:" : "Problem:" });
-  return h("li", { class: isWell ? "well" : "unwell" }, h("a", { href }, mark, h("b", {}, name), ` ${text}`));
+export function checkItem(name, text, level, href) {
+  const mark = h("span", { class: "mark", role: "img", "aria-label": LEVELS[level] });
+  return h("li", { class: level }, h("a", { href }, mark, h("b", {}, name), ` ${text}`));
 }
 
-function quorumText(node, spare) {
-  if (spare < 0) return "lost";
-  if (!node.leaderId) return "no leader";
-  return spare ? `${plural(spare, "node", "nodes")} to spare` : "no node to spare";
+// Each of the following functions returns the text and the level of an item.
+
+function quorumState(node, spare, areAllUp) {
+  if (spare < 0) return ["lost", "bad"];
+  if (!node.leaderId) return ["no leader", "bad"];
+  if (!spare) return ["no node to spare", areAllUp ? "off" : "unwell"];
+  return [`${plural(spare, "node", "nodes")} to spare`, "well"];
 }
 
-function diskText(nodes) {
+function diskState(nodes) {
   const free = nodes.filter((each) => Number(each.diskBytes)).map((each) => Number(each.diskFreeBytes));
-  return free.length ? `${bytes(Math.min(...free))} free` : "none, in memory";
+  return free.length ? [`${bytes(Math.min(...free))} free`, "well"] : ["none, in memory", "off"];
 }
 
 /** Describes the quotas of a status, which lists only those that are nearly or completely used. */
-function quotaText(quotas) {
+function quotaState(quotas) {
   const isFull = (quota) =>
     [quota.holds, quota.waiters, quota.sessions, quota.runs].some((each) => each && each.used >= each.most);
   const full = quotas.filter(isFull).length;
-  if (full) return `${count(full)} used up`;
-  return quotas.length ? `${count(quotas.length)} nearly used up` : "within limits";
+  if (full) return [`${count(full)} used up`, "bad"];
+  return quotas.length ? [`${count(quotas.length)} nearly used up`, "unwell"] : ["within limits", "well"];
 }
 
-function certificateText(nodes) {
+function certificateState(nodes) {
   const ends = nodes.map((each) => Number(each.certificateExpiresMs)).filter(Boolean);
-  if (!ends.length) return "no TLS";
+  if (!ends.length) return ["no TLS", "off"];
   const left = Math.min(...ends) - Date.now();
-  return left > 0 ? `valid for ${duration(left)}` : "expired";
+  return left > 0 ? [`valid for ${duration(left)}`, "well"] : ["expired", "bad"];
 }
 
 function problems(findings, consoleUrl) {

@@ -6,8 +6,6 @@ import { h } from "./dom.js";
 /** The subject of the sentence that asks for an access token. */
 export const ASKS = "This cluster";
 
-export const SILENT = "This node is not responding";
-
 export { health } from "./health.js";
 
 /** Returns this node's status, with the diagnosis of the whole cluster in the extra field `diagnosis`. */

@@ -1,6 +1,7 @@
 // The Jobs page, which shows when each periodic job last succeeded and is next due, and whether it is in trouble.
 
 import { ask } from "./api.js";
+import { badge, tally } from "./badges.js";
 import { byId, cell, h, put, said } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
 import { live, node } from "./frame.js";
@@ -46,8 +47,8 @@ function show({ jobs, isCut }) {
     byId("summary"),
     jobs.length > 0 && [
       h("span", {}, plural(jobs.length, "job", "jobs")),
-      h("span", { class: overdue > 0 && "waits" }, `${count(overdue)} overdue`),
-      h("span", { class: failed > 0 && "waits" }, `${count(failed)} failed`),
+      tally(overdue, "overdue"),
+      tally(failed, "failed"),
     ],
   );
   put(byId("cut"), isCut && `Only the first ${count(jobs.length)} jobs were checked. Type a prefix to see others.`);
@@ -60,7 +61,7 @@ function show({ jobs, isCut }) {
 
 function line({ name, periodMs, schedule, lastAttempt, lastSuccess, overdue, overdueUnixMs, dueUnixMs, failed }) {
   const note = (...text) => h("small", {}, text);
-  const late = [h("span", { class: "badge bad" }, "overdue"), note(`since ${briefMoment(overdueUnixMs)}`)];
+  const late = [badge("overdue"), note(`since ${briefMoment(overdueUnixMs)}`)];
   const at = lastSuccess?.endedUnixMs;
   const left = dueUnixMs - node.unixMs;
   const often = schedule ? h("code", {}, said(schedule)) : `every ${duration(periodMs)}`;

@@ -2,9 +2,10 @@
 
 import { askFor, breakHold, release, setSize, take } from "./actions.js";
 import { get } from "./api.js";
+import { badge } from "./badges.js";
 import { chainOf } from "./chain.js";
 import { byId, facts, h, put, said } from "./dom.js";
-import { button, live, may } from "./frame.js";
+import { button, isMine, live, may } from "./frame.js";
 import { showHistory } from "./history.js";
 import { lockLink, pageUrl } from "./links.js";
 import { isFreeze, modeOf, nameOf, slotRanges } from "./modes.js";
@@ -124,15 +125,7 @@ const beneath = (prefix) => [
 
 function treeHeld(holder) {
   const since = [` for ${heldFor(holder)}`, because(holder), "."];
-  if (isFreeze(holder))
-    return [
-      h("span", { class: "badge frozen" }, "frozen"),
-      " ",
-      who(holder),
-      " has frozen ",
-      beneath(holder.tree),
-      since,
-    ];
+  if (isFreeze(holder)) return [badge("frozen"), " ", who(holder), " has frozen ", beneath(holder.tree), since];
   const kind = holder.mode === "SHARED" ? "a shared" : "an exclusive";
   return [who(holder), ` has held ${kind} tree lock on `, beneath(holder.tree), since];
 }
@@ -219,7 +212,11 @@ const askStep = (holder, what) =>
 
 const thawSteps = (holder) => [
   askStep(holder, ["thaw ", nameOf(holder)]),
-  ["A freeze never expires. If it is no longer needed, end it with ", h("code", {}, "lockd thaw"), " or Release."],
+  [
+    "A freeze never expires. If it is no longer needed, end it with ",
+    h("code", {}, "lockd thaw"),
+    isMine(holder) ? ", or release it here." : ", or have an admin break it.",
+  ],
 ];
 
 function releaseSteps(holder, readAtMs) {
@@ -249,8 +246,8 @@ function buttons(holder) {
     "p",
     { class: "buttons" },
     may("LOCK") && !holder.asked && button("Ask to release…", () => askFor(holder, reload)),
-    may("LOCK") && button(["Release", what(), "…"], () => release(holder, reload)),
-    may("ADMIN") && button(["Break", what(), "…"], () => breakHold(holder, reload), "danger"),
+    may("LOCK") && isMine(holder) && button(["Release", what(), " as owner…"], () => release(holder, reload)),
+    may("ADMIN") && button(["Break", what(), " by force…"], () => breakHold(holder, reload), "danger"),
   );
 }
 
@@ -271,8 +268,8 @@ function holderCard(holder, { readAtMs, isRoot }) {
       "h3",
       {},
       said(holder.owner || "an unnamed owner"),
-      holder.asked && [" ", h("span", { class: "badge waits" }, "asked to release")],
-      holder.stopping && [" ", h("span", { class: "badge bad" }, "told to stop")],
+      holder.asked && [" ", badge("asked to release")],
+      holder.stopping && [" ", badge("told to stop")],
     ),
     ending(holder, readAtMs),
     h(
@@ -280,7 +277,8 @@ function holderCard(holder, { readAtMs, isRoot }) {
       {},
       facts([
         ["Reason", holder.reason && said(holder.reason)],
-        ["Since", `${moment(holder.acquiredMs)}, for ${heldFor(holder)}`],
+        ["Since", moment(holder.acquiredMs)],
+        ["Held for", heldFor(holder)],
         ["Mode", modeOf(holder)],
         ["Run", holder.key && [said(holder.key), `, attempt ${count(holder.runAttempt)}`]],
         ["Prefix", holder.tree && lockLink(holder.tree)],

@@ -1,6 +1,7 @@
 // The list of current locks with its search form. The overview shows its first rows, and the Locks page all of them.
 
 import { search } from "./api.js";
+import { badge } from "./badges.js";
 import { byId, cell, h, joined, put, said } from "./dom.js";
 import { isBound, node } from "./frame.js";
 import { loadHistory } from "./history.js";
@@ -56,8 +57,7 @@ function pastLinks({ prefix, owner }, latest, rows) {
   return lines.map((line) => h("li", {}, line));
 }
 
-const queue = (row) =>
-  row.waitersCount > 0 && h("span", { class: "badge waits" }, `${count(row.waitersCount)} waiting`);
+const queue = (row) => row.waitersCount > 0 && badge("waiting", `${count(row.waitersCount)} waiting`);
 
 const heldFor = (holder) =>
   cell(
@@ -67,7 +67,7 @@ const heldFor = (holder) =>
 
 function mode({ holder, size, slotsHeld }) {
   if (!holder) return null;
-  if (isFreeze(holder)) return h("span", { class: "badge frozen" }, "frozen");
+  if (isFreeze(holder)) return badge("frozen");
   const total = size || holder.slots;
   return slotsHeld && total ? `${count(slotsHeld)} of ${plural(total, "slot", "slots")}` : modeOf(holder);
 }
@@ -75,8 +75,8 @@ function mode({ holder, size, slotsHeld }) {
 function lockRow(row) {
   const { name, holder, holdersCount } = row;
   const others = holdersCount > 1 && ` and ${count(holdersCount - 1)} more`;
-  const asked = holder?.asked && [" ", h("span", { class: "badge waits" }, "asked")];
-  const stopping = holder?.stopping && [" ", h("span", { class: "badge bad" }, "told to stop")];
+  const asked = holder?.asked && [" ", badge("asked")];
+  const stopping = holder?.stopping && [" ", badge("told to stop")];
   return h(
     "tr",
     { key: name },
@@ -94,7 +94,7 @@ function groupRow(row, wanted) {
   return h(
     "tr",
     { key: `group ${row.name}`, class: "group" },
-    h("th", { scope: "row" }, link, " ", h("span", { class: "badge" }, plural(row.locks, "lock", "locks"))),
+    h("th", { scope: "row" }, link, " ", badge(plural(row.locks, "lock", "locks"))),
     cell("Held by", plural(row.holdersCount, "holder", "holders")),
     cell("Reason"),
     heldFor(row.holder),

@@ -2,6 +2,7 @@
 
 import { take } from "./actions.js";
 import { Problem, scan } from "./api.js";
+import { badge } from "./badges.js";
 import { activityCharts } from "./charts.js";
 import { hasAllWaits, showCoverage, unknownIn } from "./coverage.js";
 import { byId, h, put, said } from "./dom.js";
@@ -38,7 +39,7 @@ function showPresent([locks, awaited]) {
 
 const quiet = (text) => h("li", { class: "faint" }, text);
 
-const line = (key, title, detail, figure) => h("li", { key }, h("div", {}, title, h("small", {}, detail)), figure);
+const line = (key, title, detail, aside) => h("li", { key }, h("div", {}, title, h("small", {}, detail)), aside);
 
 function waitLine({ name, waitersCount, holder, holdersCount, awaitedSinceMs }) {
   const others = holdersCount > 1 && ` and ${count(holdersCount - 1)} more`;
@@ -46,12 +47,7 @@ function waitLine({ name, waitersCount, holder, holdersCount, awaitedSinceMs }) 
     ? [isFreeze(holder) ? "frozen by " : "held by ", said(holder.owner || "someone"), others]
     : "not held";
   const longest = ` · longest wait ${duration(clock() - Number(awaitedSinceMs))}`;
-  return line(
-    name,
-    lockLink(name),
-    [by, longest],
-    h("span", { class: "badge waits" }, `${count(waitersCount)} waiting`),
-  );
+  return line(name, lockLink(name), [by, longest], badge("waiting", `${count(waitersCount)} waiting`));
 }
 
 // -- the past
@@ -91,11 +87,13 @@ function showPast({ report, problem }) {
     .join(" · ");
 }
 
+const figure = (value, meaning) => h("div", { class: "figure" }, h("strong", {}, value), h("small", {}, meaning));
+
 function refusalLine(group) {
   const owner = group.holder ? said(group.holder.owner || "an unnamed owner") : "no known holder";
   const link = h("a", { href: timelineOfRefusals(group) }, owner);
-  const figure = h("strong", { class: "figure" }, plural(group.attempts, "attempt", "attempts"));
-  return line(0, link, ["turned attempts on ", said(group.name), " away"], figure);
+  const attempts = figure(plural(group.attempts, "attempt", "attempts"), "turned away");
+  return line(0, link, ["on ", said(group.name)], attempts);
 }
 
 function delayLine({ owner, causedWaitMs, worst }) {
@@ -105,7 +103,7 @@ function delayLine({ owner, causedWaitMs, worst }) {
     said(worst.name),
     ` for ${preciseDuration(worst.durationMs)} on ${briefMoment(worst.beganUnixMs)}`,
   ];
-  return line(owner, link, held, h("strong", { class: "figure" }, preciseDuration(causedWaitMs)));
+  return line(owner, link, held, figure(preciseDuration(causedWaitMs), "waited by others"));
 }
 
 const reloadPresent = live(loadPresent, showPresent);

@@ -2,6 +2,7 @@
 
 import { setSize } from "./actions.js";
 import { ask, requestId } from "./api.js";
+import { badge, toneOf } from "./badges.js";
 import { byId, cell, gauge, h, put, said } from "./dom.js";
 import { pager } from "./forms.js";
 import { button, dialog, field, isBound, isOperator, live, may, node, tell } from "./frame.js";
@@ -13,15 +14,8 @@ const EVERY_MS = 5000;
 const ROWS = 50;
 
 function usage(used, most, isNearlyFull = false) {
-  const [text, kind] = !most
-    ? ["blocked", "bad"]
-    : used >= most
-      ? ["used up", "bad"]
-      : isNearlyFull
-        ? ["nearly used up", "waits"]
-        : [];
-  const badge = text && [" ", h("span", { class: `badge ${kind}` }, text)];
-  return [`${count(used)} of ${count(most)}`, badge, gauge(most ? used / most : 1, kind)];
+  const state = !most ? "blocked" : used >= most ? "used up" : isNearlyFull && "nearly used up";
+  return [`${count(used)} of ${count(most)}`, state && [" ", badge(state)], gauge(most ? used / most : 1, toneOf(state))];
 }
 
 // -- quotas
@@ -130,7 +124,7 @@ function sizeRow({ name, size, held, waiters }) {
     { key: name },
     h("th", { scope: "row" }, lockLink(name)),
     cell("Slots held", `${count(held)} of ${count(size)}`, gauge(held / size)),
-    cell("Queue", waiters > 0 && h("span", { class: "badge waits" }, `${count(waiters)} waiting`)),
+    cell("Queue", waiters > 0 && badge("waiting", `${count(waiters)} waiting`)),
     h(
       "td",
       {},

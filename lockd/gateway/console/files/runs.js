@@ -1,6 +1,7 @@
 // The run records of a lock: which work has succeeded, who did it, and after how many attempts.
 
 import { Problem, ask } from "./api.js";
+import { badge } from "./badges.js";
 import { byId, cell, h, put, said } from "./dom.js";
 import { pager } from "./forms.js";
 import { live } from "./frame.js";
@@ -10,10 +11,7 @@ const ROWS = 10;
 const EVERY_MS = 10_000;
 
 /** Returns a badge with the state of a run's last attempt. */
-export function runBadge({ succeeded, held }) {
-  const [text, kind] = succeeded ? ["succeeded", "good"] : held ? ["running", "frozen"] : ["failed", "waits"];
-  return h("span", { class: `badge ${kind}` }, text);
-}
+export const runBadge = ({ succeeded, held }) => badge(succeeded ? "succeeded" : held ? "running" : "failed");
 
 export const runner = (run) => said(run.owner || run.identity || "someone");
 

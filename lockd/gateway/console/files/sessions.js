@@ -3,7 +3,7 @@
 import { ask } from "./api.js";
 import { byId, cell, h, put, said } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
-import { button, dialog, live, may, node, tell } from "./frame.js";
+import { button, dialog, isMine, live, may, node, tell } from "./frame.js";
 import { pageUrl } from "./links.js";
 import { clock, duration, plural } from "./times.js";
 import { STOP_MS, stopSession } from "./unlocking.js";
@@ -44,6 +44,7 @@ function line(session, readAtMs) {
       "td",
       {},
       may("LOCK") &&
+        isMine(session) &&
         h(
           "div",
           { class: "actions" },

@@ -125,7 +125,7 @@ export function timelineChart(root, rowLink) {
     );
     track.style.minHeight = `${top + PADDING_PX}px`;
     const waited = Number(row.waits) > 0 && h("b", {}, `waited ${preciseDuration(row.waitedMs)}`);
-    const refused = Number(row.refused) > 0 && h("b", {}, `${count(row.refused)} turned away`);
+    const refused = Number(row.refused) > 0 && h("b", { class: "bad" }, `${count(row.refused)} turned away`);
     const label = row.isTotal ? `${row.label}… (uncontended)` : row.label || "an unnamed owner";
     const name = said(label, { title: row.label });
     const link = h("a", { href: rowLink(row), class: row.isOwner ? "" : "name", tabindex: -1 }, name);

@@ -1,4 +1,4 @@
-// The panel below the timeline. It describes the selected hold or wait, and who was in the way of a wait.
+// The timeline's panel. It describes the selected hold or wait, and who was in the way of a wait.
 
 import { Problem, scan } from "./api.js";
 import { gapsIn } from "./coverage.js";

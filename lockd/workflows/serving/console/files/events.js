@@ -3,7 +3,7 @@
 import { Problem, ask } from "./api.js";
 import { byId, cell, h, said } from "./dom.js";
 import { dialog, field, tell } from "./frame.js";
-import { ago, badge, jobList, took, waitsFor } from "./work.js";
+import { ago, jobList, stateBadge, took, waitsFor } from "./work.js";
 
 const ROWS = 50;
 
@@ -20,7 +20,7 @@ function line(job) {
     "tr",
     { key: page(job) },
     h("th", { scope: "row" }, h("a", { href: page(job) }, said(`${job.process} ${job.id}`))),
-    cell("State", badge(job.state)),
+    cell("State", stateBadge(job.state)),
     cell("Event", said([job.event?.type, job.event?.genome].filter(Boolean).join(" "))),
     cell("Last message", waitsFor(job) ?? said(job.message)),
     cell("Submitted", Number(job.createdMs) ? ago(job.createdMs) : "by another program"),

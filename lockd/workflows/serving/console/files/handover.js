@@ -1,10 +1,11 @@
 // The page of one handover: its state, the locks that it is waiting for, its steps and its reports.
 
 import { ask } from "./api.js";
+import { badge, toneOf } from "./badges.js";
 import { byId, facts, h, put, said } from "./dom.js";
 import { live, may } from "./frame.js";
 import { wallMoment } from "./times.js";
-import { action, ago, badge, hasEnded, progress, showSteps, took, waitsFor } from "./work.js";
+import { action, ago, hasEnded, progress, showSteps, stateBadge, took, waitsFor } from "./work.js";
 
 const token = new URLSearchParams(location.search).get("token") ?? "";
 
@@ -40,19 +41,19 @@ function answer(handover) {
   const { state, step } = handover;
   const where = !hasEnded(state) && step ? [" Step: ", said(step), "."] : "";
   return [
-    h("p", {}, badge(state), where),
+    h("p", {}, stateBadge(state), where),
     progress(handover),
     h("p", {}, waitsFor(handover) ?? said(handover.message)),
   ];
 }
 
 function report({ id, level, message, timeMs }) {
-  const kind = { ERROR: "bad", WARN: "waits" }[level] ?? "";
+  const word = level.toLowerCase();
   return h(
     "tr",
     { key: id },
     h("th", { scope: "row" }, wallMoment(timeMs)),
-    h("td", {}, kind && h("span", { class: `badge ${kind}` }, level.toLowerCase()), " ", said(message)),
+    h("td", {}, toneOf(word) && badge(word), " ", said(message)),
   );
 }
 

@@ -3,7 +3,7 @@
 import { ask } from "./api.js";
 import { byId, cell, h, said } from "./dom.js";
 import { dialog, field, tell } from "./frame.js";
-import { ago, badge, currentStep, jobList, took, waitsFor } from "./work.js";
+import { ago, currentStep, jobList, stateBadge, took, waitsFor } from "./work.js";
 
 const ROWS = 50;
 const MAIL = "lockd.mail";
@@ -21,7 +21,7 @@ function line(handover) {
     "tr",
     { key: handover.token },
     h("th", { scope: "row" }, h("a", { href: page(handover.token) }, said(handover.database))),
-    cell("State", badge(handover.state), stepOf(handover)),
+    cell("State", stateBadge(handover.state), stepOf(handover)),
     cell("Last message", waitsFor(handover) ?? said(handover.message)),
     cell("Contact", said(handover.contact)),
     cell("Submitted", ago(handover.createdMs)),

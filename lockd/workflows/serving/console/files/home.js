@@ -7,8 +7,6 @@ import { checkItem, health as clusterHealth } from "./health.js";
 /** The name under which the sign-in form asks for an access token. */
 export const ASKS = "This service";
 
-export const SILENT = "This service does not answer";
-
 const DIAGNOSIS_EVERY_MS = 2000;
 const DIAGNOSIS_WAIT_MS = 500;
 
@@ -56,7 +54,7 @@ export function health({ lockdConsole }) {
   if (!diagnosis || diagnosis.nodes?.length === 0) return null;
   if (!(diagnosis instanceof Problem)) return clusterHealth({ ...diagnosis.nodes[0], diagnosis }, lockdConsole);
   return [
-    h("ul", { class: "checks" }, checkItem("lockd", "health unknown", false, `${lockdConsole}cluster`)),
+    h("ul", { class: "checks" }, checkItem("lockd", "health unknown", "unwell", `${lockdConsole}cluster`)),
     h("p", { class: "problems" }, said(diagnosis.detail)),
   ];
 }

@@ -3,7 +3,7 @@
 import { ask } from "./api.js";
 import { byId, facts, h, put, said } from "./dom.js";
 import { live, may } from "./frame.js";
-import { action, ago, badge, hasEnded, progress, showSteps, took, waitsFor } from "./work.js";
+import { action, ago, hasEnded, progress, showSteps, stateBadge, took, waitsFor } from "./work.js";
 
 const wanted = new URLSearchParams(location.search);
 const [process, id] = ["process", "id"].map((name) => wanted.get(name) ?? "");
@@ -12,7 +12,7 @@ const path = `jobs/${encodeURIComponent(process)}/${encodeURIComponent(id)}`;
 const load = () => ask("GET", path);
 
 function show({ job }) {
-  put(byId("answer"), h("p", {}, badge(job.state)), progress(job), h("p", {}, waitsFor(job) ?? said(job.message)));
+  put(byId("answer"), h("p", {}, stateBadge(job.state)), progress(job), h("p", {}, waitsFor(job) ?? said(job.message)));
   put(byId("todo"), may("LOCK") && h("p", { class: "buttons" }, buttons(job)));
   showSteps(job, job.completedMs);
   const ended = job.completedMs !== "0" && ago(job.completedMs);

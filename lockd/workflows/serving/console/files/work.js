@@ -1,36 +1,34 @@
 // The parts that the handover and event pages share: state badges, steps, actions and paginated lists.
 
 import { ask } from "./api.js";
+import { badge, tally, toneOf } from "./badges.js";
 import { byId, cell, h, joined, put, said, svg } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
 import { button, dialog, live, may, node, tell } from "./frame.js";
 import { pageUrl } from "./links.js";
-import { count, duration, preciseDuration, wallMoment } from "./times.js";
+import { duration, preciseDuration, wallMoment } from "./times.js";
 
 const WORDS = {
-  QUEUED: ["queued", ""],
-  SUBMITTED: ["queued", ""],
-  RUNNING: ["running", ""],
-  WAITING: ["waiting", "waits"],
-  RETRYING: ["retrying", "waits"],
-  SUCCEEDED: ["succeeded", "good"],
-  COMPLETE: ["succeeded", "good"],
-  FAILED: ["failed", "bad"],
-  CANCELLED: ["cancelled", ""],
+  QUEUED: "queued",
+  SUBMITTED: "queued",
+  RUNNING: "running",
+  WAITING: "waiting",
+  RETRYING: "retrying",
+  SUCCEEDED: "succeeded",
+  COMPLETE: "succeeded",
+  FAILED: "failed",
+  CANCELLED: "cancelled",
 };
 
 /** Returns a badge with the display name of a job state. */
-export function badge(state) {
-  const [word, kind] = WORDS[state] ?? [state.toLowerCase(), ""];
-  return h("span", { class: `badge ${kind}` }, word);
-}
+export const stateBadge = (state) => badge(WORDS[state] ?? state.toLowerCase());
 
 export const hasEnded = (state) => ["SUCCEEDED", "COMPLETE", "FAILED", "CANCELLED"].includes(state);
 
 /** Returns the number of jobs in each state, in the order of WORDS. It is empty for a token with prefixes. */
 function counts(jobs) {
   const states = Object.keys(WORDS).filter((state) => Number(jobs?.[state]));
-  return states.map((state) => h("span", {}, `${count(jobs[state])} ${WORDS[state][0]}`));
+  return states.map((state) => tally(jobs[state], WORDS[state]));
 }
 
 /** Returns a link to a lock's page in lockd's own console, or just the name if that console's address is unknown. */
@@ -79,10 +77,11 @@ export function showSteps(job, endedMs) {
   function line(step) {
     const isCurrent = step === currentStep(job);
     const state = step.done
-      ? h("span", { class: "badge good" }, "done")
+      ? badge("done")
       : isCurrent
-        ? badge(job.state)
+        ? stateBadge(job.state)
         : h("span", { class: "faint" }, "not started");
+    const tone = isCurrent ? toneOf(WORDS[job.state]) : "";
     const began = Number(step.beganMs);
     const bar = svg("rect", {
       x: began && percent(began - first),
@@ -99,7 +98,7 @@ export function showSteps(job, endedMs) {
       h(
         "td",
         {},
-        began > 0 && svg("svg", { class: `gauge ${isCurrent ? WORDS[job.state][1] : ""}`, "aria-hidden": "true" }, bar),
+        began > 0 && svg("svg", { class: `gauge ${tone}`, "aria-hidden": "true" }, bar),
       ),
     );
   }
