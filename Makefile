@@ -238,6 +238,10 @@ proto: $(STAMP)  ## regenerate the protobuf code and the API reference from lock
 docs: $(STAMP)  ## regenerate the reference pages and tables of the manual
 	@$(BIN)/python -m scripts.manual
 
+.PHONY: pictures
+pictures: $(STAMP)  ## retake the manual's screenshots on three nodes, about a minute; needs Chromium, MariaDB, pngquant and Inter
+	@$(BIN)/python -m tests.pictures.run $(ARGS)
+
 .PHONY: client
 client: $(STAMP)  ## regenerate the blocking client from the asyncio client
 	@$(BIN)/python scripts/generate_client

@@ -39,8 +39,9 @@ class Recording:
     def entry(self, at_ms: int, *commands: c.Command) -> list[int]:
         """Applies commands at this time on the cluster's clock, and returns the fencing tokens that were granted."""
         epoch = self.state.scalars.epoch
-        applied = apply(self.state, c.Batch(epoch=epoch, stamp_ms=at_ms, commands=commands), epoch)
-        self.history.record(applied, self.state, self._offset_ms + at_ms)
+        wall_ms = self._offset_ms + at_ms
+        applied = apply(self.state, c.Batch(epoch=epoch, stamp_ms=at_ms, commands=commands, wall_ms=wall_ms), epoch)
+        self.history.record(applied, self.state, wall_ms)
         return [event.token for event in applied.events if event.kind is EventKind.GRANTED]
 
     def outage(self, length_ms: int) -> None:

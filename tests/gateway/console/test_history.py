@@ -165,6 +165,7 @@ def test_details_panel_covers_no_row_of_the_timeline_on_a_wide_screen(page: Page
     open_the_incident(page, night)
     page.get_by_role("button", name=f"{DELAYED} waited").click()
     expect(details(page)).to_contain_text(CULPRIT)
+    expect(page.locator(".bar[aria-current]")).to_have_text("waited 39 min")
     chart, panel = page.locator("#chart").bounding_box(), details(page).bounding_box()
     assert chart
     assert panel

@@ -95,7 +95,7 @@ function options(kind) {
   return {
     height: HEIGHT,
     ms: 1,
-    padding: [8, 14, 0, 0],
+    padding: [8, 22, 0, 0], // A label at the end of the time axis needs half of its width.
     legend: { show: false },
     cursor: { y: false, points: { show: false }, sync: { key: "activity" }, drag: { setScale: false } },
     scales: { y: { range: (_plot, _least, most) => [0, most > 0 ? most * 1.05 : 1] } },

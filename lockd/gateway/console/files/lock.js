@@ -208,7 +208,7 @@ const isOnlyObstacle = (lock, holder) =>
 const askStep = (holder, what) =>
   holder.asked
     ? [who(holder), " was asked to ", what, " ", askedText(holder.asked), "."]
-    : ["Ask ", who(holder), " to ", what, because(holder), "."];
+    : ["Ask ", who(holder), because(holder), " to ", what, "."];
 
 const thawSteps = (holder) => [
   askStep(holder, ["thaw ", nameOf(holder)]),

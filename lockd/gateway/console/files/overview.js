@@ -103,7 +103,7 @@ function delayLine({ owner, causedWaitMs, worst }) {
     said(worst.name),
     ` for ${preciseDuration(worst.durationMs)} on ${briefMoment(worst.beganUnixMs)}`,
   ];
-  return line(owner, link, held, figure(preciseDuration(causedWaitMs), "waited by others"));
+  return line(owner, link, held, figure(preciseDuration(causedWaitMs), "total wait caused"));
 }
 
 const reloadPresent = live(loadPresent, showPresent);

@@ -49,7 +49,8 @@ function pack(bars) {
   return ends.length;
 }
 
-function spanBar(span, isOwner) {
+/** Returns the bar of a hold or a wait. Its text is `caption`, followed by the duration. */
+function spanBar(span, caption) {
   const [owner, verb] = [span.owner || "an unnamed owner", isWait(span) ? "waited for" : "held"];
   const when = `${preciseDuration(span.durationMs)} from ${briefMoment(span.beganUnixMs, true)}`;
   return {
@@ -58,7 +59,7 @@ function spanBar(span, isOwner) {
     key: keyOf(span),
     isWait: isWait(span),
     hasFailed: hasFailed(span),
-    text: `${isOwner ? span.name : owner} · ${preciseDuration(span.durationMs)}`,
+    text: `${caption} ${preciseDuration(span.durationMs)}`,
     label: `${owner} ${verb} ${span.name}, ${when}, ${ending(span)}`,
   };
 }
@@ -197,9 +198,16 @@ export function timelineChart(root, rowLink) {
 
   function draw(found, period, coverage) {
     const [before, hadFocus] = [current, root.contains(document.activeElement)];
+    // A bar names what its row does not: the owner, or the lock unless the only lock has a row of its own.
+    const isOneLock = new Set(found.flatMap((row) => row.spans.map((span) => span.name))).size === 1;
+    const hasLockRow = isOneLock && found.some((row) => !row.isOwner && !row.isTotal);
+    function caption(row, span) {
+      if (!row.isOwner) return `${span.owner || "an unnamed owner"} ·`;
+      return !hasLockRow ? `${span.name} ·` : isWait(span) ? "waited" : "held";
+    }
     rows = found.map((row) =>
       [
-        ...row.spans.map((span) => spanBar(span, row.isOwner)),
+        ...row.spans.map((span) => spanBar(span, caption(row, span))),
         ...row.merged.map(mergedBar),
         ...row.refusals.map(refusalBar),
       ].sort((one, other) => one.from - other.from),

@@ -31,7 +31,8 @@ function line(handover) {
 
 function stepOf(handover) {
   const step = currentStep(handover);
-  return step && h("small", {}, `${step.name}, step ${handover.steps.indexOf(step) + 1} of ${handover.steps.length}`);
+  const position = `step\u00a0${handover.steps.indexOf(step) + 1}\u00a0of\u00a0${handover.steps.length}`;
+  return step && h("small", {}, `${step.name}, ${position}`);
 }
 
 const refresh = jobList(load, line, "No handovers have been submitted yet.");
