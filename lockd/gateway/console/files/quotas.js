@@ -15,7 +15,8 @@ const ROWS = 50;
 
 function usage(used, most, isNearlyFull = false) {
   const state = !most ? "blocked" : used >= most ? "used up" : isNearlyFull && "nearly used up";
-  return [`${count(used)} of ${count(most)}`, state && [" ", badge(state)], gauge(most ? used / most : 1, toneOf(state))];
+  const bar = gauge(most ? used / most : 1, toneOf(state));
+  return [`${count(used)} of ${count(most)}`, state && [" ", badge(state)], bar];
 }
 
 // -- quotas
