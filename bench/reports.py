@@ -26,9 +26,9 @@ import httpx
 import psutil
 
 from bench import figures
+from lockd.history.retention import Retention
 from lockd.machine import commands as c
 from lockd.persistence.open_store import open_store
-from lockd.raft.history.retention import Retention
 from tests.machine.driver import lock, request, unlock
 from tests.support.cluster import Cluster
 from tests.support.night import CULPRIT, CULPRIT_HELD_MS, CULPRIT_LOCK, HOUR_MS, QUEUED_BEHIND

@@ -16,6 +16,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 
 import structlog
@@ -29,6 +30,8 @@ from lockd.daemon.services import Services
 from lockd.daemon.systemd import SystemdNotifier
 from lockd.fd_limit import connection_limits
 from lockd.gateway.listener import HttpListener
+from lockd.history.attached import AttachedHistory
+from lockd.history.retention import IN_MEMORY, Retention
 from lockd.listeners import CannotListen, Listeners
 from lockd.metrics.leaderless import LeaderlessWarning
 from lockd.persistence.errors import StoreCorrupt, StoreError
@@ -40,7 +43,6 @@ from lockd.pki.checks import CertificateError
 from lockd.pki.files import Material
 from lockd.pki.names import identifies_node
 from lockd.raft.errors import Fatal, JournalCorrupt, Removed, RolledBack, VotersDropped
-from lockd.raft.history.retention import IN_MEMORY, Retention
 from lockd.raft.renewal_delay import RenewalDelay
 from lockd.raft.replica import Replica
 from lockd.raft.settings import Preferences, Settings, Timing
@@ -181,6 +183,7 @@ class Node:
             clock=clock,
             rng=rng,
             offload=offload,
+            open_history=partial(AttachedHistory, store, self._link, offload, _retention(config)),
             settings=_settings(config, cpu, wall),
             authorizer=self._policy.authorize_proposal,
         )
@@ -510,7 +513,6 @@ def _settings(config: Config, cpu: Callable[[], float], wall: Callable[[], float
         wall=wall,
         compact_entries=config.compaction.entries,
         compact_bytes=config.compaction.bytes,
-        history=_retention(config),
         max_machine_version=config.max_machine_version,
     )
 

@@ -20,6 +20,7 @@ from lockd.config import Config, NodeAddress, address
 from lockd.daemon.precheck import precheck
 from lockd.gateway.application import application
 from lockd.gateway.calls import HttpContext
+from lockd.history.recorder import History
 from lockd.machine.outcomes import Event
 from lockd.metrics import spans
 from lockd.metrics.calls import CallMetrics
@@ -82,7 +83,8 @@ class Services:
         certificate expires. `client_certs` is None without TLS. `wall` returns the Unix time.
         `redis_connections` counts the connections to the Redis port, and is None if that port is off.
         """
-        limits = config.limits
+        limits, history = config.limits, replica.history
+        assert isinstance(history, History)
         self.admission = Admission(replica, limits, policy)
         self.watch_hub = WatchHub(replica.state.scalars.revision, limits.events_kept_max, limits.watchers_max)
         calls = self._calls = CallMetrics(spans.if_configured())
@@ -119,8 +121,8 @@ class Services:
                 SizeService(self.admission),
                 RunService(self.admission, wall),
                 SearchService(self.admission),
-                HistoryService(self.admission),
-                ReportService(self.admission, wall),
+                HistoryService(self.admission, history),
+                ReportService(self.admission, history, wall),
             ),
             _LOCKD["AccessService"]: (UnaryService(self.admission, ACCESS_METHODS),),
             _LOCKD["QuotaService"]: (QuotaService(self.admission),),

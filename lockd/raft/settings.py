@@ -5,7 +5,6 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from lockd.machine.constants import VERSION
-from lockd.raft.history.retention import Retention
 from lockd.raft.renewal_delay import RenewalDelay
 
 
@@ -41,7 +40,6 @@ class Settings:
     compact_bytes: int = 64 * 1024 * 1024
     checkpoint_gap_s: float = 10.0
     """The shortest time between two comparisons of the replicas' state."""
-    history: Retention = field(default_factory=Retention)
     wall: Callable[[], float] = time.time
     """The wall clock. It only labels the history for people, and no decision depends on it."""
 

@@ -12,12 +12,15 @@ from base64 import b64decode, b64encode
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from hypothesis import strategies as st
 
 from lockd.clock import SystemClock
+from lockd.history.attached import AttachedHistory
+from lockd.history.retention import Retention
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Granted
 from lockd.persistence.errors import StoreError, StoreInUse
@@ -223,15 +226,17 @@ async def _take_a_turn(
     def offload(work: Callable[[], object]) -> "asyncio.Future[object]":
         return asyncio.get_running_loop().run_in_executor(worker, work)
 
+    link: Any = None  # there is nobody to reach
     replica = Replica(
         1,
         frozenset({1}),
         store=store,
         snapshot_files=shelf,
-        link=None,  # type: ignore[arg-type]  # there is nobody to reach
+        link=link,
         clock=SystemClock(),
         rng=random.Random(1),
         offload=offload,
+        open_history=partial(AttachedHistory, store, link, offload, Retention()),
         settings=Settings(),
     )
     if not turn:

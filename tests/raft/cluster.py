@@ -4,10 +4,13 @@ import asyncio
 import random
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from msgspec import structs
 
+from lockd.history.attached import AttachedHistory
+from lockd.history.retention import Retention
 from lockd.machine import commands as c
 from lockd.machine.constants import VERSION
 from lockd.machine.outcomes import Applied, Outcome
@@ -79,6 +82,7 @@ async def _pass(seconds: float) -> None:
 class Watched(Replica):
     """A replica that records its state after every entry."""
 
+    history: AttachedHistory
     states: dict[int, list[object]]
 
     def _note_applied(self, index: int, term: int, entry: c.Entry, applied: Applied) -> None:
@@ -116,6 +120,7 @@ class Member:
             clock=self,
             rng=random.Random(self.cluster.world.rng.getrandbits(64)),
             offload=self._offload,
+            open_history=partial(AttachedHistory, self.disk, self, self._offload, Retention()),
             settings=replace(
                 self.cluster.settings,
                 machine_version=self.machine_version,

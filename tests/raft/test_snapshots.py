@@ -7,12 +7,12 @@ from unittest.mock import patch
 
 import pytest
 
+from lockd.history.export import HISTORY_ID
 from lockd.machine.state import State
 from lockd.persistence.memory import MemorySnapshots, MemoryStore
 from lockd.raft import codec, journal, peer_messages
 from lockd.raft import snapshot as snapshot_module
 from lockd.raft.errors import LinkError
-from lockd.raft.history.export import HISTORY_ID
 from lockd.raft.peer_messages import Envelope, SnapshotManifest
 from lockd.raft.ports import LinkEvents
 from lockd.raft.snapshot import LoadedSnapshot, Snapshots

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
+from lockd.history.records import HEAD, ROWS
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Granted, Released
 from lockd.raft import codec
-from lockd.raft.history.records import HEAD, ROWS
 from lockd.raft.journal import ENTRIES_MAX
 from tests.raft.cluster import Cluster, Member
 

@@ -5,10 +5,10 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from lockd.history.export import HISTORY_ID
 from lockd.persistence.errors import StoreFailed
 from lockd.raft import peer_messages
 from lockd.raft.errors import LinkError
-from lockd.raft.history.export import HISTORY_ID
 from lockd.raft.ports import LinkEvents
 from tests.simulation.referee import Violation
 from tests.simulation.world import World

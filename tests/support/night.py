@@ -16,11 +16,11 @@ from operator import attrgetter
 from pathlib import Path
 from typing import NamedTuple
 
+from lockd.history import records as stored
 from lockd.machine.tables import Change, Scalars
 from lockd.persistence.open_store import open_store
 from lockd.proto import log_pb2 as pb
 from lockd.raft.codec import encode_change
-from lockd.raft.history import records as stored
 
 MINUTE_MS = 60_000
 HOUR_MS = 60 * MINUTE_MS

@@ -9,6 +9,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from lockd.history.pruning import Pruning
+from lockd.history.recorder import History
+from lockd.history.retention import Retention
 from lockd.machine import commands as c
 from lockd.machine.apply import VERSION, apply
 from lockd.machine.outcomes import EventKind
@@ -16,9 +19,6 @@ from lockd.machine.state import State
 from lockd.machine.tables import Change, NodeLease
 from lockd.persistence.open_store import open_store
 from lockd.raft.codec import encode_change
-from lockd.raft.history.pruning import Pruning
-from lockd.raft.history.recorder import History
-from lockd.raft.history.retention import Retention
 from lockd.raft.ports import Store
 from tests.machine.driver import FOREVER, LIFE, lock, unlock
 from tests.support.night import MINUTE_MS

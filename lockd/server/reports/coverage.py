@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from heapq import nlargest
 
-from lockd.raft.history.coverage import unknown
+from lockd.history.coverage import unknown
 from lockd.server.reports.source import Selection
 from lockd_client.proto import lockd_pb2 as pb
 

@@ -4,7 +4,7 @@ from bisect import bisect_right
 from collections.abc import Iterable
 from itertools import accumulate
 
-from lockd.raft.history.records import Outage
+from lockd.history.records import Outage
 
 
 class Downtime:

@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from lockd.raft.history.reading import blocks, routine_row
-from lockd.raft.history.records import Block, Brief
+from lockd.history.reading import blocks, routine_row
+from lockd.history.records import Block, Brief
 from lockd.server.reports.source import Selection
 from lockd.server.reports.steps import Steps
 from lockd_client.proto import lockd_pb2 as pb

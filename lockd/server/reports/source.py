@@ -3,12 +3,12 @@
 from itertools import chain
 from math import ceil
 
+from lockd.history import coverage
+from lockd.history.reading import current, notable
+from lockd.history.records import Row
+from lockd.history.view import HistoryView
 from lockd.machine.commands import Mode, Want
 from lockd.machine.state import State
-from lockd.raft.history import coverage
-from lockd.raft.history.reading import current, notable
-from lockd.raft.history.records import Row
-from lockd.raft.history.view import HistoryView
 from lockd.server.reports.outages import Downtime
 from lockd.server.reports.spans import Claim, Claims, Labels, Period, Refusal, Scope, Span
 from lockd.server.reports.steps import BATCH, Steps, batches, too_large

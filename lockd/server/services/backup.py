@@ -121,7 +121,7 @@ class BackupService:
         return True
 
     async def _in_worker(self, work: Callable[[], T]) -> T:
-        return cast(T, await self._replica.history.offload(work))
+        return cast(T, await self._replica.offload(work))
 
 
 def _response(data: bytes, records: int, head: BackupHeader) -> bytes:

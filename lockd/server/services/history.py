@@ -7,8 +7,9 @@ from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.access.limits.slots import FairSlots
-from lockd.raft.history.query import HistoryQuery, HistoryRow, read
-from lockd.raft.history.records import Cursor
+from lockd.history.query import HistoryQuery, HistoryRow, read
+from lockd.history.recorder import History
+from lockd.history.records import Cursor
 from lockd.server.services import paging, translate
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -20,8 +21,8 @@ AFTER_BYTES_MAX = 1024
 
 
 class HistoryService:
-    def __init__(self, admission: Admission) -> None:
-        self._admission = admission
+    def __init__(self, admission: Admission, history: History) -> None:
+        self._admission, self._history = admission, history
         self._slots = FairSlots("history_readers", READERS_MAX)
 
     async def History(self, message: pb.HistoryRequest, caller: Caller) -> pb.HistoryResponse:  # noqa: N802 - gRPC's name
@@ -37,7 +38,7 @@ class HistoryService:
         admission.policy.check_read(caller.credential, query.name or query.prefix)
         replica = admission.replica
         with self._slots.slot(caller.key):
-            page = await read(replica.history, replica.state, query)
+            page = await read(self._history, replica.state, query)
         may_see = admission.policy.name_filter(caller.credential)
         return pb.HistoryResponse(
             entries=[_entry(row, may_see) for row in page.rows],

@@ -8,8 +8,9 @@ from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.access.limits.slots import SHARE, FairSlots
 from lockd.access.validation import check_name, check_text, invalid
+from lockd.history.recorder import History
+from lockd.history.view import HistoryView
 from lockd.raft.errors import RaftError
-from lockd.raft.history.view import HistoryView
 from lockd.server.reports import steps
 from lockd.server.reports.activity import activity
 from lockd.server.reports.blockers import blockers
@@ -41,8 +42,8 @@ PeriodRequest = pb.ReportRequest | pb.TimelineRequest | pb.ActivityRequest
 class ReportService:
     """Serves the four calls. Each raises Refused if its request is invalid or not allowed, or exceeds a limit."""
 
-    def __init__(self, admission: Admission, wall: Callable[[], float]) -> None:
-        self._admission, self._wall = admission, wall
+    def __init__(self, admission: Admission, history: History, wall: Callable[[], float]) -> None:
+        self._admission, self._history, self._wall = admission, history, wall
         self._slots = FairSlots("reports", CALLS_MAX)
         self._turn = asyncio.Lock()
 
@@ -131,13 +132,13 @@ class ReportService:
 
     async def _compute(self, caller: Caller, compute: Callable[[Source], Steps[Response]]) -> Response:
         """Waits for the call's turn, and then runs its computation on the history as it is at that time."""
-        replica = self._admission.replica
+        replica, history = self._admission.replica, self._history
         with self._slots.slot(caller.key):
             is_current = await self._catch_up()
             async with self._turn:
-                await replica.history.write_done.wait()  # Opening a view during a slow write would block the loop.
+                await history.write_done.wait()  # Opening a view during a slow write would block the loop.
                 staleness = pb.Staleness(applied_index=replica.journal.applied, news_age_ms=replica.news_age_ms)
-                with HistoryView(replica.history) as view:
+                with HistoryView(history) as view:
                     source = Source(
                         view,
                         replica.state,
@@ -145,8 +146,8 @@ class ReportService:
                         is_current=is_current,
                         has_leader=bool(replica.leader),
                     )
-                    await steps.run(source.open(), replica.history.offload)
-                    response = await steps.run(compute(source), replica.history.offload)
+                    await steps.run(source.open(), history.offload)
+                    response = await steps.run(compute(source), history.offload)
         self._admission.policy.check_valid(caller.credential)  # The access token may have been revoked meanwhile.
         response.coverage.staleness.CopyFrom(staleness)
         return response

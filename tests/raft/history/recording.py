@@ -5,20 +5,20 @@ from collections.abc import AsyncIterator, Callable
 from types import SimpleNamespace
 from typing import Any, cast
 
+from lockd.history import coverage, query, reading
+from lockd.history.backfill import backfill
+from lockd.history.export import decode_chunk, export
+from lockd.history.pruning import Pruning
+from lockd.history.recorder import History
+from lockd.history.records import FOREVER, ROWS, SUMMARY, Block, Cursor, Row
+from lockd.history.retention import Retention
+from lockd.history.sorting import sort
+from lockd.history.view import HistoryView
 from lockd.machine import commands as c
 from lockd.machine.apply import apply
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
 from lockd.persistence.memory import MemoryStore
-from lockd.raft.history import coverage, query, reading
-from lockd.raft.history.backfill import backfill
-from lockd.raft.history.export import decode_chunk, export
-from lockd.raft.history.pruning import Pruning
-from lockd.raft.history.recorder import History
-from lockd.raft.history.records import FOREVER, ROWS, SUMMARY, Block, Cursor, Row
-from lockd.raft.history.retention import Retention
-from lockd.raft.history.sorting import sort
-from lockd.raft.history.view import HistoryView
 from lockd.raft.ports import Link
 from tests.machine.driver import Machine, Wanted, lock, unlock
 

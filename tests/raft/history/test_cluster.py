@@ -6,18 +6,18 @@ from typing import Any, cast
 
 import pytest
 
+from lockd.history import query
+from lockd.history.backfill import backfill
+from lockd.history.export import export
+from lockd.history.query import HistoryPage, HistoryQuery, HistoryRow, read
+from lockd.history.recorder import History
+from lockd.history.records import HEAD, Head
 from lockd.machine import commands as c
 from lockd.machine.commands import Mode, Want
 from lockd.machine.outcomes import EventKind, Granted, Opened
 from lockd.machine.state import State
 from lockd.persistence.memory import MemoryStore
 from lockd.raft import journal
-from lockd.raft.history import query
-from lockd.raft.history.backfill import backfill
-from lockd.raft.history.export import export
-from lockd.raft.history.query import HistoryPage, HistoryQuery, HistoryRow, read
-from lockd.raft.history.recorder import History
-from lockd.raft.history.records import HEAD, Head
 from lockd.raft.ports import Link
 from tests.raft.cluster import Cluster, Member
 

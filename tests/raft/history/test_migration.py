@@ -4,10 +4,10 @@ from unittest.mock import patch
 
 import pytest
 
+from lockd.history import export, jobs, sorting
+from lockd.history.backfill import PeerBehind
+from lockd.history.records import DAY_MS, HEAD, HISTORY, MINUTE_MS, Head
 from lockd.persistence.memory import MemoryView
-from lockd.raft.history import export, jobs, sorting
-from lockd.raft.history.backfill import PeerBehind
-from lockd.raft.history.records import DAY_MS, HEAD, HISTORY, MINUTE_MS, Head
 from tests.raft.history.recording import Node, Recording
 
 

@@ -3,8 +3,8 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from lockd.history.records import MINUTE_MS
 from lockd.machine.commands import Slots, Want
-from lockd.raft.history.records import MINUTE_MS
 from lockd.server.reports.blame import Blame
 from lockd.server.reports.source import Selection, Source
 from lockd.server.reports.spans import Period, Scope

@@ -7,10 +7,10 @@ from unittest.mock import Mock
 import pytest
 from structlog.testing import capture_logs
 
-from lockd.raft.history import filing, jobs
-from lockd.raft.history.maintenance import RETRY_DAMAGED_S, Maintenance
-from lockd.raft.history.pruning import Pruning
-from lockd.raft.history.records import DAY_MS, HISTORY, MINUTE_MS, WALL, notable_key
+from lockd.history import filing, jobs
+from lockd.history.maintenance import RETRY_DAMAGED_S, Maintenance
+from lockd.history.pruning import Pruning
+from lockd.history.records import DAY_MS, HISTORY, MINUTE_MS, WALL, notable_key
 from tests.machine.driver import cancel, tree
 from tests.raft.history.recording import Recording
 

@@ -2,13 +2,13 @@
 
 import pytest
 
+from lockd.history import reading
+from lockd.history.contention import EXAMINED_MAX
+from lockd.history.coverage import Calendar, outages
+from lockd.history.records import DAY_MS, MINUTE_MS
+from lockd.history.summary import Summary
+from lockd.history.view import HistoryView
 from lockd.machine.commands import Mode
-from lockd.raft.history import reading
-from lockd.raft.history.contention import EXAMINED_MAX
-from lockd.raft.history.coverage import Calendar, outages
-from lockd.raft.history.records import DAY_MS, MINUTE_MS
-from lockd.raft.history.summary import Summary
-from lockd.raft.history.view import HistoryView
 from lockd.raft.leader_term import UNUSED_ENTRY_MS
 from tests.machine.driver import break_lock, cancel, convert, lock, shared, shared_tree, slots, tree
 from tests.raft.cluster import Cluster

@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from fractions import Fraction
 from typing import Any
 
+from lockd.history.recorder import History
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.constants import VERSION
 from lockd.persistence.memory import MemoryStore
-from lockd.raft.history.recorder import History
 from tests.machine.driver import Machine, break_lock, cancel, lock, unlock
 
 EPOCH_UNIX_MS = 1_700_000_000_000

@@ -5,8 +5,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from lockd.history.retention import Retention
 from lockd.persistence.memory import MemoryStore
-from lockd.raft.history.retention import Retention
 from lockd_client.proto import lockd_pb2 as pb
 from tests.machine.driver import lock, slots, tree, unlock
 from tests.server.credentials import ADMIN, AUTH, CI, ask

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from lockd.gateway.messages import to_json, to_json_in_steps
-from lockd.raft.history import records as stored
+from lockd.history import records as stored
 from lockd.server.reports import steps, timeline
 from lockd.server.services.reports import CALLS_MAX, DAY_MS
 from lockd_client.proto import lockd_pb2 as pb

@@ -8,8 +8,8 @@ from typing import Any, TypeVar
 
 import pytest
 
+from lockd.history.view import HistoryView
 from lockd.machine.commands import Mode, Want
-from lockd.raft.history.view import HistoryView
 from lockd.server.reports.activity import activity
 from lockd.server.reports.blame import Blame
 from lockd.server.reports.blockers import blockers

@@ -4,8 +4,8 @@ from bisect import bisect_left, bisect_right
 from itertools import accumulate, pairwise
 from typing import Literal, NamedTuple
 
-from lockd.raft.history.recorder import WALL_DRIFT_MS
-from lockd.raft.history.records import (
+from lockd.history.recorder import WALL_DRIFT_MS
+from lockd.history.records import (
     DROPPED,
     FOREVER,
     HOUR_MS,
@@ -21,7 +21,7 @@ from lockd.raft.history.records import (
     number_of,
     part_key,
 )
-from lockd.raft.history.view import HistoryView
+from lockd.history.view import HistoryView
 
 
 class Unknown(NamedTuple):

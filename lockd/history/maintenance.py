@@ -7,12 +7,11 @@ from math import inf
 
 import structlog
 
+from lockd.history.backfill import PeerBehind, backfill
+from lockd.history.pruning import Pruning
+from lockd.history.recorder import History
+from lockd.history.sorting import sort
 from lockd.raft.errors import CodecError, LinkError
-from lockd.raft.history.backfill import PeerBehind, backfill
-from lockd.raft.history.export import HISTORY_ID, export
-from lockd.raft.history.pruning import Pruning
-from lockd.raft.history.recorder import History
-from lockd.raft.history.sorting import sort
 from lockd.raft.journal import WriteBatch
 from lockd.raft.ports import Link
 
@@ -69,10 +68,6 @@ class Maintenance:
             return None
         self._busy = True
         return self._run(job)
-
-    def serve(self, sha256: bytes, offset: int) -> AsyncIterator[bytes] | None:
-        """Returns the history's chunks if a peer's snapshot request asks for the history, and otherwise None."""
-        return export(self._history, offset) if sha256 == HISTORY_ID else None
 
     async def _run(self, job: AsyncIterator[None] | None) -> None:
         """Runs a job, and then prunes if that is due, so that other jobs cannot starve pruning."""

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from msgspec import Struct, field
 
-from lockd.raft.history.records import DAY_MS, FOREVER, Head, decoder, encode
+from lockd.history.records import DAY_MS, FOREVER, Head, decoder, encode
 
 PART_LENGTH_MAX = 64
 

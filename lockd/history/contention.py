@@ -7,11 +7,11 @@ from typing import Generic, TypeVar
 
 from msgspec import Struct
 
+from lockd.history.records import LONG_HOLD_MS
 from lockd.machine.commands import Mode, Want
 from lockd.machine.index.names import SortedNames
 from lockd.machine.tables import Hold
 from lockd.machine.wants import SHARED_MODES, TREE_MODES
-from lockd.raft.history.records import LONG_HOLD_MS
 
 T = TypeVar("T")
 

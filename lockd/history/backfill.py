@@ -12,13 +12,12 @@ from functools import partial
 
 import structlog
 
-from lockd.raft.errors import CodecError
-from lockd.raft.history import jobs, reading
-from lockd.raft.history.by_name import decode_past, pointers, time_record, wants_of
-from lockd.raft.history.coverage import merged
-from lockd.raft.history.export import HISTORY_ID, decode_chunk
-from lockd.raft.history.recorder import History
-from lockd.raft.history.records import (
+from lockd.history import jobs, reading
+from lockd.history.by_name import decode_past, pointers, time_record, wants_of
+from lockd.history.coverage import merged
+from lockd.history.export import HISTORY_ID, decode_chunk
+from lockd.history.recorder import History
+from lockd.history.records import (
     BLOCKS,
     DROPPED,
     HEAD,
@@ -43,8 +42,9 @@ from lockd.raft.history.records import (
     encode,
     number_of,
 )
-from lockd.raft.history.summary import Summary, common_gaps, decode_summary, first_complete_revision
-from lockd.raft.history.view import HistoryView
+from lockd.history.summary import Summary, common_gaps, decode_summary, first_complete_revision
+from lockd.history.view import HistoryView
+from lockd.raft.errors import CodecError
 from lockd.raft.ports import Link
 
 log = structlog.get_logger("lockd.raft.history.inheriting")

@@ -9,14 +9,10 @@ from itertools import accumulate, chain, islice
 from operator import itemgetter
 from typing import cast
 
-from lockd.machine.commands import Slots, Want
-from lockd.machine.outcomes import EventKind
-from lockd.machine.state import State
-from lockd.machine.tables import Asked, Hold
-from lockd.raft.history.by_name import ENDS, decode_past, wants_of
-from lockd.raft.history.coverage import complete_since_ms, outages
-from lockd.raft.history.recorder import History
-from lockd.raft.history.records import (
+from lockd.history.by_name import ENDS, decode_past, wants_of
+from lockd.history.coverage import complete_since_ms, outages
+from lockd.history.recorder import History
+from lockd.history.records import (
     FOREVER,
     REFUSED,
     ROWS,
@@ -28,7 +24,11 @@ from lockd.raft.history.records import (
     decode_number,
     number_of,
 )
-from lockd.raft.history.view import HistoryView
+from lockd.history.view import HistoryView
+from lockd.machine.commands import Slots, Want
+from lockd.machine.outcomes import EventKind
+from lockd.machine.state import State
+from lockd.machine.tables import Asked, Hold
 
 ROWS_PER_STEP = 100
 """A query reads this many rows at a time, and then lets other jobs use the worker thread."""

@@ -12,11 +12,11 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from functools import partial
 from itertools import chain, takewhile
 
-from lockd.raft.history import jobs, reading
-from lockd.raft.history.coverage import merged
-from lockd.raft.history.incidents import Incidents
-from lockd.raft.history.recorder import History
-from lockd.raft.history.records import (
+from lockd.history import jobs, reading
+from lockd.history.coverage import merged
+from lockd.history.incidents import Incidents
+from lockd.history.recorder import History
+from lockd.history.records import (
     DROPPED,
     FOREVER,
     HOUR_MS,
@@ -37,8 +37,8 @@ from lockd.raft.history.records import (
     part_key,
     row_key,
 )
-from lockd.raft.history.retention import Retention, fair_share
-from lockd.raft.history.view import HistoryView
+from lockd.history.retention import Retention, fair_share
+from lockd.history.view import HistoryView
 
 ROUTINE_FILL = 0.9
 NOTABLE_FILL = 0.8

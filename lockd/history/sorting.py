@@ -13,12 +13,11 @@ from itertools import chain
 
 from msgspec.structs import replace
 
-from lockd.machine.tables import Hold, Waiter
-from lockd.raft.history import jobs, reading
-from lockd.raft.history.coverage import outages
-from lockd.raft.history.incidents import Incidents
-from lockd.raft.history.recorder import History
-from lockd.raft.history.records import (
+from lockd.history import jobs, reading
+from lockd.history.coverage import outages
+from lockd.history.incidents import Incidents
+from lockd.history.recorder import History
+from lockd.history.records import (
     FOREVER,
     LONG_HOLD_MS,
     SIZES,
@@ -29,7 +28,8 @@ from lockd.raft.history.records import (
     number_key,
     row_key,
 )
-from lockd.raft.history.view import HistoryView
+from lockd.history.view import HistoryView
+from lockd.machine.tables import Hold, Waiter
 
 BATCH_NAMES = 4_000
 """Short holds are compared with the waits of their time in batches of about this many lock names."""

@@ -8,7 +8,7 @@ a job can be interrupted anywhere.
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
 
-from lockd.raft.history.recorder import History
+from lockd.history.recorder import History
 
 Change = Callable[[History], None]
 Job = Iterator[Change | None]

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from lockd.raft.history.records import DAY_MS
+from lockd.history.records import DAY_MS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,9 +2,7 @@
 
 from msgspec import Struct
 
-from lockd.machine.commands import Want
-from lockd.machine.outcomes import EventKind, Refused
-from lockd.raft.history.records import (
+from lockd.history.records import (
     LENGTH_CLASSES,
     MINUTE_MS,
     Block,
@@ -16,7 +14,9 @@ from lockd.raft.history.records import (
     notable_key,
     number_key,
 )
-from lockd.raft.history.summary import Summary
+from lockd.history.summary import Summary
+from lockd.machine.commands import Want
+from lockd.machine.outcomes import EventKind, Refused
 from lockd.raft.ports import Store
 
 BLOCK_BYTES = 16 * 1024

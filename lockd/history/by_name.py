@@ -6,12 +6,12 @@ The row of a set of locks is stored under its first name, with a pointer under e
 from google.protobuf.message import DecodeError
 from msgspec.structs import asdict
 
+from lockd.history.records import STORED_ENDS, STORED_MODES, TIMES, Changes, encode_time, number_key, row_key
 from lockd.machine.commands import Mode, Want
 from lockd.machine.outcomes import Ended, EventKind
 from lockd.machine.tables import Hold
 from lockd.proto import log_pb2 as pb
 from lockd.raft.errors import CodecError
-from lockd.raft.history.records import STORED_ENDS, STORED_MODES, TIMES, Changes, encode_time, number_key, row_key
 
 ENDS = {number: kind for kind, number in STORED_ENDS.items()}
 _MODES = {number: mode for mode, number in STORED_MODES.items()}

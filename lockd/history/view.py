@@ -7,8 +7,8 @@ from heapq import merge
 from operator import itemgetter
 from typing import Self
 
-from lockd.raft.history.recorder import History
-from lockd.raft.history.records import decode_number, number_key
+from lockd.history.recorder import History
+from lockd.history.records import decode_number, number_key
 
 
 class HistoryView:

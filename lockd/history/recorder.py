@@ -8,15 +8,10 @@ a peer (backfill.py), and pruning.py removes old ones.
 import asyncio
 import struct
 
-from lockd.machine import versions
-from lockd.machine.outcomes import Applied, Ended, EventKind, Refused
-from lockd.machine.state import State
-from lockd.machine.tables import Hold, Scalars
-from lockd.raft.errors import CodecError, JournalCorrupt
-from lockd.raft.history.by_name import RowWriter, time_record
-from lockd.raft.history.contention import Demands
-from lockd.raft.history.filing import Filing
-from lockd.raft.history.records import (
+from lockd.history.by_name import RowWriter, time_record
+from lockd.history.contention import Demands
+from lockd.history.filing import Filing
+from lockd.history.records import (
     FOREVER,
     HEAD,
     HOUR_MS,
@@ -37,8 +32,13 @@ from lockd.raft.history.records import (
     encode_number,
     number_key,
 )
-from lockd.raft.history.retention import Retention
-from lockd.raft.history.summary import Gap, Summary, decode_summary, first_complete_revision
+from lockd.history.retention import Retention
+from lockd.history.summary import Gap, Summary, decode_summary, first_complete_revision
+from lockd.machine import versions
+from lockd.machine.outcomes import Applied, Ended, EventKind, Refused
+from lockd.machine.state import State
+from lockd.machine.tables import Hold, Scalars
+from lockd.raft.errors import CodecError, JournalCorrupt
 from lockd.raft.leader_term import IDLE_ENTRY_MS, UNUSED_ENTRY_MS
 from lockd.raft.ports import Offload, Store
 

@@ -9,11 +9,10 @@ from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from itertools import islice
 
-from lockd.raft.errors import CodecError
-from lockd.raft.history import reading
-from lockd.raft.history.by_name import decode_past, time_record, wants_of
-from lockd.raft.history.recorder import History
-from lockd.raft.history.records import (
+from lockd.history import reading
+from lockd.history.by_name import decode_past, time_record, wants_of
+from lockd.history.recorder import History
+from lockd.history.records import (
     BLOCKS,
     DROPPED,
     HEAD,
@@ -27,7 +26,8 @@ from lockd.raft.history.records import (
     encode,
     number_of,
 )
-from lockd.raft.history.view import HistoryView
+from lockd.history.view import HistoryView
+from lockd.raft.errors import CodecError
 from lockd.raft.snapshot import pack_records, unpack_records
 
 HISTORY_ID = b"history"

@@ -12,12 +12,12 @@ from collections.abc import Generator, Iterator
 from heapq import heappop, heappush
 from itertools import chain
 
+from lockd.history.contention import WantMap
+from lockd.history.records import FOREVER, MINUTE_MS, Row
+from lockd.history.retention import fair_share
 from lockd.machine.commands import Want
 from lockd.machine.outcomes import EventKind
 from lockd.machine.wants import TREE_MODES
-from lockd.raft.history.contention import WantMap
-from lockd.raft.history.records import FOREVER, MINUTE_MS, Row
-from lockd.raft.history.retention import fair_share
 
 FAILED_REQUEST_MS = 10_000
 """A request that was refused or timed out counts as much as this much waiting."""

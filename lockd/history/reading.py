@@ -7,10 +7,8 @@ import struct
 from collections.abc import Iterable, Iterator
 from heapq import merge
 
-from lockd.machine.tables import Hold, Waiter
-from lockd.raft.errors import CodecError
-from lockd.raft.history.by_name import ENDS, decode_past, pointers, size_of, wants_of
-from lockd.raft.history.records import (
+from lockd.history.by_name import ENDS, decode_past, pointers, size_of, wants_of
+from lockd.history.records import (
     BLOCKS,
     FOREVER,
     LENGTH_CLASSES,
@@ -32,7 +30,9 @@ from lockd.raft.history.records import (
     part_key,
     row_key,
 )
-from lockd.raft.history.view import HistoryView
+from lockd.history.view import HistoryView
+from lockd.machine.tables import Hold, Waiter
+from lockd.raft.errors import CodecError
 
 
 def notable(view: HistoryView, from_ms: int, until_ms: int) -> Iterator[Row | None]:
