@@ -1,4 +1,4 @@
-"""Defines the access rule of each command that callers can send: its validation, required role and audit entry.
+"""Defines the access rule of each command that callers can send: its validation, role, limits and audit entry.
 
 The RULES table is at the end of the file. A command that has no rule there is one that only nodes propose. The check_*
 functions raise Refused with a message that names the invalid field and its limit.
@@ -33,6 +33,7 @@ from lockd.machine.constants import (
     SLOTS_MAX,
     STOP_WAIT_MAX_MS,
 )
+from lockd.machine.runs import can_forget
 from lockd.machine.state import State
 from lockd.machine.tables import REMOVED
 from lockd.machine.validation import is_period
@@ -440,6 +441,10 @@ class Rule:
     """True if the command releases or keeps alive what a caller has. It then gets extra capacity under load."""
     is_recorded: bool = False
     """True if the command leaves a request record in the state."""
+    frees: Callable[[Any, State], bool] = lambda _command, _state: False
+    """The function that tells whether the command removes a row that this node has. A full node then accepts it."""
+    may_use_reserve: Callable[[Any, State], bool] = lambda _command, _state: False
+    """The function that tells whether the command helps a holder to finish, and adds no lock (see limits/memory.py)."""
     by_token: bool = False
     """True if a caller with prefixes is authorized by the locks of the hold whose fencing token it gives."""
     audit: Callable[[Any, object], AuditEntry | None] | None = None
@@ -489,18 +494,52 @@ def _to_unregister(command: c.Unregister, state: State) -> Iterable[str]:
     return (entry.name,) if entry and entry.kind is command.kind is c.RegistryKind.RESOURCE else ()
 
 
+def _releases_a_hold(command: c.Release, state: State) -> bool:
+    tokens = (command.token,) if command.token else state.lock(command.name).holders
+    holds = [state.holds[token] for token in tokens if token in state.holds]
+    if command.stop_ms and any(hold.stop for hold in holds):
+        return False  # it would only add a record, which lasts as long as the hold
+    return any(command.force or hold.key.caller == command.request.key.caller for hold in holds)
+
+
+def _adds_no_lock(command: c.Convert, state: State) -> bool:
+    hold = state.holds.get(command.token)
+    return hold is not None and len(command.wants) <= len(hold.wants)
+
+
+def _always(_command: c.Command, _state: State) -> bool:
+    return True
+
+
 RULES: Mapping[type, Rule] = {
     c.Acquire: Rule(check=check_acquire, role=Role.LOCK, names=_wanted, is_recorded=True),
-    c.Release: Rule(check=check_release, role=Role.LOCK, has_priority=True, is_recorded=True),
-    c.Cancel: Rule(check=check_cancel, role=Role.LOCK, has_priority=True, is_recorded=True),
+    c.Release: Rule(
+        check=check_release,
+        role=Role.LOCK,
+        has_priority=True,
+        is_recorded=True,
+        frees=_releases_a_hold,
+        may_use_reserve=_always,
+    ),
+    c.Cancel: Rule(
+        check=check_cancel,
+        role=Role.LOCK,
+        has_priority=True,
+        is_recorded=True,
+        frees=lambda command, state: command.key in state.records,
+        may_use_reserve=_always,
+    ),
     c.Renew: Rule(check=check_renew, role=Role.LOCK, has_priority=True),
-    c.Convert: Rule(check=check_convert, role=Role.LOCK, names=_wanted, is_recorded=True),
+    c.Convert: Rule(
+        check=check_convert, role=Role.LOCK, names=_wanted, is_recorded=True, may_use_reserve=_adds_no_lock
+    ),
     c.TakeOver: Rule(
         check=check_take_over,
         role=Role.LOCK,
         names=_to_take_over,
         by_token=True,
         is_recorded=True,
+        may_use_reserve=_always,
         audit=_audit_take_over,
     ),
     c.Ask: Rule(check=check_ask, role=Role.LOCK, names=_to_ask, by_token=True, audit=_audit_ask),
@@ -510,6 +549,7 @@ RULES: Mapping[type, Rule] = {
         names=_named,
         has_priority=True,
         is_recorded=True,
+        frees=lambda command, state: not command.size and command.name in state.sizes,
         audit=_audit_set_size,
     ),
     c.OpenSession: Rule(check=check_open_session, role=Role.LOCK, is_recorded=True),
@@ -531,7 +571,14 @@ RULES: Mapping[type, Rule] = {
     c.ListPeriodicJobs: Rule(
         check=check_prefix_page, role=Role.READ, names=lambda command, _state: (command.prefix,), is_read_only=True
     ),
-    c.ForgetRun: Rule(check=check_forget_run, role=Role.LOCK, names=_named, is_recorded=True, audit=_audit_forget_run),
+    c.ForgetRun: Rule(
+        check=check_forget_run,
+        role=Role.LOCK,
+        names=_named,
+        is_recorded=True,
+        frees=lambda command, state: can_forget(state, command),
+        audit=_audit_forget_run,
+    ),
     c.Register: Rule(check=check_register, role=Role.LOCK, names=_of_entry),
     c.Unregister: Rule(check=check_unregister, role=Role.LOCK, names=_to_unregister),
     c.ListRegistered: Rule(check=check_list_registered, role=Role.READ, names=_of_entry, is_read_only=True),

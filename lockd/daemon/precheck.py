@@ -3,20 +3,7 @@
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.gateway import messages
-from lockd.machine.commands import Role
-from lockd.server.services.dispatch import ACCESS_METHODS, METHODS, REGISTRY_METHODS
-from lockd.server.services.quotas import SET_QUOTA
-from lockd.server.services.sizes import SET_SIZE
-
-_METHODS = METHODS | ACCESS_METHODS | REGISTRY_METHODS | {"SetQuota": SET_QUOTA, "SetSize": SET_SIZE}
-
-ROLES = {name: method.rule.role for name, method in _METHODS.items()} | {
-    "Resolve": Role.ADMIN,
-    "Transfer": Role.ADMIN,
-    "ShortenGrace": Role.ADMIN,
-    "ChangeMember": Role.ADMIN,
-}
-"""The lowest role that may make each call that has a body. The call itself checks everything else."""
+from lockd.server.api import ROLES
 
 
 def precheck(admission: Admission, call: str, caller: Caller, body: bytes) -> None:

@@ -32,27 +32,22 @@ from lockd.metrics.writes import WriteMetrics
 from lockd.raft.event_buffer import Write
 from lockd.raft.replica import Replica
 from lockd.redis_port.commands import Commands
+from lockd.server.api import ROUTES, LoggedRpcs
 from lockd.server.callers import Callers
 from lockd.server.client_certs import ClientCertTracker
 from lockd.server.rpc import FrontEnd
 from lockd.server.services.backup import BackupService
 from lockd.server.services.diagnosis import DiagnosisService
-from lockd.server.services.dispatch import ACCESS_METHODS, REGISTRY_METHODS
 from lockd.server.services.grace import GraceService
 from lockd.server.services.history import HistoryService
 from lockd.server.services.lockapi import Locking
-from lockd.server.services.members import MemberService
 from lockd.server.services.overview import Overview
-from lockd.server.services.quotas import QuotaService
 from lockd.server.services.reports import ReportService
 from lockd.server.services.resolve import ResolveService
-from lockd.server.services.runs import RunService
 from lockd.server.services.search import SearchService
-from lockd.server.services.sizes import SizeService
 from lockd.server.services.status import ClusterService
 from lockd.server.services.stream import Pace, Streams
 from lockd.server.services.transfer import TransferService
-from lockd.server.services.unary import UnaryService
 from lockd.server.services.watch import Watches
 from lockd.server.services.watch_hub import WatchHub
 from lockd_client.proto import lockapi_pb2, lockd_pb2
@@ -112,32 +107,23 @@ class Services:
         self.streams = Streams(self.admission, cluster, refusals, shared, calls)
         replica.event_buffer.notify = self.streams.notices.deliver
         self.watches = Watches(self.watch_hub, self.admission)
-        services: dict[ServiceDescriptor, tuple[object, ...]] = {
-            _LOCKD["LockService"]: (
-                UnaryService(self.admission),
-                self.streams,
-                self.watches,
-                Overview(self.admission),
-                SizeService(self.admission),
-                RunService(self.admission, wall),
-                SearchService(self.admission),
-                HistoryService(self.admission, history),
-                ReportService(self.admission, history, wall),
-            ),
-            _LOCKD["AccessService"]: (UnaryService(self.admission, ACCESS_METHODS),),
-            _LOCKD["QuotaService"]: (QuotaService(self.admission),),
-            _LOCKD["RegistryService"]: (UnaryService(self.admission, REGISTRY_METHODS),),
-            _LOCKD["ClusterService"]: (
-                cluster,
-                diagnosis,
-                TransferService(replica, policy),
-                BackupService(replica, policy, self._addresses, __version__, limits.ttl_max_ms),
-                GraceService(replica, policy),
-                MemberService(self.admission),
-                ResolveService(replica, policy),
-            ),
-            _LOCKAPI["Locking"]: (Locking(self.admission),),
-        }
+        parts = (
+            LoggedRpcs(self.admission),
+            self.streams,
+            self.watches,
+            Overview(self.admission),
+            SearchService(self.admission),
+            HistoryService(self.admission, history),
+            ReportService(self.admission, history, wall),
+            cluster,
+            diagnosis,
+            TransferService(replica, policy),
+            BackupService(replica, policy, self._addresses, __version__, limits.ttl_max_ms),
+            GraceService(replica, policy),
+            ResolveService(replica, policy),
+        )
+        services: dict[ServiceDescriptor, tuple[object, ...]] = dict.fromkeys(_LOCKD.values(), parts)
+        services[_LOCKAPI["Locking"]] = (Locking(self.admission),)
         authentication = Authentication(policy, ReadBarrier(replica.calls.pass_barrier).catch_up, is_node)
         self.health = NodeHealth(self.admission, expires)
         monitor = Exporter(
@@ -169,7 +155,7 @@ class Services:
             precheck=partial(precheck, self.admission),
         )
         self.web = application(
-            self.http_context, _host_names(config), config.http_origins, requires_tokens=config.auth is not None
+            ROUTES, self.http_context, _host_names(config), config.http_origins, requires_tokens=config.auth is not None
         )
         self.grpc_context = FrontEnd(
             Callers(authentication, client_certs),

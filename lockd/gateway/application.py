@@ -8,18 +8,18 @@ from lockd.gateway.browser_guard import BrowserGuard
 from lockd.gateway.calls import HttpContext
 from lockd.gateway.openapi import lockd_v1
 from lockd.gateway.openapi import routes as openapi
-from lockd.gateway.routes import ROUTES
+from lockd.gateway.routes import Route
 
 
 def application(
-    context: HttpContext, hosts: Iterable[str], origins: Iterable[str], *, requires_tokens: bool
+    api: tuple[Route, ...], context: HttpContext, hosts: Iterable[str], origins: Iterable[str], *, requires_tokens: bool
 ) -> BrowserGuard:
-    """Returns the node's HTTP application. See BrowserGuard for the arguments after `context`."""
+    """Returns the node's HTTP application with the routes `api`. See BrowserGuard for the last three arguments."""
     routes = [
-        *api_routes(ROUTES, context),
+        *api_routes(api, context),
         *console.routes(console.LOCKD),
         *compat.routes(context),
-        *openapi.routes(lockd_v1.API),
+        *openapi.routes(lockd_v1.api(api)),
         *monitoring.routes(context),
     ]
     return create_app(routes, hosts, origins, requires_tokens=requires_tokens, origins_in="http_origins in cluster.yml")

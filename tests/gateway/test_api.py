@@ -10,7 +10,7 @@ import pytest
 
 from lockd.access.errors import Reason
 from lockd.gateway.problems import STATUS
-from lockd.gateway.routes import ROUTES
+from lockd.server.api import ROUTES
 from lockd_client.proto import lockd_pb2 as pb
 from tests.gateway.web import serving
 from tests.support.eventually import async_eventually

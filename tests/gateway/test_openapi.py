@@ -6,8 +6,8 @@ from starlette.routing import Route
 
 from lockd.gateway import compat
 from lockd.gateway.openapi.document import document
-from lockd.gateway.openapi.lockd_v1 import API
-from lockd.gateway.routes import ROUTES
+from lockd.gateway.openapi.lockd_v1 import api
+from lockd.server.api import ROUTES
 from tests.gateway.openapi import references
 from tests.gateway.web import serving
 
@@ -16,7 +16,7 @@ UNNAMED = {"HEAD", "LOCK", "UNLOCK"}
 
 
 def test_openapi_document_lists_every_route_with_its_http_methods() -> None:
-    paths = document(API)["paths"]
+    paths = document(api(ROUTES))["paths"]
     described = {(path, verb.upper()) for path, verbs in paths.items() for verb in verbs}
     routes = [route for route in compat.routes(None) if isinstance(route, Route)]  # type: ignore[arg-type]
     there = {
@@ -26,7 +26,7 @@ def test_openapi_document_lists_every_route_with_its_http_methods() -> None:
 
 
 def test_every_openapi_reference_resolves() -> None:
-    whole = document(API)
+    whole = document(api(ROUTES))
     for reference in set(references(whole)):
         found = whole
         for part in reference.removeprefix("#/").split("/"):
@@ -35,14 +35,14 @@ def test_every_openapi_reference_resolves() -> None:
 
 
 def test_openapi_operations_have_summaries_and_fields_have_descriptions() -> None:
-    whole = document(API)
+    whole = document(api(ROUTES))
     assert all(verb["summary"] for path in whole["paths"].values() for verb in path.values())
     name = whole["components"]["schemas"]["LockRequest"]["properties"]["name"]
     assert name["description"].startswith("1 to 512 bytes")
 
 
 def test_floating_point_fields_have_the_openapi_type_number() -> None:
-    assert document(API)["components"]["schemas"]["ActivityBucket"]["properties"]["held"]["type"] == "number"
+    assert document(api(ROUTES))["components"]["schemas"]["ActivityBucket"]["properties"]["held"]["type"] == "number"
 
 
 async def test_apidocs_assets_are_served_by_the_node_itself() -> None:

@@ -10,6 +10,7 @@ from lockd.config import Auth
 from lockd.gateway.application import application
 from lockd.gateway.calls import HttpContext
 from lockd.gateway.web_server import WebServer
+from lockd.server.api import ROUTES
 from tests.support.eventually import TIMEOUT_S
 from tests.support.node import Node, running
 
@@ -28,7 +29,7 @@ async def serving(
             node.services, node.authentication, node.refusals, node.room, node.admission.limits.message_bytes
         )
         place = socket.create_server(("127.0.0.1", 0))
-        app = application(edge, ("db1",), origins, requires_tokens=auth is not None)
+        app = application(ROUTES, edge, ("db1",), origins, requires_tokens=auth is not None)
         listener = WebServer(app, place, None, connections_max)
         base = f"http://127.0.0.1:{place.getsockname()[1]}"
         listener.start()

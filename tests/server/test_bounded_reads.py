@@ -7,10 +7,9 @@ from unittest.mock import Mock
 import pytest
 
 from lockd.config import Auth, DeclaredToken
-from lockd.daemon.precheck import ROLES
 from lockd.gateway import messages
-from lockd.gateway.routes import ROUTES
 from lockd.machine import queries
+from lockd.server.api import ROUTES
 from lockd.server.services import overview, search, translate
 from lockd_client import AsyncLockdClient
 from lockd_client.proto import lockd_pb2 as pb
@@ -42,7 +41,6 @@ async def test_callers_role_is_checked_before_the_http_request_body_is_converted
     converted, headers = spy(messages, "from_json"), {"Authorization": f"Bearer {10 * 'read'}"}
     async with running_with_http(auth=Auth(tokens=tokens)) as (_, http):
         for route in POSTS:
-            assert route.call in ROLES
             response = await http.post(route.template.format(session_id=1), json={}, headers=headers)
             assert response.status_code == 403, route
     assert not converted.called

@@ -14,7 +14,7 @@ from grpc_health.v1 import health_pb2
 from lockd.access.rules import RULES
 from lockd.config import Limits
 from lockd.machine.commands import CallId
-from lockd.server.services.dispatch import ACCESS_METHODS, METHODS, REGISTRY_METHODS
+from lockd.server.api import METHODS
 from lockd.server.services.translate import RequestContext
 from lockd_client.proto import lockapi_pb2
 from lockd_client.proto import lockd_pb2 as pb
@@ -26,11 +26,6 @@ SERVICES: tuple[Any, ...] = (
     *pb.DESCRIPTOR.services_by_name.values(),
     *lockapi_pb2.DESCRIPTOR.services_by_name.values(),
 )
-TABLES = {
-    "lockd.v1.LockService": METHODS,
-    "lockd.v1.AccessService": ACCESS_METHODS,
-    "lockd.v1.RegistryService": REGISTRY_METHODS,
-}
 HEALTH: Any = health_pb2.DESCRIPTOR.services_by_name["Health"]
 
 
@@ -47,9 +42,8 @@ def test_grpcurl_example_is_a_valid_request(command):
     service, _, name = call.rpartition("/")
     (method,) = (each.methods_by_name[name] for each in (*SERVICES, HEALTH) if each.full_name == service)
     message: Any = json_format.ParseDict(data, message_factory.GetMessageClass(method.input_type)())
-    methods = TABLES.get(service, {})
-    if name in methods:
-        command = methods[name].command(message, CallId(1, 7, 1), RequestContext("", "", 1))
+    if service.startswith("lockd.v1.") and name in METHODS:
+        command = METHODS[name].command(message, CallId(1, 7, 1), RequestContext("", "", 1))
         RULES[type(command)].check(command, Limits())
 
 

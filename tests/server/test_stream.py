@@ -20,8 +20,8 @@ from lockd.machine.apply import apply
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
 from lockd.raft.succession.disk_health import DiskHealth
+from lockd.server.api import BY_FIELD
 from lockd.server.services import stream as module
-from lockd.server.services.dispatch import BY_FIELD
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import TIMEOUT_S, async_eventually
 from tests.support.node import Refusal, StreamClient, running

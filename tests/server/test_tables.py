@@ -10,19 +10,15 @@ from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.tables import Asked, Job, Link, Run
-from lockd.server.services import translate
-from lockd.server.services.dispatch import ACCESS_METHODS, BY_FIELD, METHODS, REGISTRY_METHODS, Method
-from lockd.server.services.runs import FORGET_RUN, LIST_JOBS, LIST_RUNS
-from lockd.server.services.sizes import LIST_SIZES, SET_SIZE
+from lockd.server.api import BY_FIELD, METHODS, NAMES, RPCS
+from lockd.server.services import translate, unary
+from lockd.server.services.unary import Method
 from lockd.server.status_codes import CODES
 from lockd_client.proto import lockd_pb2 as pb
+from tests.support.node import running
 
-SERVICE = pb.DESCRIPTOR.services_by_name["LockService"]
-STREAMED = {"Watch", "Stream"}
-BESIDE_THE_LOG = {"Report", "Timeline", "Blockers", "Activity", "History", "ListAwaited", "ListSessions", "Search"}
-OF_SIZES = {"SetSize", "ListSizes"}
-"""These calls are defined in server/services/sizes.py."""
-OF_RUNS = {"ListRuns", "ListPeriodicJobs", "ForgetRun"}
+DEFINED = [method for service in pb.DESCRIPTOR.services_by_name.values() for method in service.methods]
+BY_NAME = {method.name: method for method in DEFINED}
 
 
 def test_every_error_reason_has_a_grpc_status_code():
@@ -36,21 +32,16 @@ def brings_an_id(method: Method) -> bool:
     return "request" in method.command_type.__annotations__
 
 
-def test_server_dispatch_table_matches_the_grpc_definition_of_the_lock_service():
-    assert set(METHODS) == {method.name for method in SERVICE.methods} - STREAMED - BESIDE_THE_LOG - OF_SIZES - OF_RUNS
-    for name, method in METHODS.items():
-        assert SERVICE.methods_by_name[name].output_type is method.response.DESCRIPTOR
+def test_every_rpc_has_a_unique_name_and_one_row_in_the_table():
+    assert sorted(rpc.name for rpc in RPCS) == sorted(method.name for method in DEFINED) == sorted(BY_NAME)
 
 
-@pytest.mark.parametrize(
-    ("service_name", "methods"), [("AccessService", ACCESS_METHODS), ("RegistryService", REGISTRY_METHODS)]
-)
-def test_access_and_registry_service_methods_match_their_protobuf_definitions(service_name, methods):
-    service = pb.DESCRIPTOR.services_by_name[service_name]
-    assert set(methods) == {method.name for method in service.methods}
-    for name, method in methods.items():
-        assert service.methods_by_name[name].output_type is method.response.DESCRIPTOR
-        assert brings_an_id(method) == ("request" in service.methods_by_name[name].input_type.fields_by_name)
+@pytest.mark.anyio
+async def test_exactly_one_service_object_implements_each_rpc():
+    async with running() as node:
+        for service, parts in node.services.items():
+            for method in service.methods:
+                assert sum(hasattr(part, method.name) for part in parts) == 1, method.full_name
 
 
 def test_grpc_stream_offers_the_same_operations_as_the_unary_methods():
@@ -58,17 +49,18 @@ def test_grpc_stream_offers_the_same_operations_as_the_unary_methods():
     results = {field.name: field for field in pb.Result.DESCRIPTOR.oneofs_by_name["what"].fields}
     assert set(operations) == set(BY_FIELD) | {"status"}
     assert set(results) == set(operations) | {"error"}
-    for name, method in METHODS.items():
-        assert operations[method.field].message_type is SERVICE.methods_by_name[name].input_type
-        assert results[method.field].message_type is method.response.DESCRIPTOR
+    for field, method in BY_FIELD.items():
+        assert operations[field].message_type is BY_NAME[NAMES[field]].input_type
+        assert results[field].message_type is method.response.DESCRIPTOR
+        assert method.serve is unary.answer, "a stream would skip what this function adds"
 
 
 @pytest.mark.parametrize("name", METHODS)
 def test_servers_definition_of_each_rpc_matches_the_fields_of_its_protobuf_request(name):
-    fields = set(SERVICE.methods_by_name[name].input_type.fields_by_name)
+    fields = set(BY_NAME[name].input_type.fields_by_name)
     method = METHODS[name]
     assert ("wait_ms" in method.command_type.__annotations__) == ("wait_ms" in fields)
-    assert method.may_be_stale == ("consistency" in fields)
+    assert method.rule.is_read_only or not method.may_be_stale
     assert brings_an_id(method) == ("request" in fields and name != "Cancel")
 
 
@@ -131,9 +123,8 @@ def test_every_state_machine_result_type_maps_to_a_response_or_an_error_or_is_in
 
 @pytest.mark.parametrize("outcome", ANSWERS, ids=lambda outcome: type(outcome).__name__)
 def test_every_response_outcome_can_be_encoded(outcome):
-    others = SET_SIZE, LIST_SIZES, LIST_RUNS, LIST_JOBS, FORGET_RUN
     fitting = 0
-    for method in (*METHODS.values(), *ACCESS_METHODS.values(), *REGISTRY_METHODS.values(), *others):
+    for method in METHODS.values():
         try:
             fields = method.encode(outcome, 1234)
         except (AssertionError, Refused):

@@ -8,8 +8,8 @@ from time import monotonic
 import structlog
 
 from lockd.access.errors import Reason, Refused
+from lockd.access.rules import rule_of
 from lockd.machine import commands as c
-from lockd.machine.runs import can_forget
 from lockd.machine.state import State
 from lockd.rate_limited_log import RateLimitedLog
 
@@ -59,7 +59,8 @@ class MemoryLimit:
             self._log.warning("the state is close to its memory limit", limit=LIMIT, detail=detail)
             return
         self._log.warning("the state has reached its memory limit; new locks are refused", limit=LIMIT, detail=detail)
-        if _frees(command, state) or (_may_use_reserve(command, state) and used < RESERVE * limit):
+        rule = rule_of(command)
+        if rule.frees(command, state) or (rule.may_use_reserve(command, state) and used < RESERVE * limit):
             return
         message = (
             f"{LIMIT}: locks, waits, sessions and records use {detail} of memory; nothing was done. "
@@ -79,29 +80,3 @@ def runs_full(problem: str) -> Refused:
     """Builds the error for a new key that there is no room for."""
     advice = "Forget some, keep them for a shorter time, or raise the limit"
     return Refused(Reason.LIMIT_REACHED, f"runs_max: {problem}; nothing was done. {advice}", limit="runs_max")
-
-
-def _frees(command: c.Command, state: State) -> bool:
-    """Returns whether the command releases a hold, cancels a request or removes a row that exists on this node."""
-    match command:
-        case c.Release():
-            tokens = (command.token,) if command.token else state.lock(command.name).holders
-            holds = [state.holds[token] for token in tokens if token in state.holds]
-            if command.stop_ms and any(hold.stop for hold in holds):
-                return False  # it would only add a record, which lasts as long as the hold
-            return any(command.force or hold.key.caller == command.request.key.caller for hold in holds)
-        case c.Cancel():
-            return command.key in state.records
-        case c.SetSize(size=0):
-            return command.name in state.sizes
-        case c.ForgetRun():
-            return can_forget(state, command)
-    return False
-
-
-def _may_use_reserve(command: c.Command, state: State) -> bool:
-    """Returns whether the command helps a holder to finish, and adds no lock to the state."""
-    if isinstance(command, c.Convert):
-        hold = state.holds.get(command.token)
-        return hold is not None and len(command.wants) <= len(hold.wants)
-    return isinstance(command, c.Release | c.Cancel | c.TakeOver)

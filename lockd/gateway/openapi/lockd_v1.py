@@ -1,8 +1,8 @@
-"""Defines the title, introduction and routes of the OpenAPI document for lockd.v1."""
+"""Defines the title and introduction of the OpenAPI document for lockd.v1."""
 
 from lockd.gateway.compat import openapi
 from lockd.gateway.openapi.document import Api, CompatApis
-from lockd.gateway.routes import ROUTES
+from lockd.gateway.routes import Route
 from lockd_client.proto import lockd_pb2 as pb
 
 _INTRODUCTION = """\
@@ -14,10 +14,8 @@ The HTTP API of lockd. Any node accepts any call, and each call behaves as it do
 - If the cluster requires access tokens, send one in the header `Authorization: Bearer TOKEN`.
 """
 
-API = Api(
-    title="lockd",
-    introduction=_INTRODUCTION,
-    protocol=pb.DESCRIPTOR,
-    routes=ROUTES,
-    compat=CompatApis(tags=openapi.TAGS, paths=openapi.paths(), schemas=openapi.SCHEMAS),
-)
+
+def api(routes: tuple[Route, ...]) -> Api:
+    """Describes the API of a node that has these routes."""
+    compat = CompatApis(tags=openapi.TAGS, paths=openapi.paths(), schemas=openapi.SCHEMAS)
+    return Api(title="lockd", introduction=_INTRODUCTION, protocol=pb.DESCRIPTOR, routes=routes, compat=compat)

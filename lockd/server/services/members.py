@@ -11,9 +11,8 @@ from lockd.machine import outcomes as o
 from lockd.machine.apply import is_in_force
 from lockd.machine.tables import LEARNER, REMOVED
 from lockd.raft.replica import Replica
-from lockd.server.services.dispatch import Method
 from lockd.server.services.translate import Fields, RequestContext
-from lockd.server.services.unary import answer
+from lockd.server.services.unary import Method, answer
 from lockd_client.proto import lockd_pb2 as pb
 
 NOT_SUPPORTED = "some members run an older lockd that does not support this: upgrade all nodes first"
@@ -21,42 +20,35 @@ NOT_SUPPORTED = "some members run an older lockd that does not support this: upg
 _ROLES = {pb.LET_IN: LEARNER, pb.REMOVE: REMOVED}
 
 
-class MemberService:
-    def __init__(self, admission: Admission) -> None:
-        self._admission = admission
-
-    async def ChangeMember(self, message: pb.ChangeMemberRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
-        """Adds a node to the cluster or removes one. Raises Refused if the caller may not, or if this node has not
-        joined.
-        """
-        admission = self._admission
-        if not admission.replica.has_joined:
-            raise Refused(Reason.NO_LEADER, "this node has not joined the cluster yet")
-        if not is_in_force(admission.replica.state, c.ChangeMember):
-            self._check_caller(message, caller)
-            return pb.ChangeMemberResponse(refused=NOT_SUPPORTED, clock_ms=admission.clock_ms)
-        if message.change == pb.REMOVE and message.node_id == admission.replica.me and admission.replica.others:
-            return await self._remove_self(message, caller)
-        return await answer(admission, CHANGE_MEMBER, message, caller)
-
-    async def _remove_self(self, message: pb.ChangeMemberRequest, caller: Caller) -> Any:
-        """Removes this node from the cluster. It learns no outcomes afterwards, so it first drains calls without
-        request IDs.
-        """
-        self._check_caller(message, caller)
-        await self._admission.idless_calls.drain()
-        response: Any = await answer(self._admission, CHANGE_MEMBER, message, caller)
-        if response.refused and not response.passing:
-            self._admission.idless_calls.resume()
-        return response
-
-    def _check_caller(self, message: pb.ChangeMemberRequest, caller: Caller) -> None:
-        """Raises Refused unless the caller may change the cluster's members."""
-        command = c.ChangeMember(call=self._admission.replica.calls.new_call(), part=REMOVED, node=message.node_id)
-        self._admission.policy.check(caller.credential, command)
+async def serve_change_member(admission: Admission, method: Method, message: Any, caller: Caller) -> Any:
+    """Adds a node to the cluster or removes one. Raises Refused if the caller may not, or this node has not joined."""
+    if not admission.replica.has_joined:
+        raise Refused(Reason.NO_LEADER, "this node has not joined the cluster yet")
+    if not is_in_force(admission.replica.state, c.ChangeMember):
+        _check_caller(admission, message, caller)
+        return pb.ChangeMemberResponse(refused=NOT_SUPPORTED, clock_ms=admission.clock_ms)
+    if message.change == pb.REMOVE and message.node_id == admission.replica.me and admission.replica.others:
+        return await _remove_self(admission, method, message, caller)
+    return await answer(admission, method, message, caller)
 
 
-def _command(message: pb.ChangeMemberRequest, call: c.CallId, _context: RequestContext) -> c.ChangeMember:
+async def _remove_self(admission: Admission, method: Method, message: pb.ChangeMemberRequest, caller: Caller) -> Any:
+    """Removes this node. It learns no outcomes afterwards, so it first drains the calls that have no request ID."""
+    _check_caller(admission, message, caller)
+    await admission.idless_calls.drain()
+    response: Any = await answer(admission, method, message, caller)
+    if response.refused and not response.passing:
+        admission.idless_calls.resume()
+    return response
+
+
+def _check_caller(admission: Admission, message: pb.ChangeMemberRequest, caller: Caller) -> None:
+    """Raises Refused unless the caller may change the cluster's members."""
+    command = c.ChangeMember(call=admission.replica.calls.new_call(), part=REMOVED, node=message.node_id)
+    admission.policy.check(caller.credential, command)
+
+
+def change_member(message: pb.ChangeMemberRequest, call: c.CallId, _context: RequestContext) -> c.ChangeMember:
     """Converts a ChangeMember request into its command. Raises Refused if the kind of change is unknown."""
     role = _ROLES.get(message.change)
     if role is None:
@@ -64,7 +56,7 @@ def _command(message: pb.ChangeMemberRequest, call: c.CallId, _context: RequestC
     return c.ChangeMember(call=call, part=role, node=message.node_id)
 
 
-def _response(outcome: o.Outcome, clock_ms: int) -> Fields:
+def change_member_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     assert isinstance(outcome, o.MemberChanged)
     return {
         "changed": not outcome.refused,
@@ -72,11 +64,6 @@ def _response(outcome: o.Outcome, clock_ms: int) -> Fields:
         "passing": outcome.is_passing,
         "clock_ms": clock_ms,
     }
-
-
-CHANGE_MEMBER = Method(
-    response=pb.ChangeMemberResponse, command_type=c.ChangeMember, command=_command, encode=_response
-)
 
 
 def list_members(replica: Replica, addresses: Mapping[int, str]) -> list[pb.Member]:

@@ -10,38 +10,23 @@ from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.server.services.dispatch import Method
 from lockd.server.services.translate import Fields, RequestContext, request
-from lockd.server.services.unary import answer, answer_if_in_force
+from lockd.server.services.unary import Method, answer
 from lockd_client.proto import lockd_pb2 as pb
 
 WARNING_FRACTION = 0.8
 """Status reports a quota as nearly exhausted once this fraction of a limit is used."""
 
 
-class QuotaService:
-    def __init__(self, admission: Admission) -> None:
-        self._admission = admission
-
-    async def SetQuota(self, message: pb.SetQuotaRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
-        """Sets a quota, after enabling the state machine version with quotas if this is the cluster's first."""
-        if message.identity and self._admission.policy.is_open:
-            problem = "authentication is disabled, so no caller has that name; set a quota by prefix"
-            raise Refused(Reason.INVALID_ARGUMENT, f"identity is {message.identity!r}: {problem}")
-        return await answer(self._admission, SET_QUOTA, message, caller)
-
-    async def RemoveQuota(self, message: pb.RemoveQuotaRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
-        return await answer_if_in_force(self._admission, REMOVE_QUOTA, message, caller)
-
-    async def ListQuotas(self, message: pb.ListQuotasRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
-        """Lists the quotas that the caller may see, with their usage."""
-        return await answer_if_in_force(self._admission, LIST_QUOTAS, message, caller)
+async def serve_set_quota(admission: Admission, method: Method, message: pb.SetQuotaRequest, caller: Caller) -> Any:
+    """Sets a quota, after enabling the state machine version with quotas if this is the cluster's first."""
+    if message.identity and admission.policy.is_open:
+        problem = "authentication is disabled, so no caller has that name; set a quota by prefix"
+        raise Refused(Reason.INVALID_ARGUMENT, f"identity is {message.identity!r}: {problem}")
+    return await answer(admission, method, message, caller)
 
 
-# -- messages
-
-
-def _set(message: pb.SetQuotaRequest, call: c.CallId, context: RequestContext) -> c.SetQuota:
+def set_quota(message: pb.SetQuotaRequest, call: c.CallId, context: RequestContext) -> c.SetQuota:
     """Converts a SetQuota request into its command. Raises Refused if the request sets no limit."""
     bounds = [
         c.QuotaLimit(counts, getattr(message, field)) for counts, field in _FIELDS.items() if message.HasField(field)
@@ -53,9 +38,13 @@ def _set(message: pb.SetQuotaRequest, call: c.CallId, context: RequestContext) -
     return _command(message, call, context, tuple(bounds))
 
 
-def _removed(message: pb.RemoveQuotaRequest, call: c.CallId, context: RequestContext) -> c.SetQuota:
+def remove_quota(message: pb.RemoveQuotaRequest, call: c.CallId, context: RequestContext) -> c.SetQuota:
     """Converts a RemoveQuota request into a SetQuota command without limits."""
     return _command(message, call, context, ())
+
+
+def list_quotas(_message: pb.ListQuotasRequest, call: c.CallId, _context: RequestContext) -> c.ListQuotas:
+    return c.ListQuotas(call=call)
 
 
 def _command(message: Any, call: c.CallId, context: RequestContext, bounds: tuple[c.QuotaLimit, ...]) -> c.SetQuota:
@@ -76,11 +65,11 @@ _FIELDS: dict[c.QuotaResource, Literal["holds", "waiters", "sessions", "runs"]] 
 }
 
 
-def _set_response(outcome: o.Outcome, clock_ms: int) -> Fields:
+def set_quota_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     return {"quota": next(iter(_quotas(_done(outcome).bounds)), None), "clock_ms": clock_ms}
 
 
-def _removed_response(outcome: o.Outcome, clock_ms: int) -> Fields:
+def remove_quota_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     return {"removed": _done(outcome).was_there, "clock_ms": clock_ms}
 
 
@@ -92,7 +81,7 @@ def _done(outcome: o.Outcome) -> o.QuotaSet:
     return outcome
 
 
-def _listed(outcome: o.Outcome, clock_ms: int) -> Fields:
+def list_quotas_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     assert isinstance(outcome, o.Quotas)
     return {"quotas": list(_quotas(outcome.bounds)), "clock_ms": clock_ms}
 
@@ -111,15 +100,3 @@ def _quotas(bounds: Iterable[o.QuotaUsage]) -> Iterator[Fields]:
     for (prefix, identity), limits in groupby(bounds, lambda bound: (bound.prefix, bound.identity)):
         found: Fields = {_FIELDS[bound.counts]: {"most": bound.most, "used": bound.used} for bound in limits}
         yield {"prefix": prefix, "identity": identity, **found}
-
-
-SET_QUOTA = Method(response=pb.SetQuotaResponse, command_type=c.SetQuota, command=_set, encode=_set_response)
-REMOVE_QUOTA = Method(
-    response=pb.RemoveQuotaResponse, command_type=c.SetQuota, command=_removed, encode=_removed_response
-)
-LIST_QUOTAS = Method(
-    response=pb.ListQuotasResponse,
-    command_type=c.ListQuotas,
-    command=lambda _message, call, _context: c.ListQuotas(call=call),
-    encode=_listed,
-)

@@ -15,35 +15,26 @@ from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.tables import Run
 from lockd.server.services import paging, translate
-from lockd.server.services.dispatch import Method
 from lockd.server.services.translate import LIST_PAGE, Fields, RequestContext
-from lockd.server.services.unary import answer_if_in_force
+from lockd.server.services.unary import Method, answer_if_in_force
 from lockd_client.proto import lockd_pb2 as pb
 
 _CURSOR = re.compile(r"([0-9]{1,16}):(.+)")
 """A page of run records ends with the first fencing token and the lock name of its last record."""
 
 
-class RunService:
-    """Serves the run records and periodic jobs. There are none until all nodes support them."""
+async def serve_list_jobs(admission: Admission, method: Method, message: Any, caller: Caller) -> Any:
+    """Lists periodic jobs, with their times corrected by this node's wall clock."""
+    method = replace(method, encode=partial(list_jobs_response, wall=admission.replica.wall))
+    return await answer_if_in_force(admission, method, message, caller)
 
-    def __init__(self, admission: Admission, wall: Callable[[], float]) -> None:
-        """`wall` returns the Unix time in seconds."""
-        self._admission, self._wall = admission, wall
 
-    async def ListRuns(self, message: pb.ListRunsRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
-        return await answer_if_in_force(self._admission, LIST_RUNS, message, caller)
-
-    async def ListPeriodicJobs(self, message: pb.ListPeriodicJobsRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
-        method = replace(LIST_JOBS, encode=partial(_jobs_response, wall=self._wall))
-        return await answer_if_in_force(self._admission, method, message, caller)
-
-    async def ForgetRun(self, message: pb.ForgetRunRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
-        policy = self._admission.policy
-        grant = policy.grant(caller.credential)
-        by_admin = policy.is_open or (grant is not None and grant.role is c.Role.ADMIN)
-        method = replace(FORGET_RUN, command=partial(_forget, by_admin=by_admin))
-        return await answer_if_in_force(self._admission, method, message, caller)
+async def serve_forget_run(admission: Admission, method: Method, message: Any, caller: Caller) -> Any:
+    """Forgets run records or a job. Only an admin may forget what another identity has run."""
+    grant = admission.policy.grant(caller.credential)
+    by_admin = admission.policy.is_open or (grant is not None and grant.role is c.Role.ADMIN)
+    method = replace(method, command=partial(forget_run, by_admin=by_admin))
+    return await answer_if_in_force(admission, method, message, caller)
 
 
 def _parse_cursor(after: str) -> tuple[str, int]:
@@ -58,7 +49,7 @@ def _cursor_of(run: Run) -> str:
     return f"{run.first_token}:{run.name}"
 
 
-def _list_runs(message: pb.ListRunsRequest, call: c.CallId, _context: RequestContext) -> c.ListRuns:
+def list_runs(message: pb.ListRunsRequest, call: c.CallId, _context: RequestContext) -> c.ListRuns:
     after, after_token = _parse_cursor(message.after)
     return c.ListRuns(
         call=call,
@@ -71,18 +62,18 @@ def _list_runs(message: pb.ListRunsRequest, call: c.CallId, _context: RequestCon
     )
 
 
-def _runs_response(outcome: o.Outcome, clock_ms: int) -> Fields:
+def list_runs_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     assert isinstance(outcome, o.RunPage)
     page = paging.runs(outcome)
     cursor = _cursor_of(page.runs[-1]) if page.has_more else ""
     return {"runs": list(map(translate.run, page.runs)), "next": cursor, "clock_ms": clock_ms}
 
 
-def _list_jobs(message: pb.ListPeriodicJobsRequest, call: c.CallId, _context: RequestContext) -> c.ListPeriodicJobs:
+def list_jobs(message: pb.ListPeriodicJobsRequest, call: c.CallId, _context: RequestContext) -> c.ListPeriodicJobs:
     return c.ListPeriodicJobs(call=call, prefix=message.prefix, after=message.after, limit=message.limit or LIST_PAGE)
 
 
-def _jobs_response(outcome: o.Outcome, clock_ms: int, *, wall: Callable[[], float] = time.time) -> Fields:
+def list_jobs_response(outcome: o.Outcome, clock_ms: int, *, wall: Callable[[], float] = time.time) -> Fields:
     assert isinstance(outcome, o.JobPage)
     page, unix_ms = paging.jobs(outcome), int(1000 * wall())
 
@@ -108,7 +99,7 @@ def _jobs_response(outcome: o.Outcome, clock_ms: int, *, wall: Callable[[], floa
     return {"jobs": jobs, "next": page.jobs[-1].name if page.has_more else "", "clock_ms": clock_ms}
 
 
-def _forget(
+def forget_run(
     message: pb.ForgetRunRequest, call: c.CallId, context: RequestContext, *, by_admin: bool = False
 ) -> c.ForgetRun:
     if message.prefix:
@@ -138,7 +129,7 @@ def _forget_prefix(
     )
 
 
-def _forget_response(outcome: o.Outcome, clock_ms: int) -> Fields:
+def forget_run_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     """Builds the response to ForgetRun. Raises Refused if the request was cancelled, or the run is another caller's."""
     if isinstance(outcome, o.Cancelled):
         raise Refused(Reason.CANCELLED)
@@ -153,10 +144,3 @@ def _forget_response(outcome: o.Outcome, clock_ms: int) -> Fields:
             Reason.PERMISSION_DENIED, f"{who} made the last attempt; only that identity or an admin may forget it"
         )
     return {"forgotten": outcome.forgotten, "run": translate.run(run), "clock_ms": clock_ms}
-
-
-LIST_RUNS = Method(response=pb.ListRunsResponse, command_type=c.ListRuns, command=_list_runs, encode=_runs_response)
-LIST_JOBS = Method(
-    response=pb.ListPeriodicJobsResponse, command_type=c.ListPeriodicJobs, command=_list_jobs, encode=_jobs_response
-)
-FORGET_RUN = Method(response=pb.ForgetRunResponse, command_type=c.ForgetRun, command=_forget, encode=_forget_response)

@@ -8,31 +8,22 @@ from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.server.services import paging
-from lockd.server.services.dispatch import Method
 from lockd.server.services.translate import LIST_PAGE, Fields, RequestContext, request
-from lockd.server.services.unary import answer, answer_if_in_force
+from lockd.server.services.unary import Method, answer, answer_if_in_force
 from lockd_client.proto import lockd_pb2 as pb
 
 
-class SizeService:
-    """Serves the sizes of semaphores. Only setting a size enables the state machine version that has them."""
-
-    def __init__(self, admission: Admission) -> None:
-        self._admission = admission
-
-    async def SetSize(self, message: pb.SetSizeRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
-        run = answer if message.size else answer_if_in_force
-        return await run(self._admission, SET_SIZE, message, caller)
-
-    async def ListSizes(self, message: pb.ListSizesRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
-        return await answer_if_in_force(self._admission, LIST_SIZES, message, caller)
+async def serve_set_size(admission: Admission, method: Method, message: pb.SetSizeRequest, caller: Caller) -> Any:
+    """Sets or removes a size. Only setting one enables the state machine version that has sizes."""
+    run = answer if message.size else answer_if_in_force
+    return await run(admission, method, message, caller)
 
 
-def _set(message: pb.SetSizeRequest, call: c.CallId, context: RequestContext) -> c.SetSize:
+def set_size(message: pb.SetSizeRequest, call: c.CallId, context: RequestContext) -> c.SetSize:
     return c.SetSize(call=call, request=request(message, call, context), name=message.name, size=message.size)
 
 
-def _set_response(outcome: o.Outcome, clock_ms: int) -> Fields:
+def set_size_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     """Builds the response to SetSize. Raises Refused if the request was cancelled."""
     if isinstance(outcome, o.Cancelled):
         raise Refused(Reason.CANCELLED)
@@ -40,16 +31,12 @@ def _set_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     return {"previous_size": outcome.previous, "clock_ms": clock_ms}
 
 
-def _list(message: pb.ListSizesRequest, call: c.CallId, _context: RequestContext) -> c.ListSizes:
+def list_sizes(message: pb.ListSizesRequest, call: c.CallId, _context: RequestContext) -> c.ListSizes:
     return c.ListSizes(call=call, prefix=message.prefix, after=message.after, limit=message.limit or LIST_PAGE)
 
 
-def _list_response(outcome: o.Outcome, clock_ms: int) -> Fields:
+def list_sizes_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     assert isinstance(outcome, o.SizePage)
     page = paging.sizes(outcome)
     sizes = [{"name": each.name, "size": each.size, "held": each.held, "waiters": each.waiters} for each in page.sizes]
     return {"sizes": sizes, "next": page.next, "clock_ms": clock_ms}
-
-
-SET_SIZE = Method(response=pb.SetSizeResponse, command_type=c.SetSize, command=_set, encode=_set_response)
-LIST_SIZES = Method(response=pb.ListSizesResponse, command_type=c.ListSizes, command=_list, encode=_list_response)

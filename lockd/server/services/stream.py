@@ -22,12 +22,13 @@ from lockd.access.limits.slots import FairSlots, check_limit
 from lockd.machine.outcomes import Queued
 from lockd.metrics.calls import LEFT, OK, Answered, CallMetrics
 from lockd.raft.proposals import weight
+from lockd.server.api import BY_FIELD, METHODS, NAMES
 from lockd.server.rpc import Receive, Send
 from lockd.server.services import translate, unary
-from lockd.server.services.dispatch import BY_FIELD, METHODS, NAMES, Method
 from lockd.server.services.notices import Notices
 from lockd.server.services.status import ClusterService
 from lockd.server.services.translate import Fields, RequestContext
+from lockd.server.services.unary import Method
 from lockd.server.status_codes import CODES, number
 from lockd_client.proto import lockd_pb2 as pb
 

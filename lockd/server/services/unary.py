@@ -1,7 +1,8 @@
 """Serves the unary RPCs of lockd.v1, by turning each request into a command and its outcome into a response."""
 
-from collections.abc import Awaitable, Callable, Mapping
-from functools import partial
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from dataclasses import field as set_later
 from typing import Any
 
 from google.protobuf.message import Message
@@ -9,27 +10,40 @@ from google.protobuf.message import Message
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.access.prerequisites import catch_up
+from lockd.access.rules import RULES, Rule
 from lockd.machine.apply import is_in_force
-from lockd.machine.commands import Command
+from lockd.machine.commands import CallId, Command
+from lockd.machine.outcomes import Outcome
 from lockd.server.services import translate
-from lockd.server.services.dispatch import METHODS, Method
 from lockd.server.services.translate import Fields, RequestContext
 
+Decode = Callable[[Any, CallId, RequestContext], Command]
+Encode = Callable[[Outcome, int], Fields]
+Serve = Callable[[Admission, "Method", Any, Caller], Awaitable[Any]]
 
-class UnaryService:
-    """Implements a gRPC service from a table of methods (see dispatch.py).
 
-    Each row becomes a method that takes the request and its Caller, and returns the response or raises Refused.
-    """
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Method:
+    """Describes how one RPC is translated into a command, and how its outcome is translated into a response."""
 
-    def __init__(self, admission: Admission, methods: Mapping[str, Method] = METHODS) -> None:
-        self._admission, self._methods = admission, methods
+    field: str
+    """The name of this RPC's field in a stream's Operation and Result messages, or empty if streams do not carry it."""
+    response: type[Message]
+    command_type: type[Command]
+    """The class of the command that the RPC becomes."""
+    command: Decode
+    """The function that builds the command from the request. It raises Refused if the request is malformed."""
+    encode: Encode
+    """The function that returns the response's fields, given the outcome and the cluster clock."""
+    serve: Serve
+    """The function that runs a unary call: answer(), or one that wraps it. A stream does not use it."""
+    may_be_stale: bool
+    """True if the request has a `consistency` field, with which the caller can ask for a stale read."""
+    rule: Rule = set_later(init=False)
+    """The access rule of the RPC's command."""
 
-    def __getattr__(self, name: str) -> Callable[[Any, Caller], Awaitable[Any]]:
-        try:
-            return partial(answer, self._admission, self._methods[name])
-        except KeyError:
-            raise AttributeError(name) from None
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "rule", RULES[self.command_type])
 
 
 async def answer(admission: Admission, method: Method, message: Any, caller: Caller) -> Message:
