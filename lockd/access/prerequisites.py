@@ -19,15 +19,6 @@ They report once a second, and one that was just upgraded reports an older versi
 arrive within the 2.5 s that clients allow for an attempt.
 """
 
-FEATURES = {
-    versions.MEMBERS: "membership changes",
-    versions.QUOTAS: "quotas",
-    versions.MODES: "semaphores, tree locks, conversions, hand-overs or asks",
-    versions.RUNS: "run records",
-    versions.SCHEDULES: "forgetting run records by prefix",
-}
-"""This names what each state machine version adds, for error messages."""
-
 
 async def catch_up(replica: Replica, timeout_s: float | None) -> None:
     """Waits until this node has applied everything committed before the call. Raises Refused without a leader."""
@@ -56,18 +47,20 @@ async def enable_version(replica: Replica, version: int, timeout_s: float | None
                     return
                 if gate.offered < version <= gate.supported:
                     raise Refused(Reason.OLDER_NODES, _held_message(version, replica.me, gate.offered))
-                raise Refused(Reason.OLDER_NODES, _older_nodes_message(FEATURES[version], outdated, silent))
+                raise Refused(Reason.OLDER_NODES, _older_nodes_message(version, outdated, silent))
             if timeout_s is not None and waited_s > timeout_s:
                 raise Refused(Reason.NO_LEADER, f"machine version {version} was not enabled in time; nothing was done")
             await asyncio.sleep(POLL_S)
 
 
 def _held_message(version: int, node: int, limit: int) -> str:
-    problem = f"machine version {version} is required for {FEATURES[version]}, but node {node} holds it at {limit}"
+    feature = versions.VERSIONS[version].feature
+    problem = f"machine version {version} is required for {feature}, but node {node} holds it at {limit}"
     return f"{problem}: remove {versions.LIMIT_VARIABLE} from all nodes first; nothing was done"
 
 
-def _older_nodes_message(feature: str, outdated: list[int], silent: list[int]) -> str:
+def _older_nodes_message(version: int, outdated: list[int], silent: list[int]) -> str:
+    feature = versions.VERSIONS[version].feature
     if outdated:
         problem = f"{_nodes(outdated, 'runs', 'run')} an older lockd, which does not know {feature}"
         return f"{problem}: upgrade all nodes first, and remove any {versions.LIMIT_VARIABLE}; nothing was done"

@@ -1,4 +1,4 @@
-"""Decides whether anything blocks a request, which slots it gets, and which waiters to try when a lock changes.
+"""Decides whether anything blocks a request, and which slots it gets.
 
 A request queues only behind the waiters that arrived before its *horizon*, which is an arrival number. A new request's
 horizon is LATEST. A waiter's horizon is its own arrival number, or an earlier one if it passes others (wait_graph.py).
@@ -17,8 +17,7 @@ from lockd.machine.commands import Key, Mode, Slots, Want
 from lockd.machine.constants import SLOTS_MAX
 from lockd.machine.index.locks import NO_LOCK, Lock, Locks
 from lockd.machine.index.slots import Queue, below, highest, lowest_numbers
-from lockd.machine.tables import LATEST, Hold, Waiter
-from lockd.machine.wants import CONFLICTS
+from lockd.machine.tables import LATEST, Hold
 
 _ALL_SLOTS = below(SLOTS_MAX)
 
@@ -33,7 +32,7 @@ def is_blocked(
 
     The hold with the fencing token `own` does not count, because the request would replace it.
     """
-    if _is_occupied(locks, wants, own):
+    if is_occupied(locks, wants, own):
         return True
     for want in wants:
         if locks.first_conflict(want) < horizon:
@@ -41,50 +40,13 @@ def is_blocked(
     return any(lacks_slots(locks, entry, horizon) for entry in slots)
 
 
-def is_waiter_blocked(locks: Locks, waiter: Waiter, first_conflicts: dict[Want, int]) -> bool:
-    """Returns whether a waiter is blocked, for a pass over the queues in which only grants remove waiters.
-
-    `first_conflicts` remembers the arrival number of the first waiter that conflicts with each want, so that the queues
-    beneath a tree are scanned once in a pass. If that waiter has been granted since, it still conflicts.
-    """
-    if _is_occupied(locks, waiter.wants, 0):
-        return True
-    for want in waiter.wants:
-        if want not in first_conflicts:
-            first_conflicts[want] = min([lock.first_conflict(want.mode) for lock in locks.awaited(want)])
-        if first_conflicts[want] < waiter.horizon:
-            return True
-    return any(lacks_slots(locks, entry, waiter.horizon) for entry in waiter.slots)
-
-
-def _is_occupied(locks: Locks, wants: tuple[Want, ...], own: int) -> bool:
+def is_occupied(locks: Locks, wants: tuple[Want, ...], own: int) -> bool:
+    """Returns whether a lock delay, or a hold other than the one with the token `own`, blocks any of the wants."""
     for want in wants:
         for lock in locks.occupying(want):
             if lock.delays or len(lock.holders) > (own in lock.holders):
                 return True
     return False
-
-
-def candidates(locks: Locks, lock: Lock) -> Iterator[Key]:
-    """Yields every waiter in a lock's queue that may be grantable, before version 7. Other locks may still block it.
-
-    These are the waiters that pass others, and those at the head of the queue that can hold the lock together.
-    """
-    yield from lock.passing
-    first, arrival = next(iter(lock.queue.items()))
-    mode = lock.mode_of(first)
-    for other in locks.enclosing(Want(lock.name, mode)):
-        if other.mode in CONFLICTS[mode] or other.first_conflict(mode) < arrival:
-            return
-    last = lock.first_conflict(mode)
-    if mode is Mode.SLOTS:
-        reservations = _reservations(locks, lock, last)
-        yield from (key for key, slots, reserved in reservations if reserved.bit_count() == slots.take)
-        return
-    for key, arrival in lock.queues[mode].items():
-        if arrival > last:
-            return
-        yield key
 
 
 def is_wanted(locks: Locks, hold: Hold) -> bool:
@@ -117,8 +79,8 @@ def reserved_count(locks: Locks, lock: Lock) -> int:
 
 def fully_reserved(locks: Locks, lock: Lock) -> set[int]:
     """Returns the arrival numbers of the waiters that have reserved all the slots that they want of a semaphore."""
-    reservations = _reservations(locks, lock, LATEST)
-    return {lock.queue[key] for key, slots, reserved in reservations if reserved.bit_count() == slots.take}
+    found = reservations(locks, lock, LATEST)
+    return {lock.queue[key] for key, slots, reserved in found if reserved.bit_count() == slots.take}
 
 
 def widest_bound(locks: Locks, lock: Lock, horizon: int) -> int:
@@ -151,7 +113,7 @@ def _reservation(locks: Locks, slots: Slots, free: int) -> int:
     return highest(free & below(locks.bound(slots)), slots.take)
 
 
-def _reservations(locks: Locks, lock: Lock, horizon: int) -> Iterator[tuple[Key, Slots, int]]:
+def reservations(locks: Locks, lock: Lock, horizon: int) -> Iterator[tuple[Key, Slots, int]]:
     """Yields the waiters before the horizon that reserve any slots, in arrival order, each with the set it reserves."""
     free = _ALL_SLOTS & ~lock.semaphore.taken
 

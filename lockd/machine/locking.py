@@ -6,7 +6,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from lockd.machine import attempts, blocking, gates, stopping, wait_graph
+from lockd.machine import attempts, blocking, stopping, wait_graph
 from lockd.machine.commands import Acquire, Agent, Ask, Cancel, Key, Mode, QuotaResource, Release, Renew, Want, Withdraw
 from lockd.machine.constants import STOP_WAIT_MAX_MS
 from lockd.machine.dedup import (
@@ -49,7 +49,7 @@ from lockd.machine.validation import (
     check_ttl,
     check_wants,
 )
-from lockd.machine.versions import HOLDERS, SCHEDULES
+from lockd.machine.versions import SCHEDULES
 from lockd.machine.wants import PLAIN_MODES, contains, covers
 
 # -- Acquire
@@ -119,8 +119,6 @@ def _mark_delivered(txn: Transaction, command: Acquire, record: Record) -> None:
 def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
     """Grants, queues or refuses a request that has not been seen before."""
     state, request = txn.state, command.request
-    if state.scalars.version < HOLDERS:
-        command = replace(command, in_use=False, global_agent=False)
     if command.schedule and state.scalars.version < SCHEDULES:
         command = replace(command, schedule=None)
     if command.session and state.session(command.session, request.key.caller) is None:
@@ -150,9 +148,7 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
         return record_outcome(txn, request, Deadlock(verdict.cycle), cycle=verdict.cycle)
     txn.let_pass(verdict.passes)
     state.set_scalars(last_arrival=waiter.arrival)
-    if txn.counts_steps:
-        waiter = replace(waiter, gate=gates.closed_gate(state.locks, waiter), needs_search=verdict.is_deferred)
-    state.put_waiter(waiter)
+    txn.enqueue(waiter, needs_search=verdict.is_deferred)
     if waiter.once:
         attempts.reserve(state, waiter)
     txn.emit(EventKind.WAITING, waiter, 0, waiter.reason, 0)
@@ -397,7 +393,7 @@ def ask(txn: Transaction, command: Ask) -> Outcome:
 
 def _possible_successors(state: State, command: Ask) -> list[Hold]:
     """Returns the holds of the Ask's lock that have replaced the hold with its fencing token, or a newer one."""
-    if not (command.name and command.token) or state.scalars.version < HOLDERS:
+    if not (command.name and command.token):
         return []
     locks = state.lock(command.name), *state.trees_above(command.name)
     tokens = {token for lock in locks for token in islice(reversed(lock.holders), SUCCESSORS_MAX)}

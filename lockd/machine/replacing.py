@@ -17,7 +17,6 @@ from lockd.machine.state import State
 from lockd.machine.tables import LATEST, Hold, Waiter
 from lockd.machine.transaction import Transaction, granted
 from lockd.machine.validation import check_lock_delay, check_ttl
-from lockd.machine.versions import HOLDERS
 from lockd.machine.wants import covers, slots_of
 
 
@@ -113,9 +112,9 @@ def take_over(txn: Transaction, command: TakeOver) -> Outcome:
         metadata=command.metadata,
         lock_delay_ms=command.lock_delay_ms,
         heir=command.heir,
+        in_use=command.in_use,
+        global_agent=command.global_agent,
     )
-    if state.scalars.version >= HOLDERS:
-        new = replace(new, in_use=command.in_use, global_agent=command.global_agent)
     return _replace(txn, request, old, new, "taken over")
 
 

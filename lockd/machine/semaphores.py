@@ -1,6 +1,7 @@
 """Sets and lists the sizes of semaphores, and refuses requests for more slots than a semaphore has."""
 
 from contextlib import suppress
+from functools import singledispatch
 from heapq import merge
 from itertools import islice
 
@@ -51,16 +52,18 @@ def set_size(txn: Transaction, command: SetSize) -> Outcome:
         state.put_size(Size(name, command.size))
     elif before:
         state.drop_size(before)
-    is_lower = command.size > 0 and (before is None or command.size < before.size)
-    if not txn.counts_steps:
-        _refuse(txn, name, _too_large(state, name, len(state.waiters)))
-        if is_lower:
-            _end_deadlocks(txn, state, name, Budget())
-    elif name not in state.scalars.resizing and not _resize(txn, name, is_lower=is_lower):
-        state.set_scalars(resizing=(*state.scalars.resizing, name))
+    begin_resizing(txn, name, is_lower=command.size > 0 and (before is None or command.size < before.size))
     txn.dirty[Want(name, Mode.SLOTS)] = None
     done = SizeSet(before.size if before else 0)
     return record_outcome(txn, command.request, done, count=done.previous)
+
+
+@singledispatch
+def begin_resizing(txn: Transaction, name: str, *, is_lower: bool) -> None:
+    """Applies a new size to the waiters, over several entries if needed. before_v7.py registers the old rule."""
+    resizing = txn.state.scalars.resizing
+    if name not in resizing and not _resize(txn, name, is_lower=is_lower):
+        txn.state.set_scalars(resizing=(*resizing, name))
 
 
 def continue_resizing(txn: Transaction) -> None:
@@ -73,10 +76,10 @@ def continue_resizing(txn: Transaction) -> None:
 def _resize(txn: Transaction, name: str, *, is_lower: bool) -> bool:
     """Refuses the waiters that a new size cannot serve, within this entry's limits. Returns whether it finished."""
     state, budget = txn.state, txn.search_budget
-    waiters = _too_large(state, name, txn.waiters_left + 1)
+    waiters = too_large(state, name, txn.waiters_left + 1)
     refused = waiters[: txn.waiters_left]
     txn.waiters_left -= len(refused)
-    _refuse(txn, name, refused)
+    refuse(txn, name, refused)
     if len(refused) < len(waiters):
         return False
     if not is_lower or not state.index.waiting_holders:
@@ -86,17 +89,17 @@ def _resize(txn: Transaction, name: str, *, is_lower: bool) -> bool:
     excerpt = Excerpt(state, budget)
     with suppress(SearchTooLong):
         excerpt.follow_semaphore(name)
-        if excerpt.holds and _end_deadlocks(txn, rows := excerpt.as_state(), name, budget):
+        if excerpt.holds and end_deadlocks(txn, rows := excerpt.as_state(), name, budget):
             has_all = len(rows.lock(name).semaphore.requests) == len(state.lock(name).semaphore.requests)
             return has_all and budget.steps_left >= 0 and not excerpt.is_partial
     # Waiters that another size is about to refuse would look stuck in the whole state.
     if (excerpt.is_partial or budget.steps_left < 0) and state.scalars.resizing in ((), (name,)):
         with txn.searching_all() as full_budget:
-            return not _end_deadlocks(txn, state, name, full_budget)
+            return not end_deadlocks(txn, state, name, full_budget)
     return True
 
 
-def _too_large(state: State, name: str, most: int) -> list[Waiter]:
+def too_large(state: State, name: str, most: int) -> list[Waiter]:
     """Returns the first `most` waiters that want more slots of a semaphore than they may use."""
     semaphore = state.lock(name).semaphore
     if size := state.sizes.get(name):
@@ -106,14 +109,14 @@ def _too_large(state: State, name: str, most: int) -> list[Waiter]:
     return [state.index.by_arrival[arrival] for arrival in islice(merge(*[each.values() for each in queues]), most)]
 
 
-def _refuse(txn: Transaction, name: str, waiters: list[Waiter]) -> None:
+def refuse(txn: Transaction, name: str, waiters: list[Waiter]) -> None:
     for waiter in waiters:
         slots = txn.state.lock(name).semaphore.requests[waiter.key]
         refusal = TooFewSlots(name, slots.take, txn.state.locks.bound(slots))
         txn.end_wait(waiter, refusal, "too few slots", token=refusal.bound, count=refusal.take, names=(name,))
 
 
-def _end_deadlocks(txn: Transaction, rows: State, name: str, budget: Budget) -> bool:
+def end_deadlocks(txn: Transaction, rows: State, name: str, budget: Budget) -> bool:
     """Resolves the deadlocks that a lower size causes, by reordering waiters or else refusing them, newest first.
 
     It searches `rows`, which is the state or an excerpt of it, and returns whether it changed anything.

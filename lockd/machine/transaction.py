@@ -1,7 +1,7 @@
 """Provides the operations that commands share while one log entry is applied: grants, releases, answers and events.
 
 An operation that may unblock a waiter marks the lock as dirty. grant_waiters() then grants what it can, in arrival
-order, until the entry has used up its steps.
+order, until the entry has used up its steps. before_v7.py overrides this for old entries.
 """
 
 from collections.abc import Iterator
@@ -25,7 +25,6 @@ from lockd.machine.constants import (
     TAKEN_TOKENS_MAX,
     TOKEN_MAX,
     URGENT_SEARCH_STEPS,
-    WAITERS_PER_ENTRY,
 )
 from lockd.machine.deadlock import Budget
 from lockd.machine.index.locks import NO_LOCK, Lock
@@ -48,12 +47,14 @@ from lockd.machine.outcomes import (
 )
 from lockd.machine.state import State
 from lockd.machine.tables import LATEST, Asked, Delay, Gate, GateKind, Hold, Lease, Mark, Record, Waiter
-from lockd.machine.versions import STEPS, STOPS
+from lockd.machine.versions import STOPS
 from lockd.machine.wants import TREE_MODES, slots_of
 
 
 class Transaction:
     """Applies the changes of one log entry to the state, and collects the answers and events that they produce."""
+
+    counts_steps = True
 
     def __init__(self, state: State, unix_ms: int = 0) -> None:
         """Starts the transaction. The entry must already have advanced the state's clock."""
@@ -64,11 +65,10 @@ class Transaction:
         """The expiry time of the request records and marks that this entry writes."""
         self.last_mark: Mark | None = None
         """The mark that this entry wrote most recently, if any."""
-        self.counts_steps = state.scalars.version >= STEPS
         self.steps_left = STEPS_PER_ENTRY
         """The steps that remain for examining waiters. If there are none at the end, the next entry continues."""
         self.names_left = NAMES_PER_ENTRY
-        self.waiters_left = REMOVALS_PER_ENTRY if self.counts_steps else WAITERS_PER_ENTRY
+        self.waiters_left = REMOVALS_PER_ENTRY
         """The remaining budget of this entry: how many more held names, and waiters, it may expire."""
         self._full_search_steps = 0
         self.answers: list[Answer] = []
@@ -85,7 +85,7 @@ class Transaction:
 
     @cached_property
     def search_budget(self) -> Budget:
-        """The steps that this entry's deadlock searches share from version 7 on."""
+        """The steps that this entry's deadlock searches share."""
         return Budget()
 
     def may_search_all(self, *, can_be_repeated: bool = True) -> bool:
@@ -280,6 +280,11 @@ class Transaction:
 
     # -- waiters
 
+    def enqueue(self, waiter: Waiter, *, needs_search: bool) -> None:
+        """Queues a new waiter at a gate that is closed."""
+        gate = gates.closed_gate(self.state.locks, waiter)
+        self.state.put_waiter(replace(waiter, gate=gate, needs_search=needs_search))
+
     def let_pass(self, passes: dict[Key, int]) -> None:
         """Gives queued waiters the earlier horizons that a deadlock search chose."""
         for key, horizon in passes.items():
@@ -331,9 +336,6 @@ class Transaction:
 
     def grant_waiters(self) -> None:
         """Grants the waiters that are no longer blocked, in arrival order, as far as this entry's steps allow."""
-        if not self.counts_steps:
-            self._grant_all()
-            return
         state = self.state
         if state.run_index.decided and self.steps_left > 0:
             self._dismiss_decided()
@@ -386,32 +388,10 @@ class Transaction:
         self._grant_waiter(waiter)
         return True
 
-    def _grant_all(self) -> None:
-        """Grants every waiter that overlaps a dirty want and is no longer blocked. This is the rule before version 7.
-
-        A grant turns queue positions into holds of the same modes, which unblocks nobody. Slots are the exception, and
-        need a further pass: a waiter reserves the highest but takes the lowest.
-        """
-        while self.dirty:
-            state, locks = self.state, self.state.locks
-            dirty, self.dirty = self.dirty, {}
-            awaited = {lock for want in dirty if not self._is_still_taken(want) for lock in locks.awaited(want)}
-            candidates = {lock.queue[key]: key for lock in awaited for key in blocking.candidates(locks, lock)}
-            first_conflicts: dict[Want, int] = {}
-            for arrival in sorted(candidates):
-                waiter = state.waiters[candidates[arrival]]
-                locks = state.locks  # this indexes the previous grant, which may block the waiter
-                if self._is_alive(waiter) and not blocking.is_waiter_blocked(locks, waiter, first_conflicts):
-                    self._grant_waiter(waiter)
-
-    def _is_still_taken(self, want: Want) -> bool:
-        """Returns whether a want is for a tree whose remaining holds block everything that the want blocked."""
-        return want.mode in TREE_MODES and self.state.tree(want.name).mode in (want.mode, Mode.EXCLUSIVE_TREE)
-
     def _is_alive(self, waiter: Waiter) -> bool:
         if waiter.session:
             return not self.state.leases[waiter.session].ending
-        return not self.counts_steps or waiter.call[:2] not in self.state.ending_nodes
+        return waiter.call[:2] not in self.state.ending_nodes
 
     def _grant_waiter(self, waiter: Waiter) -> None:
         if waiter.once and self._dismiss(waiter):  # a backlog may not have reached it yet

@@ -1,10 +1,12 @@
-"""Names the state machine versions after the features that they introduced.
+"""Names the state machine versions after their features, and lists the facts about each in VERSIONS.
 
 A new command or rule takes effect once its version is in force, which `state.scalars.version` shows. The leader raises
 that version when all members support it (lockd/raft/version_gate.py). A new rule must therefore check the version in
 force, and a new command sets `since` in its row of apply.COMMANDS. A service that proposes such a command checks
 apply.required_version() first, and returns an error if that version is not in force.
 """
+
+from typing import NamedTuple
 
 FIRST = 1
 """The original version. It covers every command and rule that names no later one."""
@@ -44,7 +46,48 @@ keys cannot crowd out a job, records can be forgotten by prefix, and a holder ca
 LIMIT_VARIABLE = "LOCKD_MAX_MACHINE_VERSION"
 """This environment variable holds the version back. Unlike a field of cluster.yml, it is ignored by older releases."""
 
-ON_DEMAND = frozenset({QUOTAS, MODES})
-"""The leader enables these versions only when a caller needs them, so that the upgrade can be rolled back until then.
-It enables any other version as soon as all members support it.
-"""
+
+class Version(NamedTuple):
+    """Holds what the code outside the state machine knows about one version."""
+
+    number: int
+    feature: str = ""
+    """What a caller is missing while the version is not in force. It is needed if any command requires the version."""
+    is_on_demand: bool = False
+    """Whether the leader enables the version only when a caller needs it, so that the upgrade can be rolled back until
+    then. It enables any other version as soon as all members support it.
+    """
+    marker: str = ""
+    """The key of a record that is stored with any state of this version or a later one, to stop older releases.
+
+    They refuse a record of an unknown table and print its key, so the key is the error message. A leading "!" sorts it
+    before the rows that they would report as damage. Versions after 8 have no marker: release 0.8 asks for an upgrade
+    once it has decoded a newer state, and later releases read the stored version first.
+    """
+    risk: str = ""
+    """What can go wrong while the version is pending, for `lockd doctor`."""
+
+
+VERSIONS = {
+    version.number: version
+    for version in (
+        Version(FIRST),
+        Version(PACKED, marker="upgrade this node: it does not know the rules in force"),
+        Version(MEMBERS, "membership changes"),
+        Version(QUOTAS, "quotas", is_on_demand=True, marker="!upgrade this node: it does not know quotas"),
+        Version(IDENTITY),
+        Version(
+            MODES,
+            "semaphores, tree locks, conversions, hand-overs or asks",
+            is_on_demand=True,
+            marker="!upgrade this node: it does not know semaphores and tree locks",
+        ),
+        Version(
+            STEPS, risk="long queues can still stall the cluster, and a lock in use can be taken over with its token"
+        ),
+        Version(RUNS, "run records", marker="!upgrade this node: it does not know run records"),
+        Version(SCHEDULES, "forgetting run records by prefix"),
+    )
+}
+
+ON_DEMAND = frozenset(number for number, version in VERSIONS.items() if version.is_on_demand)

@@ -13,7 +13,7 @@ other.
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, singledispatch
 from itertools import islice
 
 from msgspec.structs import replace
@@ -56,11 +56,16 @@ def examine(txn: Transaction, request: Waiter, *, may_wait: bool, converts: Hold
 
     For a Convert, `converts` is its hold, and `request` has only the wants that this hold does not cover.
     """
-    state, verdict, agent = txn.state, Verdict(), request.agent_id
-    if not converts and not (agent and state.of_agent(agent).holds):
-        return verdict
-    if not txn.counts_steps:
-        return _examine_all(state, request, Budget(), may_wait=may_wait, converts=converts)
+    agent = request.agent_id
+    if not converts and not (agent and txn.state.of_agent(agent).holds):
+        return Verdict()
+    return search(txn, request, may_wait=may_wait, converts=converts)
+
+
+@singledispatch
+def search(txn: Transaction, request: Waiter, *, may_wait: bool, converts: Hold | None) -> Verdict:
+    """Searches for a deadlock within this entry's limits. before_v7.py registers the rule for old entries."""
+    state, verdict = txn.state, Verdict()
     must_defer = may_wait and (txn.search_budget.is_low or bool(state.scalars.resizing))
     try:
         _examine_excerpt(txn, request, verdict, may_wait=may_wait, converts=converts)
@@ -79,7 +84,7 @@ def examine(txn: Transaction, request: Waiter, *, may_wait: bool, converts: Hold
         _pass_trees(state, request, deferred, may_wait=may_wait, converts=converts)
         return deferred
     with txn.searching_all() as budget:
-        full = _examine_all(state, request, budget, may_wait=may_wait, converts=converts)
+        full = examine_all(state, request, budget, may_wait=may_wait, converts=converts)
     return verdict if full.is_unchecked and (verdict.cycle or verdict.passes) else full
 
 
@@ -136,8 +141,8 @@ def _examine_excerpt(
     _resolve(WaitGraph(rows, [blocked], budget, converts), blocked, verdict, may_wait=may_wait)
 
 
-def _examine_all(state: State, request: Waiter, budget: Budget, *, may_wait: bool, converts: Hold | None) -> Verdict:
-    """Searches the whole state. From version 7 on, this is needed only if an excerpt was not conclusive."""
+def examine_all(state: State, request: Waiter, budget: Budget, *, may_wait: bool, converts: Hold | None) -> Verdict:
+    """Searches the whole state. This is needed only if an excerpt was not conclusive."""
     verdict, special = Verdict(), state.locks.special_waiters
     try:
         if not converts and is_plain(request.wants) and (may_wait or not special):

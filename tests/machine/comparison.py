@@ -11,8 +11,8 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from lockd.machine import apply as machine
+from lockd.machine import before_v7, dedup, expiry, queries, quotas, runs, transaction
 from lockd.machine import commands as c
-from lockd.machine import dedup, expiry, queries, quotas, runs, transaction
 from lockd.machine import outcomes as o
 from lockd.machine import tables as t
 from lockd.machine.blocking import is_wanted
@@ -130,7 +130,7 @@ def small_bounds() -> Iterator[None]:
 PATCHED = [
     (transaction, "REMOVALS_PER_ENTRY", LIMITS.removals),
     (transaction, "NAMES_PER_ENTRY", LIMITS.names),
-    (transaction, "WAITERS_PER_ENTRY", LIMITS.waiters),
+    (before_v7, "WAITERS_PER_ENTRY", LIMITS.waiters),
     (transaction, "HOLDERS_REPORTED_MAX", LIMITS.holders_shown),
     (transaction, "TAKEN_TOKENS_MAX", LIMITS.taken),
     (expiry, "LEASES_PER_ENTRY", LIMITS.leases),

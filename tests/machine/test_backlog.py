@@ -288,7 +288,7 @@ def test_deadlock_search_on_a_subset_of_waiters_matches_a_full_search(seed, monk
         monkeypatch.setattr("lockd.machine.excerpt.Excerpt._affords.__defaults__", (10**9 // 3,))
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 10**9)
     # Without this, version 6 overlooks the waiter of the previous test.
-    monkeypatch.setattr("lockd.machine.transaction.Transaction._is_still_taken", lambda *_: False)
+    monkeypatch.setattr("lockd.machine.before_v7._is_still_taken", lambda *_: False)
     chance, farms = Random(seed), (Farm(), Farm(version=versions.MODES))
     menu = chance.sample(MENU, 5)
     for step in range(30):

@@ -189,7 +189,7 @@ def test_older_release_refuses_a_store_with_a_newer_state_machine_version():
     behind.process.call(behind.replica.stop)
     cluster.run(0.1)
     behind.process.alive = False
-    key, _ = codec.VERSION_MARKER
+    key = codec.MARKERS[versions.PACKED]
     assert key in behind.disk.records, "releases without the gate refuse a record that they do not know"
     with pytest.raises(Fatal, match=f"machine version {NEXT}.*Upgrade this node"):
         change(behind, FIRST)

@@ -15,7 +15,7 @@ from lockd.machine.state import State
 from lockd.machine.transaction import holders
 from lockd.machine.versions import MODES, RUNS, SCHEDULES, STOPS
 from lockd.persistence.memory import MemoryStore
-from lockd.raft.codec import MODES_MARKER, STATE, decode_records
+from lockd.raft.codec import MARKERS, STATE, decode_records
 from lockd.server.services.backup import BACKUPS_MAX
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.credentials import ADMIN, CI, READER, bearer, hashed
@@ -71,7 +71,7 @@ async def test_restored_cluster_keeps_semaphores_tree_locks_release_requests_and
     assert backup.header.machine == MODES
     rebase_state(backup.state, 0, backup.header.taken_unix_ms, keeps_tokens=True)
     records = seed_records(backup.state, MemoryStore(), backup.header.index, 0)
-    assert MODES_MARKER[0] in records
+    assert MARKERS[MODES] in records
     state = State.restored(decode_records(iter([row for row in records.items() if row[0].startswith(STATE)])))
     assert (state.scalars.version, state.sizes["gpu"].size) == (MODES, 3)
     assert state.holds[ticket.token].slots[0].held == (0, 1)

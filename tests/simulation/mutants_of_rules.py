@@ -9,7 +9,7 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from lockd.machine import apply as applying
-from lockd.machine import blocking, dedup, locking
+from lockd.machine import before_v7, blocking, dedup, locking
 from lockd.machine import commands as c
 from lockd.machine.index.locks import Locks
 from lockd.machine.outcomes import Applied, Granted, Lost, Outcome
@@ -118,7 +118,7 @@ def a_waiting_set_is_overtaken() -> Off:
     def alone(locks: Locks, waiter: Waiter, _first_conflicts: object) -> bool:
         return blocking.is_blocked(locks, waiter.wants, waiter.slots, horizon=0)
 
-    with patch.object(blocking, "is_waiter_blocked", alone):
+    with patch.object(before_v7, "_is_waiter_blocked", alone):
         yield
 
 
