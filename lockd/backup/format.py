@@ -178,7 +178,8 @@ def _records(view: View, machine: int) -> Iterator[tuple[bytes, bytes]]:
     newer_markers = version_markers(VERSION).keys() - version_markers(machine).keys()
     for key, value in view.scan(STATE):
         if key == _SCALARS:
-            _, marked = encode_change(Change("scalars", None, replace(_scalars(view), version=machine)))
+            scalars = replace(_scalars(view), version=machine, sweep_from="")  # a sweep can begin anywhere
+            _, marked = encode_change(Change("scalars", None, scalars))
             yield key, marked or b""
         elif key.startswith(_WAITERS) and machine < STEPS:
             waiter = log_pb2.Waiter.FromString(value)

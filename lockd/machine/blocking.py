@@ -121,6 +121,11 @@ def fully_reserved(locks: Locks, lock: Lock) -> set[int]:
     return {lock.queue[key] for key, slots, reserved in reservations if reserved.bit_count() == slots.take}
 
 
+def reserving(locks: Locks, lock: Lock) -> Iterator[Key]:
+    """Yields the waiters that have reserved any slots of a semaphore, in arrival order."""
+    return (key for key, _, _ in _reservations(locks, lock, LATEST))
+
+
 def widest_bound(locks: Locks, lock: Lock, horizon: int) -> int:
     """Returns the highest bound of any waiter for slots that arrived before the horizon."""
     limits = [limit for limit, queue in lock.semaphore.queues.items() if next(iter(queue.values())) < horizon]

@@ -16,6 +16,17 @@ NAMES_PER_ENTRY = 1_000
 WAITERS_PER_ENTRY = 1_000
 """One log entry expires at most this many leases, held names and waiters, so that no entry takes long to apply."""
 
+CLEARED_PER_ENTRY = 100
+"""From version 9 on, an entry removes about this many held names of lapsed leases before it runs its commands. The
+commands and the stops may each end NAMES_PER_ENTRY more. It must not be less than NAMES_PER_REQUEST_MAX.
+"""
+
+SWEPT_PER_ENTRY = 256
+"""While lapsed leases remain, an entry checks whether they block the waiters of this many locks (overdue.py)."""
+
+LOCKS_PER_SEARCH = 2_000
+"""The search for lapsed holds beneath a tree gives up after this many locks, which may all be under a lock delay."""
+
 STEPS_PER_ENTRY = 128
 """From version 7 on, an entry stops examining waiters after this many steps. A step is about one lock of one waiter."""
 

@@ -116,7 +116,7 @@ def replay(txn: Transaction, record: Record) -> Outcome:
             return _replay_grant(txn, record)
         case "Opened":
             lease = txn.state.leases.get(record.token)
-            if lease is None or lease.ending:
+            if lease is None or txn.state.has_lapsed(lease.id):
                 return SessionEnded()
             return Opened(lease.id, txn.state.remaining_ms(lease.id), lease.ttl_ms)
         case "HeldByOther":
@@ -171,7 +171,7 @@ def replay(txn: Transaction, record: Record) -> Outcome:
 def _replay_grant(txn: Transaction, record: Record) -> Outcome:
     state = txn.state
     hold = state.holds.get(record.token)
-    if hold is None or (hold.lease and state.leases[hold.lease].ending):
+    if hold is None or state.has_lapsed(hold.lease):
         return Lost(record.token)
     return granted(state, hold)
 

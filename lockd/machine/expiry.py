@@ -1,8 +1,11 @@
 """Expires leases, waiters, lock delays and records, doing a limited amount of work in each log entry.
 
-An entry first continues with the leases and changes of size that earlier entries left unfinished. It then expires node
-leases, waits, lock delays and the time that holders have to stop, and then other leases in order of their deadlines. An
-overdue lease stays fully valid until it is reached. Repeated deadlock searches and the backlog of grants come last.
+An entry first breaks the holds whose time to stop is over. If earlier entries have left lapsed leases, it ends those
+that block waiters (overdue.py). It continues with the leases and changes of size that are unfinished, and then expires
+node leases, waits, lock delays, and other leases in order of their deadlines. Repeated deadlock searches and the
+backlog of grants come last.
+
+Before version 9, an overdue lease stays fully valid until it is reached.
 
 Every order must derive from values in the state, never from dict order: a replica that was restored from disk has its
 tables in a different order than one that kept running.
@@ -13,18 +16,41 @@ from itertools import islice
 from msgspec.structs import replace
 
 from lockd.machine.commands import Mode
-from lockd.machine.constants import LEASES_PER_ENTRY, RECORDS_PER_ENTRY, RUNS_PER_ENTRY, WAITERS_PER_ENTRY
+from lockd.machine.constants import (
+    CLEARED_PER_ENTRY,
+    LEASES_PER_ENTRY,
+    RECORDS_PER_ENTRY,
+    RUNS_PER_ENTRY,
+    WAITERS_PER_ENTRY,
+)
 from lockd.machine.outcomes import Closed, EventKind, SessionEnded, Withdrawn
+from lockd.machine.overdue import sweep
 from lockd.machine.semaphores import continue_resizing
 from lockd.machine.tables import DelayKey, Lease, NodeKey, NodeLease
 from lockd.machine.transaction import Transaction
+from lockd.machine.versions import LAPSES
 from lockd.machine.wait_graph import repeat_searches
 
 
-def expire_due(txn: Transaction) -> None:
-    """Expires everything that is overdue. It runs once per entry, after the clock advances and before the commands."""
+def expire_due(txn: Transaction, previous_ms: int) -> None:
+    """Expires what is overdue. It runs once per entry, before the commands. `previous_ms` is the previous clock."""
     state = txn.state
     is_behind = txn.counts_steps and state.has_unfinished_work()
+    if state.scalars.version < LAPSES:
+        _expire_in_order(txn, is_behind=is_behind)
+        return
+    names = txn.names_left
+    _expire_stops(txn)
+    txn.names_left = min(names, CLEARED_PER_ENTRY)
+    if state.ending_leases or state.lease_deadlines.due(previous_ms) is not None:
+        is_behind = True
+        sweep(txn)
+    _expire_in_order(txn, is_behind=is_behind)
+    txn.names_left = names  # the commands have a budget of their own
+
+
+def _expire_in_order(txn: Transaction, *, is_behind: bool) -> None:
+    state = txn.state
     for node in [state.nodes[key] for key in sorted(state.ending_nodes)]:
         end_node(txn, node)
     for lease in [
@@ -35,7 +61,6 @@ def expire_due(txn: Transaction) -> None:
     _expire_nodes(txn)
     _expire_waits(txn, is_behind=is_behind)
     _expire_delays(txn)
-    _expire_stops(txn)
     _expire_leases(txn)
     _expire_records(txn)
     _expire_runs(txn)
@@ -56,7 +81,7 @@ def end_lease(txn: Transaction, lease: Lease) -> None:
         if txn.names_left < len(hold.wants):
             return
         txn.names_left -= len(hold.wants)
-        txn.end_hold(hold, EventKind.RELEASED if lease.closed or hold.is_finished else EventKind.EXPIRED)
+        txn.end_with_lease(hold)
     if lease.is_session:  # a hold's own lease was already dropped with the hold
         state.drop_lease(state.leases[lease.id])
     if lease.closer:

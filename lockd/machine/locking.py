@@ -6,7 +6,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from lockd.machine import attempts, blocking, gates, stopping, wait_graph
+from lockd.machine import attempts, blocking, gates, overdue, stopping, wait_graph
 from lockd.machine.commands import Acquire, Agent, Ask, Cancel, Key, Mode, QuotaResource, Release, Renew, Want, Withdraw
 from lockd.machine.constants import STOP_WAIT_MAX_MS
 from lockd.machine.dedup import (
@@ -125,6 +125,7 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
         command = replace(command, schedule=None)
     if command.session and state.session(command.session, request.key.caller) is None:
         return record_outcome(txn, request, SessionEnded())
+    overdue.end_blocking_holds(txn, command.wants)
     if command.once:
         if dismissal := attempts.dismissal(state, command):
             return record_run_outcome(txn, request, dismissal)
@@ -305,9 +306,9 @@ def release(txn: Transaction, command: Release) -> Outcome:
 
 
 def _release_succeeded(txn: Transaction, command: Release, hold: Hold) -> Outcome:
-    """Records the success of a hold's run and releases the hold, unless its session has begun to end."""
+    """Records the success of a hold's run and releases the hold, unless its lease has lapsed."""
     state = txn.state
-    if hold.session and state.leases[hold.session].ending:
+    if state.has_lapsed(hold.lease):
         return record_outcome(txn, command.request, NotHeld())
     attempts.succeed(state, hold, txn.unix_ms)
     if count := _release_once(txn, hold, command.request.key, reason="succeeded"):
@@ -373,6 +374,8 @@ def renew(txn: Transaction, command: Renew) -> Outcome:
         return Refusal.NO_LEASE
     if hold.session:
         return Refusal.IN_SESSION
+    if state.has_lapsed(hold.lease):
+        return NotHeld()
     if command.finished and state.scalars.version >= SCHEDULES:
         state.put_hold(replace(hold, is_finished=True))
     lease = state.leases[hold.lease]

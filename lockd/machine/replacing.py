@@ -7,7 +7,7 @@ the grant instead of undoing it.
 
 from msgspec.structs import replace
 
-from lockd.machine import blocking, wait_graph
+from lockd.machine import blocking, overdue, wait_graph
 from lockd.machine.commands import Convert, Request, Slots, TakeOver
 from lockd.machine.dedup import look_up, record_conflict, record_outcome, replay_final
 from lockd.machine.outcomes import HoldBusy, NotHeld, Outcome, Refusal, SessionEnded
@@ -36,6 +36,7 @@ def convert(txn: Transaction, command: Convert) -> Outcome:
     if too_few := check_bounds(state, command.slots, old.slots):
         return record_too_few(txn, request, too_few)
     added, horizon = _additions(txn, command, old), LATEST
+    overdue.end_blocking_holds(txn, added.wants, old.token)
     if blocking.is_blocked(state.locks, added.wants, added.slots, own=old.token):
         horizon = wait_graph.examine(txn, added, may_wait=False, converts=old).passes.get(added.key, LATEST)
         if blocking.is_blocked(state.locks, added.wants, added.slots, horizon, old.token):
@@ -120,9 +121,9 @@ def take_over(txn: Transaction, command: TakeOver) -> Outcome:
 
 
 def _live_hold(state: State, token: int) -> Hold | None:
-    """Returns the hold with this fencing token, unless its holder must stop or its session has begun to end."""
+    """Returns the hold with this fencing token, unless its holder must stop or its lease has lapsed."""
     hold = state.holds.get(token)
-    return None if hold is None or hold.stop or (hold.session and state.leases[hold.session].ending) else hold
+    return None if hold is None or hold.stop or state.has_lapsed(hold.lease) else hold
 
 
 def _replace(txn: Transaction, request: Request, old: Hold, new: Hold, reason: str) -> Outcome:

@@ -51,7 +51,8 @@ def close_session(txn: Transaction, command: CloseSession) -> Outcome | None:
         return Closed()
     if lease.closer is not None and lease.closer != command.call:
         txn.answer(lease.closer, Superseded())
-    closing = replace(lease, ending=True, closed=lease.closed or not lease.ending, closer=command.call)
+    is_closed = lease.closed or not txn.state.has_lapsed(lease.id)
+    closing = replace(lease, ending=True, closed=is_closed, closer=command.call)
     txn.state.put_lease(closing)
     end_lease(txn, closing)
     return None

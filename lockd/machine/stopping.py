@@ -53,8 +53,8 @@ def tell_to_stop(txn: Transaction, command: Release, hold: Hold) -> Outcome:
     if before is None or (until_ms and not 0 < before.until_ms <= until_ms):
         hold = replace(hold, stop=replace(stop, until_ms=until_ms))
         state.put_hold(hold)
-        if lease and not hold.session and lease.deadline_ms < until_ms:  # a short TTL must not cut the wait short
-            state.put_lease(replace(lease, deadline_ms=until_ms))
+        if lease and not hold.session and lease.deadline_ms < until_ms and not state.has_lapsed(lease.id):
+            state.put_lease(replace(lease, deadline_ms=until_ms))  # a short TTL must not cut the wait short
         txn.notify_holder(hold, has_ended=False)
     state.put_record(Record(request.key, request.asked, Stopping.__name__, hold.token))
     return Stopping(hold.token, is_new=True)

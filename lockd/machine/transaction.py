@@ -256,6 +256,11 @@ class Transaction:
         succeeded = hold.once is not None and attempts.end(state, hold, successor, self.unix_ms)
         self._ended.append(Ended(hold, event, with_session, succeeded))
 
+    def end_with_lease(self, hold: Hold) -> None:
+        """Ends a hold whose lease has expired or whose session was closed."""
+        is_released = hold.is_finished or self.state.leases[hold.lease].closed
+        self.end_hold(hold, EventKind.RELEASED if is_released else EventKind.EXPIRED)
+
     def _may_be_awaited(self, want: Want) -> bool:
         state = self.state
         if want.mode in TREE_MODES or state.lock(want.name).queue:
@@ -410,7 +415,7 @@ class Transaction:
 
     def _is_alive(self, waiter: Waiter) -> bool:
         if waiter.session:
-            return not self.state.leases[waiter.session].ending
+            return not self.state.has_lapsed(waiter.session)
         return not self.counts_steps or waiter.call[:2] not in self.state.ending_nodes
 
     def _grant_waiter(self, waiter: Waiter) -> None:

@@ -741,7 +741,7 @@ class Founder(_message.Message):
     def __init__(self, node: _Optional[int] = ..., disk: _Optional[int] = ...) -> None: ...
 
 class Scalars(_message.Message):
-    __slots__ = ("clock_ms", "epoch", "version", "last_token", "last_lease", "last_arrival", "last_entry_id", "revision", "last_credential", "member_changes", "cluster_id", "cluster_since", "restored_from", "has_backlog", "resizing")
+    __slots__ = ("clock_ms", "epoch", "version", "last_token", "last_lease", "last_arrival", "last_entry_id", "revision", "last_credential", "member_changes", "cluster_id", "cluster_since", "restored_from", "has_backlog", "resizing", "sweep_from")
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -757,6 +757,7 @@ class Scalars(_message.Message):
     RESTORED_FROM_FIELD_NUMBER: _ClassVar[int]
     HAS_BACKLOG_FIELD_NUMBER: _ClassVar[int]
     RESIZING_FIELD_NUMBER: _ClassVar[int]
+    SWEEP_FROM_FIELD_NUMBER: _ClassVar[int]
     clock_ms: int
     epoch: int
     version: int
@@ -772,7 +773,8 @@ class Scalars(_message.Message):
     restored_from: _containers.RepeatedScalarFieldContainer[int]
     has_backlog: bool
     resizing: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, clock_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., version: _Optional[int] = ..., last_token: _Optional[int] = ..., last_lease: _Optional[int] = ..., last_arrival: _Optional[int] = ..., last_entry_id: _Optional[int] = ..., revision: _Optional[int] = ..., last_credential: _Optional[int] = ..., member_changes: _Optional[int] = ..., cluster_id: _Optional[int] = ..., cluster_since: _Optional[int] = ..., restored_from: _Optional[_Iterable[int]] = ..., has_backlog: bool = ..., resizing: _Optional[_Iterable[str]] = ...) -> None: ...
+    sweep_from: str
+    def __init__(self, clock_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., version: _Optional[int] = ..., last_token: _Optional[int] = ..., last_lease: _Optional[int] = ..., last_arrival: _Optional[int] = ..., last_entry_id: _Optional[int] = ..., revision: _Optional[int] = ..., last_credential: _Optional[int] = ..., member_changes: _Optional[int] = ..., cluster_id: _Optional[int] = ..., cluster_since: _Optional[int] = ..., restored_from: _Optional[_Iterable[int]] = ..., has_backlog: bool = ..., resizing: _Optional[_Iterable[str]] = ..., sweep_from: _Optional[str] = ...) -> None: ...
 
 class Lease(_message.Message):
     __slots__ = ("id", "deadline_ms", "ttl_ms", "is_session", "caller", "owner", "ending", "closed", "closer", "taken")

@@ -12,13 +12,13 @@ from msgspec.structs import replace
 
 from lockd.machine import apply as machine
 from lockd.machine import commands as c
-from lockd.machine import dedup, expiry, queries, quotas, runs, transaction
+from lockd.machine import dedup, expiry, overdue, queries, quotas, runs, transaction
 from lockd.machine import outcomes as o
 from lockd.machine import tables as t
 from lockd.machine.blocking import is_wanted
 from lockd.machine.gates import is_due
 from lockd.machine.state import State
-from lockd.machine.versions import RUNS, SCHEDULES, STOPS
+from lockd.machine.versions import LAPSES, RUNS, SCHEDULES, STOPS
 from tests.machine.driver import EXCLUSIVE, FOREVER, SHARED, client_key, free_key, whole
 from tests.machine.expiry import more_is_due
 from tests.machine.model import Model
@@ -27,7 +27,7 @@ from tests.machine.model_state import Limits
 
 LIMITS = Limits(
     leases=2,
-    names=3,
+    names=4,
     waiters=1,
     removals=1,
     records=3,
@@ -37,6 +37,9 @@ LIMITS = Limits(
     quotas=3,
     runs=1,
     taken=2,
+    cleared=3,
+    swept=2,
+    searched=2,
 )
 KEEP_MS, GRACE_MS = Model.record_keep_ms, Model.wait_grace_ms
 
@@ -137,6 +140,9 @@ PATCHED = [
     (expiry, "WAITERS_PER_ENTRY", LIMITS.waiters),
     (expiry, "RECORDS_PER_ENTRY", LIMITS.records),
     (expiry, "RUNS_PER_ENTRY", LIMITS.runs),
+    (expiry, "CLEARED_PER_ENTRY", LIMITS.cleared),
+    (overdue, "SWEPT_PER_ENTRY", LIMITS.swept),
+    (overdue, "LOCKS_PER_SEARCH", LIMITS.searched),
     (runs, "RUNS_PER_ENTRY", LIMITS.runs),
     (queries, "HOLDERS_REPORTED_MAX", LIMITS.holders_shown),
     (queries, "NAMES_PER_PAGE", LIMITS.names_per_page),
@@ -698,6 +704,23 @@ class ComparisonWithStops(ComparisonWithRuns):
         token = self.pick([token for token, hold in self.model.holds.items() if hold.stop] or [99])
         key = client_key(16 + self.calls, client=self.pick([1, 1, 2]))
         return c.Release(call=call, request=c.Request(key, b"unlock", FOREVER), token=token)
+
+
+class ComparisonWithLapses(Comparison):
+    """Lets many leases expire together, so that requests meet the holds and waiters that have yet to be removed."""
+
+    def __init__(self, pick: Pick) -> None:
+        super().__init__(pick)
+        self.version = LAPSES
+        self.crowd_kinds += ["open", "filler", "filler"] * 3 + ["keep", "renew"]
+
+    def at_the_next_bound(self) -> None:
+        self.batch(1_001, self.renewals())
+
+    def new_filler(self, call: c.CallId) -> c.Command:
+        """Takes locks that nobody wants. They expire first, and use up the budget of an entry."""
+        wants = tuple(c.Want(f"filler/{self.calls}/{number}", X) for number in range(3))
+        return c.Acquire(call=call, request=self.request(b"filler"), wants=wants, ttl_ms=5)
 
 
 def without_cycle(answer: o.Answer) -> o.Answer:

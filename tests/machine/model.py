@@ -7,6 +7,9 @@ The model has no gates and counts no steps. If the state machine ran out of step
 answers, and grants only those waiters that both the state machine granted and the rules allow.
 """
 
+from collections.abc import Iterable
+from functools import partial
+from itertools import takewhile
 from typing import Any
 
 from msgspec.structs import replace
@@ -16,14 +19,17 @@ from lockd.machine import outcomes as o
 from lockd.machine import tables as t
 from lockd.machine.tables import Link
 from tests.machine.model_rules import (
+    SLOTS,
     TREES,
     Knot,
+    S,
     World,
     X,
     clash,
     covers,
     is_plain,
     is_within,
+    kind,
     numbers,
     slots_entry,
 )
@@ -50,6 +56,7 @@ class Model(ModelStops):
             return o.Applied()
         if not append_term == entry.epoch == self.scalars.epoch:
             return o.Applied(tuple(o.Answer(command.call, o.Refusal.STALE_EPOCH) for command in entry.commands))
+        previous_ms = self.now
         self.set(clock_ms=max(self.now, entry.stamp_ms))
         self.answers, self.events, self.notices = [], [], []
         self.names_left, self.waiters_left = (
@@ -57,7 +64,7 @@ class Model(ModelStops):
             self.limits.removals if self.is_v7 else self.limits.waiters,
         )
         self.cut_short, self.wall_ms = cut_short, entry.wall_ms
-        self.end_due()
+        self.end_due(previous_ms)
         self.serve()
         for command in entry.commands:
             getattr(self, type(command).__name__)(command)
@@ -71,9 +78,15 @@ class Model(ModelStops):
 
     # -- expiry
 
-    def end_due(self) -> None:
+    def end_due(self, previous_ms: int) -> None:
         is_ending = any(row.ending for row in self.nodes.values()) or any(row.ending for row in self.leases.values())
         is_behind = self.is_v7 and (is_ending or self.scalars.has_backlog or self.scalars.resizing)
+        if self.is_v9:
+            self.end_due_stops()
+            self.names_left = min(self.limits.names, self.limits.cleared)
+            if any(lease.ending or lease.deadline_ms < previous_ms for lease in self.leases.values()):
+                is_behind = True
+                self.sweep()
         for node in sorted(key for key in self.nodes if self.nodes[key].ending):
             self.end_node(node)
         for id in sorted(id for id in self.leases if self.leases[id].ending)[
@@ -104,8 +117,9 @@ class Model(ModelStops):
             self.tell(o.EventKind.DELAY_ENDED, None, (c.Want(delay.name, delay.mode),))
             if delay.slots:
                 self.amend_event(slots=(c.Slots(delay.name, len(delay.slots), held=delay.slots),))
-        self.end_due_stops()
         self.end_due_leases()
+        if self.is_v9:
+            self.names_left = self.limits.names
         old = sorted((record.until_ms, key) for key, record in self.records.items() if 0 < record.until_ms < self.now)
         for _, key in old[: self.limits.records]:
             del self.records[key]
@@ -155,6 +169,63 @@ class Model(ModelStops):
         if closer:
             self.answer(closer, o.Closed())
 
+    def sweep(self) -> None:
+        """Takes up the awaited locks in turn, and ends the lapsed waiters and holds that are in their waiters' way."""
+        names = sorted({want.name for waiter in self.waiters for want in waiter.wants})
+        names = [name for name in names if name >= self.scalars.sweep_from]
+        for _ in range(self.limits.swept):
+            if names and self.names_left and self.waiters_left:
+                name = names.pop(0)
+                for modes in (X, S, SLOTS), TREES:
+                    wants = [c.Want(name, mode) for mode in modes]
+                    self.remove_lapsed_waiters(wants)
+                    self.end_blocking_holds([want for want in wants if self.queue_for(want)])
+        self.set(sweep_from=names[0] if names else "")
+
+    def queue_for(self, want: c.Want) -> list[t.Waiter]:
+        return [waiter for waiter in self.waiters if want in waiter.wants]
+
+    def remove_lapsed_waiters(self, wants: list[c.Want]) -> None:
+        def is_in_the_way(waiter: t.Waiter, want: c.Want) -> bool:
+            ahead = [other for other in self.queue_for(want) if other.arrival < waiter.arrival]
+            reserved = partial(self.world().reserved, want.name)
+            is_reserving = want.mode is SLOTS and reserved(ahead) != reserved([*ahead, waiter])
+            return is_reserving or all(self.has_lapsed(other.session) for other in ahead)
+
+        lapsed = [waiter for waiter in self.waiters if self.has_lapsed(waiter.session)]
+        found = [each for each in lapsed if any(is_in_the_way(each, want) for want in wants if want in each.wants)]
+        for waiter in found[: self.waiters_left]:
+            self.waiters_left -= 1
+            self.leases[waiter.session] = replace(self.leases[waiter.session], ending=True)
+            self.leave(waiter, o.SessionEnded, "session ended")
+
+    def end_blocking_holds(self, wants: Iterable[c.Want], own: t.Hold | None = None) -> None:
+        for want in wants if self.is_v9 else ():
+            for hold in self.lapsed_blockers(want, own):
+                lease = self.leases[hold.lease] = replace(self.leases[hold.lease], ending=True)
+                self.free(hold, o.EventKind.RELEASED if lease.closed or hold.is_finished else o.EventKind.EXPIRED)
+                self.names_left = max(0, self.names_left - len(hold.wants))
+                if not self.names_left:
+                    break
+
+    def lapsed_blockers(self, want: c.Want, own: t.Hold | None) -> list[t.Hold]:
+        """Returns the conflicting holds before the first that is alive, or else the lapsed holds of a semaphore."""
+
+        def order(other: c.Want) -> tuple[bool, bool, bool, str]:
+            if is_within(want, other):
+                return False, other.mode not in TREES, False, other.name
+            return True, other.mode in TREES, kind(other) is S, other.name
+
+        holds = [hold for hold in self.holds.values() if hold != own]
+        taken = {held for hold in self.holds.values() for held in hold.wants}
+        taken |= {c.Want(delay.name, delay.mode) for delay in self.delays.values()}
+        locks = sorted((other for other in taken if clash(want, [other])), key=order)[: self.limits.searched]
+        blockers = list({hold.token: hold for lock in locks for hold in holds if lock in hold.wants}.values())
+        found = list(takewhile(lambda hold: self.has_lapsed(hold.lease), blockers))
+        if found == blockers and want.mode is SLOTS:
+            found += [hold for hold in holds if want in hold.wants and self.has_lapsed(hold.lease)]
+        return found
+
     def end_node(self, key: t.NodeKey) -> None:
         self.nodes[key] = replace(self.nodes[key], ending=True)
         for waiter in [w for w in self.waiters if (w.call.node, w.call.life) == key and not w.session]:
@@ -202,7 +273,7 @@ class Model(ModelStops):
         )
 
     def is_grantable(self, waiter: t.Waiter) -> bool:
-        is_alive = not waiter.session or not self.leases[waiter.session].ending
+        is_alive = not self.has_lapsed(waiter.session)
         if self.is_v7 and not waiter.session:
             is_alive = not self.nodes[t.NodeKey(*waiter.call[:2])].ending
         return is_alive and not self.verdict(waiter) and not self.world().is_blocked(waiter)
@@ -343,6 +414,7 @@ class Model(ModelStops):
         if ask.session and not self.session(ask.session, key.caller):
             self.note(key, "SessionEnded")
             return o.SessionEnded()
+        self.end_blocking_holds(ask.wants)
         if verdict := self.verdict(ask):
             return self.settle(key, verdict.__name__, run=self.runs[run_of(ask)])
         if over := self.over_runs(ask):
@@ -480,7 +552,7 @@ class Model(ModelStops):
 
     def session(self, id: int, caller: str) -> t.Lease | None:
         lease = self.leases.get(id)
-        return lease if lease and lease.is_session and lease.caller == caller and not lease.ending else None
+        return lease if lease and lease.is_session and lease.caller == caller and not self.has_lapsed(id) else None
 
     def Release(self, ask: c.Release) -> None:
         outcome = self.once(ask.request)
@@ -527,7 +599,7 @@ class Model(ModelStops):
         return o.NotHeld(self.conflict(names).holders)
 
     def release_succeeded(self, key: c.Key, hold: t.Hold) -> o.Outcome:
-        if hold.lease and self.leases[hold.lease].ending:
+        if self.has_lapsed(hold.lease):
             return self.settle(key, "NotHeld")
         if not self.runs[run_of(hold)].succeeded:
             self.record_success(hold)
@@ -567,6 +639,8 @@ class Model(ModelStops):
             return self.answer(ask.call, o.NotHeld())
         if hold.session or not hold.lease:
             return self.answer(ask.call, o.Refusal.IN_SESSION if hold.session else o.Refusal.NO_LEASE)
+        if self.has_lapsed(hold.lease):
+            return self.answer(ask.call, o.NotHeld())
         if ask.finished and self.is_v9:
             self.holds[hold.token] = replace(hold, is_finished=True)
         lease = self.leases[hold.lease]
@@ -602,6 +676,7 @@ class Model(ModelStops):
         if too_few := self.too_few(ask.slots, old):
             return self.settle(key, "TooFewSlots", **too_few)
         wants = tuple(want for want in ask.wants if not covers(old, want, ask))
+        self.end_blocking_holds(wants, old)
         more = [slots._replace(take=slots.take - len(numbers(old, slots.name))) for slots in ask.slots]
         added = c.Acquire(
             call=ask.call, request=ask.request, wants=wants, slots=tuple(each for each in more if each.take > 0)
@@ -639,7 +714,7 @@ class Model(ModelStops):
     def replaceable(self, ask: c.Convert | c.TakeOver) -> t.Hold | str:
         """Returns the hold that the command may replace, or the name of the outcome that refuses it."""
         old, caller = self.holds.get(ask.token), ask.request.key.caller
-        if old is None or old.stop or (old.session and self.leases[old.session].ending):
+        if old is None or old.stop or self.has_lapsed(old.lease):
             return "NotHeld"
         if caller != old.key.caller and not (isinstance(ask, c.TakeOver) and caller == old.heir != ""):
             return "NotHeld"
@@ -715,7 +790,8 @@ class Model(ModelStops):
             return self.answer(ask.call, o.Closed())
         if lease.closer not in (None, ask.call):
             self.answer(lease.closer, o.Superseded())
-        self.leases[lease.id] = replace(lease, ending=True, closed=lease.closed or not lease.ending, closer=ask.call)
+        is_closed = lease.closed or not self.has_lapsed(lease.id)
+        self.leases[lease.id] = replace(lease, ending=True, closed=is_closed, closer=ask.call)
         return self.end_lease(lease.id)
 
     def OpenNode(self, ask: c.OpenNode) -> None:

@@ -26,6 +26,9 @@ class Limits:
     quotas: int
     runs: int
     taken: int
+    cleared: int
+    swept: int
+    searched: int
 
 
 def names_of(wants: tuple[c.Want, ...]) -> tuple[str, ...]:
@@ -111,6 +114,10 @@ class ModelState:
     @property
     def now(self) -> int:
         return self.scalars.clock_ms
+
+    def has_lapsed(self, id: int) -> bool:
+        lease = self.leases.get(id)
+        return lease is not None and (lease.ending or (self.scalars.version >= 9 and self.now > lease.deadline_ms))
 
     def world(self, request: t.Waiter | None = None, own: t.Hold | None = None) -> World:
         """Returns a copy of the rows, with a new request at the end of the queue if one is given."""
@@ -204,11 +211,11 @@ class ModelState:
                 return o.OverQuota(o.QuotaUsage(prefix, identity, c.QuotaResource[counts], record.count, record.token))
             case "QuotaSet":
                 return o.QuotaSet(record.count > 0, self.all_used(t.QuotaKey(*record.names)))
-            case "Granted" if hold and not (hold.lease and self.leases[hold.lease].ending):
+            case "Granted" if hold and not self.has_lapsed(hold.lease):
                 return self.granted(hold)
             case "Granted":
                 return o.Lost(record.token)
-            case "Opened" if lease and not lease.ending:
+            case "Opened" if lease and not self.has_lapsed(lease.id):
                 return o.Opened(lease.id, self.remaining(lease.id), lease.ttl_ms)
             case "Opened":
                 return o.SessionEnded()

@@ -30,7 +30,7 @@ class ModelStops(ModelRuns):
         elif lease:
             deadlines.append(max(stop.lease_until_ms, self.now + STOP_WAIT_MS))
         stop = replace(stop, until_ms=min(deadlines, default=0))
-        if lease and not lease.is_session and stop != hold.stop:
+        if lease and not lease.is_session and stop != hold.stop and not self.has_lapsed(lease.id):
             self.leases[lease.id] = replace(lease, deadline_ms=max(lease.deadline_ms, stop.until_ms))
         if stop != hold.stop:
             self.holds[hold.token] = replace(hold, stop=stop)

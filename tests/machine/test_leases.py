@@ -4,7 +4,7 @@ import pytest
 
 from lockd.machine.constants import LEASES_PER_ENTRY
 from lockd.machine.outcomes import Granted, HeldByOther, NotHeld, Refusal, Released, Renewed
-from tests.machine.driver import FOREVER, ended, lock, outcomes, renew, unlock, whole
+from tests.machine.driver import FOREVER, Machine, ended, lock, outcomes, renew, unlock, whole
 from tests.machine.expiry import more_is_due
 
 
@@ -163,8 +163,9 @@ def test_querying_the_next_lease_expiry_time_does_not_change_the_lock_state(mach
 # -- the per-entry limits
 
 
-def test_large_number_of_overdue_leases_expires_in_batches_of_1000_per_log_entry(machine):
+def test_overdue_leases_expire_in_batches_of_1000_per_log_entry_before_version_9():
     """The test uses 2,500 leases whose deadlines rise from 1,000."""
+    machine = Machine(version=8)
     machine.entry(*(lock(f"{index:04}", ttl_ms=1_000 + index) for index in range(2_500)))
     tokens = []
     for expected, more in ((LEASES_PER_ENTRY, True), (LEASES_PER_ENTRY, True), (500, False), (0, False)):
@@ -177,14 +178,15 @@ def test_large_number_of_overdue_leases_expires_in_batches_of_1000_per_log_entry
 
 
 @pytest.fixture
-def crowded(machine, monkeypatch):
+def crowded(monkeypatch):
     """Holds locks 0 to 4 with deadlines in that order, and lets one entry expire at most two leases."""
     monkeypatch.setattr("lockd.machine.expiry.LEASES_PER_ENTRY", 2)
+    machine = Machine(version=8)
     machine.entry(*(lock(f"{index}", ttl_ms=1_000 + index) for index in range(5)))
     return machine
 
 
-def test_overdue_lease_whose_expiry_is_deferred_to_a_later_log_entry_can_be_renewed(crowded):
+def test_overdue_lease_whose_expiry_is_deferred_can_be_renewed_before_version_9(crowded):
     """A lease is fully valid until it begins to end: others cannot get the lock, and the holder can renew it."""
     refused, granted, renewed = outcomes(crowded.entry(lock("3"), lock("0"), renew(4, 5_000), at=4_000))
     assert isinstance(refused, HeldByOther)

@@ -9,6 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from tests.machine.comparison import (
     Comparison,
+    ComparisonWithLapses,
     ComparisonWithRuns,
     ComparisonWithSchedules,
     ComparisonWithStops,
@@ -41,6 +42,16 @@ def test_state_machine_matches_the_reference_model_on_long_random_histories(seed
     comparison.begin()
     for _ in range(STEPS_EACH):
         getattr(comparison, chance.choice(STEPS))()
+        comparison.check()
+
+
+@pytest.mark.parametrize("seed", range(LONG_RUNS // 2))
+def test_state_machine_matches_the_reference_model_during_mass_expiries(seed):
+    chance = random.Random(seed)
+    comparison = ComparisonWithLapses(chance.choice)
+    comparison.begin()
+    for step in (["crowd"] * 6 + ["at_the_next_bound", "crowd", "crowd", "entry"]) * 3:
+        getattr(comparison, step)()
         comparison.check()
 
 

@@ -36,9 +36,10 @@ class Queues:
         taken: Taken = [(name, mode) for hold in state.holds.values() for name, mode in hold.wants]
         taken += [(delay.name, delay.mode) for delay in state.delays.values()]
         for waiter in sorted(state.waiters.values(), key=lambda waiter: waiter.arrival):
-            is_alive = not (
-                state.leases[waiter.session] if waiter.session else state.nodes[NodeKey(*waiter.call[:2])]
-            ).ending
+            if waiter.session:
+                is_alive = not state.has_lapsed(waiter.session)
+            else:
+                is_alive = not state.nodes[NodeKey(*waiter.call[:2])].ending
             if is_alive and compatible(waiter.wants, taken):
                 return f"waiter {waiter.arrival} could be granted and waits"
             taken += _places(waiter)

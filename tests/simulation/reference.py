@@ -25,6 +25,9 @@ LIMITS = Limits(
     quotas=constants.QUOTAS_MAX,
     runs=constants.RUNS_PER_ENTRY,
     taken=constants.TAKEN_TOKENS_MAX,
+    cleared=constants.CLEARED_PER_ENTRY,
+    swept=constants.SWEPT_PER_ENTRY,
+    searched=constants.LOCKS_PER_SEARCH,
 )
 
 
