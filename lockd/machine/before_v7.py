@@ -14,7 +14,7 @@ from lockd.machine.constants import WAITERS_PER_ENTRY
 from lockd.machine.deadlock import Budget
 from lockd.machine.index.locks import Lock, Locks
 from lockd.machine.state import State
-from lockd.machine.tables import Hold, Waiter
+from lockd.machine.tables import Hold, Lease, Waiter
 from lockd.machine.transaction import Transaction
 from lockd.machine.wants import CONFLICTS, TREE_MODES
 
@@ -29,11 +29,17 @@ def without_newer_fields(command: Command) -> Command:
 class OldTransaction(Transaction):
     """Applies a log entry with the queue algorithm from before version 7."""
 
-    counts_steps = False
-
     def __init__(self, state: State, unix_ms: int) -> None:
         super().__init__(state, unix_ms)
         self.waiters_left = WAITERS_PER_ENTRY
+
+    def is_behind(self) -> bool:
+        """Returns False, so that a wait times out even if unfinished work would have unblocked it."""
+        return False
+
+    def ending_leases(self, limit: int) -> list[Lease]:
+        """Returns all the leases that have begun to end, whatever the limit."""
+        return super().ending_leases(len(self.state.ending_leases))
 
     def enqueue(self, waiter: Waiter, *, needs_search: bool) -> None:
         """Queues a new waiter without a gate."""

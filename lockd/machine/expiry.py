@@ -35,7 +35,7 @@ from lockd.machine.wait_graph import repeat_searches
 def expire_due(txn: Transaction, previous_ms: int) -> None:
     """Expires what is overdue. It runs once per entry, before the commands. `previous_ms` is the previous clock."""
     state = txn.state
-    is_behind = txn.counts_steps and state.has_unfinished_work()
+    is_behind = txn.is_behind()
     if state.scalars.version < LAPSES:
         _expire_in_order(txn, is_behind=is_behind)
         return
@@ -53,9 +53,7 @@ def _expire_in_order(txn: Transaction, *, is_behind: bool) -> None:
     state = txn.state
     for node in [state.nodes[key] for key in sorted(state.ending_nodes)]:
         end_node(txn, node)
-    for lease in [
-        state.leases[id] for id in sorted(state.ending_leases)[: LEASES_PER_ENTRY if txn.counts_steps else None]
-    ]:
+    for lease in txn.ending_leases(LEASES_PER_ENTRY):
         end_lease(txn, lease)
     continue_resizing(txn)
     _expire_nodes(txn)

@@ -54,8 +54,6 @@ from lockd.machine.wants import TREE_MODES, slots_of
 class Transaction:
     """Applies the changes of one log entry to the state, and collects the answers and events that they produce."""
 
-    counts_steps = True
-
     def __init__(self, state: State, unix_ms: int = 0) -> None:
         """Starts the transaction. The entry must already have advanced the state's clock."""
         self.state, self.now = state, state.scalars.clock_ms
@@ -87,6 +85,14 @@ class Transaction:
     def search_budget(self) -> Budget:
         """The steps that this entry's deadlock searches share."""
         return Budget()
+
+    def is_behind(self) -> bool:
+        """Returns whether earlier entries have left unfinished work, which may unblock a waiter."""
+        return self.state.has_unfinished_work()
+
+    def ending_leases(self, limit: int) -> list[Lease]:
+        """Returns the first `limit` leases that have begun to end."""
+        return [self.state.leases[id] for id in sorted(self.state.ending_leases)[:limit]]
 
     def may_search_all(self, *, can_be_repeated: bool = True) -> bool:
         """Returns whether this entry can afford another deadlock search of the whole state."""
