@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from lockd.machine import tables as t
 from lockd.machine.apply import VERSION
 from lockd.machine.commands import QuotaResource
+from lockd.machine.outcomes import RECORDED
 from lockd.machine.state import State
 from lockd.machine.tables import Change, Scalars
 from lockd.machine.versions import HOLDERS, IDENTITY, MODES, QUOTAS, RUNS, SCHEDULES, STEPS, STOPS
@@ -136,19 +137,17 @@ def _version_of(row: t.Value | None) -> int:
     Fields that an earlier release can drop without harm, such as the due times of a job with a period, do not count.
     """
     match row:
-        case t.Hold(stop=t.Stop()) | t.Record(outcome="Stopping" | "Confirmed" | "Unconfirmed"):
+        case t.Record():
+            return max(RECORDED[row.outcome].since, _version_of(row.run), _version_of_details(row))
+        case t.Hold(stop=t.Stop()):
             return STOPS
         case t.Lease() if row.taken:
             return STOPS
-        case t.Record(outcome="RunsForgotten"):
-            return SCHEDULES
-        case (t.Run() as run) | t.Record(run=t.Run() as run) | t.Job(last=run) if run.schedule:
+        case (t.Run() as run) | t.Job(last=run) if run.schedule:
             return SCHEDULES
         case t.Job(success=t.Run() as run) if run.schedule:
             return SCHEDULES
-        case t.Run() | t.Job() | t.Record(run=t.Run()) | t.Record(outcome="RunForgotten"):
-            return RUNS
-        case t.Record(outcome="OverQuota", names=(_, _, "RUNS")):
+        case t.Run() | t.Job():
             return RUNS
         case t.Quota() if any(bound.counts is QuotaResource.RUNS for bound in row.bounds):
             return RUNS
@@ -164,13 +163,23 @@ def _version_of(row: t.Value | None) -> int:
             return MODES
         case t.Delay() if row.mode not in PLAIN_MODES:
             return MODES
-        case t.Size() | t.Record(outcome="TooFewSlots" | "HoldBusy" | "SizeSet") | t.Record(outcome="Granted", count=1):
+        case t.Size():
             return MODES
-        case t.Record() if row.trees or (row.outcome == "HeldByOther" and row.token):
-            return MODES
-        case t.Quota() | t.Record(outcome="OverQuota" | "QuotaSet"):
+        case t.Quota():
             return QUOTAS
     return QUOTAS - 1
+
+
+def _version_of_details(record: t.Record) -> int:
+    """Returns the version that a request record needs if it says more than its outcome first did, or else 0."""
+    match record:
+        case t.Record(outcome="OverQuota", names=(_, _, "RUNS")):
+            return RUNS
+        case t.Record(outcome="Granted", is_replacement=True):
+            return MODES
+        case t.Record(outcome="HeldByOther") if record.own_token:
+            return MODES
+    return MODES if record.trees else 0
 
 
 def _records(view: View, machine: int) -> Iterator[tuple[bytes, bytes]]:

@@ -31,7 +31,7 @@ def create(txn: Transaction, command: CreateCredential) -> Outcome:
             created_by=command.request.key.caller,
         )
     )
-    return record_outcome(txn, command.request, CredentialCreated(id), token=id)
+    return record_outcome(txn, command.request, CredentialCreated(id))
 
 
 def revoke(txn: Transaction, command: RevokeCredential) -> Outcome:

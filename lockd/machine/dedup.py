@@ -5,6 +5,7 @@ acknowledgements are collected in a mark, which replaces the records that it cov
 """
 
 from collections.abc import Collection
+from typing import cast
 
 from lockd.machine.commands import (
     CLIENT,
@@ -18,15 +19,12 @@ from lockd.machine.commands import (
 )
 from lockd.machine.constants import MARK_RANGES_MAX
 from lockd.machine.outcomes import (
+    RECORDED,
     AttemptsExhausted,
-    Cancelled,
-    Confirmed,
-    CredentialCreated,
     Deadlock,
     Done,
     Granted,
     HeldByOther,
-    HoldBusy,
     Lost,
     NotHeld,
     Opened,
@@ -41,13 +39,10 @@ from lockd.machine.outcomes import (
     RunForgotten,
     RunsForgotten,
     SessionEnded,
-    SizeSet,
-    Stopping,
     TimedOut,
     TooFewSlots,
     Unconfirmed,
-    UpgradeRefused,
-    Withdrawn,
+    recorded_numbers,
 )
 from lockd.machine.refusals import blockers
 from lockd.machine.tables import Client, Link, Mark, MarkKey, QuotaKey, Record, Waiter
@@ -108,64 +103,40 @@ def replay_final(txn: Transaction, previous: Refusal | Record) -> Outcome:
 
 
 def replay(txn: Transaction, record: Record) -> Outcome:
-    """Rebuilds the outcome of a request from its record. Remaining lease times and conflicts reflect the
-    current state.
-    """
+    """Rebuilds the outcome of a request from its record. Remaining lease times and conflicts are those of now."""
+    row = RECORDED[record.outcome]
+    named = {name: number for name, number in ((row.token, record.token), (row.count, record.count)) if name}
     match record.outcome:
         case "Granted":
             return _replay_grant(txn, record)
         case "Opened":
-            lease = txn.state.leases.get(record.token)
+            lease = txn.state.leases.get(named["session"])
             if lease is None or txn.state.has_lapsed(lease.id):
                 return SessionEnded()
             return Opened(lease.id, txn.state.remaining_ms(lease.id), lease.ttl_ms)
         case "HeldByOther":
-            return HeldByOther(txn.conflict(record.names, record.trees, own=record.token))
+            return HeldByOther(txn.conflict(record.names, record.trees, own=record.own_token))
         case "TimedOut":
             return TimedOut(txn.conflict(record.names, record.trees))
         case "NotHeld":
             return NotHeld(txn.conflict(record.names).holders)
         case "Deadlock":
             return Deadlock(record.cycle)
-        case "UpgradeRefused":
-            return UpgradeRefused(record.token)
-        case "Released":
-            return Released(record.token, record.count, record.run)
-        case "Stopping":
-            return Stopping(record.token)
-        case "Confirmed":
-            return Confirmed(record.token)
         case "Unconfirmed":
-            return Unconfirmed(record.token, max(0, record.count - txn.now) if record.count else -1)
-        case "Done" if record.run:
-            return Done(record.run)
-        case "AttemptsExhausted" if record.run:
-            return AttemptsExhausted(record.run)
+            return Unconfirmed(record.token, max(0, record.lease_until_ms - txn.now) if record.lease_until_ms else -1)
         case "RunForgotten":
-            return RunForgotten(record.run, record.count > 0)
-        case "RunsForgotten":
-            return RunsForgotten(record.count, record.token, record.run)
-        case "CredentialCreated":
-            return CredentialCreated(record.token)
+            return RunForgotten(record.run, bool(named["forgotten"]))
         case "OverQuota":
             prefix, identity, counts = record.names
-            return OverQuota(QuotaUsage(prefix, identity, QuotaResource[counts], record.count, record.token))
+            return OverQuota(QuotaUsage(prefix, identity, QuotaResource[counts], **named))
         case "QuotaSet":
             prefix, identity = record.names
-            return QuotaSet(record.count > 0, txn.state.quota_usage(QuotaKey(prefix, identity)))
+            return QuotaSet(bool(named["was_there"]), txn.state.quota_usage(QuotaKey(prefix, identity)))
         case "TooFewSlots":
-            return TooFewSlots(record.names[0], record.count, record.token)
-        case "SizeSet":
-            return SizeSet(record.count)
-        case "HoldBusy":
-            return HoldBusy()
-        case "SessionEnded":
-            return SessionEnded()
-        case "Withdrawn":
-            return Withdrawn()
-        case "Cancelled":
-            return Cancelled()
-    raise AssertionError(f"a record cannot have the outcome {record.outcome}")
+            return TooFewSlots(record.names[0], **named)
+        case "Released" | "Done" | "AttemptsExhausted" | "RunsForgotten":
+            return cast(Outcome, row.kind(run=record.run, **named))
+    return cast(Outcome, row.kind(**named))
 
 
 def _replay_grant(txn: Transaction, record: Record) -> Outcome:
@@ -176,36 +147,41 @@ def _replay_grant(txn: Transaction, record: Record) -> Outcome:
     return granted(state, hold)
 
 
-def record_outcome(
-    txn: Transaction,
-    request: Request,
-    outcome: Outcome,
-    *,
-    token: int = 0,
-    count: int = 0,
-    names: tuple[str, ...] = (),
-    cycle: tuple[Link, ...] = (),
-    trees: tuple[str, ...] = (),
-) -> Outcome:
-    """Records the outcome of a request so that retries can be answered, and returns the outcome.
+def record_grant(txn: Transaction, request: Request, outcome: Granted, *, is_replacement: bool = False) -> Outcome:
+    """Records and returns a grant. Its record lasts as long as the hold."""
+    txn.state.put_record(Record(request.key, request.asked, "Granted", outcome.token, 1 if is_replacement else 0))
+    return outcome
 
-    The record of a grant or a wait lasts as long as the hold or waiter. Any other record expires after RECORD_KEEP_MS.
-    """
-    kind = type(outcome)
-    until_ms = 0 if kind is Granted or kind is Queued else txn.record_expiry_ms
-    txn.state.put_record(Record(request.key, request.asked, kind.__name__, token, count, names, cycle, until_ms, trees))
+
+def record_wait(txn: Transaction, request: Request, outcome: Queued) -> Outcome:
+    """Records and returns the start of a wait. Its record lasts as long as the waiter."""
+    txn.state.put_record(Record(request.key, request.asked, "Queued"))
+    return outcome
+
+
+def record_release(txn: Transaction, request: Request, outcome: Released) -> Outcome:
+    """Records and returns a release. This is record_outcome() for the most frequent case, without its look-ups."""
+    key, asked, until_ms = request.key, request.asked, txn.record_expiry_ms
+    txn.state.put_record(
+        Record(key, asked, "Released", outcome.token, outcome.count, (), (), until_ms, (), outcome.run)
+    )
+    return outcome
+
+
+def record_outcome(
+    txn: Transaction, request: Request, outcome: Outcome, *, names: tuple[str, ...] = (), cycle: tuple[Link, ...] = ()
+) -> Outcome:
+    """Records the final outcome of a request for RECORD_KEEP_MS, so that retries can be answered, and returns it."""
+    kind, (token, count) = type(outcome).__name__, recorded_numbers(outcome)
+    txn.state.put_record(Record(request.key, request.asked, kind, token, count, names, cycle, txn.record_expiry_ms))
     return outcome
 
 
 def record_run_outcome(
-    txn: Transaction,
-    request: Request,
-    outcome: Done | AttemptsExhausted | Released | RunForgotten | RunsForgotten,
-    *,
-    token: int = 0,
-    count: int = 0,
+    txn: Transaction, request: Request, outcome: Done | AttemptsExhausted | RunForgotten | RunsForgotten
 ) -> Outcome:
     """Records and returns an outcome with its run record, which may be gone by the time a retry arrives."""
+    token, count = recorded_numbers(outcome)
     txn.expire_record(Record(request.key, request.asked, type(outcome).__name__, token, count, run=outcome.run))
     return outcome
 
@@ -215,7 +191,9 @@ def record_conflict(txn: Transaction, request: Request, blocked: Waiter, *, own:
     txn.refused.append(Refused(blocked, blockers(txn.state, blocked, own)))
     names, trees = split_names(blocked.wants)
     refusal = HeldByOther(txn.conflict(names, trees, own=own))
-    return record_outcome(txn, request, refusal, token=own, names=names, trees=trees)
+    key, asked = request.key, request.asked
+    txn.state.put_record(Record(key, asked, "HeldByOther", own, 0, names, (), txn.record_expiry_ms, trees))
+    return refusal
 
 
 # -- sets of acknowledged sequence numbers

@@ -13,8 +13,11 @@ from lockd.machine.dedup import (
     is_answered,
     look_up,
     record_conflict,
+    record_grant,
     record_outcome,
+    record_release,
     record_run_outcome,
+    record_wait,
     replay,
     replay_final,
 )
@@ -153,7 +156,7 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
     if waiter.once:
         attempts.reserve(state, waiter)
     txn.emit(EventKind.WAITING, waiter, 0, waiter.reason, 0)
-    return record_outcome(txn, request, Queued(_position(state, waiter), verdict.is_unchecked))
+    return record_wait(txn, request, Queued(_position(state, waiter), verdict.is_unchecked))
 
 
 def _grant(txn: Transaction, command: Acquire, horizon: int, passes: dict[Key, int]) -> Outcome:
@@ -164,7 +167,7 @@ def _grant(txn: Transaction, command: Acquire, horizon: int, passes: dict[Key, i
     if passes:
         txn.let_pass(passes)
     hold = txn.grant(command, request.key, txn.now, horizon, by_name=command.by_name)
-    return record_outcome(txn, request, granted(state, hold), token=hold.token)
+    return record_grant(txn, request, granted(state, hold))
 
 
 def _new_waiter(txn: Transaction, command: Acquire) -> Waiter:
@@ -223,8 +226,8 @@ def _reenter(txn: Transaction, command: Acquire) -> Outcome | None:
         if covers(hold.wants, hold.slots, want, command.slots):
             counted = replace(hold, count=hold.count + 1, undo=None)
             state.put_hold(counted)
-            return record_outcome(txn, command.request, granted(state, counted), token=hold.token)
-    return record_outcome(txn, command.request, UpgradeRefused(mine[0].token), token=mine[0].token) if mine else None
+            return record_grant(txn, command.request, granted(state, counted))
+    return record_outcome(txn, command.request, UpgradeRefused(mine[0].token)) if mine else None
 
 
 def _in_session(state: State, agent: Agent, tokens: KeysView[int]) -> set[int]:
@@ -298,7 +301,7 @@ def release(txn: Transaction, command: Release) -> Outcome:
         return _release_succeeded(txn, command, hold)
     else:
         count = _release_once(txn, hold, command.request.key, is_unused=command.unused)
-    return record_outcome(txn, command.request, Released(hold.token, count), token=hold.token, count=count)
+    return record_release(txn, command.request, Released(hold.token, count))
 
 
 def _release_succeeded(txn: Transaction, command: Release, hold: Hold) -> Outcome:
@@ -310,7 +313,7 @@ def _release_succeeded(txn: Transaction, command: Release, hold: Hold) -> Outcom
     if count := _release_once(txn, hold, command.request.key, reason="succeeded"):
         txn.dirty[hold.wants[0]] = None  # a re-entered hold remains, but the waiters with its key are done
     released = Released(hold.token, count, state.runs[attempts.run_key(hold)])
-    return record_run_outcome(txn, command.request, released, token=hold.token, count=count)
+    return record_release(txn, command.request, released)
 
 
 def _hold_to_release(state: State, command: Release) -> Hold | None:
@@ -337,7 +340,7 @@ def cancel(txn: Transaction, command: Cancel) -> Outcome:
         txn.expire_record(record)
     elif record.outcome == "Queued":
         txn.end_wait(state.waiters[command.key], Cancelled(), "cancelled")
-    elif record.outcome == "Granted" and record.count:
+    elif record.outcome == "Granted" and record.is_replacement:
         return replay(txn, record)  # a Convert or TakeOver cannot be undone, and the old token is gone either way
     elif record.outcome == "Granted" and (hold := state.holds.get(record.token)):
         txn.expire_record(replace(record, outcome="Cancelled"))

@@ -1,14 +1,16 @@
 """Defines the results of applying an entry: one outcome class for each way a command can end, and the lock events.
 
-The classes that tables.RECORDED lists are stored by name, and must not be renamed.
+The classes that RECORDED lists are stored by name, and must not be renamed.
 """
 
 from enum import Enum
+from typing import Any, NamedTuple
 
 from msgspec import Struct
 
 from lockd.machine.commands import CallId, Key, Mode, QuotaResource, RegistryKind, Role, Slots, Want
 from lockd.machine.tables import Asked, Hold, Job, Link, Run, Stop, Waiter
+from lockd.machine.versions import FIRST, MODES, QUOTAS, RUNS, SCHEDULES, STOPS
 
 
 class Holder(Struct, frozen=True, gc=False, kw_only=True):
@@ -457,6 +459,61 @@ Outcome = (
     | RunsForgotten
     | Refusal
 )
+
+
+class Recorded(NamedTuple):
+    """Describes how a request record keeps one kind of outcome."""
+
+    kind: type[Any]
+    token: str = ""
+    """The name of the value in `Record.token`, if any. It is a field of the outcome or a property of Record."""
+    count: str = ""
+    """The name of the value in `Record.count`, in the same way."""
+    since: int = FIRST
+    """The state machine version that introduced the outcome."""
+
+
+RECORDED = {
+    row.kind.__name__: row
+    for row in (
+        Recorded(Queued),
+        Recorded(Granted, "token", "is_replacement"),
+        Recorded(HeldByOther, "own_token"),
+        Recorded(TimedOut),
+        Recorded(Deadlock),
+        Recorded(UpgradeRefused, "token"),
+        Recorded(SessionEnded),
+        Recorded(Withdrawn),
+        Recorded(Cancelled),
+        Recorded(Released, "token", "count"),
+        Recorded(NotHeld),
+        Recorded(Opened, "session"),
+        Recorded(CredentialCreated, "id"),
+        Recorded(OverQuota, "used", "most", since=QUOTAS),  # These are fields of its `usage`.
+        Recorded(QuotaSet, count="was_there", since=QUOTAS),
+        Recorded(TooFewSlots, "bound", "take", since=MODES),
+        Recorded(HoldBusy, since=MODES),
+        Recorded(SizeSet, count="previous", since=MODES),
+        Recorded(Done, since=RUNS),
+        Recorded(AttemptsExhausted, since=RUNS),
+        Recorded(RunForgotten, count="forgotten", since=RUNS),
+        Recorded(Stopping, "token", since=STOPS),
+        Recorded(Confirmed, "token", since=STOPS),
+        Recorded(Unconfirmed, "token", "lease_until_ms", since=STOPS),
+        Recorded(RunsForgotten, "kept", "count", since=SCHEDULES),
+    )
+}
+"""These outcomes can be kept in request records. The store saves their position in this table, so only append to it.
+
+An outcome that has no other fields than the named ones needs nothing more. Any other needs a case in dedup.replay().
+"""
+
+
+def recorded_numbers(outcome: Outcome) -> tuple[int, int]:
+    """Returns the `token` and the `count` of the record that keeps this outcome."""
+    _, token, count, _ = RECORDED[type(outcome).__name__]
+    fields = outcome.usage if type(outcome) is OverQuota else outcome
+    return getattr(fields, token) if token else 0, int(getattr(fields, count)) if count else 0
 
 
 class Answer(Struct, frozen=True, gc=False):

@@ -50,7 +50,7 @@ def set_quota(txn: Transaction, command: SetQuota) -> Outcome:
     elif present is not None:
         state.drop_quota(key)
     done = QuotaSet(present is not None, state.quota_usage(key))
-    return record_outcome(txn, command.request, done, count=int(done.was_there), names=tuple(key))
+    return record_outcome(txn, command.request, done, names=tuple(key))
 
 
 def list_quotas(state: State, _command: ListQuotas) -> Quotas:
@@ -108,4 +108,4 @@ def _check(txn: Transaction, request: Request, counts: QuotaResource, needed: Co
 
 def _refuse(txn: Transaction, request: Request, usage: QuotaUsage) -> Outcome:
     names = (usage.prefix, usage.identity, usage.counts.name)
-    return record_outcome(txn, request, OverQuota(usage), token=usage.used, count=usage.most, names=names)
+    return record_outcome(txn, request, OverQuota(usage), names=names)

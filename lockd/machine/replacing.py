@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from lockd.machine import blocking, overdue, wait_graph
 from lockd.machine.commands import Convert, Request, Slots, TakeOver
-from lockd.machine.dedup import look_up, record_conflict, record_outcome, replay_final
+from lockd.machine.dedup import look_up, record_conflict, record_grant, record_outcome, replay_final
 from lockd.machine.outcomes import HoldBusy, NotHeld, Outcome, Refusal, SessionEnded
 from lockd.machine.quotas import check_replacement
 from lockd.machine.semaphores import check_bounds, record_too_few
@@ -127,4 +127,4 @@ def _live_hold(state: State, token: int) -> Hold | None:
 
 def _replace(txn: Transaction, request: Request, old: Hold, new: Hold, reason: str) -> Outcome:
     hold = txn.replace_hold(old, replace(new, key=request.key, call=None, by_name=False), reason)
-    return record_outcome(txn, request, granted(txn.state, hold), token=hold.token, count=1)
+    return record_grant(txn, request, granted(txn.state, hold), is_replacement=True)

@@ -46,7 +46,7 @@ def forget(txn: Transaction, command: ForgetRun) -> Outcome:
         attempts.remove(state, (name, command.key))
     else:
         state.drop_job(name)
-    return record_run_outcome(txn, request, RunForgotten(run, forgotten=True), count=1)
+    return record_run_outcome(txn, request, RunForgotten(run, forgotten=True))
 
 
 def _forget_prefix(txn: Transaction, command: ForgetRun) -> Outcome:
@@ -57,7 +57,7 @@ def _forget_prefix(txn: Transaction, command: ForgetRun) -> Outcome:
     for run in removable:
         attempts.remove(txn.state, (run.name, run.key))
     outcome = RunsForgotten(len(removable), len(examined) - len(removable), last)
-    return record_run_outcome(txn, command.request, outcome, token=outcome.kept, count=outcome.count)
+    return record_run_outcome(txn, command.request, outcome)
 
 
 def _under_prefix(state: State, command: ForgetRun) -> Iterator[Run]:

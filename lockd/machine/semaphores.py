@@ -31,7 +31,7 @@ def check_bounds(state: State, slots: tuple[Slots, ...], held: tuple[Slots, ...]
 
 
 def record_too_few(txn: Transaction, request: Request, refusal: TooFewSlots) -> Outcome:
-    return record_outcome(txn, request, refusal, token=refusal.bound, count=refusal.take, names=(refusal.name,))
+    return record_outcome(txn, request, refusal, names=(refusal.name,))
 
 
 def validate_set_size(command: SetSize) -> str:
@@ -54,8 +54,7 @@ def set_size(txn: Transaction, command: SetSize) -> Outcome:
         state.drop_size(before)
     begin_resizing(txn, name, is_lower=command.size > 0 and (before is None or command.size < before.size))
     txn.dirty[Want(name, Mode.SLOTS)] = None
-    done = SizeSet(before.size if before else 0)
-    return record_outcome(txn, command.request, done, count=done.previous)
+    return record_outcome(txn, command.request, SizeSet(before.size if before else 0))
 
 
 @singledispatch
@@ -113,7 +112,7 @@ def refuse(txn: Transaction, name: str, waiters: list[Waiter]) -> None:
     for waiter in waiters:
         slots = txn.state.lock(name).semaphore.requests[waiter.key]
         refusal = TooFewSlots(name, slots.take, txn.state.locks.bound(slots))
-        txn.end_wait(waiter, refusal, "too few slots", token=refusal.bound, count=refusal.take, names=(name,))
+        txn.end_wait(waiter, refusal, "too few slots", names=(name,))
 
 
 def end_deadlocks(txn: Transaction, rows: State, name: str, budget: Budget) -> bool:

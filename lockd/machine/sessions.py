@@ -30,7 +30,7 @@ def open_session(txn: Transaction, command: OpenSession) -> Outcome:
         owner=command.owner,
     )
     state.put_lease(lease)
-    return record_outcome(txn, command.request, Opened(id, command.ttl_ms, command.ttl_ms), token=id)
+    return record_outcome(txn, command.request, Opened(id, command.ttl_ms, command.ttl_ms))
 
 
 def keep_alive(txn: Transaction, command: KeepAlive) -> Outcome:

@@ -44,6 +44,7 @@ from lockd.machine.outcomes import (
     Refused,
     TimedOut,
     Unconfirmed,
+    recorded_numbers,
 )
 from lockd.machine.state import State
 from lockd.machine.tables import LATEST, Asked, Delay, Gate, GateKind, Hold, Lease, Mark, Record, Waiter
@@ -235,7 +236,7 @@ class Transaction:
         if stop:
             outcome = Confirmed if is_confirmed else Unconfirmed
             for record in state.stop_records_of(hold):
-                self.expire_record(replace(record, outcome=outcome.__name__, count=stop.lease_until_ms))
+                self.expire_record(record.after_stop(outcome.__name__, stop))
             kind, reason = EventKind.BROKEN, reason if by else stop.reason
         with_session = hold.session > 0 and state.leases[hold.session].ending
         state.drop_hold(hold)
@@ -306,9 +307,10 @@ class Transaction:
     def end_wait(self, waiter: Waiter, outcome: Outcome, reason: str, **recorded: Any) -> None:
         """Removes a waiter without granting it, records the outcome, and sends that to the waiting call.
 
-        `recorded` has the fields of the request record from which a retry rebuilds the outcome, if it needs any.
+        `recorded` has the other fields of the request record from which a retry rebuilds the outcome, if it needs any.
         """
-        self._dequeue(waiter, reason, outcome=type(outcome).__name__, **recorded)
+        token, count = recorded_numbers(outcome)
+        self._dequeue(waiter, reason, outcome=type(outcome).__name__, token=token, count=count, **recorded)
         self.answer(waiter.call, outcome, waiter.key)
 
     def time_out(self, waiter: Waiter) -> None:

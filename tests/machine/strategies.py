@@ -10,7 +10,7 @@ from typing import Any, get_args, get_origin, get_type_hints
 from hypothesis import strategies as st
 
 from lockd.machine import commands as c
-from lockd.machine import tables as t
+from lockd.machine.outcomes import RECORDED
 from lockd.raft.errors import CodecError
 
 COMMANDS = get_args(c.Command)
@@ -51,7 +51,7 @@ def values(hint: Any, name: str = "") -> st.SearchStrategy[Any]:
     if name in ("held", "slots") and hint == tuple[int, ...]:
         return st.lists(uint32s, max_size=3).map(tuple)
     if name == "outcome":
-        return st.sampled_from(t.RECORDED)
+        return st.sampled_from(list(RECORDED))
     if hint in PLAIN:
         return PLAIN[hint]
     if has_fields(hint):
@@ -73,7 +73,7 @@ def filled(hint: Any, name: str = "", numbers: Any = None) -> Any:
     """Builds a value in which no field has its default, and all numbers and strings differ."""
     numbers = numbers or count(1)
     if name == "outcome":
-        return t.RECORDED[-1]
+        return list(RECORDED)[-1]
     if hint is bool:
         return True
     if hint in PLAIN:

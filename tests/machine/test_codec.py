@@ -9,7 +9,10 @@ from hypothesis import strategies as st
 
 from lockd.machine import commands as c
 from lockd.machine import tables as t
+from lockd.machine.apply import COMMANDS as HANDLERS
+from lockd.machine.outcomes import RECORDED
 from lockd.machine.state import State
+from lockd.machine.versions import FIRST, VERSIONS
 from lockd.proto import log_pb2 as pb
 from lockd.raft import codec
 from lockd.raft.errors import CodecError
@@ -131,7 +134,7 @@ def test_every_field_of_a_state_machine_table_row_round_trips_through_the_codec(
     assert list(codec.decode_records(iter([(key, value)]))) == [change]
 
 
-@pytest.mark.parametrize("outcome", t.RECORDED)
+@pytest.mark.parametrize("outcome", RECORDED)
 def test_every_stored_request_outcome_round_trips_through_the_codec(outcome):
     change = change_to(t.Record(key=c.Key("ann", b"1"), asked=b"", outcome=outcome))
     key, value = codec.encode_change(change)
@@ -143,6 +146,19 @@ def test_each_state_machine_class_has_the_same_fields_as_its_protobuf_message(va
     message = pb.RegistryEntry if value_type is t.RegistryEntry else getattr(pb, value_type.__name__)
     stored = [name for name in message.DESCRIPTOR.fields_by_name if name != "newer_outcome"]  # a form of `outcome`
     assert stored == list(fields_of(value_type))
+
+
+def test_recorded_outcomes_keep_their_stored_positions():
+    stored = """Queued Granted HeldByOther TimedOut Deadlock UpgradeRefused SessionEnded Withdrawn Cancelled Released
+        NotHeld Opened CredentialCreated OverQuota QuotaSet TooFewSlots HoldBusy SizeSet Done AttemptsExhausted
+        RunForgotten Stopping Confirmed Unconfirmed RunsForgotten"""
+    assert " ".join(RECORDED).startswith(" ".join(stored.split()))
+
+
+def test_every_version_that_a_command_requires_names_its_feature():
+    required = {handler.since for handler in HANDLERS.values()} - {FIRST}
+    assert all(VERSIONS[number].feature for number in required)
+    assert list(VERSIONS) == list(range(FIRST, len(VERSIONS) + 1))
 
 
 def test_codec_covers_every_command_and_table():
@@ -381,8 +397,8 @@ def test_codec_error_for_an_undecodable_stored_value_includes_the_storage_key():
 
 
 def test_stored_request_record_with_an_unknown_outcome_raises_codec_error():
-    value = pb.Record(outcome=len(t.RECORDED)).SerializeToString()
-    with pytest.raises(CodecError, match=f"a record has the unknown outcome {len(t.RECORDED)}"):
+    value = pb.Record(outcome=len(RECORDED)).SerializeToString()
+    with pytest.raises(CodecError, match=f"a record has the unknown outcome {len(RECORDED)}"):
         list(codec.decode_records(iter([(b"s/r", value)])))
 
 

@@ -125,15 +125,13 @@ def a_waiting_set_is_overtaken() -> Off:
 @contextlib.contextmanager
 def records_of_grants_are_dropped() -> Off:
     """Records of grants are dropped, so a repeated request counts as a new one."""
-    keep = dedup.record_outcome
 
-    def forgetting(turn: Transaction, request: c.Request, outcome: Outcome, **fields: Any) -> Outcome:
-        keep(turn, request, outcome, **fields)
-        if isinstance(outcome, Granted):
-            turn.state.drop_record(turn.state.records[request.key])
+    def forgetting(turn: Transaction, request: c.Request, outcome: Granted) -> Outcome:
+        dedup.record_grant(turn, request, outcome)
+        turn.state.drop_record(turn.state.records[request.key])
         return outcome
 
-    with patch.object(locking, "record_outcome", forgetting):
+    with patch.object(locking, "record_grant", forgetting):
         yield
 
 
