@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from lockd.machine import attempts, jobs, locking
 from lockd.machine import commands as c
-from lockd.machine.dedup import record_run_outcome
+from lockd.machine.dedup import record_release
 from lockd.machine.outcomes import EventKind, NotHeld, Outcome, Released
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Run, Waiter
@@ -41,7 +41,7 @@ def success_takes_two_steps() -> Off:
             txn.grant_waiters()
         attempts.succeed(txn.state, hold, txn.unix_ms)
         released = Released(hold.token, 0, txn.state.runs[attempts.run_key(hold)])
-        return record_run_outcome(txn, ask.request, released, token=hold.token)
+        return record_release(txn, ask.request, released)
 
     with patch.object(locking, "_release_succeeded", late):
         yield
