@@ -173,7 +173,7 @@ def measured(folder: Path, parts: Sequence[str], plan: Plan) -> Iterator[tuple[s
             yield "redis", uvloop.run(redis_port(ours, EtcdService(etcd), redis, plan))
     if "leader" in parts:
         yield "leader", uvloop.run(leaders_shares(folder / "leader", SHARES_S))
-    for part, locks, ttl_s, rows_max in (("held", 100_000, 60, HELD_ROWS), ("million", 1_000_000, 120, None)):
+    for part, locks, ttl_s, rows_max in (("held", 100_000, 60, HELD_ROWS), ("million", 1_000_000, 45, None)):
         if part in parts:
             yield part, held(folder / part, locks, ttl_s, rows_max)
 

@@ -1,8 +1,8 @@
 """Measures the cost of very many held locks, and what happens when they all expire at once.
 
 It starts two clusters of three nodes on free loopback ports. One holds the locks in sessions, and the other stays empty
-for comparison. Finally the sessions expire, while another client that keeps locking and unlocking measures its latency.
-The leader's longest pause is measured during each step.
+for comparison. Finally the sessions expire, while another client that keeps locking and unlocking measures its latency,
+and a third waits for the lock that expires last. The leader's longest pause is measured during each step.
 """
 
 import argparse
@@ -40,6 +40,7 @@ QUIET_S = 5.0
 
 WITHIN_S = 600.0
 PAUSE_S = 0.01
+POLL_S = 0.1
 MIB = 1024 * 1024
 
 
@@ -57,6 +58,9 @@ class Results:
     longest_page_s: float = 0.0
     pairs: list[Series] = field(default_factory=list)
     expiry_s: float = 0.0
+    waiter_late_s: float = 0.0
+    """The time from the last lease's deadline until its lock was granted to a waiter, at most."""
+    try_lock_s: float = 0.0
     backup_s: float = 0.0
     backup_bytes: int = 0
     pauses_s: dict[str, float] = field(default_factory=dict)
@@ -76,6 +80,8 @@ class Sessions:
         asked = pb.OpenSessionRequest(ttl_ms=int(1000 * ttl_s), owner="bench")
         opened = pipeline.run(pb.Operation(open_session=asked) for _ in range(sessions))
         self.ids = [result.open_session.session_id for result in opened]
+        self.last_names: list[str] = []
+        """The locks of the last session, which expires after the others."""
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._keep_alive, daemon=True)
         self._thread.start()
@@ -92,20 +98,29 @@ class Sessions:
                     for place, name in part
                 )
             assert all(result.lock.acquired for result in results)
+        self.last_names = [
+            NAME.format(place % 1000, place) for place in range(locks)[len(self.ids) - 1 :: len(self.ids)]
+        ]
 
     def _keep_alive(self) -> None:
         while not self._stopping.wait(self.ttl_s / 3):
-            self.renew()
+            self.renew(self.ids)
 
-    def renew(self) -> None:
+    def renew(self, ids: list[int]) -> None:
         with self._mutex:
-            self._pipeline.run(pb.Operation(keep_alive=pb.KeepAliveRequest(session_id=id)) for id in self.ids)
+            self._pipeline.run(pb.Operation(keep_alive=pb.KeepAliveRequest(session_id=id)) for id in ids)
 
-    def stop(self) -> None:
-        """Renews all sessions one last time, so that they all expire together."""
+    def stop(self) -> float:
+        """Renews all sessions one last time, so that they all expire together.
+
+        Returns a time that is just before the last session's deadline, because it counts from before the renewal.
+        """
         self._stopping.set()
         self._thread.join()
-        self.renew()
+        self.renew(self.ids[:-1])
+        deadline = time.monotonic() + self.ttl_s
+        self.renew(self.ids[-1:])
+        return deadline
 
 
 class Bystander:
@@ -254,6 +269,19 @@ def compare_latency(full: Cluster, empty: Cluster, rounds: int, calls: int) -> l
     return series
 
 
+def take_last_locks(cluster: Cluster, names: list[str], deadline: float, results: Results) -> None:
+    """Waits for the last of these locks, and then tries the one before it, for which nobody has waited."""
+    with cluster.client(timeout=CALL_S) as client:
+        with client.lock(names[-1], wait=WITHIN_S):
+            results.waiter_late_s = time.monotonic() - deadline
+        if results.waiter_late_s < 0:
+            results.failures.append(f"{names[-1]} was granted before its lease's deadline")
+        began, name = time.monotonic(), names[-2:][0]
+        if not client.try_lock(name, ttl=CALL_S):
+            results.failures.append(f"{name} was refused after its lease's deadline")
+        results.try_lock_s = time.monotonic() - began
+
+
 def expire(cluster: Cluster, sessions: Sessions, results: Results) -> None:
     held = len(sessions.ids)
 
@@ -263,16 +291,18 @@ def expire(cluster: Cluster, sessions: Sessions, results: Results) -> None:
 
     gc.collect()
     gc.disable()  # A pause of this process must not count as one of the cluster.
-    with Bystander(cluster.endpoints()) as other:
+    with Bystander(cluster.endpoints()) as other, ThreadPoolExecutor(1, "waiter") as pool:
         began = time.monotonic()
         eventually(lambda: time.monotonic() >= began + QUIET_S, WITHIN_S)
-        sessions.stop()
+        deadline = sessions.stop()
         stopped = time.monotonic()
+        waiter = pool.submit(take_last_locks, cluster, sessions.last_names, deadline, results)
         results.gaps_before = other.gaps(began, stopped)
         eventually(lambda: time.monotonic() >= stopped + 0.9 * sessions.ttl_s, WITHIN_S)
         eventually(lambda: alive() < held, WITHIN_S)
         first = time.monotonic()
-        eventually(lambda: alive() == 0, WITHIN_S)
+        waiter.result()
+        eventually(lambda: alive() == 0, WITHIN_S, every_s=POLL_S)
         results.expiry_s = time.monotonic() - first
         over = time.monotonic() + 1.0
         eventually(lambda: time.monotonic() >= over, WITHIN_S)
@@ -333,6 +363,8 @@ def rows(results: Results, locks: int) -> Iterator[tuple[str, str]]:
         yield f"Lock and Unlock {one.title}", f"{1000 * one.median:.2f} ms, {1 / one.median:.0f} pairs a second"
     yield "ratio of these, median of the rounds", f"{results.pairs[0].ratio_to(results.pairs[1]):.2f}"
     yield "time from the first expiry to the last", f"{results.expiry_s:.2f} s"
+    yield "delay of a waiter for the last of them, after its deadline", f"{results.waiter_late_s:.2f} s"
+    yield "latency of a try-lock for the one before it", f"{1000 * results.try_lock_s:.0f} ms"
     yield "another client's calls while they expire", f"{len(results.gaps)}, {len(results.failures)} failed"
     for title, gaps in (("before they expire", results.gaps_before), ("while they expire", results.gaps)):
         yield f"its longest latency, {title}", f"{1000 * max(gaps):.0f} ms"
@@ -354,6 +386,8 @@ def main() -> int:
     counts = (arguments.locks, arguments.sessions, arguments.rounds, arguments.calls)
     if min(counts) < 1:
         parser.error("at least 1 of each")
+    if arguments.sessions > arguments.locks:
+        parser.error("--sessions must not exceed --locks")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
     before = load()
     with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=arguments.folder) as scratch:

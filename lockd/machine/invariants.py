@@ -1,13 +1,16 @@
 """Checks the invariants that the state must satisfy after every log entry."""
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from operator import attrgetter, lt
 from typing import Protocol
 
 from lockd.machine import tables as t
-from lockd.machine.commands import Key, Mode, Slots, Want
+from lockd.machine.commands import Key, Mode, Slots
 from lockd.machine.constants import SLOTS_MAX
 from lockd.machine.index.locks import Locks
+from lockd.machine.index.names import SortedNames
 from lockd.machine.index.quota_usage import QuotaCounter, QuotaCounters
 from lockd.machine.index.rows import NO_DEPENDENTS, Index
 from lockd.machine.index.slots import slot_set
@@ -45,12 +48,15 @@ def violations(state: Tables, index: Index) -> Iterator[str]:
 
 
 def _holds_invariants(state: Tables) -> Iterator[str]:
+    last_token, leases = state.scalars.last_token, state.leases
     for token, hold in state.holds.items():
-        if token != hold.token or not 0 < token <= state.scalars.last_token:
+        if token != hold.token or not 0 < token <= last_token:
             yield f"hold {token} has a token that was never issued"
-        if hold.lease and hold.lease not in state.leases:
-            yield f"hold {token} names lease {hold.lease}, which is gone"
-        elif hold.lease and state.leases[hold.lease].is_session != bool(hold.session):
+        lease = leases.get(hold.lease)
+        if lease is None:
+            if hold.lease:
+                yield f"hold {token} names lease {hold.lease}, which is gone"
+        elif lease.is_session != (hold.session != 0):
             yield f"hold {token} names lease {hold.lease}, which is of another kind"
         if hold.count < 1:
             yield f"hold {token} has a count of {hold.count}"
@@ -58,14 +64,17 @@ def _holds_invariants(state: Tables) -> Iterator[str]:
 
 def _conflicts(state: Tables, locks: Locks) -> Iterator[str]:
     """Checks that no two holds or lock delays conflict."""
+    has_trees = bool(locks.trees.by_name)
     for table in locks.names, locks.trees:
         for name, lock in table.by_name.items():
-            modes = [*lock.holders.values(), *[key.mode for key in lock.delays]]
-            if not EXCLUSIVE_MODES.isdisjoint(modes) and len(modes) > 1:
+            modes: list[Mode | None] = [*lock.holders.values()]
+            if lock.delays:
+                modes += [key.mode for key in lock.delays]
+            if len(modes) > 1 and not EXCLUSIVE_MODES.isdisjoint(modes):
                 yield f"{name!r} is held exclusively and by another hold"
-            elif any(mode is not lock.mode for mode in modes):
+            elif modes.count(lock.mode) != len(modes):
                 yield f"{name!r} is held in different modes"
-            for tree in locks.trees.above(name) if lock.mode else ():
+            for tree in locks.trees.above(name) if has_trees and lock.mode else ():
                 is_conflict = tree is not lock and tree.mode and lock.mode in CONFLICTS[tree.mode]
                 if is_conflict and tree.holders and lock.holders and len(tree.holders | lock.holders) > 1:
                     yield f"{name!r} is held beneath the tree lock {tree.name!r}"
@@ -84,22 +93,40 @@ def _conflicts(state: Tables, locks: Locks) -> Iterator[str]:
 
 
 def _index_invariants(state: Tables, locks: Locks) -> Iterator[str]:
-    taken = {want for hold in state.holds.values() for want in hold.wants}
-    taken |= {Want(delay.name, delay.mode) for delay in state.delays.values()}
-    awaited = {want for waiter in state.waiters.values() for want in waiter.wants}
-    read = {want for want in taken if want.mode in SHARED_MODES}
+    expected = defaultdict[SortedNames, set[str]](set)
+    taken = {mode: expected[locks.table(mode).read] for mode in SHARED_MODES}
+    taken |= {mode: expected[locks.table(mode).written] for mode in Mode if mode not in SHARED_MODES}
+    for name, mode in chain.from_iterable(map(attrgetter("wants"), state.holds.values())):
+        taken[mode].add(name)
+    for delay in state.delays.values():
+        taken[delay.mode].add(delay.name)
+    for name, mode in chain.from_iterable(map(attrgetter("wants"), state.waiters.values())):
+        expected[locks.table(mode).awaited].add(name)
     for table in locks.names, locks.trees:
-        sets = (table.written, taken - read), (table.read, read), (table.awaited, awaited)
-        expected = [sorted({name for name, mode in wants if locks.table(mode) is table}) for _, wants in sets]
-        if [list(names) for names, _ in sets] != expected or set(table.by_name) != set().union(*expected):
+        sets = table.written, table.read, table.awaited
+        is_sorted = all(_is_sorted_set(list(names), expected[names]) for names in sets)
+        in_use = expected[table.written]
+        in_use.update(expected[table.read], expected[table.awaited])
+        if not is_sorted or len(in_use) != len(table.by_name) or not in_use.issuperset(table.by_name):
             yield "the name index differs from the locks"
 
 
-def slots_problem(row: t.Hold | t.Waiter) -> str:
-    """Describes what is wrong with the slots of a stored row, if anything. Such a row cannot be indexed."""
-    is_listed = [name for name, mode in row.wants if mode is Mode.SLOTS] == [slots.name for slots in row.slots]
-    is_valid = is_listed and all(_is_valid(slots, is_held=isinstance(row, t.Hold)) for slots in row.slots)
-    return "" if is_valid else f"request {row.key} has invalid slots"
+def _is_sorted_set(names: list[str], expected: set[str]) -> bool:
+    """Returns whether `names == sorted(expected)`, without sorting."""
+    return len(names) == len(expected) and expected.issuperset(names) and all(map(lt, names, names[1:]))
+
+
+def slots_problem(rows: Iterable[t.Hold | t.Waiter]) -> str:
+    """Describes the first stored row whose slots are wrong, if there is one. Such a row cannot be indexed."""
+    slots_mode = Mode.SLOTS
+    for row in rows:
+        listed = [name for name, mode in row.wants if mode is slots_mode]
+        if (listed or row.slots) and not (
+            listed == [slots.name for slots in row.slots]
+            and all(_is_valid(slots, is_held=isinstance(row, t.Hold)) for slots in row.slots)
+        ):
+            return f"request {row.key} has invalid slots"
+    return ""
 
 
 def _is_valid(slots: Slots, *, is_held: bool) -> bool:
@@ -118,8 +145,8 @@ def _waiters_invariants(state: Tables, index: Index) -> Iterator[str]:
         record = state.records.get(key)
         if record is None or record.outcome != "Queued" or record.until_ms:
             yield f"waiter {key} has no lasting request record"
-    for name, lock in (*index.locks.names.by_name.items(), *index.locks.trees.by_name.items()):
-        if list(lock.queue.values()) != sorted(lock.queue.values()):
+    for name, lock in chain(index.locks.names.by_name.items(), index.locks.trees.by_name.items()):
+        if lock.queue and list(lock.queue.values()) != sorted(lock.queue.values()):
             yield f"the queue of {name!r} is out of order"
 
 

@@ -48,6 +48,7 @@ def test_many_locks_benchmark_prints_its_table(tmp_path):
     table = rows(text)
     assert "bytes" in table["memory for each lock, by node"][0]
     assert table["another client's calls while they expire"][0].endswith(", 0 failed"), text
+    assert table["delay of a waiter for the last of them, after its deadline"][0].endswith(" s"), text
     assert table["the leader's longest pause while a quota is set"][0].endswith(" ms"), text
     assert list(tmp_path.iterdir()) == []
 

@@ -289,6 +289,25 @@ class Locks:
             lock = table.get_or_create(name, by_hold=True)
             lock.holders[hold.token] = mode
             table.occupy(lock, mode)
+        if hold.slots:
+            self._take_slots(hold)
+
+    def load_holds(self, holds: list[Hold]) -> None:
+        """Does the same as add_hold() for each hold, in an empty index. It is faster, and sorts the names only once."""
+        tables = {mode: self.table(mode) for mode in Mode}
+        for hold in holds:
+            for name, mode in hold.wants:
+                lock = tables[mode].get_or_create(name, by_hold=True)
+                lock.holders[hold.token] = mode
+                if lock.mode is None:
+                    lock.mode = mode
+            if hold.slots:
+                self._take_slots(hold)
+        for table in self.names, self.trees:
+            table.read = SortedNames([name for name, lock in table.by_name.items() if lock.mode in SHARED_MODES])
+            table.written = SortedNames([name for name, lock in table.by_name.items() if lock.mode not in SHARED_MODES])
+
+    def _take_slots(self, hold: Hold) -> None:
         for slots in hold.slots:
             semaphore = self.names.by_name[slots.name].own_semaphore()
             semaphore.taken |= slot_set(slots.held)

@@ -81,8 +81,17 @@ class Index:
 
     def add_hold(self, hold: Hold) -> None:
         """Indexes a new hold. Holds must be added in the order of their fencing tokens."""
-        self.bytes += sizes.of_hold(hold)
         self.locks.add_hold(hold)
+        self._add_dependent(hold)
+
+    def load_holds(self, holds: list[Hold]) -> None:
+        """Indexes the holds of a state that is being loaded, before any waiters or lock delays."""
+        self.locks.load_holds(holds)
+        for hold in holds:
+            self._add_dependent(hold)
+
+    def _add_dependent(self, hold: Hold) -> None:
+        self.bytes += sizes.of_hold(hold)
         if hold.lease:
             dependents_of(self.leases, hold.lease).holds[hold.token] = None
         if hold.agent:

@@ -2,6 +2,7 @@
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Any, Generic, Protocol, TypeVar
 
 CHUNK_SIZE = 1_000
@@ -24,8 +25,7 @@ class SortedSet(Generic[ItemT]):
         self._lasts = [chunk[-1] for chunk in self.chunks]
 
     def __iter__(self) -> Iterator[ItemT]:
-        for chunk in self.chunks:
-            yield from chunk
+        return chain.from_iterable(self.chunks)
 
     def iter_from(self, item: ItemT, *, after: bool) -> Iterator[ItemT]:
         """Iterates over the items in order, starting at `item`, or just after it if `after` is set."""
