@@ -6,15 +6,18 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from lockd.machine import attempts, blocking, gates, overdue, stopping, wait_graph
+from lockd.machine import attempts, blocking, overdue, stopping, wait_graph
 from lockd.machine.commands import Acquire, Agent, Ask, Cancel, Key, Mode, QuotaResource, Release, Renew, Want, Withdraw
 from lockd.machine.constants import STOP_WAIT_MAX_MS
 from lockd.machine.dedup import (
     is_answered,
     look_up,
     record_conflict,
+    record_grant,
     record_outcome,
+    record_release,
     record_run_outcome,
+    record_wait,
     replay,
     replay_final,
 )
@@ -49,7 +52,7 @@ from lockd.machine.validation import (
     check_ttl,
     check_wants,
 )
-from lockd.machine.versions import HOLDERS, SCHEDULES
+from lockd.machine.versions import SCHEDULES
 from lockd.machine.wants import PLAIN_MODES, contains, covers
 
 # -- Acquire
@@ -119,8 +122,6 @@ def _mark_delivered(txn: Transaction, command: Acquire, record: Record) -> None:
 def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
     """Grants, queues or refuses a request that has not been seen before."""
     state, request = txn.state, command.request
-    if state.scalars.version < HOLDERS:
-        command = replace(command, in_use=False, global_agent=False)
     if command.schedule and state.scalars.version < SCHEDULES:
         command = replace(command, schedule=None)
     if command.session and state.session(command.session, request.key.caller) is None:
@@ -151,13 +152,11 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
         return record_outcome(txn, request, Deadlock(verdict.cycle), cycle=verdict.cycle)
     txn.let_pass(verdict.passes)
     state.set_scalars(last_arrival=waiter.arrival)
-    if txn.counts_steps:
-        waiter = replace(waiter, gate=gates.closed_gate(state.locks, waiter), needs_search=verdict.is_deferred)
-    state.put_waiter(waiter)
+    txn.enqueue(waiter, needs_search=verdict.is_deferred)
     if waiter.once:
         attempts.reserve(state, waiter)
     txn.emit(EventKind.WAITING, waiter, 0, waiter.reason, 0)
-    return record_outcome(txn, request, Queued(_position(state, waiter), verdict.is_unchecked))
+    return record_wait(txn, request, Queued(_position(state, waiter), verdict.is_unchecked))
 
 
 def _grant(txn: Transaction, command: Acquire, horizon: int, passes: dict[Key, int]) -> Outcome:
@@ -168,7 +167,7 @@ def _grant(txn: Transaction, command: Acquire, horizon: int, passes: dict[Key, i
     if passes:
         txn.let_pass(passes)
     hold = txn.grant(command, request.key, txn.now, horizon, by_name=command.by_name)
-    return record_outcome(txn, request, granted(state, hold), token=hold.token)
+    return record_grant(txn, request, granted(state, hold))
 
 
 def _new_waiter(txn: Transaction, command: Acquire) -> Waiter:
@@ -227,8 +226,8 @@ def _reenter(txn: Transaction, command: Acquire) -> Outcome | None:
         if covers(hold.wants, hold.slots, want, command.slots):
             counted = replace(hold, count=hold.count + 1, undo=None)
             state.put_hold(counted)
-            return record_outcome(txn, command.request, granted(state, counted), token=hold.token)
-    return record_outcome(txn, command.request, UpgradeRefused(mine[0].token), token=mine[0].token) if mine else None
+            return record_grant(txn, command.request, granted(state, counted))
+    return record_outcome(txn, command.request, UpgradeRefused(mine[0].token)) if mine else None
 
 
 def _in_session(state: State, agent: Agent, tokens: KeysView[int]) -> set[int]:
@@ -302,7 +301,7 @@ def release(txn: Transaction, command: Release) -> Outcome:
         return _release_succeeded(txn, command, hold)
     else:
         count = _release_once(txn, hold, command.request.key, is_unused=command.unused)
-    return record_outcome(txn, command.request, Released(hold.token, count), token=hold.token, count=count)
+    return record_release(txn, command.request, Released(hold.token, count))
 
 
 def _release_succeeded(txn: Transaction, command: Release, hold: Hold) -> Outcome:
@@ -314,7 +313,7 @@ def _release_succeeded(txn: Transaction, command: Release, hold: Hold) -> Outcom
     if count := _release_once(txn, hold, command.request.key, reason="succeeded"):
         txn.dirty[hold.wants[0]] = None  # a re-entered hold remains, but the waiters with its key are done
     released = Released(hold.token, count, state.runs[attempts.run_key(hold)])
-    return record_run_outcome(txn, command.request, released, token=hold.token, count=count)
+    return record_release(txn, command.request, released)
 
 
 def _hold_to_release(state: State, command: Release) -> Hold | None:
@@ -341,7 +340,7 @@ def cancel(txn: Transaction, command: Cancel) -> Outcome:
         txn.expire_record(record)
     elif record.outcome == "Queued":
         txn.end_wait(state.waiters[command.key], Cancelled(), "cancelled")
-    elif record.outcome == "Granted" and record.count:
+    elif record.outcome == "Granted" and record.is_replacement:
         return replay(txn, record)  # a Convert or TakeOver cannot be undone, and the old token is gone either way
     elif record.outcome == "Granted" and (hold := state.holds.get(record.token)):
         txn.expire_record(replace(record, outcome="Cancelled"))
@@ -400,7 +399,7 @@ def ask(txn: Transaction, command: Ask) -> Outcome:
 
 def _possible_successors(state: State, command: Ask) -> list[Hold]:
     """Returns the holds of the Ask's lock that have replaced the hold with its fencing token, or a newer one."""
-    if not (command.name and command.token) or state.scalars.version < HOLDERS:
+    if not (command.name and command.token):
         return []
     locks = state.lock(command.name), *state.trees_above(command.name)
     tokens = {token for lock in locks for token in islice(reversed(lock.holders), SUCCESSORS_MAX)}

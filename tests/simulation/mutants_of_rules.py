@@ -9,7 +9,7 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from lockd.machine import apply as applying
-from lockd.machine import blocking, dedup, locking
+from lockd.machine import before_v7, blocking, dedup, locking
 from lockd.machine import commands as c
 from lockd.machine.index.locks import Locks
 from lockd.machine.outcomes import Applied, Granted, Lost, Outcome
@@ -118,22 +118,20 @@ def a_waiting_set_is_overtaken() -> Off:
     def alone(locks: Locks, waiter: Waiter, _first_conflicts: object) -> bool:
         return blocking.is_blocked(locks, waiter.wants, waiter.slots, horizon=0)
 
-    with patch.object(blocking, "is_waiter_blocked", alone):
+    with patch.object(before_v7, "_is_waiter_blocked", alone):
         yield
 
 
 @contextlib.contextmanager
 def records_of_grants_are_dropped() -> Off:
     """Records of grants are dropped, so a repeated request counts as a new one."""
-    keep = dedup.record_outcome
 
-    def forgetting(turn: Transaction, request: c.Request, outcome: Outcome, **fields: Any) -> Outcome:
-        keep(turn, request, outcome, **fields)
-        if isinstance(outcome, Granted):
-            turn.state.drop_record(turn.state.records[request.key])
+    def forgetting(turn: Transaction, request: c.Request, outcome: Granted) -> Outcome:
+        dedup.record_grant(turn, request, outcome)
+        turn.state.drop_record(turn.state.records[request.key])
         return outcome
 
-    with patch.object(locking, "record_outcome", forgetting):
+    with patch.object(locking, "record_grant", forgetting):
         yield
 
 
