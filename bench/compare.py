@@ -164,7 +164,7 @@ async def blocking(services: Sequence[Service], plan: Plan) -> str:
 
 
 def million(folder: Path) -> str:
-    seen = many_locks.measured(folder, LOCKS, SESSIONS, rounds=5, calls=20, ttl_s=120)
+    seen = many_locks.measured(folder, LOCKS, SESSIONS, rounds=5, calls=20, ttl_s=45)
     return table([f"{LOCKS:,} locks in {SESSIONS:,} sessions", "measured"], many_locks.rows(seen, LOCKS))
 
 

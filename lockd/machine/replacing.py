@@ -7,9 +7,9 @@ the grant instead of undoing it.
 
 from msgspec.structs import replace
 
-from lockd.machine import blocking, wait_graph
+from lockd.machine import blocking, overdue, wait_graph
 from lockd.machine.commands import Convert, Request, Slots, TakeOver
-from lockd.machine.dedup import look_up, record_conflict, record_outcome, replay_final
+from lockd.machine.dedup import look_up, record_conflict, record_grant, record_outcome, replay_final
 from lockd.machine.outcomes import HoldBusy, NotHeld, Outcome, Refusal, SessionEnded
 from lockd.machine.quotas import check_replacement
 from lockd.machine.semaphores import check_bounds, record_too_few
@@ -17,7 +17,6 @@ from lockd.machine.state import State
 from lockd.machine.tables import LATEST, Hold, Waiter
 from lockd.machine.transaction import Transaction, granted
 from lockd.machine.validation import check_lock_delay, check_ttl
-from lockd.machine.versions import HOLDERS
 from lockd.machine.wants import covers, slots_of
 
 
@@ -36,6 +35,7 @@ def convert(txn: Transaction, command: Convert) -> Outcome:
     if too_few := check_bounds(state, command.slots, old.slots):
         return record_too_few(txn, request, too_few)
     added, horizon = _additions(txn, command, old), LATEST
+    overdue.end_blocking_holds(txn, added.wants, old.token)
     if blocking.is_blocked(state.locks, added.wants, added.slots, own=old.token):
         horizon = wait_graph.examine(txn, added, may_wait=False, converts=old).passes.get(added.key, LATEST)
         if blocking.is_blocked(state.locks, added.wants, added.slots, horizon, old.token):
@@ -113,18 +113,18 @@ def take_over(txn: Transaction, command: TakeOver) -> Outcome:
         metadata=command.metadata,
         lock_delay_ms=command.lock_delay_ms,
         heir=command.heir,
+        in_use=command.in_use,
+        global_agent=command.global_agent,
     )
-    if state.scalars.version >= HOLDERS:
-        new = replace(new, in_use=command.in_use, global_agent=command.global_agent)
     return _replace(txn, request, old, new, "taken over")
 
 
 def _live_hold(state: State, token: int) -> Hold | None:
-    """Returns the hold with this fencing token, unless its holder must stop or its session has begun to end."""
+    """Returns the hold with this fencing token, unless its holder must stop or its lease has lapsed."""
     hold = state.holds.get(token)
-    return None if hold is None or hold.stop or (hold.session and state.leases[hold.session].ending) else hold
+    return None if hold is None or hold.stop or state.has_lapsed(hold.lease) else hold
 
 
 def _replace(txn: Transaction, request: Request, old: Hold, new: Hold, reason: str) -> Outcome:
     hold = txn.replace_hold(old, replace(new, key=request.key, call=None, by_name=False), reason)
-    return record_outcome(txn, request, granted(txn.state, hold), token=hold.token, count=1)
+    return record_grant(txn, request, granted(txn.state, hold), is_replacement=True)
