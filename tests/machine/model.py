@@ -8,8 +8,6 @@ answers, and grants only those waiters that both the state machine granted and t
 """
 
 from collections.abc import Iterable
-from functools import partial
-from itertools import takewhile
 from typing import Any
 
 from msgspec.structs import replace
@@ -18,6 +16,7 @@ from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine import tables as t
 from lockd.machine.tables import Link
+from tests.machine.model_leases import ModelLeases
 from tests.machine.model_rules import (
     SLOTS,
     TREES,
@@ -29,15 +28,13 @@ from tests.machine.model_rules import (
     covers,
     is_plain,
     is_within,
-    kind,
     numbers,
     slots_entry,
 )
 from tests.machine.model_state import Limits, names_and_trees, names_of, on, outermost_first, run_of, same_lock
-from tests.machine.model_stops import ModelStops
 
 
-class Model(ModelStops):
+class Model(ModelLeases):
     def __init__(self, limits: Limits) -> None:
         super().__init__(limits)
         self.names_left = self.waiters_left = 0
@@ -136,10 +133,6 @@ class Model(ModelStops):
             self.notify(hold, has_ended=True)
             self.free(hold, o.EventKind.BROKEN)
 
-    def due_leases(self) -> list[int]:
-        late = [lease for lease in self.leases.values() if self.now > lease.deadline_ms and not lease.ending]
-        return [lease.id for lease in sorted(late, key=lambda lease: (lease.deadline_ms, lease.id))]
-
     def end_due_leases(self) -> None:
         for id in self.due_leases()[: self.limits.leases]:
             if not self.names_left or not self.waiters_left:
@@ -149,9 +142,6 @@ class Model(ModelStops):
                 return
             self.leases[id] = replace(lease, ending=True)
             self.end_lease(id)
-
-    def on_lease(self, id: int) -> list[t.Hold]:
-        return [hold for hold in self.holds.values() if hold.lease == id]
 
     def end_lease(self, id: int) -> None:
         closed, closer = self.leases[id].closed, self.leases[id].closer
@@ -182,19 +172,8 @@ class Model(ModelStops):
                     self.end_blocking_holds([want for want in wants if self.queue_for(want)])
         self.set(sweep_from=names[0] if names else "")
 
-    def queue_for(self, want: c.Want) -> list[t.Waiter]:
-        return [waiter for waiter in self.waiters if want in waiter.wants]
-
     def remove_lapsed_waiters(self, wants: list[c.Want]) -> None:
-        def is_in_the_way(waiter: t.Waiter, want: c.Want) -> bool:
-            ahead = [other for other in self.queue_for(want) if other.arrival < waiter.arrival]
-            reserved = partial(self.world().reserved, want.name)
-            is_reserving = want.mode is SLOTS and reserved(ahead) != reserved([*ahead, waiter])
-            return is_reserving or all(self.has_lapsed(other.session) for other in ahead)
-
-        lapsed = [waiter for waiter in self.waiters if self.has_lapsed(waiter.session)]
-        found = [each for each in lapsed if any(is_in_the_way(each, want) for want in wants if want in each.wants)]
-        for waiter in found[: self.waiters_left]:
+        for waiter in self.lapsed_waiters(wants)[: self.waiters_left]:
             self.waiters_left -= 1
             self.leases[waiter.session] = replace(self.leases[waiter.session], ending=True)
             self.leave(waiter, o.SessionEnded, "session ended")
@@ -207,24 +186,6 @@ class Model(ModelStops):
                 self.names_left = max(0, self.names_left - len(hold.wants))
                 if not self.names_left:
                     break
-
-    def lapsed_blockers(self, want: c.Want, own: t.Hold | None) -> list[t.Hold]:
-        """Returns the conflicting holds before the first that is alive, or else the lapsed holds of a semaphore."""
-
-        def order(other: c.Want) -> tuple[bool, bool, bool, str]:
-            if is_within(want, other):
-                return False, other.mode not in TREES, False, other.name
-            return True, other.mode in TREES, kind(other) is S, other.name
-
-        holds = [hold for hold in self.holds.values() if hold != own]
-        taken = {held for hold in self.holds.values() for held in hold.wants}
-        taken |= {c.Want(delay.name, delay.mode) for delay in self.delays.values()}
-        locks = sorted((other for other in taken if clash(want, [other])), key=order)[: self.limits.searched]
-        blockers = list({hold.token: hold for lock in locks for hold in holds if lock in hold.wants}.values())
-        found = list(takewhile(lambda hold: self.has_lapsed(hold.lease), blockers))
-        if found == blockers and want.mode is SLOTS:
-            found += [hold for hold in holds if want in hold.wants and self.has_lapsed(hold.lease)]
-        return found
 
     def end_node(self, key: t.NodeKey) -> None:
         self.nodes[key] = replace(self.nodes[key], ending=True)

@@ -26,6 +26,7 @@ from tests.machine.farm import Farm
 def small_limits(monkeypatch):
     monkeypatch.setattr("lockd.machine.transaction.STEPS_PER_ENTRY", 4)
     monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 4)
+    monkeypatch.setattr("lockd.machine.overdue.SWEPT_PER_ENTRY", 4)
 
 
 def frozen(farm, jobs, **how):

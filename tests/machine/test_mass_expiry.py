@@ -1,5 +1,7 @@
 """Tests that lapsed leases which wait to be removed neither delay other requests nor come back to life."""
 
+from typing import Any
+
 import pytest
 
 from lockd.machine import commands as c
@@ -10,6 +12,7 @@ from lockd.machine.versions import LAPSES
 from lockd.raft import codec
 from tests.machine.driver import (
     SHARED,
+    Wanted,
     again,
     close,
     convert,
@@ -32,7 +35,7 @@ from tests.machine.farm import Farm
 
 CROWD, TTL_MS, LATE_MS = 12 * CLEARED_PER_ENTRY, 1_000, 2_000
 
-BLOCKED = {
+BLOCKED: dict[str, tuple[list[Wanted], list[Wanted]]] = {
     "lock": (["x"], ["x"]),
     "readers": ([c.Want("x", SHARED)] * 3, ["x"]),
     "set": (["x", "y"], ["x", "y"]),
@@ -47,12 +50,12 @@ def crowded(shape: str = "sessions", version: int = LAPSES) -> Farm:
     """Returns a state machine with locks that take many entries to expire, because their deadlines are all TTL_MS."""
     farm = Farm(version=version)
     count = {"TTLs": 0, "one session": 1, "sessions": 30}[shape]
-    leases = [{"session": farm.session(TTL_MS)} for _ in range(count)] or [{"ttl_ms": TTL_MS}]
+    leases: list[dict[str, Any]] = [{"session": farm.session(TTL_MS)} for _ in range(count)] or [{"ttl_ms": TTL_MS}]
     farm.entry(*[lock(f"crowd/{number:04}", **leases[number % len(leases)]) for number in range(CROWD)])
     return farm
 
 
-def last_lease(farm: Farm, shape: str = "sessions") -> dict[str, int]:
+def last_lease(farm: Farm, shape: str = "sessions") -> dict[str, Any]:
     if shape == "TTLs":
         return {"ttl_ms": TTL_MS}
     return {"session": 1 if shape == "one session" else farm.session(TTL_MS)}

@@ -5,7 +5,6 @@ import pytest
 from lockd.machine.outcomes import (
     Cancelled,
     Closed,
-    Conflict,
     EventKind,
     Granted,
     Kept,
@@ -206,14 +205,12 @@ def first_token(machine):
     return machine.state.records[free_key(b"before")].token
 
 
-def test_waiter_gets_a_lock_of_a_large_expired_session_only_when_the_cleanup_reaches_that_lock(large):
+def test_waiter_gets_a_lock_of_a_large_expired_session_before_the_cleanup_reaches_that_lock(large):
     waiting = large.wait("e")
     large.entry(at=1_001)
     large.entry()
-    assert large.waits(waiting)
-    large.entry()
-    large.entry()
     assert granted(large.last_answer(waiting))
+    assert names_left(large) == "bcde"
 
 
 def test_lock_can_be_released_while_its_expired_session_is_still_being_cleaned_up(large):
@@ -270,8 +267,9 @@ def test_locks_acquired_together_are_released_together_when_their_session_expire
     assert left == ["bcd", "d", ""]
 
 
-def test_late_keep_alive_saves_a_session_that_the_cluster_has_not_yet_expired(machine, small_bounds):
+def test_late_keep_alive_saves_a_session_that_has_not_been_expired_yet_before_version_9(small_bounds):
     """The session is still fully valid, so even a late keep-alive saves it."""
+    machine = Machine(version=8)
     first, second = machine.session(1_000), machine.session(1_001)
     machine.hold("jobs")
     for _ in range(3):
@@ -319,6 +317,6 @@ def test_client_sessions_without_locks_all_expire_in_one_log_entry(machine, smal
     assert machine.run(is_locked("jobs")).holders == ()
 
 
-def test_lock_conflict_reports_a_holder_whose_expired_session_is_still_being_cleaned_up(large):
+def test_try_lock_gets_a_lock_whose_expired_session_is_still_being_cleaned_up(large):
     large.entry(at=1_001)
-    assert large.run(lock("e")).conflict == Conflict(large.holders("e"))
+    assert granted(large.run(lock("e")))
