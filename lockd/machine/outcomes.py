@@ -4,7 +4,7 @@ The classes that RECORDED lists are stored by name, and must not be renamed.
 """
 
 from enum import Enum
-from typing import Any, NamedTuple
+from typing import Any
 
 from msgspec import Struct
 
@@ -461,7 +461,7 @@ Outcome = (
 )
 
 
-class Recorded(NamedTuple):
+class Recorded(Struct, frozen=True):
     """Describes how a request record keeps one kind of outcome."""
 
     kind: type[Any]
@@ -511,9 +511,9 @@ An outcome that has no other fields than the named ones needs nothing more. Any 
 
 def recorded_numbers(outcome: Outcome) -> tuple[int, int]:
     """Returns the `token` and the `count` of the record that keeps this outcome."""
-    _, token, count, _ = RECORDED[type(outcome).__name__]
+    row = RECORDED[type(outcome).__name__]
     fields = outcome.usage if type(outcome) is OverQuota else outcome
-    return getattr(fields, token) if token else 0, int(getattr(fields, count)) if count else 0
+    return getattr(fields, row.token) if row.token else 0, int(getattr(fields, row.count)) if row.count else 0
 
 
 class Answer(Struct, frozen=True, gc=False):
