@@ -69,6 +69,8 @@ class Results:
     """The steps during which leadership was lost."""
     gaps_before: list[float] = field(default_factory=list)
     gaps: list[float] = field(default_factory=list)
+    busy_gaps: list[float] = field(default_factory=list)
+    """The part of `gaps` without the second before and after the expiry, whose many quick calls lower the median."""
     failures: list[str] = field(default_factory=list)
 
 
@@ -308,6 +310,7 @@ def expire(cluster: Cluster, sessions: Sessions, results: Results) -> None:
         eventually(lambda: time.monotonic() >= over, WITHIN_S)
     gc.enable()
     results.gaps = other.gaps(first - 1.0, over)
+    results.busy_gaps = other.gaps(first, first + results.expiry_s) or results.gaps
     results.failures += other.failures
 
 
@@ -366,9 +369,12 @@ def rows(results: Results, locks: int) -> Iterator[tuple[str, str]]:
     yield "delay of a waiter for the last of them, after its deadline", f"{results.waiter_late_s:.2f} s"
     yield "latency of a try-lock for the one before it", f"{1000 * results.try_lock_s:.0f} ms"
     yield "another client's calls while they expire", f"{len(results.gaps)}, {len(results.failures)} failed"
-    for title, gaps in (("before they expire", results.gaps_before), ("while they expire", results.gaps)):
+    for title, gaps, typical in (
+        ("before they expire", results.gaps_before, results.gaps_before),
+        ("while they expire", results.gaps, results.busy_gaps),
+    ):
         yield f"its longest latency, {title}", f"{1000 * max(gaps):.0f} ms"
-        yield f"its median latency, {title}", f"{1000 * statistics.median(gaps):.1f} ms"
+        yield f"its median latency, {title}", f"{1000 * statistics.median(typical):.1f} ms"
     for step, pause_s in results.pauses_s.items():
         yield f"the leader's longest pause while {step}", f"{1000 * pause_s:.0f} ms"
     yield "leadership was lost", ", ".join(f"while {step}" for step in results.deposed) or "never"

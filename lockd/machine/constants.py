@@ -18,7 +18,7 @@ NAMES_PER_ENTRY = 1_000
 WAITERS_PER_ENTRY = 1_000
 """One log entry expires at most this many leases, held names and waiters, so that no entry takes long to apply."""
 
-CLEARED_PER_ENTRY = 100
+CLEARED_PER_ENTRY = 64
 """From version 9 on, an entry removes about this many held names of lapsed leases before it runs its commands. The
 commands and the stops may each end NAMES_PER_ENTRY more. It must not be less than NAMES_PER_REQUEST_MAX.
 """

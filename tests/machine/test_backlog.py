@@ -143,6 +143,7 @@ def resize(size):
 
 def close_session(farm, jobs):
     frozen(farm, jobs, session=(session := farm.session()))
+    list(farm.names())  # sorts the buffered names, of which there are never more than UNSORTED_MAX
     return d.close(session)
 
 

@@ -33,7 +33,7 @@ from tests.machine.driver import (
 )
 from tests.machine.farm import Farm
 
-CROWD, TTL_MS, LATE_MS = 12 * CLEARED_PER_ENTRY, 1_000, 2_000
+CROWD, TTL_MS, LATE_MS = 19 * CLEARED_PER_ENTRY, 1_000, 2_000
 
 BLOCKED: dict[str, tuple[list[Wanted], list[Wanted]]] = {
     "lock": (["x"], ["x"]),
