@@ -26,6 +26,7 @@ from tests.machine.farm import Farm
 def small_limits(monkeypatch):
     monkeypatch.setattr("lockd.machine.transaction.STEPS_PER_ENTRY", 4)
     monkeypatch.setattr("lockd.machine.transaction.REMOVALS_PER_ENTRY", 4)
+    monkeypatch.setattr("lockd.machine.overdue.SWEPT_PER_ENTRY", 4)
 
 
 def frozen(farm, jobs, **how):
@@ -142,6 +143,7 @@ def resize(size):
 
 def close_session(farm, jobs):
     frozen(farm, jobs, session=(session := farm.session()))
+    list(farm.names())  # sorts the buffered names, of which there are never more than UNSORTED_MAX
     return d.close(session)
 
 
