@@ -222,6 +222,44 @@ def test_waiter_pings_a_silent_node_and_then_fails_over(bench: Bench) -> None:
     assert not bench.done
 
 
+@pytest.mark.parametrize(
+    ("mode", "waiters_ahead", "silence"),
+    [
+        (lockd_pb2.EXCLUSIVE, 0, 1.0),
+        (lockd_pb2.EXCLUSIVE, 100, 1.4),
+        (lockd_pb2.EXCLUSIVE, 10_000, 2.0),
+        (lockd_pb2.SHARED, 10_000, 1.0),
+        (lockd_pb2.SLOTS, 10_000, 1.0),
+    ],
+)
+def test_first_ping_of_a_waiter_comes_later_if_many_others_must_take_their_turn_first(
+    bench: Bench, mode: lockd_pb2.Mode, waiters_ahead: int, silence: float
+) -> None:
+    bench.lock(wait=math.inf).call.message.mode = mode
+    link = bench.open()
+    (sent,) = bench.out()
+    bench.pass_time(0.01)
+    queued = lockd_pb2.LockResponse(outcome=lockd_pb2.QUEUED, queue_position=waiters_ahead)
+    bench.say(link, lockd_pb2.Result(id=sent.id, lock=queued))
+    bench.pass_time(silence - 0.01)
+    assert not bench.out(link)
+    assert bench.engine.alarm == pytest.approx(bench.time + 0.01)
+    bench.pass_time(0.02)
+    assert fields(bench.out(link)) == ["status"]
+
+
+def test_wait_in_a_long_queue_does_not_delay_the_ping_for_another_wait(bench: Bench) -> None:
+    bench.lock(wait=math.inf)
+    bench.lock(wait=math.inf)
+    link = bench.open()
+    first, second = bench.out()
+    bench.pass_time(0.01)
+    far_back = lockd_pb2.LockResponse(outcome=lockd_pb2.QUEUED, queue_position=10_000)
+    bench.say(link, lockd_pb2.Result(id=first.id, lock=QUEUED), lockd_pb2.Result(id=second.id, lock=far_back))
+    bench.pass_time(PING_S)
+    assert fields(bench.out(link)) == ["status"]
+
+
 def test_client_does_not_drop_its_connection_over_a_keepalive_ping_that_it_has_not_sent_yet(bench: Bench) -> None:
     """The transport may run the engine's timers before the stream's writer has run."""
     bench.lock(wait=math.inf)

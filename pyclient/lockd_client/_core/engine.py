@@ -230,7 +230,7 @@ class Engine:
             message = getattr(result, what)
             if what == "lock" and message.outcome == lockd_pb2.QUEUED:
                 self._clock = (message.clock_ms, time)
-                operation.on_queued()
+                operation.on_queued(message.queue_position, time)
                 self._on_link_works(link, time)
                 self._alarm = min(self._alarm, time + PING_S)
             elif is_first or (what == "unlock" and message.outcome == lockd_pb2.STOPPING):

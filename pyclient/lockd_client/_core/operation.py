@@ -23,6 +23,12 @@ PING_S, PING_MAX_S = 1.0, 4.5
 The longest silence, the ping's timeout and FIRST_PAUSE_S add up to less than the 9 s for which the cluster keeps the
 waiters of a node that hangs. The pings also replace gRPC's own, which follow 5 s of silence.
 """
+HAND_OVER_S = 0.004
+"""A busy lock takes about this long to pass to the next waiter, at best.
+
+A silent node costs a waiter nothing until its turn has come. So the first ping for an exclusive lock is delayed by this
+much for each waiter ahead, up to PING_S in total, and a queue that keeps moving causes no pings.
+"""
 LONG_WAIT_S = 5.0
 """A call that has waited for a lock this long is in no hurry, so its client behaves like an idle one."""
 FIRST_PAUSE_S, PAUSE_MAX_S = 1.0, 5.0
@@ -65,6 +71,7 @@ class Operation:
     is_patient = False  # it is retried until its caller's wait ends
     is_polling = False  # it is repeated until a holder has stopped
     interrupted = 0.0  # when it last stopped being parked
+    first_ping = 0.0  # while it is parked, it needs no ping before this time
 
     def __init__(self, call: Call[Any], done: "Callable[[Operation], None]", time: float, timeout: float) -> None:
         self.call = call
@@ -162,9 +169,12 @@ class Operation:
         self.is_parked = True
         self.deadline = self.last
 
-    def on_queued(self) -> None:
+    def on_queued(self, waiters_ahead: int, time: float) -> None:
         """Parks the call after a node's notice that it is queued, and makes it patient."""
         self.park()
+        message = self.call.message
+        takes_turns = self.call.method is LOCK and message.mode == lockd_pb2.EXCLUSIVE and not message.wants
+        self.first_ping = time + PING_S + (min(PING_S, waiters_ahead * HAND_OVER_S) if takes_turns else 0.0)
         self.reconnects = 0
         if self.call.patience is not None:
             self.call.patience.on_queued()
@@ -360,6 +370,8 @@ class Link:
             return math.inf
         waited = 0.0 if self.leaderless else self.last_response - newest.began
         due = self.last_response + min(PING_MAX_S, max(PING_S, waited))
+        if len(self.in_flight) == 1 and not self.leaderless:  # Another call's turn may come sooner.
+            due = max(due, newest.first_ping)
         last = next(reversed(self.in_flight.values()))
         if last.sent >= self.last_response:  # An answered ping keeps a slow renewal from costing the waits their link.
             return min(due, last.sent + PING_S)
