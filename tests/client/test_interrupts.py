@@ -12,6 +12,7 @@ import pytest
 
 import lockd_client
 from lockd_client import LockdClient, LockTimeout
+from lockd_client._runtime import signals
 from lockd_client._runtime.signals import defer_signals
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
@@ -50,6 +51,27 @@ def test_signal_handlers_run_immediately_while_the_client_is_blocked_waiting(han
         with pytest.raises(Interrupted):
             defer_signals.wait(interrupt)
     assert defer_signals.wait(lambda: "what it answers") == "what it answers"
+
+
+def test_signal_during_a_brief_wait_is_handled_before_the_wait_returns(
+    handled: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The caller then abandons its call, as it does if a long wait is interrupted."""
+    monkeypatch.setattr(signals, "BRIEF_WAIT_S", TIMEOUT_S)
+    answered = threading.Lock()
+    answered.acquire()
+
+    def interrupt_and_answer() -> None:
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
+        answered.release()
+
+    thread = threading.Thread(target=interrupt_and_answer)
+    with defer_signals:
+        with pytest.raises(Interrupted):
+            thread.start()
+            defer_signals.acquire(answered)
+        thread.join()
+    assert handled == [signal.SIGUSR1]
 
 
 def test_client_restores_the_original_signal_handlers_after_deferring_signals(handled: list[int]) -> None:

@@ -32,6 +32,8 @@ Handler = Callable[[int, FrameType | None], Any]
 
 POLL_S = 0.5
 """The longest delay of a signal handler while the main thread waits."""
+BRIEF_WAIT_S = 0.01
+"""Handlers stay deferred for this long into a wait. Most responses arrive sooner, which saves two of four swaps."""
 HOOK_S = 0.01
 """The time allowed for other fork hooks to return before signals are resent. Exceptions in a hook are discarded."""
 
@@ -87,7 +89,13 @@ class _SignalDeferral:
             self._depth = depth
 
     def acquire(self, lock: WaitLock, timeout: float = math.inf) -> bool:
-        """Acquires a lock with signal handlers enabled. Returns False after `timeout` seconds."""
+        """Acquires a lock, and runs signal handlers within BRIEF_WAIT_S. Returns False after `timeout` seconds."""
+        is_native = type(lock).__module__ == "_thread"  # Other greenlets must find their handlers in place.
+        is_main = threading.get_ident() == threading.main_thread().ident
+        if is_native and is_main and timeout > BRIEF_WAIT_S and not self._pending:
+            if lock.acquire(timeout=BRIEF_WAIT_S):
+                return self.wait(lambda: True) if self._pending else True
+            timeout -= BRIEF_WAIT_S
         return self.wait(_acquire, lock, timeout)
 
     def _install(self) -> None:
