@@ -235,7 +235,7 @@ def test_waiter_pings_a_silent_node_and_then_fails_over(bench: Bench) -> None:
 def test_first_ping_of_a_waiter_comes_later_if_many_others_must_take_their_turn_first(
     bench: Bench, mode: lockd_pb2.Mode, waiters_ahead: int, silence: float
 ) -> None:
-    bench.lock(wait=math.inf).call.message.mode = mode
+    bench.lock(wait=math.inf).call.message.MergeFrom(lockd_pb2.LockRequest(mode=mode))
     link = bench.open()
     (sent,) = bench.out()
     bench.pass_time(0.01)

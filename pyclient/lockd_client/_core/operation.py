@@ -173,7 +173,9 @@ class Operation:
         """Parks the call after a node's notice that it is queued, and makes it patient."""
         self.park()
         message = self.call.message
-        takes_turns = self.call.method is LOCK and message.mode == lockd_pb2.EXCLUSIVE and not message.wants
+        takes_turns = (
+            isinstance(message, lockd_pb2.LockRequest) and message.mode == lockd_pb2.EXCLUSIVE and not message.wants
+        )
         self.first_ping = time + PING_S + (min(PING_S, waiters_ahead * HAND_OVER_S) if takes_turns else 0.0)
         self.reconnects = 0
         if self.call.patience is not None:
