@@ -58,6 +58,8 @@ class Leader:
         """Whether to check for a version upgrade or a lost store before the next entry. Each tick sets it."""
         self.wants_checkpoint = False
         """Whether the next entry should be a checkpoint (safeguards/digests.py). Each tick updates it."""
+        self._has_just_served = False
+        """Whether the last applied entry had commands."""
         self.answered_nodes: set[int] = set()
         """The other nodes whose calls were answered by entries applied since send_commit_index() last ran."""
 
@@ -99,6 +101,15 @@ class Leader:
                     if not _meets_fresh_hold(command, state, fresh_from_ms):
                         return False
         return True
+
+    def has_leftovers(self, state: State) -> bool:
+        """Returns whether the last entry left work that should get an entry of its own before the next tick.
+
+        Expired rows can wait after an entry with commands, because their callers' next commands would have to wait for
+        the extra entry, and continue the work themselves.
+        """
+        scalars = state.scalars
+        return scalars.has_backlog or (not self._has_just_served and state.may_expire_before(scalars.clock_ms))
 
     def append_batch(self, state: State) -> None:
         """Appends the queued commands as one entry (group commit), if the pipeline has room for it.
@@ -187,6 +198,7 @@ class Leader:
     def note_applied(self, entry: Entry, applied: Applied, state: State) -> None:
         """Starts the leader's clock when its BeginEpoch is applied, and records which nodes' calls were answered."""
         active_term, scalars = self.active_term, state.scalars
+        self._has_just_served = isinstance(entry, Batch) and bool(entry.commands)
         is_current_begin = isinstance(entry, BeginEpoch) and entry.epoch == scalars.epoch
         if is_current_begin and active_term and active_term.term == scalars.epoch and not active_term.has_begun:
             active_term.begin(scalars.clock_ms, self._clock.monotonic())

@@ -81,6 +81,10 @@ def unix_time() -> float:
     return time.time() if _CLOCK is _SYSTEM else _unix_offset + _CLOCK.read()
 
 
+def ensure_native_lock() -> None:
+    """Does nothing, because the clock has no lock. It remains for programs that call it."""
+
+
 def _use_source(source: Source | None) -> None:
     """Makes `now()` read `source`, so that `lockd.testing` can control when leases expire.
 

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from lockd.machine.constants import CLEARED_PER_ENTRY
 from tests.raft.cluster import Cluster, acquire
 
 TTL_S = 3
@@ -30,3 +31,19 @@ def test_lease_expires_at_most_half_a_second_late_plus_the_time_without_a_leader
     assert cluster.world.now - sent >= TTL_S
     cluster.until(lambda: not any(is_held_on_each_node()))
     assert cluster.world.now - sent <= TTL_S + LATE_S + election_s
+
+
+def test_caller_waits_for_no_entry_that_only_removes_expired_locks():
+    cluster = Cluster()
+    leader, count = cluster.leader, 12 * CLEARED_PER_ENTRY
+    state, journal = leader.replica.state, leader.replica.journal
+    for number in range(count):
+        leader.propose(lambda call, number=number: replace(acquire(call, number), ttl_ms=1000 * TTL_S))
+    cluster.until(lambda: len(state.holds) == count)
+    cluster.until(lambda: len(state.holds) < count)
+    cluster.do(range(count, count + 1))
+    last = journal.last
+    cluster.do(range(count + 1, count + 4))
+    assert len(state.holds) > 4
+    assert journal.last - last <= 4  # One of them may be a tick's.
+    cluster.until(lambda: len(state.holds) == 4)
