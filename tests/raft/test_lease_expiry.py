@@ -37,8 +37,8 @@ def test_caller_waits_for_no_entry_that_only_removes_expired_locks():
     cluster = Cluster()
     leader, count = cluster.leader, 12 * CLEARED_PER_ENTRY
     state, journal = leader.replica.state, leader.replica.journal
-    for number in range(count):
-        leader.propose(lambda call, number=number: replace(acquire(call, number), ttl_ms=1000 * TTL_S))
+    for _ in range(count):
+        leader.propose(lambda call: replace(acquire(call, count + 10 + call.number), ttl_ms=1000 * TTL_S))
     cluster.until(lambda: len(state.holds) == count)
     cluster.until(lambda: len(state.holds) < count)
     cluster.do(range(count, count + 1))

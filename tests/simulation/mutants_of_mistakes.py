@@ -4,6 +4,8 @@ import contextlib
 from collections.abc import Iterator
 from unittest.mock import patch
 
+from msgspec.structs import replace
+
 from lockd.raft.engine.adapter import Engine
 from lockd.raft.journal import Journal
 from lockd.raft.peer_messages import Origin
@@ -57,7 +59,7 @@ def writes_are_not_compared() -> Off:
     note = RollbackDetector.note
 
     def without_counts(self: RollbackDetector, node: int, disk: int, origin: Origin, *, is_member: bool) -> None:
-        note(self, node, disk, origin._replace(writes=0, writes_at_start=0), is_member=is_member)
+        note(self, node, disk, replace(origin, writes=0, writes_at_start=0), is_member=is_member)
 
     with patch.object(RollbackDetector, "note", without_counts):
         yield
