@@ -3,7 +3,7 @@
 import time
 from typing import Protocol
 
-from lockd_client._runtime import process
+from lockd_client._runtime import greenlets, process
 
 CLOCK_RATE_BOUND = 0.01
 """The assumed maximum difference between the rates of two clocks (ρ)."""
@@ -22,6 +22,9 @@ def _readings() -> tuple[float, ...]:
     return _gettime(_SOURCES[0]), _gettime(_SOURCES[-1])
 
 
+_LOCK = type(greenlets.threads().RLock())
+
+
 class Source(Protocol):
     """A source of time, which tests can replace."""
 
@@ -35,35 +38,36 @@ class _LeaseClock:
     BOOTTIME counts the time that the machine was suspended, but is slewed by NTP. MONOTONIC_RAW does neither. Taking
     the larger of the two readings would not work: if RAW is ahead because NTP has slowed BOOTTIME since boot, a
     suspension shorter than that lead would go uncounted.
-
-    The clock takes no lock. Every client reads it several times for each call, so hundreds of threads would queue up
-    behind one that was preempted, and then pass the lock on too slowly for the queue ever to clear.
     """
 
     def __init__(self) -> None:
-        readings = _readings()
-        self.latest = readings[0], readings
-        """The latest value, with the readings from which it was computed."""
+        self.new_lock()
+        self.last = _readings()
+        self.value = self.last[0]
 
     def read(self) -> float:
-        while True:
-            value, last = latest = self.latest
-            readings = _readings()
-            value += max(readings[0] - last[0], readings[-1] - last[-1], 0.0)
-            updated = value, readings
-            # Python switches threads and runs signal handlers at calls and loops, so not between this test and the
-            # assignment. If the test fails, someone else has taken a reading meanwhile.
-            if self.latest is latest:
-                self.latest = updated
-                return value
+        with self.lock:
+            last, readings = self.last, _readings()
+            one, other = readings[0] - last[0], readings[-1] - last[-1]
+            advance = one if one > other else other
+            if advance > 0.0 and last is self.last:  # otherwise a signal handler took a later reading
+                self.last = readings
+                self.value += advance
+            return self.value
 
     def resume_from(self, value: float) -> None:
-        self.latest = max(self.latest[0], value), _readings()
+        with self.lock:
+            self.last = _readings()
+            self.value = max(self.value, value)
+
+    def new_lock(self) -> None:
+        self.lock = greenlets.threads().RLock()  # a signal handler may read the clock during a reading
 
 
 _SYSTEM = _LeaseClock()
 _CLOCK: Source = _SYSTEM
 _unix_offset = 0.0  # The Unix time at which a test's clock would read 0.
+process.after_fork(_SYSTEM.new_lock)  # another thread may have held the lock at the fork
 
 
 def now() -> float:
@@ -79,6 +83,15 @@ def now() -> float:
 def unix_time() -> float:
     """Returns the time of day that decides which period a job is in. It follows a test's clock, if there is one."""
     return time.time() if _CLOCK is _SYSTEM else _unix_offset + _CLOCK.read()
+
+
+def ensure_native_lock() -> None:
+    """Replaces the clock's lock if eventlet has patched it. Call this before other threads read the clock.
+
+    eventlet swaps existing locks for green ones, which do not work between native threads.
+    """
+    if not isinstance(_SYSTEM.lock, _LOCK):
+        _SYSTEM.new_lock()
 
 
 def _use_source(source: Source | None) -> None:

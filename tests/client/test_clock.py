@@ -1,12 +1,8 @@
 """Tests the clock on which the client measures leases."""
 
-import threading
-from concurrent.futures import ThreadPoolExecutor
-
 import pytest
 
 from lockd_client import clock, now
-from tests.support.eventually import TIMEOUT_S
 
 
 def test_lease_clock_follows_whichever_system_clock_advanced_further(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -15,7 +11,7 @@ def test_lease_clock_follows_whichever_system_clock_advanced_further(monkeypatch
     source = iter(readings)
     monkeypatch.setattr(clock, "_readings", lambda: next(source))
     lease_clock = clock._LeaseClock()
-    start = lease_clock.latest[0]
+    start = lease_clock.value
     assert [lease_clock.read() - start for _ in range(3)] == [1.0, 51.0, 52.0]
 
 
@@ -43,31 +39,7 @@ def test_lease_clock_stays_monotonic_if_a_signal_handler_reads_it_during_another
             return (990.0,)  # as it was before the handler read it
         return (1000.0,)
 
-    lease_clock.latest = 980.0, (980.0,)
+    lease_clock.last, lease_clock.value = (980.0,), 980.0
     monkeypatch.setattr(clock, "_readings", readings)
     assert lease_clock.read() >= inside[1] == 1000.0
-    assert lease_clock.read() == 1000.0
-
-
-def test_thread_that_is_preempted_while_it_reads_the_clock_does_not_hold_up_others(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    lease_clock = clock._LeaseClock()
-    is_preempted, may_continue = threading.Event(), threading.Event()
-
-    def readings() -> tuple[float, ...]:
-        if is_preempted.is_set():
-            return 1000.0, 1000.0
-        is_preempted.set()
-        assert may_continue.wait(TIMEOUT_S)
-        return 990.0, 1000.0  # It read one clock before the pause, and the other after it.
-
-    lease_clock.latest = 980.0, (980.0, 980.0)
-    monkeypatch.setattr(clock, "_readings", readings)
-    with ThreadPoolExecutor() as pool:
-        slow = pool.submit(lease_clock.read)
-        assert is_preempted.wait(TIMEOUT_S)
-        assert lease_clock.read() == 1000.0
-        may_continue.set()
-        assert slow.result() == 1000.0
     assert lease_clock.read() == 1000.0

@@ -33,7 +33,7 @@ from lockd_client._runtime.callbacks import CallbackPool
 from lockd_client._runtime.finalizers import in_essential_thread, mark_essential_thread
 from lockd_client._runtime.forks import Forkable
 from lockd_client._runtime.signals import check_not_reentered, defer_signals, is_held_by_caller
-from lockd_client.clock import grpc_timeout, now
+from lockd_client.clock import ensure_native_lock, grpc_timeout, now
 from lockd_client.errors import ClientClosed
 from lockd_client.proto import lockd_pb2
 
@@ -77,6 +77,7 @@ class Transport(Forkable):
         """Creates an engine, unless an asyncio client passes its own."""
         process.notice_fork()
         greenlets.prepare_grpc()
+        ensure_native_lock()
         self._credentials = credentials
         self._engine = engine or Engine(endpoints, credentials, timeout=timeout, rng=random.random)
         self._inherited: list[object] = []  # closing a parent's channels in a child would disturb the parent
