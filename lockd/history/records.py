@@ -177,7 +177,7 @@ class Block(Struct, array_like=True, gc=False):
 
 
 class Outage(Struct, array_like=True, frozen=True):
-    """Describes a period without a working leader, during which the cluster's clock stood still."""
+    """Describes a period without a working leader, during which the cluster's clock did not advance."""
 
     clock_ms: int
     """The cluster's clock at the first entry afterwards."""

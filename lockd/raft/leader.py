@@ -89,8 +89,8 @@ class Leader:
 
         A busy lock's last holder asks for it again at about the time when its new holder releases it. If the request
         got an entry of its own, the release would have to wait for that entry. Instead the request joins the entry of
-        the release or of any other command, or that of the next tick. It keeps its place, and loses no time, because
-        only an entry can free the lock.
+        the release or of any other command, or that of the next tick. It keeps its place, and its grant is not
+        delayed, because only an entry can free the lock. Other answers, such as a deadlock, can be a tick late.
         """
         if len(self.queue) > HELD_BACK_MAX or not self.active_term:
             return False
