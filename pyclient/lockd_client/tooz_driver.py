@@ -81,7 +81,10 @@ class _Settings:
 
 
 def _settings(netloc: str, options: Mapping[str, Any]) -> _Settings:
-    """Parses the hosts and options of a lockd:// URL, or raises ToozError. Only `hosts` has a list as its value."""
+    """Parses the hosts and options of a lockd:// URL, or raises ToozError. Only `hosts` has a list as its value.
+
+    An unknown option is an error, so that a misspelt TLS option cannot silently disable encryption.
+    """
     if unknown := sorted(options.keys() - _OPTIONS - _IGNORED_OPTIONS):
         raise tooz.ToozError(f"lockd has no option {', '.join(unknown)}; the options are {', '.join(sorted(_OPTIONS))}")
     if "@" in netloc:

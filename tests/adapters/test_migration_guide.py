@@ -32,7 +32,7 @@ def run(example: str, write_report: Callable[[], object]) -> dict[str, Any]:
 def test_migration_examples_hold_the_lock_while_their_work_runs(
     cluster: Cluster, client: LockdClient, heading: str
 ) -> None:
-    _, after = examples(PAGE, heading)
+    after = examples(PAGE, heading)[-1]
     assert NODES in after
     held: list[bool] = []
     used = run(
@@ -46,7 +46,7 @@ def test_migration_examples_hold_the_lock_while_their_work_runs(
 def test_the_etcd3_example_names_the_holder_after_a_timeout(
     cluster: Cluster, client: LockdClient, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    _, after = examples(PAGE, "python-etcd3")
+    (after,) = examples(PAGE, "python-etcd3")
     impatient = after.replace(NODES, f'"{cluster.nodes[1].endpoint}"').replace("wait=60", "wait=0")
     with client.lock("nightly-report", owner="ada@host1"):
         run(impatient, lambda: pytest.fail("the report ran without the lock"))["client"].close()

@@ -1,4 +1,8 @@
-"""Checks the behaviour of gRPC that the client's workarounds for forks rely on. docs/processes.md lists them."""
+"""Checks the behaviour of gRPC that the client's workarounds for forks rely on.
+
+gRPC does not promise this behaviour, so run these tests after upgrading it. The modules `_runtime/forks.py` and
+`_async/forks.py` of `lockd_client` explain the workarounds.
+"""
 
 from collections.abc import Iterator
 

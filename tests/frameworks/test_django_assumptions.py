@@ -1,4 +1,8 @@
-"""Checks the behaviour of Django's connections that `atomic_lock()` relies on. docs/processes.md lists it."""
+"""Checks the behaviour of Django's connections that `atomic_lock()` relies on.
+
+Django does not promise this behaviour, so run these tests after upgrading it. `lockd_client.django.transactions`
+explains how it is used.
+"""
 
 import json
 import subprocess

@@ -15,7 +15,7 @@ from tests.support.cluster import ROOT, Cluster, running
 README, CLIENTS = ROOT / "README.md", ROOT / "pyclient" / "README.md"
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 MIGRATING = ROOT / "docs" / "migrating.md"
-SHOWN = {README: (0, 1), CLIENTS: (0, 4), MIGRATING: (1, 8)}
+SHOWN = {README: (0, 1), CLIENTS: (0, 4), MIGRATING: (1, 7)}
 """The number of interpreter sessions and of code examples that each file must have."""
 
 

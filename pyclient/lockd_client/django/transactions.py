@@ -99,7 +99,8 @@ class _TransactionLocks:
     """The locks that are held for the current transaction of one database connection.
 
     Django has no hook for a rollback, or for the moment before a commit. So this wraps the methods of the connection
-    object that end a transaction.
+    object that end a transaction: `commit()`, `rollback()` and `close()`. It also wraps `savepoint_commit()`, with
+    which every nested block ends, to notice the end of a test's outermost block.
     """
 
     def __init__(self, connection: Any) -> None:
