@@ -7,6 +7,7 @@ from pathlib import Path
 
 from cryptography import x509
 
+from lockd.pki.checks import subject_names
 from lockd.pki.x509 import CannotIssue, Pair, make_ca, make_client, make_node
 from lockd.private_files import NewFile, replace, write_new
 from lockd_client._config import files
@@ -75,6 +76,15 @@ def issue_node(
     Raises CannotIssue if the CA is unusable, and OSError if the files exist or cannot be written.
     """
     return _issue(ca_paths, paths, lambda ca: make_node(ca, id, hosts, days=days), renew)
+
+
+def hosts_in(cert: Path) -> list[str]:
+    """Returns the host names and addresses in a certificate file, or none if the file is missing or damaged."""
+    try:
+        _, names, addresses = subject_names(x509.load_pem_x509_certificate(cert.read_bytes()))
+    except (FileNotFoundError, ValueError):
+        return []
+    return [*sorted(names), *sorted(addresses)]
 
 
 def issue_client(

@@ -287,6 +287,32 @@ def test_renew_replaces_only_the_nodes_certificate_and_key(folder: Path) -> None
     assert init() == dict.fromkeys(MADE, "left alone")
 
 
+@pytest.mark.parametrize("source", [("--cluster", "cluster.yml"), ("--ca", "pki")])
+@pytest.mark.parametrize("out", ["pki", "elsewhere"])
+def test_renewed_certificate_keeps_the_names_of_the_old_one(folder: Path, source: tuple[str, str], out: str) -> None:
+    init()
+    ok("node", "--cluster", "cluster.yml", "--id", "2", "--renew", "--host", "lockd.internal", "--host", "10.0.0.2")
+    result = certs("node", *source, "--id", "2", "--renew", "--out", out)
+    assert result.exit_code == 0
+    assert "kept these names" in result.stderr
+    assert "lockd.internal, 10.0.0.2" in result.stderr
+    assert hosts(Path(out, "node-2.crt")) == {"127.0.0.1", "localhost", "lockd.internal", "10.0.0.2"}
+
+
+def test_host_option_replaces_the_added_names_of_a_renewed_certificate(folder: Path) -> None:
+    init()
+    for host in ("old.internal", "new.internal"):
+        ok("node", "--cluster", "cluster.yml", "--id", "2", "--renew", "--host", host)
+    assert hosts(Path("pki/node-2.crt")) == {"127.0.0.1", "localhost", "new.internal"}
+
+
+def test_damaged_certificate_can_be_renewed(folder: Path) -> None:
+    init()
+    Path("pki/node-2.crt").write_text("damaged")
+    ok("node", "--cluster", "cluster.yml", "--id", "2", "--renew")
+    assert hosts(Path("pki/node-2.crt")) == {"127.0.0.1", "localhost"}
+
+
 def test_certs_renew_option_creates_the_certificate_if_none_exists(folder: Path) -> None:
     ok("init", "pki")
     assert ok("client", "ci", "--ca", "pki", "--renew") == {"pki/client-ci.crt": "made", "pki/client-ci.key": "made"}

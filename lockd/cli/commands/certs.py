@@ -107,8 +107,10 @@ def node_command(
     """Create a certificate and key for a node.
 
     With --cluster, they are written to the paths in cluster.yml. The certificate covers the node's host, and --host
-    adds more names. With --ca, the files are node-N.crt and node-N.key. A running node picks up a renewed certificate
-    automatically.
+    adds more names. With --ca, the files are node-N.crt and node-N.key.
+
+    With --renew, the certificate keeps the names of the old one, unless --host gives a new list. A running node picks
+    up a renewed certificate automatically.
 
     \b
     Examples:
@@ -117,23 +119,26 @@ def node_command(
     """
     from lockd.config.generate import ClusterCertificates
     from lockd.config.validate import check_host
-    from lockd.pki.issuing import PairPaths, issue_node
+    from lockd.pki.issuing import PairPaths, hosts_in, issue_node
+    from lockd.pki.names import canonical_host
 
     with _reporting_errors():
         ca_paths = _ca_paths(cluster, ca)
         if cluster is not None:
-            certificates = ClusterCertificates(cluster)
-            paths, own = certificates.node(id)
-            hosts = (*own, *hosts)
+            usual, own = ClusterCertificates(cluster).node(id)
         else:
-            paths = PairPaths.named(ca_paths.cert.parent, f"node-{id}")
-        if not hosts:
-            raise click.UsageError("pass each of the node's names and addresses with --host HOST")
-        for host in hosts:
+            usual, own = PairPaths.named(ca_paths.cert.parent, f"node-{id}"), ()
+        paths = usual if out is None else PairPaths(out / usual.cert.name, out / usual.key.name)
+        old = (hosts_in(paths.cert) or hosts_in(usual.cert)) if renew and not hosts else []
+        kept = [host for host in old if host not in map(canonical_host, own)]
+        for host in (*own, *hosts):
             check_host("--host", host, "")
-        if out is not None:
-            paths = PairPaths(out / paths.cert.name, out / paths.key.name)
-        _print_written(issue_node(ca_paths, paths, id, tuple(dict.fromkeys(hosts)), days=days, renew=renew))
+        names = tuple(dict.fromkeys((*own, *hosts, *kept)))
+        if not names:
+            raise click.UsageError("pass each of the node's names and addresses with --host HOST")
+        _print_written(issue_node(ca_paths, paths, id, names, days=days, renew=renew))
+        if kept:
+            click.echo(f"lockd: kept these names of the old certificate: {escaped(', '.join(kept))}", err=True)
 
 
 @certs_command.command("client", short_help="Create or renew a client certificate.")
