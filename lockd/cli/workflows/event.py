@@ -81,8 +81,8 @@ def serve_command(**given: Any) -> None:
 def worker_command(**given: Any) -> None:
     """Run the jobs of an event service that is on another machine.
 
-    The service and all its workers need the same settings, including jobs_uri (a PostgreSQL, MySQL or MariaDB database)
-    and broker_uri (RabbitMQ).
+    The service and all its workers need the same settings, including jobs_uri (a PostgreSQL, MySQL or MariaDB
+    database). With broker_uri (RabbitMQ), workers are woken for each job. Without it, they poll.
 
     \b
     Example:
