@@ -43,6 +43,7 @@ REFUSALS = {
     o.Refusal.DENIED: Reason.PERMISSION_DENIED,
     o.Refusal.TOO_MANY_QUOTAS: Reason.LIMIT_REACHED,
     o.Refusal.HAS_KEY: Reason.INVALID_ARGUMENT,
+    o.Refusal.FOREIGN_SESSION: Reason.PERMISSION_DENIED,
 }
 """This maps the state machine's refusals to the reasons that callers see. STALE_EPOCH and STALE_NODE are missing
 because the replica retries those commands itself.
@@ -359,7 +360,7 @@ def _refused(pending: Pending, outcome: o.Outcome | RaftError) -> Refused:
             return Refused(Reason.WAITS_ELSEWHERE)
         case o.Refusal.TOO_OLD if has_generated_id(pending.command):
             return Refused(Reason.OUTCOME_UNKNOWN)  # it may have taken effect, and its record expired since
-        case o.Refusal.TOO_MANY_QUOTAS | o.Refusal.HAS_KEY:
+        case o.Refusal.TOO_MANY_QUOTAS | o.Refusal.HAS_KEY | o.Refusal.FOREIGN_SESSION:
             return Refused(REFUSALS[outcome], outcome.value)
         case o.Refusal():
             return Refused(REFUSALS[outcome])

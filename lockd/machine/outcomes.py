@@ -410,6 +410,7 @@ class Refusal(Enum):
     DENIED = "the caller is not allowed to do this"
     TOO_MANY_QUOTAS = "the limit of 1000 quotas is reached; remove one first"
     HAS_KEY = "token belongs to a hold with a key, which cannot be converted"
+    FOREIGN_SESSION = "the session belongs to another identity; an admin can break its locks instead"
 
 
 Outcome = (

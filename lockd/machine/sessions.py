@@ -10,6 +10,7 @@ from lockd.machine.outcomes import Closed, Kept, Opened, Outcome, Passed, Refusa
 from lockd.machine.quotas import check_quotas
 from lockd.machine.tables import Lease, NodeKey, NodeLease
 from lockd.machine.transaction import Transaction
+from lockd.machine.versions import FOREIGN_SESSIONS
 
 
 def open_session(txn: Transaction, command: OpenSession) -> Outcome:
@@ -47,8 +48,10 @@ def keep_alive(txn: Transaction, command: KeepAlive) -> Outcome:
 def close_session(txn: Transaction, command: CloseSession) -> Outcome | None:
     """Starts to end a session. The call is answered once all its waiters and holds are gone, perhaps entries later."""
     lease = txn.state.leases.get(command.session)
-    if lease is None or not lease.is_session or lease.caller != command.caller:
+    if lease is None or not lease.is_session:
         return Closed()
+    if lease.caller != command.caller:
+        return Refusal.FOREIGN_SESSION if txn.state.scalars.version >= FOREIGN_SESSIONS else Closed()
     if lease.closer is not None and lease.closer != command.call:
         txn.answer(lease.closer, Superseded())
     is_closed = lease.closed or not txn.state.has_lapsed(lease.id)

@@ -46,6 +46,9 @@ keys cannot crowd out a job, records can be forgotten by prefix, and a holder ca
 LAPSES = 9
 """From this version on, an overdue lease cannot be used or renewed, and ends first if it blocks anyone (overdue.py)."""
 
+FOREIGN_SESSIONS = 9
+"""From this version on, closing another identity's session is refused instead of ignored (sessions.py)."""
+
 LIMIT_VARIABLE = "LOCKD_MAX_MACHINE_VERSION"
 """This environment variable holds the version back. Unlike a field of cluster.yml, it is ignored by older releases."""
 

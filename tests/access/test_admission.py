@@ -227,7 +227,9 @@ def test_audit_log_error_fails_only_its_own_call(monkeypatch: pytest.MonkeyPatch
 def test_each_state_machine_error_maps_to_a_distinct_api_error_reason():
     asked_again = {o.Refusal.STALE_EPOCH, o.Refusal.STALE_NODE}
     assert set(REFUSALS) == set(o.Refusal) - asked_again
-    assert len({*REFUSALS.values(), *ERROR_OUTCOMES.values()}) == len(REFUSALS) + len(ERROR_OUTCOMES), "each its own"
+    reasons = {**REFUSALS, **ERROR_OUTCOMES}
+    assert reasons.pop(o.Refusal.FOREIGN_SESSION) == reasons[o.Refusal.DENIED], "it has a message of its own instead"
+    assert len(set(reasons.values())) == len(reasons)
 
 
 @pytest.mark.parametrize(
@@ -290,6 +292,7 @@ def test_request_succeeds_even_if_the_node_generated_an_already_expired_request_
     assert not admission.caller_limits.in_flight
 
 
+@pytest.mark.slow
 def test_request_outcome_is_unknown_if_its_node_generated_id_expires_while_it_is_pending(
     monkeypatch: pytest.MonkeyPatch,
 ):

@@ -747,8 +747,10 @@ class Model(ModelLeases):
 
     def CloseSession(self, ask: c.CloseSession) -> None:
         lease = self.leases.get(ask.session)
-        if lease is None or not lease.is_session or lease.caller != ask.caller:
+        if lease is None or not lease.is_session:
             return self.answer(ask.call, o.Closed())
+        if lease.caller != ask.caller:
+            return self.answer(ask.call, o.Refusal.FOREIGN_SESSION if self.scalars.version >= 9 else o.Closed())
         if lease.closer not in (None, ask.call):
             self.answer(lease.closer, o.Superseded())
         is_closed = lease.closed or not self.has_lapsed(lease.id)

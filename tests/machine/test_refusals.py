@@ -118,7 +118,7 @@ CASES = {
     "keeping another's session alive": Case(keep_alive(SESSION, caller="bob"), o.SessionEnded()),
     "closing no session": Case(close(99), o.Closed()),
     "closing a hold's lease": Case(close(1), o.Closed()),
-    "closing another's session": Case(close(SESSION, caller="bob"), o.Closed()),
+    "closing another's session": Case(close(SESSION, caller="bob"), o.Refusal.FOREIGN_SESSION),
     "a cancel of what was answered": Case(cancel(client_key(0)), o.Refusal.ANSWERED),
     "a cancel of what was refused": Case(cancel(client_key(7)), o.Cancelled()),
     "a withdrawal of an older call": Case(withdraw(WAITS, ended=call()), o.Passed()),

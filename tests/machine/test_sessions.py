@@ -12,6 +12,7 @@ from lockd.machine.outcomes import (
     NotHeld,
     Opened,
     Queued,
+    Refusal,
     Released,
     SessionEnded,
     Superseded,
@@ -151,9 +152,16 @@ def test_caller_cannot_use_renew_or_close_another_callers_session(machine):
     token = machine.run(lock("jobs", session=session)).token
     bob = request(free_key(caller="bob"))
     assert machine.run(keep_alive(session, caller="bob")) == SessionEnded()
-    assert machine.run(close(session, caller="bob")) == Closed()
+    assert machine.run(close(session, caller="bob")) == Refusal.FOREIGN_SESSION
     assert machine.run(lock("mail", session=session, req=bob)) == SessionEnded()
     assert machine.tokens("jobs") == [token]
+    assert machine.run(keep_alive(session, caller="ann")) == Kept(10_000)
+
+
+def test_version_8_ignores_a_request_to_close_another_callers_session():
+    machine = Machine(version=8)
+    session = machine.session(caller="ann")
+    assert machine.run(close(session, caller="bob")) == Closed()
     assert machine.run(keep_alive(session, caller="ann")) == Kept(10_000)
 
 

@@ -136,7 +136,8 @@ async def test_another_identity_cannot_renew_or_close_a_session():
         session = (await ask(node, CI, "OpenSession", ttl_ms=120_000)).session_id
         with pytest.raises(Refusal, match="SESSION_ENDED"):
             await ask(node, ADMIN, "KeepAlive", session_id=session)
-        await ask(node, ADMIN, "CloseSession", session_id=session)
+        with pytest.raises(Refusal, match="PERMISSION_DENIED.*belongs to another identity"):
+            await ask(node, ADMIN, "CloseSession", session_id=session)
         assert (await ask(node, CI, "KeepAlive", session_id=session)).lease_remaining_ms > 0
 
 

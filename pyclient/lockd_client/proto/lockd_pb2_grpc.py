@@ -316,7 +316,8 @@ class LockServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CloseSession(self, request, context):
-        """Closes a session. The call returns after all its waits are cancelled and all its locks are released.
+        """Closes a session. The call returns after all its waits are cancelled and all its locks are released. It succeeds if
+        the session has already ended, and fails with `PERMISSION_DENIED` if the session belongs to another identity.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
