@@ -69,6 +69,8 @@ PYTEST_MODULE = -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
 PYTEST = $(BIN)/python $(PYTEST_MODULE)
 
 .PHONY: test
+# The quick tests wait for more than half of their time, so it takes six processes to keep two cores busy.
+test: JOBS = 6
 test: $(STAMP)  ## run the quick tests, which need only Python; ARGS go to pytest: make test ARGS='-k raft -x'
 	@$(PYTEST) -m 'not (slow or external)' $(ARGS)
 

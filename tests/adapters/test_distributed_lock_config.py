@@ -193,6 +193,7 @@ def test_documented_configs_are_valid() -> None:
 # ---- none
 
 
+@pytest.mark.slow
 def test_error_lists_why_each_configured_lock_backend_failed_when_none_is_reachable(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(3)]
     update_config(

@@ -96,6 +96,7 @@ def test_doctor_reports_an_unreachable_cluster(node: FakeNode):
     assert (only["about"], "connection refused" in only["what"]) == ("nodes", True)
 
 
+@pytest.mark.slow
 def test_doctor_finds_a_stopped_node_in_a_real_cluster_and_leaves_no_files(tmp_path: Path):
     with running(tmp_path) as cluster:
         where = ("--cluster", str(cluster.file))

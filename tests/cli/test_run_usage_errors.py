@@ -65,6 +65,7 @@ def test_run_suggests_a_corrected_command_line_if_the_double_dash_comes_after_th
         ("--ttl 10 --grace 6", "--grace is 6s, but it must be at most half of the TTL of 10s", "--ttl 10 --grace 5"),
     ],
 )
+@pytest.mark.slow
 def test_lockd_run_suggests_a_corrected_command_line_for_an_out_of_range_duration(
     lockd_server: InProcessLockd, given: str, text: str, meant: str
 ) -> None:

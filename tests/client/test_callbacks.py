@@ -24,6 +24,7 @@ from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.support.client_time import LONG_TTL_S, ClientClock
 from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.tiers import mostly_slow
 
 TTL_S = 9
 
@@ -149,7 +150,7 @@ def test_list_of_tested_callbacks_is_complete() -> None:
     assert callbacks_of(LockdClient, AsyncLockdClient, redis_lock.Lock, redis_lock.AsyncLock, DistributedLock) == set()
 
 
-@pytest.mark.parametrize("what", [*CALLBACKS, "logging"])
+@pytest.mark.parametrize("what", mostly_slow([*CALLBACKS, "logging"], quick_every=7))
 def test_callback_that_blocks_for_three_ttls_costs_no_lock(program: Program, obstacle: Obstacle, what: str) -> None:
     program.trigger(what, obstacle)
     program.pass_time(until=obstacle.reached.is_set)
@@ -157,7 +158,7 @@ def test_callback_that_blocks_for_three_ttls_costs_no_lock(program: Program, obs
     assert not program.kept.lost.is_set()
 
 
-@pytest.mark.parametrize("what", [*CALLBACKS, "logging"])
+@pytest.mark.parametrize("what", mostly_slow([*CALLBACKS, "logging"], quick_every=7))
 def test_callback_that_raises_is_reported_and_costs_no_lock(program: Program, obstacle: Obstacle, what: str) -> None:
     obstacle.error = KeyError("the application's")
     program.trigger(what, obstacle)

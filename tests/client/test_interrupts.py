@@ -208,6 +208,7 @@ def test_interrupting_a_nested_acquire_of_a_reentrant_lock_keeps_the_outer_hold(
     assert line > LINES_MIN
 
 
+@pytest.mark.slow
 def test_interrupt_at_any_line_of_a_wait_leaves_a_shared_lock_object_usable(handled: list[int]) -> None:
     """Another thread holds the lock through the same object."""
     with FakeNode() as node, LockdClient(port=node.port) as client:

@@ -101,7 +101,10 @@ def test_reentering_a_lock_that_is_being_broken_raises_lock_lost(lockd_client, b
         lockd_client.lock("a", ttl=TTL_S, reentrant=True).acquire()
 
 
-@pytest.mark.parametrize(("within", "waited", "may_run_for"), [(10, 10, TTL_S - 10), (math.inf, TTL_S, 0)])
+@pytest.mark.parametrize(
+    ("within", "waited", "may_run_for"),
+    [(10, 10, TTL_S - 10), pytest.param(math.inf, TTL_S, 0, marks=pytest.mark.slow)],
+)
 def test_break_of_an_unreachable_holder_reports_how_long_it_may_go_on(
     lockd_server, lockd_client, break_hold, within, waited, may_run_for
 ):

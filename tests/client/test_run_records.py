@@ -288,6 +288,7 @@ def test_scheduled_job_warns_if_its_period_is_ahead_of_the_clusters_clock(lockd_
 
 @pytest.mark.usefixtures("monday")
 @pytest.mark.parametrize("has_ended", [True, False])
+@pytest.mark.slow
 def test_scheduled_job_outlasts_an_outage_of_up_to_15_minutes(lockd_server, pool, caplog, has_ended):
     client = lockd_server.client()
     lockd_server.partition(client)

@@ -58,6 +58,7 @@ def run(folder: Path, ci: str, allowed: str, tests: str = SKIPPED) -> subprocess
         ("", "", 0),
     ],
 )
+@pytest.mark.slow
 def test_a_skipped_test_fails_ci_unless_it_is_allowed(tmp_path, ci, allowed, code):
     done = run(tmp_path, ci, allowed)
     assert done.returncode == code, done.stdout

@@ -23,6 +23,7 @@ def _blocked_call_explains_the_wait(endpoint: str) -> bool:
     return ADVICE in " ".join(result.stderr.split())
 
 
+@pytest.mark.slow
 def test_restored_cluster_explains_its_wait_on_every_node_until_an_admin_ends_it(tmp_path: Path):
     with Cluster(tmp_path, size=2) as cluster:
         restored, other = cluster.nodes.values()

@@ -8,7 +8,7 @@ It also skips the tests that are marked `linux` on other systems.
 import os
 import subprocess
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from typing import Any
 
 import pytest
@@ -28,6 +28,12 @@ EXTERNAL_FIXTURES = {
 
 BASIC_PROGRAMS = ("python", "lockd", "buf", "sh", "bash", "env", "grep")
 """The prefixes of the programs that a quick test may start. They come with Python's packages or with any Unix."""
+
+
+def mostly_slow(cases: Iterable[Any], *, quick_every: int) -> list[Any]:
+    """Returns cases for `parametrize`, of which `make test` runs one in `quick_every`. The others are marked `slow`."""
+    rows = (case if isinstance(case, tuple) else (case,) for case in cases)
+    return [pytest.param(*row, marks=pytest.mark.slow if index % quick_every else ()) for index, row in enumerate(rows)]
 
 
 def uses_external_fixture(item: pytest.Item) -> bool:

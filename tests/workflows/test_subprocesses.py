@@ -160,6 +160,7 @@ def test_variable_whose_value_is_none_is_removed_from_a_job_subprocess(monkeypat
 
 @pytest.mark.linux
 @pytest.mark.parametrize("victims", [["supervisor"], ["supervisor", "watchdog"]], ids=" and ".join)
+@pytest.mark.slow
 def test_work_of_a_job_subprocess_has_ended_when_its_killed_supervisor_is_reported(tmp_path, victims):
     file, killed = tmp_path / "pid", list[psutil.Process]()
 

@@ -15,6 +15,7 @@ from kombu.exceptions import OperationalError
 
 from lockd_client import Lock, Unavailable
 from lockd_client.celery import LockedTask, UniqueTask
+from tests.support.tiers import mostly_slow
 
 HANDLERS = ("on_success", "after_return", "on_failure", "on_retry")
 SIGNALS = ("task_success", "task_postrun")
@@ -104,7 +105,7 @@ def cases():
                 yield kind, step, error
 
 
-@pytest.mark.parametrize(("kind", "step", "error"), list(cases()))
+@pytest.mark.parametrize(("kind", "step", "error"), mostly_slow(cases(), quick_every=7))
 def test_redelivered_locked_task_completes_whatever_a_plain_task_completes(broker, monkeypatch, kind, step, error):
     steps, state = Experiment(broker, Task, monkeypatch).run(kind, step, error)
     if step == "store_result":

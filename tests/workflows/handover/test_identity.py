@@ -117,6 +117,7 @@ def test_clone_of_a_server_is_not_taken_for_the_original(mariadb, mysql57, new_n
 
 @pytest.mark.usefixtures("clones")
 @pytest.mark.parametrize("is_crossed", [False, True])
+@pytest.mark.slow
 def test_handovers_between_cloned_servers_do_not_deadlock(service, monkeypatch, is_crossed):
     names = [CORE, "mus_musculus_core_100_39" if is_crossed else CORE] * 2
     together = threading.Barrier(len(names))

@@ -39,6 +39,7 @@ def collector(tmp_path: Path) -> Iterator[Collector]:
         yield collector
 
 
+@pytest.mark.slow
 def test_service_with_a_blocked_log_completes_and_audits_a_handover_and_exits_cleanly_on_sigterm(
     lockd: str, tmp_path: Path, collector: Collector
 ) -> None:
