@@ -269,6 +269,7 @@ def test_timeout_gives_outcome_unknown_for_writes_but_not_reads(command, reason)
     assert refused.reason is reason
 
 
+@pytest.mark.slow
 def test_request_succeeds_even_if_the_node_generated_an_already_expired_request_id_for_it():
     """A node that has just restarted generates request IDs from its stale clock."""
     asker = Asker()

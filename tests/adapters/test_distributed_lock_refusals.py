@@ -33,6 +33,7 @@ def refused(kind: str, **config: Any) -> str:
     return text
 
 
+@pytest.mark.slow
 def test_distributed_lock_does_not_try_the_next_backend_after_a_lockd_auth_or_tls_error(tmp_path: Path) -> None:
     with running(tmp_path, 1, tls="none") as cluster:
         cacert, endpoints = str(cluster.secured.authority.ca), cluster.endpoints()

@@ -86,6 +86,7 @@ def test_database_url_is_rejected_with_migration_advice(
     assert "hidden" not in said
 
 
+@pytest.mark.slow
 def test_url_argument_overrides_lock_uri_which_overrides_lockd_endpoints(
     monkeypatch: pytest.MonkeyPatch, endpoint: str
 ) -> None:

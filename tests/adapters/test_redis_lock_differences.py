@@ -225,6 +225,7 @@ def test_lockd_errors_are_wrapped_in_redis_errors(kind: type[errors.LockdError],
     assert isinstance(caught.value.__cause__, kind)
 
 
+@pytest.mark.slow
 def test_auth_failures_raise_redis_permission_and_authentication_errors(tmp_path: Path) -> None:
     with running(tmp_path, 1, tls="none") as cluster:
         with cluster.client(token="ci") as client:

@@ -72,6 +72,7 @@ def test_cron_key_is_the_latest_scheduled_local_time(expression, zone, moment, k
         ("Antarctica/Troll", "2026-10-25"),
     ],
 )
+@pytest.mark.slow
 def test_cron_periods_match_the_starts_of_debians_cron_when_the_clocks_change(zone, day):
     middle = int(unix(f"{day} 00:00+00:00"))
     for expression in ("*/25 * * * *", "0 */2 * * *", "0,40 0-2,23 * * *", "*/20 1,23 * * *", "59 1 * * *"):

@@ -267,6 +267,7 @@ def test_job_is_overdue_after_its_next_run_and_its_allowance(lockd_server, lockd
 
 @pytest.mark.usefixtures("monday")
 @pytest.mark.parametrize("limit", [{"cron": "*/5 * * * *"}, {"every": 300}, {"cron": "@daily", "wait": 300}])
+@pytest.mark.slow
 def test_scheduled_job_gives_up_on_an_outage_when_its_period_or_its_wait_ends(lockd_server, pool, limit):
     client = lockd_server.client()
     lockd_server.partition(client)

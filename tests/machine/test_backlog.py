@@ -162,6 +162,7 @@ MASS_CHANGES = [thaw, resize(4_096), resize(1), resize(0), close_session, restar
 
 
 @pytest.mark.parametrize("prepare", MASS_CHANGES)
+@pytest.mark.slow
 def test_work_per_log_entry_does_not_grow_with_the_wait_queue(prepare, small_limits):
     small, large = Farm(), Farm()
     few, many = small.lines(prepare(small, 70)), large.lines(prepare(large, 700))

@@ -99,6 +99,7 @@ def flush(state):
 
 
 @pytest.mark.parametrize("seed", range(settings().max_examples // 8))
+@pytest.mark.slow
 def test_state_machine_work_per_request_at_most_doubles_with_ten_times_as_many_waiters(seed):
     small, large = costs(seed, 48), costs(seed, 480)
     assert {name: (small[name], cost) for name, cost in large.items() if cost > 2 * small[name]} == {}

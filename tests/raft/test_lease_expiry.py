@@ -33,6 +33,7 @@ def test_lease_expires_at_most_half_a_second_late_plus_the_time_without_a_leader
     assert cluster.world.now - sent <= TTL_S + LATE_S + election_s
 
 
+@pytest.mark.slow
 def test_caller_waits_for_no_entry_that_only_removes_expired_locks():
     cluster = Cluster()
     leader, count = cluster.leader, 12 * CLEARED_PER_ENTRY

@@ -44,6 +44,7 @@ def test_leader_keeps_serving_during_a_transfer_until_a_follower_catches_up():
     cluster.until(lambda: not leader.replica.engine.is_leader)
 
 
+@pytest.mark.slow
 def test_request_deduplication_records_expire_even_in_an_idle_cluster():
     """Otherwise a node at its limit of records would refuse calls forever, because no entry would advance the clock."""
     cluster = Cluster(1)

@@ -88,6 +88,7 @@ def script(tmp_path: Path) -> Iterator[Script]:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
+@pytest.mark.slow
 def test_cluster_script_stops_all_nodes_on_a_signal(script, number):
     script.start()
     script.wait_until_ready()

@@ -108,6 +108,7 @@ def test_advancing_the_test_clock_runs_lock_lost_callbacks_before_returning(lock
     assert said == ["lost"]
 
 
+@pytest.mark.slow
 def test_lock_granted_while_the_manual_clock_advances_is_renewed(lockd_server, in_thread):
     """The next holder keeps its lock, however far the clock is advanced in one call."""
     lockd_server.client().lock("a", ttl=30, auto_renew=False).acquire()

@@ -101,6 +101,7 @@ def test_lost_unique_task_message_is_resent_if_its_route_names_no_queue(broker, 
 
 @pytest.mark.parametrize("records", ["kept", "turned off", "unsupported"])
 @pytest.mark.parametrize("is_lost", [False, True])
+@pytest.mark.slow
 def test_unique_task_runs_once_however_many_stand_ins_were_sent(broker, job, runs, monkeypatch, records, is_lost):
     if records == "unsupported":
         refuse_records(monkeypatch, Unsupported)

@@ -268,6 +268,7 @@ def test_peer_keeps_its_old_connection_until_it_trusts_the_renewed_certificate(l
 
 
 @on_each_loop
+@pytest.mark.slow
 def test_frames_queued_during_certificate_renewal_are_delivered(loop, authority):
     async def scenario():
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2)}

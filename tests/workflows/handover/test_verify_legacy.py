@@ -51,6 +51,7 @@ def test_handover_begun_by_an_older_lockd_redoes_a_damaged_copy_if_metadata_is_n
 
 
 @pytest.mark.parametrize(("step", "place"), [("dispatch", "staging"), ("superseded", "web"), ("events", "staging")])
+@pytest.mark.slow
 def test_handover_begun_by_an_older_lockd_fails_on_a_damaged_copy_if_metadata_is_already_loaded(site, step, place):
     source = site.source(3)
     run = interrupted(site, source, step)

@@ -131,6 +131,7 @@ def test_cluster_diagnosis_endpoint_lists_no_nodes_for_an_older_lockd_or_missing
     run(go())
 
 
+@pytest.mark.slow
 def test_workflow_service_rereads_its_ca_file_to_verify_access_tokens_with_lockd(tmp_path: Path) -> None:
     async def go(cluster: Cluster) -> None:
         cacert = CertificateAuthority(tmp_path / "outdated").ca

@@ -95,6 +95,7 @@ def test_a_dry_run_predicts_the_handover_and_changes_nothing(site: Site) -> None
     assert [path.stem for path in (site.folder / "staging").iterdir()] == [NEW]
 
 
+@pytest.mark.slow
 def test_drop_unreadable_reaches_the_job_from_every_interface(site: Site) -> None:
     spec = site.spec()
     (site.folder / "list.txt").write_text(spec["src_uri"])
