@@ -227,7 +227,7 @@ def test_audit_log_error_fails_only_its_own_call(monkeypatch: pytest.MonkeyPatch
 def test_each_state_machine_error_maps_to_a_distinct_api_error_reason():
     asked_again = {o.Refusal.STALE_EPOCH, o.Refusal.STALE_NODE}
     assert set(REFUSALS) == set(o.Refusal) - asked_again
-    reasons = {**REFUSALS, **ERROR_OUTCOMES}
+    reasons = dict([*REFUSALS.items(), *ERROR_OUTCOMES.items()])
     assert reasons.pop(o.Refusal.FOREIGN_SESSION) == reasons[o.Refusal.DENIED], "it has a message of its own instead"
     assert len(set(reasons.values())) == len(reasons)
 

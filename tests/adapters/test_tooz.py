@@ -430,7 +430,6 @@ def test_tooz_acquire_raises_if_the_coordinator_is_not_started(url: str) -> None
         coordinator.get_lock(b"a").acquire()
 
 
-@pytest.mark.slow
 def test_breaking_a_tooz_lock_requires_the_admin_role(tmp_path: Path) -> None:
     with running(tmp_path, 1, tls="none") as cluster:
         pki = cluster.secured.folder

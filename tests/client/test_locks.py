@@ -173,7 +173,6 @@ def test_unrenewed_lock_is_lost_at_its_local_deadline(
 
 
 @pytest.mark.usefixtures("stall_free_clock")
-@pytest.mark.slow
 def test_failing_callback_does_not_stop_renewals(
     node: FakeNode, client: LockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
