@@ -5,18 +5,21 @@ import itertools
 import os
 import signal
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from types import FrameType
+from typing import cast
 
+import grpc
 import pytest
 
 import lockd_client
 from lockd_client import LockdClient, LockTimeout
 from lockd_client._runtime import signals
 from lockd_client._runtime.signals import defer_signals
+from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
-from tests.support.interrupting import Interrupted, handling, interrupt, interrupted_at
+from tests.support.interrupting import Interrupted, Tracing, handling, interrupt, interrupted_at
 
 PACKAGE = str(lockd_client.__path__[0])
 LINES_MIN = 100  # lines of the client that the caller runs to acquire and release
@@ -236,3 +239,23 @@ def test_interrupt_at_any_line_of_a_wait_leaves_a_shared_lock_object_usable(hand
         lock.release()
         assert not node.holds
     assert line > 20
+
+
+@pytest.mark.slow
+def test_client_closes_after_its_watch_was_interrupted_at_any_line_of_grpc(handled: list[int]) -> None:
+    """Closing a channel hangs if gRPC was interrupted between starting a call and starting the thread that polls it."""
+    with FakeNode() as node:
+        node.state.events.append(lockd_pb2.Event(revision=1, kind=lockd_pb2.EVENT_GRANTED))
+        for line in itertools.count(1):
+            handled.clear()
+            client = LockdClient(port=node.port)
+            events = cast("Generator[object]", client.watch(from_revision=1))
+            with contextlib.suppress(Interrupted), Tracing(grpc.__path__[0], line), contextlib.closing(events):
+                next(events)
+            closing = threading.Thread(target=client.close, daemon=True)
+            closing.start()
+            closing.join(TIMEOUT_S)
+            assert not closing.is_alive(), line
+            if not handled:
+                break
+    assert line > LINES_MIN

@@ -10,6 +10,7 @@ from lockd_client._core.watch_cursor import WatchCursor
 from lockd_client._rpc import calls, channels, methods
 from lockd_client._rpc.channels import grpc
 from lockd_client._rpc.stream_timeout import aio_until_silent
+from lockd_client._runtime.signals import defer_signals
 from lockd_client.clock import now
 from lockd_client.errors import ClientClosed, Compacted, LockdError
 from lockd_client.values import Event
@@ -26,11 +27,12 @@ async def stream_events(transport: AioTransport, cursor: WatchCursor) -> AsyncIt
         with transport.channel_to(endpoint) as (pooled, version, metadata):
             call = None
             try:
-                call = pooled.channel.unary_stream(
-                    methods.WATCH.path,
-                    request_serializer=methods.WATCH.request.SerializeToString,
-                    response_deserializer=methods.WATCH.answer.FromString,
-                )(cursor.request(), metadata=channels.for_cluster(metadata, cluster_id))
+                with defer_signals:  # A channel can never be closed if the start of a call was interrupted.
+                    call = pooled.channel.unary_stream(
+                        methods.WATCH.path,
+                        request_serializer=methods.WATCH.request.SerializeToString,
+                        response_deserializer=methods.WATCH.answer.FromString,
+                    )(cursor.request(), metadata=channels.for_cluster(metadata, cluster_id))
                 async for response in aio_until_silent(transport.responses(call), call, cursor.silence_limit):
                     pooled.has_responded = True
                     for event in cursor.new_events(response, endpoint):
@@ -44,7 +46,8 @@ async def stream_events(transport: AioTransport, cursor: WatchCursor) -> AsyncIt
                 failure = channels.closed(endpoint)
             finally:
                 if call is not None:
-                    call.cancel()
+                    with defer_signals:
+                        call.cancel()
                 del call  # Python 3.10 keeps a closed generator's frame in a cycle. See channels.failure_of().
             failure = transport.classify(pooled, version, failure)
         if failure.reason == MISMATCH and await _cluster_id(transport, asks=True) != cluster_id:

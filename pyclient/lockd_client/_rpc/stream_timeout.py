@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from lockd_client._rpc.channels import grpc
 from lockd_client._runtime import greenlets, timeouts
+from lockd_client._runtime.signals import defer_signals
 from lockd_client.clock import now
 
 T = TypeVar("T")
@@ -50,8 +51,9 @@ def until_silent(responses: Iterator[T], call: Any, limit: Callable[[], float]) 
                 call.cancel()
                 return
 
-    threads.Thread(target=cancel_when_due, name="lockd-watch", daemon=True).start()
     try:
+        with defer_signals:  # If start() is interrupted, it can raise RuntimeError instead of the handler's exception.
+            threads.Thread(target=cancel_when_due, name="lockd-watch", daemon=True).start()
         for response in responses:
             deadline = math.inf
             yield response

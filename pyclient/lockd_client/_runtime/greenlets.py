@@ -17,9 +17,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
 from types import ModuleType
-from typing import Any, Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Protocol
 
 POLL_S = 0.5
 """The longest delay of a callback under eventlet after a fork, when a child may consume the parent's wake-ups."""
@@ -85,26 +83,9 @@ def _report(hook: Callable[[Any], object], error: BaseException) -> None:
             _report(threading.__excepthook__, failure)
 
 
-def run_blocking(function: Callable[[], T]) -> T:
-    """Calls a function that may block inside gRPC, and lets other greenlets run in the meantime."""
-    if _eventlet() is None:
-        return function()
-    done, results, errors = _GreenLock(), list[T](), list[BaseException]()
-    done.acquire()
-
-    def run() -> None:
-        try:
-            results.append(function())
-        except BaseException as error:  # noqa: BLE001  # re-raised in the calling greenlet
-            errors.append(error)
-        finally:
-            done.release()
-
-    threads().Thread(target=run, name="lockd-aside", daemon=True).start()
-    done.acquire()
-    if errors:
-        raise errors[0]
-    return results[0]
+def is_eventlet() -> bool:
+    """Returns whether eventlet has patched threads, so that a call that blocks in gRPC would stop all greenlets."""
+    return _eventlet() is not None
 
 
 def prepare_grpc() -> None:

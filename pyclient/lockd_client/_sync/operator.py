@@ -8,6 +8,7 @@ from lockd_client._core.retry import AttemptLog, Failure, Repeat
 from lockd_client._rpc import channels, methods
 from lockd_client._rpc.calls import Call
 from lockd_client._rpc.channels import grpc
+from lockd_client._runtime.signals import defer_signals
 from lockd_client.client import LockdClient
 from lockd_client.errors import CallFailed
 
@@ -32,11 +33,12 @@ def backup(client: LockdClient, endpoint: str = "", timeout: float | None = None
         with transport.channel_to(target) as (pooled, version, metadata):
             call = None
             try:
-                call = pooled.channel.unary_stream(
-                    methods.BACKUP.path,
-                    request_serializer=methods.BACKUP.request.SerializeToString,
-                    response_deserializer=methods.BACKUP.answer.FromString,
-                )(methods.BACKUP.request(), metadata=metadata)
+                with defer_signals:  # A channel can never be closed if the start of a call was interrupted.
+                    call = pooled.channel.unary_stream(
+                        methods.BACKUP.path,
+                        request_serializer=methods.BACKUP.request.SerializeToString,
+                        response_deserializer=methods.BACKUP.answer.FromString,
+                    )(methods.BACKUP.request(), metadata=metadata)
                 responses = transport.responses(call)
                 while (response := _next_within(responses, call, timeout)) is not None:
                     pooled.has_responded = has_begun = True
@@ -51,7 +53,8 @@ def backup(client: LockdClient, endpoint: str = "", timeout: float | None = None
                 failure = channels.closed(target)
             finally:
                 if call is not None:
-                    call.cancel()
+                    with defer_signals:
+                        call.cancel()
             failure = transport.classify(pooled, version, failure)
         if has_begun:
             raise CallFailed(f"the backup was interrupted: {failure}", reason=failure.reason, endpoints=[target])
@@ -66,8 +69,9 @@ def _next_within(responses: Iterator[Any], call: Any, timeout: float | None) -> 
     if timeout is None:
         return next(responses, None)
     timer = threading.Timer(timeout, call.cancel)
-    timer.start()
     try:
+        with defer_signals:
+            timer.start()
         return next(responses, None)
     finally:
         timer.cancel()

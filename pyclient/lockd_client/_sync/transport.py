@@ -229,7 +229,7 @@ class Transport(Forkable):
         """
         forks.check_usable()
         check_not_reentered(self._mutex)
-        with self._mutex:
+        with defer_signals, self._mutex:
             self._changed.wait_for(lambda: not self._engine.is_paused)
             if self._engine.is_closed:
                 raise ClientClosed
@@ -250,15 +250,47 @@ class Transport(Forkable):
     def responses(self, call: Any) -> Iterator[Any]:
         """Iterates over the responses of a streaming call. A fork waits for a read that is in progress."""
         while True:
-            with self._mutex:
-                self._busy += 1
-            try:
-                response = greenlets.run_blocking(partial(next, call, None))
-            finally:
-                self._leave()
+            with defer_signals:
+                with self._mutex:
+                    self._busy += 1
+                try:
+                    response = self._next_response(call)
+                finally:
+                    self._leave()
             if response is None:
                 return
             yield response
+
+    def _next_response(self, call: Any) -> Any:
+        """Waits for a call's next response, or None. The caller must have entered `defer_signals`.
+
+        The main thread leaves the read to another thread, because a signal handler that raises inside gRPC can leave
+        its locks held. So does a greenlet of eventlet, because the read would block all the others.
+        """
+        if threading.get_ident() != threading.main_thread().ident and not greenlets.is_eventlet():
+            return next(call, None)
+        done, responses, errors = self._new_lock(), list[Any](), list[BaseException]()
+        done.acquire()
+
+        def read() -> None:
+            try:
+                responses.append(next(call, None))
+            except BaseException as error:  # noqa: BLE001  # re-raised in the caller
+                errors.append(error.with_traceback(None))  # See channels.failure_of().
+            finally:
+                done.release()
+
+        reader = self._threads.Thread(target=read, name="lockd-aside", daemon=True)
+        reader.start()
+        try:
+            defer_signals.acquire(done)
+        except BaseException:
+            call.cancel()
+            reader.join()
+            raise
+        if errors:
+            raise errors.pop()
+        return responses[0]
 
     def linger(self, seconds: float) -> None:
         """Waits up to `seconds` for background calls to finish."""
