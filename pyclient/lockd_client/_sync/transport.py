@@ -276,7 +276,8 @@ class Transport(Forkable):
             try:
                 responses.append(next(call, None))
             except BaseException as error:  # noqa: BLE001  # re-raised in the caller
-                errors.append(error.with_traceback(None))  # See channels.failure_of().
+                error.__traceback__ = None  # See channels.failure_of().
+                errors.append(error)
             finally:
                 done.release()
 
