@@ -1,6 +1,7 @@
 """Interrupts the client with a signal handler that raises, at every line of its code."""
 
 import contextlib
+import gc
 import itertools
 import os
 import signal
@@ -241,7 +242,16 @@ def test_interrupt_at_any_line_of_a_wait_leaves_a_shared_lock_object_usable(hand
     assert line > 20
 
 
+@pytest.fixture
+def without_gc() -> Iterator[None]:
+    """Turns the garbage collector off. With it, tracing gRPC and raising signals there can crash Python 3.11.2."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
 @pytest.mark.slow
+@pytest.mark.usefixtures("without_gc")
 def test_client_closes_after_its_watch_was_interrupted_at_any_line_of_grpc(handled: list[int]) -> None:
     """Closing a channel hangs if gRPC was interrupted between starting a call and starting the thread that polls it."""
     with FakeNode() as node:
