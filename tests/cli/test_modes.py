@@ -110,6 +110,7 @@ def queue(lockd_server: InProcessLockd, lockd_client: LockdClient) -> Iterator[Q
     ],
     ids=lambda value: str(value)[:40],
 )
+@pytest.mark.slow
 def test_lock_semaphore_and_freeze_commands_reject_invalid_arguments_without_side_effects(
     cli: Cli, lockd_client: LockdClient, line: str, code: int, message: str
 ) -> None:

@@ -227,6 +227,7 @@ def unit(heading: str, place: int = 0) -> configparser.ConfigParser:
 
 
 @pytest.mark.parametrize("hosts", [DEBIAN], indirect=True)
+@pytest.mark.slow
 def test_systemd_timer_example_runs_the_job_once_and_succeeds_on_both_hosts(hosts: Hosts) -> None:
     hosts.program("report")
     hosts.finish()
@@ -328,6 +329,7 @@ def test_database_migration_example_runs_on_one_replica_at_a_time(hosts: Hosts, 
     assert hosts.log() == ["begins alembic upgrade head", "ends"] * 2
 
 
+@pytest.mark.slow
 def test_leader_election_example_fails_over_when_the_leading_host_dies(
     hosts: Hosts, lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:

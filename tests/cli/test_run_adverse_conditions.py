@@ -238,6 +238,7 @@ def test_file_descriptors_closed_for_lockd_run_stay_closed_for_its_command(
 
 @pytest.mark.linux
 @pytest.mark.parametrize("how", ["2>&-", "2>/dev/full"])
+@pytest.mark.slow
 def test_invalid_executable_exits_126_without_a_usable_stderr(node: FakeNode, tmp_path: Path, how: str) -> None:
     program = tmp_path / "program"
     program.write_bytes(b"\x7fELF nonsense")

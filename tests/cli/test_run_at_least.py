@@ -22,6 +22,7 @@ def hold(client: LockdClient, name: str = "job") -> Holder | None:
     return next(iter(client.holders(name)), None)
 
 
+@pytest.mark.slow
 def test_at_least_option_stops_a_host_with_a_late_clock_from_running_the_job_again(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:

@@ -79,6 +79,7 @@ def test_periodic_job_is_listed_until_it_is_retired(lockd):
 @pytest.mark.parametrize(
     ("schedule", "key"), [("--every 1h", "2024-01-01T00:00Z/1h"), ("--cron @hourly --timezone UTC", "2024-01-01T00:00")]
 )
+@pytest.mark.slow
 def test_quiet_scheduled_run_names_the_holder_and_exits_1_if_its_period_ends_during_the_wait(
     lockd, lockd_server, lockd_client, monkeypatch, schedule, key
 ):

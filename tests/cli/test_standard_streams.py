@@ -50,6 +50,7 @@ def test_everything_is_written_before_a_process_exits_with_an_error():
 
 
 @pytest.mark.parametrize("kind", ["pipe", "socket", "pipe without a reader"])
+@pytest.mark.slow
 def test_process_runs_to_its_end_while_its_log_is_blocked(kind: str):
     reader, writer = (each.detach() for each in socket.socketpair()) if kind == "socket" else os.pipe()
     os.set_blocking(writer, False)

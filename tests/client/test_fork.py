@@ -192,6 +192,7 @@ def test_a_thread_that_waits_for_a_lock_goes_on_waiting_after_a_fork(node: FakeN
 
 
 @pytest.mark.parametrize("stall_s", [0, 0.2], ids=["idle", "busy"])
+@pytest.mark.slow
 def test_signal_during_a_fork_is_handled_after_the_fork(stall_s: float, node: FakeNode) -> None:
     """Python discards an exception in a fork hook, which would also leave the client half prepared."""
     out = run(

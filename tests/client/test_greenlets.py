@@ -85,6 +85,7 @@ def test_client_works_without_blocking_other_greenlets(patch: str, first: str) -
         assert run(PROGRAM.format(patch=patch, first=first), node) == "done"
 
 
+@pytest.mark.slow
 def test_asyncio_client_is_rejected_if_threads_are_monkey_patched(patch: str) -> None:
     with FakeNode() as node:
         said = run(f"{patch}\nfrom lockd_client import AsyncLockdClient\nAsyncLockdClient()", node)
@@ -92,6 +93,7 @@ def test_asyncio_client_is_rejected_if_threads_are_monkey_patched(patch: str) ->
 
 
 @pytest.mark.parametrize("library", PATCH)
+@pytest.mark.slow
 def test_greenlets_get_distinct_caller_ids_if_the_client_was_imported_before_monkey_patching(library: str) -> None:
     program = f"""
 from lockd_client import LockdClient

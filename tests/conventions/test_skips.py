@@ -66,6 +66,7 @@ def test_a_skipped_test_fails_ci_unless_it_is_allowed(tmp_path, ci, allowed, cod
     assert (refused in done.stdout) == (code == 1)
 
 
+@pytest.mark.slow
 def test_a_test_that_starts_another_program_fails_unless_it_is_marked_external(tmp_path):
     output = run(tmp_path, "", "", TIERS).stdout
     assert "1 failed, 2 passed" in output, output

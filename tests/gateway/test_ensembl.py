@@ -120,6 +120,7 @@ async def test_ensembl_api_clients_and_resources_can_be_deleted_only_when_unused
         ("DELETE", "/resources/7", b"", 404, "No resource"),
     ],
 )
+@pytest.mark.slow
 async def test_invalid_ensembl_api_request_gets_a_descriptive_error(
     verb: str, path: str, body: bytes, status: int, error: str
 ) -> None:

@@ -64,6 +64,7 @@ def last_lease(farm: Farm, shape: str = "sessions") -> dict[str, Any]:
 @pytest.mark.parametrize("shape", ["sessions", "TTLs", "one session"])
 @pytest.mark.parametrize("case", BLOCKED)
 @pytest.mark.parametrize("is_queued", [True, False])
+@pytest.mark.slow
 def test_request_is_granted_ahead_of_a_mass_expiry(shape, case, is_queued):
     farm, (held, wanted) = crowded(shape), BLOCKED[case]
     for want in held:

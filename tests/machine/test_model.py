@@ -34,7 +34,7 @@ def bounds():
         yield
 
 
-@pytest.mark.parametrize("seed", mostly_slow(range(LONG_RUNS), quick_every=3))
+@pytest.mark.parametrize("seed", mostly_slow(range(LONG_RUNS), quick_every=5))
 def test_state_machine_matches_the_reference_model_on_long_random_histories(seed):
     """Long runs reach the states that take many steps to arise."""
     chance = random.Random(seed)
@@ -46,7 +46,7 @@ def test_state_machine_matches_the_reference_model_on_long_random_histories(seed
         comparison.check()
 
 
-@pytest.mark.parametrize("seed", mostly_slow(range(LONG_RUNS // 2), quick_every=3))
+@pytest.mark.parametrize("seed", mostly_slow(range(LONG_RUNS // 2), quick_every=5))
 def test_state_machine_matches_the_reference_model_during_mass_expiries(seed):
     chance = random.Random(seed)
     comparison = ComparisonWithLapses(chance.choice)
@@ -56,7 +56,7 @@ def test_state_machine_matches_the_reference_model_during_mass_expiries(seed):
         comparison.check()
 
 
-@pytest.mark.parametrize("seed", mostly_slow(range(LONG_RUNS), quick_every=3))
+@pytest.mark.parametrize("seed", mostly_slow(range(LONG_RUNS), quick_every=5))
 def test_state_machine_matches_the_reference_model_with_long_chains_of_waiters(seed):
     """Passing and deadlocks need many agents that hold one lock and wait for another."""
     comparison = Comparison(random.Random(seed).choice)

@@ -92,6 +92,7 @@ def test_node_with_the_cluster_id_only_in_its_log_can_be_elected():
 
 
 @pytest.mark.parametrize("options", [{}, {"compact_entries": 8}, {"version": BEFORE}], ids=["log", "snapshot", "no ID"])
+@pytest.mark.slow
 def test_node_with_another_clusters_data_is_not_elected_even_if_it_starts_first(options: dict[str, int]):
     old, cluster = older_cluster(**options), started()
     one, two, three = cluster.members.values()

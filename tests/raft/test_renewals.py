@@ -96,6 +96,7 @@ def test_non_urgent_session_keep_alive_is_delayed_for_batching():
     [(16, TTL_MS), (29.9, TTL_MS), (1, TTL_MS), (10, 2 * TTL_MS)],
     ids=["overdue", "nearly expired", "renewed a moment ago", "another TTL"],
 )
+@pytest.mark.slow
 def test_early_late_or_ttl_changing_lease_renewal_is_not_delayed_for_batching(after_s, ttl_ms):
     cluster = Cluster()
     token = hold(cluster)

@@ -77,6 +77,7 @@ def test_unready_pods_keep_running_and_can_be_reached() -> None:
     assert objects["Service"]["spec"]["publishNotReadyAddresses"]
 
 
+@pytest.mark.slow
 def test_a_container_is_healthy_while_its_node_can_serve(tmp_path: Path) -> None:
     port = free_port()
 

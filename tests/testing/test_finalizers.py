@@ -32,6 +32,7 @@ def test_held_lock_without_a_reference_logs_a_warning_before_it_expires(lockd_se
 
 
 @pytest.mark.parametrize("kind", HOLDERS)
+@pytest.mark.slow
 async def test_held_asyncio_lock_without_a_reference_logs_a_warning_before_it_expires(lockd_server, caplog, kind):
     async with lockd_server.async_client() as client:
         assert await HOLDERS[kind](client).acquire()

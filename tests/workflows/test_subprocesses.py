@@ -132,6 +132,7 @@ def test_job_subprocess_that_ends_its_own_helpers_with_kill_0_succeeds():
 
 @pytest.mark.parametrize("number", sorted(STOPPING), ids=lambda number: number.name)
 @pytest.mark.parametrize("target", ["supervisor", "group"])
+@pytest.mark.slow
 def test_job_subprocess_that_exits_with_0_after_a_stopping_signal_is_retried(tmp_path, number, target):
     """systemd signals the command together with its service, which may not have halted the job yet."""
     file, sent = tmp_path / "pid", list[int]()

@@ -134,6 +134,7 @@ def test_untrusted_peer_is_rejected_in_both_directions_and_the_reason_is_logged(
 
 @on_each_loop
 @pytest.mark.parametrize("stranger", STRANGERS)
+@pytest.mark.slow
 def test_tls_failure_is_not_reported_as_a_dead_process(loop, stranger, security, authority, foreign):
     async def scenario():
         addresses, limits = addresses_of(1, 2), LinkLimits(handshake_s=0.5)

@@ -283,6 +283,7 @@ def test_tls_data_arrives_intact_however_the_stream_is_split(security, cut, size
 
 @settings(max_examples=150, deadline=None)
 @given(second=st.booleans(), place=st.integers(0, 5000), flip=st.integers(1, 255))
+@pytest.mark.slow
 def test_a_handshake_that_was_tampered_with_authenticates_nobody(security, second, place, flip):
     """A byte of the first flights is changed. Either side fails with a plain reason, or waits for its deadline."""
     dialler, acceptor = layer(security, 1, server=False), layer(security, 2, server=True)

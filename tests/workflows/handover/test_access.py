@@ -111,6 +111,7 @@ def test_handover_fails_if_its_target_becomes_a_symlink_to_the_metadata_database
         ((OLD, ""), (CORE, NEW)),
     ],
 )
+@pytest.mark.slow
 def test_database_handover_drops_no_older_version_if_either_version_has_a_custom_target_name(site, first, second):
     hand_over(site, *first)
     hand_over(site, *second)

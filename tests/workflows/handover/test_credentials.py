@@ -28,6 +28,7 @@ def token_file(tmp_path: Path) -> str:
     return str(path)
 
 
+@pytest.mark.slow
 def test_handover_calls_remote_services_with_the_configured_ca_and_access_token(
     tmp_path: Path, token_file: str
 ) -> None:

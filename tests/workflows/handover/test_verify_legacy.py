@@ -33,6 +33,7 @@ def damage(database: Address) -> None:
 
 
 @pytest.mark.parametrize("step", ["copy", "metadata", "dispatch", "superseded", "events"])
+@pytest.mark.slow
 def test_handover_left_unfinished_by_an_older_lockd_completes_if_its_database_copy_is_intact(site, step):
     run = interrupted(site, site.source(3), step)
     site.work(run)

@@ -65,6 +65,7 @@ def test_ended_job_keeps_its_passwords_only_if_it_can_be_retried(local_jobs, kin
 
 
 @pytest.mark.parametrize("ending", ["succeeded", "deleted"])
+@pytest.mark.slow
 def test_passwords_are_erased_from_the_free_space_of_the_database(jobs, ending):
     eraser, chance = Eraser(jobs.database), random.Random(1)
     eraser.rewrite()

@@ -48,6 +48,7 @@ def test_mismatched_exposed_or_missing_tls_key_is_refused(tmp_path: Path) -> Non
         ListenSettings.of({"tls_cert": str(cert)}, 2180)
 
 
+@pytest.mark.slow
 def test_a_certificate_is_replaced_while_the_service_runs(tmp_path: Path) -> None:
     old, new = CertificateAuthority(tmp_path / "old"), CertificateAuthority(tmp_path / "new")
     cert, key = old.node(1)
