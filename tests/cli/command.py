@@ -16,7 +16,7 @@ from click.testing import CliRunner, Result
 import lockd
 import lockd_client
 from lockd.cli import main
-from lockd.supervision import child
+from lockd.supervision import child, kernel
 from tests.cli.stacks import MAIN, Stacks, who_has
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
@@ -51,6 +51,7 @@ def run(node: FakeNode | str | None, *arguments: str, env: Mapping[str, str] | N
     endpoint = node.endpoint if isinstance(node, FakeNode) else node or NOWHERE
     with patch.multiple(child, Watchdog=NoWatchdog, Witness=lambda _group: None):
         result = CliRunner(env={"LOCKD_ENDPOINTS": endpoint, **(env or {})}).invoke(main, arguments)
+    kernel._prctl(kernel._PR_SET_CHILD_SUBREAPER, 0)  # Undoes `lockd run`, so as not to adopt later tests' orphans.
     assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
     return result
 
