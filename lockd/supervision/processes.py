@@ -9,6 +9,7 @@ from typing import NamedTuple
 from lockd.escape import escaped
 
 _SHOWN_MAX = 60  # characters of a command line
+_SCANS_MAX = 3
 _STOPPED = "Tt"
 _DEAD = "ZXx"
 
@@ -64,7 +65,7 @@ def descendants(*, except_groups: Set[int] = frozenset()) -> list[Process]:
     The processes in `except_groups` are skipped, together with their descendants.
     """
     children = defaultdict(list)
-    for process in _possible_descendants():
+    for process in _scan_with_parents():
         children[process.parent].append(process)
     found: list[Process] = []
     parents = [os.getpid()]
@@ -111,6 +112,28 @@ def _all() -> Iterator[Process]:
 
 def _pids() -> list[int]:
     return [int(name) for name in os.listdir("/proc") if name.isdecimal()]
+
+
+def _scan_with_parents() -> list[Process]:
+    """Returns `_possible_descendants()`, and scans again if a parent vanished between its child's turn and its own.
+
+    The child has a new parent by then, and would otherwise be cut off from the tree. A child is read before its parent
+    if process IDs have wrapped around.
+    """
+    for _ in range(_SCANS_MAX):
+        found = list(_possible_descendants())
+        unread = {process.parent for process in found} - {process.pid for process in found} - {0}
+        if not any(map(_is_gone, unread)):
+            break
+    return found
+
+
+def _is_gone(pid: int) -> bool:
+    try:
+        os.getsid(pid)
+    except OSError as error:
+        return isinstance(error, ProcessLookupError)
+    return False
 
 
 def _possible_descendants() -> Iterator[Process]:

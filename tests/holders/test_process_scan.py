@@ -56,6 +56,29 @@ def test_scan_does_not_read_the_members_of_unrelated_sessions(start, monkeypatch
     assert call(str(member)) not in stat.call_args_list
 
 
+def test_scan_finds_a_process_whose_parent_exits_between_their_turns():
+    """A scan follows a signal to the command's group, and reads a child first if process IDs have wrapped around."""
+    program = """
+import os, subprocess
+from lockd.supervision import kernel, processes
+
+kernel.become_subreaper()
+parent = subprocess.Popen(["sh", "-c", "sleep 600 >&- & echo $!; wait"], stdout=subprocess.PIPE)
+child = int(parent.stdout.readline())
+
+def pids():
+    yield child
+    parent.kill()
+    parent.wait()
+    yield parent.pid
+
+processes._pids = pids
+print([process.pid for process in processes.descendants()] == [child])
+os.kill(child, 9)
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "True\n"
+
+
 def test_process_whose_main_thread_has_exited_counts_as_alive_while_another_thread_runs(start):
     program = """
 import ctypes, os, threading
