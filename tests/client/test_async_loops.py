@@ -391,6 +391,33 @@ def test_a_discarded_client_leaves_no_thread_or_connection(node: FakeNode) -> No
 
 
 @pytest.mark.slow
+def test_forked_child_can_use_an_async_client_that_another_thread_calls_during_the_fork(node: FakeNode) -> None:
+    out = run(
+        """
+        import os, threading, time
+
+        def call_in_a_thread():
+            calling.start()
+            time.sleep(0.3)
+
+        os.register_at_fork(before=call_in_a_thread)  # It is registered first, so it runs after the client's hooks.
+        import asyncio
+        from lockd_client import AsyncLockdClient
+        client = AsyncLockdClient()
+        asyncio.run(client.status())
+        calling = threading.Thread(target=lambda: asyncio.run(client.is_locked("a")))
+        if (child := os.fork()) == 0:
+            print(asyncio.run(client.is_locked("a")), flush=True)
+            os._exit(0)
+        assert os.waitpid(child, 0)[1] == 0
+        calling.join()
+        """,
+        node,
+    )
+    assert out == "False\n"
+
+
+@pytest.mark.slow
 def test_forked_child_can_use_an_async_client_and_a_lock_that_its_parent_has_used(node: FakeNode) -> None:
     out = run(
         """

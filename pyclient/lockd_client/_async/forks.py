@@ -28,6 +28,8 @@ class _Forks:
         self.in_use.add(connections)
         # When the last channel is freed, gRPC shuts down in a background thread, and a child forked then would hang.
         self._idle_channel = self._idle_channel or channels.make(grpc, endpoint, None)
+        # After the loop ends, a background thread connects, and would register the hooks too late for a fork then.
+        forks.register_hooks(self._idle_channel)
 
     def before(self) -> None:
         self._was_polling = self._idle_channel is not None and _is_polling()

@@ -117,13 +117,15 @@ class _Forks:
         self.members: weakref.WeakSet[Forkable] = weakref.WeakSet()
         self.unused: weakref.WeakSet[Forkable] = weakref.WeakSet()  # clients without a channel yet
         self._one = greenlets.threads().Lock()  # allows one fork at a time
+        self.registering = greenlets.threads().RLock()
         self._frozen: list[Forkable] = []
         self.problem = ""  # why gRPC does not work in this process
 
     def before(self) -> None:
         defer_signals.__enter__()
         self._one.acquire()
-        self._frozen = list(self.members)
+        with self.registering:
+            self._frozen = [*self.members, *self.unused]  # A background thread may be about to connect an unused one.
         for member in self._frozen:
             member.pause()
         end = time.monotonic() + FORK_S
@@ -145,7 +147,7 @@ class _Forks:
                 disable_grpc(_WITHOUT_HOOKS)
             elif os.environ.get("GRPC_ENABLE_FORK_SUPPORT", "").lower() in ("0", "false", "no"):
                 disable_grpc(_WITHOUT_SUPPORT)
-        self._one = greenlets.threads().Lock()
+        self._one, self.registering = greenlets.threads().RLock(), greenlets.threads().Lock()
         self._frozen = []
         self.unused.update(self.members)
         self.members.clear()
@@ -157,8 +159,6 @@ _FORKS = _Forks()
 if sys.version_info < (3, 12) and getattr(sys.modules.get("mod_wsgi"), "application_group", False):
     _FORKS.problem = _IN_SUBINTERPRETER
 process.after_fork(_FORKS.in_child)
-_registering = greenlets.threads().Lock()
-_is_registered = False
 _kept: list[object] = []
 
 
@@ -176,22 +176,27 @@ def check_usable() -> None:
 
 def begin(member: Forkable) -> None:
     """Registers a new client, so that a forked child does not reuse its request ids even if it has never connected."""
-    _FORKS.unused.add(member)
+    with _FORKS.registering:
+        _FORKS.unused.add(member)
 
 
 def join(member: Forkable, channel: object) -> None:
-    """Registers a client that has created a gRPC channel, so that it is quiesced before every fork.
+    """Notes that a client has created a gRPC channel, which a child can only survive if the fork hooks have run."""
+    with _FORKS.registering:
+        _FORKS.members.add(member)
+        _FORKS.unused.discard(member)
+    register_hooks(channel)
 
-    Call this after creating the channel. gRPC has by then registered its own fork handler, which stops its threads, and
+
+def register_hooks(channel: object) -> None:
+    """Makes every later fork quiesce the clients first.
+
+    Call this after creating a channel. gRPC has by then registered its own fork handler, which stops its threads, and
     the handler that was registered last runs first. The first channel is kept forever, open or closed: when the last
     channel is freed, gRPC shuts down in a background thread, and a child forked during that would hang.
     """
-    global _is_registered
-    with _registering:
-        _FORKS.members.add(member)
-        _FORKS.unused.discard(member)
-        if not _is_registered and hasattr(os, "register_at_fork"):
+    with _FORKS.registering:
+        if not _kept and hasattr(os, "register_at_fork"):
             os.register_at_fork(before=_FORKS.before, after_in_parent=_FORKS.in_parent)
             os.register_at_fork(after_in_parent=end_fork_hook)
-            _is_registered = True
             _kept.append(channel)
