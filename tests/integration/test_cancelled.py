@@ -75,6 +75,14 @@ def interrupt(number, frame):
         armed = False
         raise KeyboardInterrupt
 
+def interrupt_again(unraisable):
+    # Python discards an exception that is raised inside a finalizer. A user would press Ctrl-C again.
+    global armed
+    if unraisable.exc_type is not KeyboardInterrupt:
+        return sys.__unraisablehook__(unraisable)
+    armed = True
+    signal.setitimer(signal.ITIMER_REAL, 0.1)
+
 def run(client, name):
     global armed
     try:
@@ -89,6 +97,7 @@ def run(client, name):
         armed = False
 
 signal.signal(signal.SIGALRM, interrupt)
+sys.unraisablehook = interrupt_again
 endpoints = sys.argv[1].split(",")
 with LockdClient(endpoints=endpoints) as client, LockdClient(endpoints=endpoints) as another:
     with another.lock("held", ttl=30):
