@@ -147,7 +147,8 @@ class _Forks:
                 disable_grpc(_WITHOUT_HOOKS)
             elif os.environ.get("GRPC_ENABLE_FORK_SUPPORT", "").lower() in ("0", "false", "no"):
                 disable_grpc(_WITHOUT_SUPPORT)
-        self._one, self.registering = greenlets.threads().RLock(), greenlets.threads().Lock()
+        self._one = greenlets.threads().Lock()
+        self.registering = greenlets.threads().RLock()
         self._frozen = []
         self.unused.update(self.members)
         self.members.clear()
