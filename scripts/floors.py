@@ -65,6 +65,7 @@ FLOORS = {
         sample=(
             *("cli/test_certs.py", "daemon/test_systemd.py", "adapters/test_redis_lock.py", "fence/test_sql.py"),
             *("frameworks/test_django.py", "gateway/test_api.py", "gateway/test_metrics_spans.py"),
+            "server/test_watch.py",
         ),
     ),
     "workflows": Floor(

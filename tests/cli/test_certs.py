@@ -352,6 +352,7 @@ NODE = ("node", "--ca", ".", "--id", "1", "--host", "a")
         (forge.authority().cert, forge.authority().encrypted_key(), "its key is encrypted"),
         (forge.authority().cert, forge.node(forge.authority(), private=forge.ed25519_key()).key, "neither an EC nor"),
     ],
+    ids=["missing", "not PEM", "wrong key", "encrypted key", "unsupported key"],
 )
 def test_unusable_ca_issues_no_certificate(folder: Path, cert: bytes | None, key: bytes | None, message: str) -> None:
     for path, content in ((Path("ca.crt"), cert), (Path("ca.key"), key)):

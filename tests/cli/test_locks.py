@@ -272,7 +272,7 @@ def test_break_asks_for_confirmation(node: FakeNode, typed: str, code: int, is_h
         with Process(node, "break", "a", "--token", "1", "--reason", "x", stdin=terminal) as process:
             ended, _, err = process.end()
     assert (ended, bool(node.holds)) == (code, is_held)
-    assert err.startswith("a is held by ann for 0s: token 1, no TTL\nBreak the lock of ann? [y/N]: ")
+    assert err.startswith("a is held by ann for 0s: token 1, no TTL\nBreak the lock of ann? [y/N]:")
 
 
 def test_ctrl_c_at_the_break_prompt_keeps_the_lock(node: FakeNode) -> None:

@@ -205,7 +205,7 @@ def test_concatenated_pem_files_are_accepted(files: Files) -> None:
     assert files.write(codecs.BOM_UTF8 + other.cert + codecs.BOM_UTF8 + ROOT.cert, node.cert, node.key).read()
 
 
-@pytest.mark.parametrize("half", [b"-----BEGIN CERTIFICATE-----\n", ROOT.cert[:300]])
+@pytest.mark.parametrize("half", [b"-----BEGIN CERTIFICATE-----\n", ROOT.cert[:300]], ids=["header", "half"])
 def test_truncated_trailing_certificate_is_refused(files: Files, half: bytes) -> None:
     node = forge.node(ROOT)
     for place, name in enumerate(("ca.crt", "node.crt", "node.key")):

@@ -254,7 +254,7 @@ async def test_responses_and_errors_carry_the_leader_address():
     async with running() as node:
         call = node.locks.IsLocked(pb.IsLockedRequest(name="a"))
         await call
-        assert dict(await call.trailing_metadata())["lockd-leader"] == "127.0.0.1:2080"
+        assert (await call.trailing_metadata())["lockd-leader"] == "127.0.0.1:2080"
         refused = await refusal(node.lock(""))
         assert refused.trailers["lockd-leader"] == "127.0.0.1:2080"
 

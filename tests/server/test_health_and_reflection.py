@@ -32,10 +32,13 @@ async def test_every_service_reports_the_health_of_the_node():
         told.set_status(serving=serving)
         for name in ("", *SERVICES):
             assert (await told.Check(watched(name), CALLER)).status == status
-        assert set((await told.List(None, CALLER)).statuses) == {"", *SERVICES}
     with pytest.raises(Refused) as raised:
         await told.Check(watched("other"), CALLER)
     assert raised.value.reason is Reason.UNKNOWN_SERVICE
+
+
+async def test_health_list_names_every_service():
+    assert set((await Health(SERVICES, 10).List(None, CALLER)).statuses) == {"", *SERVICES}
 
 
 async def test_stalled_health_watcher_does_not_block_updates_to_others():

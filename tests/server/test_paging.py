@@ -14,7 +14,7 @@ from lockd.machine.tables import Link
 from lockd.server.services import paging, registry, tokens, translate
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.credentials import CI, ask, bearer, hashed
-from tests.support.node import Node, running
+from tests.support.node import Node, Refusal, running
 
 LARGE = {"note": "ü" * 30_000}
 BYTES_MAX = 2 * paging.BYTES_MAX + 100_000
@@ -102,7 +102,6 @@ async def test_permission_error_with_many_long_prefixes_reaches_the_client(lette
     async with running(auth=auth) as node:
         with pytest.raises(grpc.aio.AioRpcError) as refused:
             await node.locks.Lock(pb.LockRequest(name=letter * 100), metadata=bearer(CI))
-        trailers = dict(refused.value.trailing_metadata() or ())
-        assert (refused.value.code().name, trailers["lockd-reason"]) == ("PERMISSION_DENIED", "PERMISSION_DENIED")
+        assert (refused.value.code().name, Refusal(refused.value).reason) == ("PERMISSION_DENIED", "PERMISSION_DENIED")
         assert (refused.value.details() or "").startswith(f"'{letter * 100}' is outside the prefixes of ci: '00")
         assert await ask(node, CI, "Status")

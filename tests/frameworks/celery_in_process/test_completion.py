@@ -69,12 +69,13 @@ class Experiment:
 
     def run(self, kind, step, error):
         """Returns the steps that were completed, and the final state."""
-        sent = self.send(kind)
-        result, message = sent if kind == "chord" else (sent, *self.broker.take())
+        # Celery 5.3 can overlook a receiver that is connected after the task's first delivery.
         receivers = {name: lambda name=name, **_: self.step(name) for name in SIGNALS}
         for name, receiver in receivers.items():
             getattr(signals, name).connect(receiver)
         try:
+            sent = self.send(kind)
+            result, message = sent if kind == "chord" else (sent, *self.broker.take())
             self.deliver_with_fault(message, step, error)
             message.delivery_info["redelivered"] = True
             self.broker.deliver(message)
