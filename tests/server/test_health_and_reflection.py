@@ -37,8 +37,12 @@ async def test_every_service_reports_the_health_of_the_node():
     assert raised.value.reason is Reason.UNKNOWN_SERVICE
 
 
-async def test_health_list_names_every_service():
-    assert set((await Health(SERVICES, 10).List(None, CALLER)).statuses) == {"", *SERVICES}
+async def test_health_list_gives_the_status_of_every_service():
+    told = Health(SERVICES, 10)
+    for serving, status in ((False, STATUS.NOT_SERVING), (True, STATUS.SERVING)):
+        told.set_status(serving=serving)
+        listed = (await told.List(None, CALLER)).statuses
+        assert {name: each.status for name, each in listed.items()} == dict.fromkeys(("", *SERVICES), status)
 
 
 async def test_stalled_health_watcher_does_not_block_updates_to_others():
