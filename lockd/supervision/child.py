@@ -82,6 +82,7 @@ class Child:
         self._wants_terminal = not (_is_pipe(0) or _is_pipe(1))
         read_fd, self._write_fd = os.pipe()
         self._started_fd, closed_at_exec = os.pipe()
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())
 
         def run_child(parent: int) -> NoReturn:
             os.close(self._write_fd)
@@ -89,7 +90,7 @@ class Child:
                 signal.signal(signal.SIGCHLD, signal.SIG_IGN)
             for number, fd in enumerate(streams or ()):
                 os.dup2(fd, number)
-            _run_child(command, read_fd, closed_at_exec, parent)
+            _run_child(command, read_fd, closed_at_exec, parent, mask)
 
         self._watchdog = Watchdog(run_child, ends_daemons=ends_daemons)
         self.pid = self._watchdog.command_pid
@@ -125,7 +126,8 @@ class Child:
 
         Call `enforce()` first, so that the command never runs without a deadline.
         """
-        self.take_sightings()  # They did not reach the command.
+        if self._witness:
+            self._witness.forget()  # The signals so far did not reach the command.
         self.is_started = True
         if self._wants_terminal:
             self._give_terminal()
@@ -472,12 +474,16 @@ def _unpacked(text: bytes) -> list[str]:
 # ---- in the child
 
 
-def _run_child(command: list[str], read_fd: int, error_fd: int, parent: int) -> NoReturn:
-    """Runs in the forked child: waits for the environment on a pipe, and then executes the command."""
+def _run_child(command: list[str], read_fd: int, error_fd: int, parent: int, mask: Set[int]) -> NoReturn:
+    """Runs in the forked child: waits for the environment on a pipe, and then executes the command.
+
+    It begins with all signals blocked, and changes to `mask` once it has set up what they do.
+    """
     try:
         # A batch scheduler signals every process of a job, including this one while it waits for the lock.
         muted = [number for number in NOTIFYING if signal.signal(number, signal.SIG_IGN) is not signal.SIG_IGN]
         _detach(parent)
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         restore_locale()
         with open(read_fd, "rb") as pipe:
             parts = _unpacked(pipe.read(_ENVIRONMENT_MAX))

@@ -61,8 +61,8 @@ class Report(IntEnum):
 class Watchdog:
     """Starts a watchdog process, and talks to it. The watchdog forks a child that calls `run_child`.
 
-    `run_child` takes the process ID of its parent. With `ends_daemons`, processes in other sessions are killed too.
-    `pid` is the watchdog's, or 0 once it has been reaped.
+    `run_child` takes the process ID of its parent, and is called with all signals blocked. With `ends_daemons`,
+    processes in other sessions are killed too. `pid` is the watchdog's, or 0 once it has been reaped.
     """
 
     def __init__(self, run_child: Callable[[int], NoReturn], *, ends_daemons: bool) -> None:
@@ -73,7 +73,7 @@ class Watchdog:
         self.pid = os.fork()
         if self.pid == 0:
             try:
-                command = _start(run_child, mask)
+                command = _start(run_child)
                 os.write(reports, _REPORT.pack(Report.CHANGED, command, 0))
                 kernel.become_helper(f"watchdog {parent}", {reports, deadlines, *self._tripwire.fds})
                 _Guard(parent, command, reports, deadlines, ends_daemons).run()
@@ -135,14 +135,13 @@ class Watchdog:
 # ---- in the watchdog
 
 
-def _start(run_child: Callable[[int], NoReturn], mask: set[int | signal.Signals]) -> int:
-    """Forks the command's process in a group of its own, and returns its ID. `mask` is the signal mask that it gets."""
+def _start(run_child: Callable[[int], NoReturn]) -> int:
+    """Forks the command's process in a group of its own, and returns its ID."""
     os.setpgid(0, 0)
     kernel.become_subreaper()
     kernel.signal_when_parent_dies(signal.SIGCONT)  # This signal also wakes a watchdog that has been stopped.
     own, command = os.getpid(), os.fork()
     if command == 0:
-        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         run_child(own)
     with contextlib.suppress(OSError):  # The child has already done this, or has exited.
         os.setpgid(command, command)

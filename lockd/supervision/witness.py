@@ -15,8 +15,12 @@ from lockd.supervision import kernel
 STOPPING = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGXCPU})
 """Work that gets one of these signals has been told to stop."""
 
-_DISMISS = signal.SIGPROF
-"""This signal ends a witness that was taken out of the group. Pending signals with lower numbers arrive before it."""
+_FLUSH = signal.SIGPROF
+"""A witness reports this signal, or exits if it was taken out of the group.
+
+Pending signals with lower numbers arrive before it, so by then the witness has reported all the stopping signals.
+"""
+_FLUSH_WAIT_S = 1.0
 _SIGHTING = struct.Struct("i??")
 
 
@@ -51,17 +55,36 @@ class Witness:
 
     def sightings(self) -> list[Sighting]:
         """Returns the new sightings, without blocking."""
-        return [Sighting(*fields) for fields in _SIGHTING.iter_unpack(kernel.read_available(self._fd))]
+        return [each for each in self._read() if each.number != _FLUSH]
+
+    def forget(self) -> None:
+        """Discards the sightings of all signals that have been sent so far, even if the witness has not run since.
+
+        If it does not answer in time, they are reported later, so no signal that is sent afterwards is ever missed.
+        """
+        self._read()
+        if not self.pid:
+            return
+        os.kill(self.pid, _FLUSH)
+        os.kill(self.pid, signal.SIGCONT)
+        end = kernel.clock() + _FLUSH_WAIT_S
+        while (left := end - kernel.clock()) > 0 and kernel.is_readable(self._fd, left):
+            numbers = [each.number for each in self._read()]
+            if not numbers or _FLUSH in numbers:  # The pipe is readable but empty if the witness has died.
+                return
 
     def dismiss(self) -> list[Sighting]:
         """Ends the witness, and returns the last sightings, which include every signal that was sent before."""
         if self.pid:
             with contextlib.suppress(ProcessLookupError):  # It has been killed.
                 os.setpgid(self.pid, self.pid)
-            kernel.signal_until_exit(self.pid, _DISMISS)
+            kernel.signal_until_exit(self.pid, _FLUSH)
         self.pid, found = 0, self.sightings()
         os.close(self._fd)
         return found
+
+    def _read(self) -> list[Sighting]:
+        return [Sighting(*fields) for fields in _SIGHTING.iter_unpack(kernel.read_available(self._fd))]
 
 
 def _watch(parent: int, group: int, write_fd: int) -> None:
@@ -69,11 +92,10 @@ def _watch(parent: int, group: int, write_fd: int) -> None:
     kernel.become_helper(f"witness {parent}", {write_fd})
     os.set_blocking(write_fd, False)
     while os.getppid() == parent:
-        number, sender = kernel.wait_for_signal({*STOPPING, _DISMISS})
-        if number == _DISMISS:
-            if os.getpgrp() != group:
-                return
-        elif sender != parent:
+        number, sender = kernel.wait_for_signal({*STOPPING, _FLUSH})
+        if number == _FLUSH and os.getpgrp() != group:
+            return
+        if number == _FLUSH or sender != parent:
             is_from_outside = kernel.group_id(sender) not in (None, group)
             with contextlib.suppress(BlockingIOError):  # Thousands of sightings are waiting to be read.
                 os.write(write_fd, _SIGHTING.pack(number, sender == group, is_from_outside))

@@ -28,6 +28,10 @@ def is_done(client):
     return client.run_record("index", "v1").succeeded
 
 
+def witness_of(run):
+    return eventually(lambda: [each for each in run.children() if each.name().startswith("witness")])[0]
+
+
 SLOW_STOPS = [each if each == signal.SIGTERM else pytest.param(each, marks=pytest.mark.slow) for each in STOPPING]
 
 
@@ -76,14 +80,48 @@ def test_sighup_under_nohup_does_not_keep_a_run_from_being_recorded(sh, lockd_cl
 
 
 @pytest.mark.slow
-def test_signal_to_all_processes_during_the_wait_does_not_count_against_the_run(sh, lockd_client):
+@pytest.mark.linux
+@pytest.mark.parametrize("fate", [signal.SIGCONT, signal.SIGSTOP, signal.SIGKILL], ids=["runs", "lags", "is killed"])
+def test_signal_to_all_processes_during_the_wait_does_not_count_against_the_run(sh, lockd_client, fate):
+    """A stopped witness stands for one that a busy machine has not scheduled by the time that the command starts."""
     with lockd_client.lock("index"):
         process = sh.start(f"exec {ONCE} -- true")
         eventually(lambda: lockd_client.get("index").waiters)
-        for each in process.pid, *(child.pid for child in psutil.Process(process.pid).children(recursive=True)):
-            os.kill(each, signal.SIGXCPU)
-    assert finish(process)[0] == 0
+        run = psutil.Process(process.pid)
+        everyone, witness = [run, *run.children(recursive=True)], witness_of(run)
+        witness.send_signal(fate)
+        if fate == signal.SIGSTOP:
+            eventually(lambda: witness.status() == psutil.STATUS_STOPPED)
+        for each in everyone:
+            each.send_signal(signal.SIGXCPU)
+    assert finish(process) == (0, "", "")
     assert is_done(lockd_client)
+
+
+SIGNALS_NEW_PROCESSES = """
+import os, signal
+
+os.register_at_fork(after_in_child=lambda: os.kill(os.getpid(), signal.SIGXCPU))
+"""
+
+
+@pytest.mark.slow
+def test_signal_that_reaches_the_helpers_as_they_start_does_not_count_against_the_run(sh, lockd_client):
+    (sh.folder / "sitecustomize.py").write_text(SIGNALS_NEW_PROCESSES)
+    assert sh.run(f"ulimit -c 0; exec env PYTHONPATH=.:{FOLDERS} {ONCE} -- echo ran") == (0, "ran\n", "")
+    assert is_done(lockd_client)
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_signal_after_the_start_counts_although_the_witness_lags(sh, lockd_client):
+    process, pid = start(sh, TIDY)
+    witness = witness_of(psutil.Process(process.pid))
+    witness.suspend()
+    eventually(lambda: witness.status() == psutil.STATUS_STOPPED)
+    os.killpg(int(pid), signal.SIGTERM)
+    assert finish(process)[0] == 128 + signal.SIGTERM
+    assert not is_done(lockd_client)
 
 
 @pytest.mark.linux
