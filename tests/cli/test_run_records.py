@@ -21,17 +21,16 @@ UNTIL_INPUT_ENDS = ("--", "sh", "-c", "echo; cat")
 
 @pytest.fixture
 def lockd(lockd_server):
+    """Runs `lockd` in this process. A run that starts its command needs `sh`, since a fork beside a server can die."""
     return partial(run, lockd_server.endpoint)
 
 
-def test_run_once_skips_the_command_only_after_a_successful_attempt(lockd, capfd):
-    once = ("run", "index", "--once", "v1", "--owner", "ann")
-    assert lockd(*once, "--", "sh", "-c", "exit 3").exit_code == 3
-    results = [lockd(*once, *options, *SHOW) for options in ([], ["--no-wait"], ["--quiet"])]
-    assert [result.exit_code for result in results] == [0, 0, 0]
-    assert capfd.readouterr().out == "v1 2\n"
-    assert results[1].stderr.startswith("lockd: index (key v1) is already done: attempt 2 by ann succeeded at 20")
-    assert results[2].stderr == ""
+def test_run_once_skips_the_command_only_after_a_successful_attempt(lockd, sh):
+    once = "lockd run index --once v1 --owner ann"
+    assert sh.run(f"{once} -- sh -c 'exit 3'")[0] == 3
+    done, skipped, quiet = (sh.run(f"{once} {option} {shlex.join(SHOW)}") for option in ("", "--no-wait", "--quiet"))
+    assert (done, skipped[:2], quiet) == ((0, "v1 2\n", ""), (0, ""), (0, "", ""))
+    assert skipped[2].startswith("lockd: index (key v1) is already done: attempt 2 by ann succeeded at 20")
     assert re.search(r"^index +v1 +succeeded +2 .* ann ", lockd("runs", "list").stdout, re.MULTILINE)
     assert "v1: attempt 2 by ann succeeded at" in lockd("explain", "index").stdout
     (record,) = json.loads(lockd("runs", "list", "ind", "--json").stdout)["runs"]
@@ -39,15 +38,15 @@ def test_run_once_skips_the_command_only_after_a_successful_attempt(lockd, capfd
     assert record["expires_in"] == pytest.approx(30 * 86_400, abs=1)
 
 
-def test_run_once_with_no_attempts_left_exits_1_and_suggests_a_reset_command(lockd):
+def test_run_once_with_no_attempts_left_exits_1_and_suggests_a_reset_command(lockd, sh):
     once = ("run", "index", "--once=-v 1", "--attempts", "1", "--quiet", "-E", "0", "--")
-    lockd(*once, "false")
+    sh.run(f"lockd {shlex.join(once)} false")
     refused = lockd(*once, "true")
     assert refused.exit_code == 1
     assert "true was not run, because index (key -v 1) has no attempts left" in refused.stderr
     forget = shlex.split(refused.stderr.rpartition(": lockd ")[2])
     assert [lockd(*forget).exit_code for _ in range(2)] == [0, 1]
-    assert lockd(*once, "true").exit_code == 0
+    assert sh.run(f"lockd {shlex.join(once)} true")[0] == 0
 
 
 def test_run_once_job_in_progress_is_not_treated_as_done_and_cannot_be_reset(lockd, lockd_server, lockd_client):
@@ -69,8 +68,8 @@ def test_info_and_explain_show_the_run_once_keys_of_holders_and_waiters(lockd, l
     assert "bob, exclusive, key v2, waiting" in explanation
 
 
-def test_periodic_job_is_listed_until_it_is_retired(lockd):
-    assert lockd("run", "backup", "--every", "1w", "--timezone", "Asia/Tokyo", "--", "true").exit_code == 0
+def test_periodic_job_is_listed_until_it_is_retired(lockd, sh):
+    assert sh.run("lockd run backup --every 1w --timezone Asia/Tokyo -- true")[0] == 0
     assert re.search(r"^backup +7d +succeeded +1 +20", lockd("runs", "jobs").stdout, re.MULTILINE)
     assert [lockd("runs", "forget", "backup", *job).exit_code for job in ([], ["--job"], ["--job"])] == [64, 0, 1]
     assert json.loads(lockd("runs", "jobs", "--json").stdout) == {"jobs": []}
@@ -111,15 +110,15 @@ def test_quiet_scheduled_run_names_a_holder_that_has_blocked_a_whole_period(
         assert "the period 2024-01-01T00:01, which has ended\njob is held by ann for 2m" in lockd(*job).stderr
 
 
-def test_scheduled_run_warns_of_an_unknown_time_zone_even_if_quiet(lockd):
-    result = lockd("run", "job", "--cron", "@daily", "--quiet", "--", "true", env={"TZ": "Europe/Lundon"})
-    assert result.exit_code == 0
-    assert re.search(r"TZ is 'Europe/Lundon'.*: lockd runs forget job \S+T00:00$", result.stderr)
+def test_scheduled_run_warns_of_an_unknown_time_zone_even_if_quiet(sh):
+    code, _, stderr = sh.run("TZ=Europe/Lundon lockd run job --cron @daily --quiet -- true")
+    assert code == 0
+    assert re.search(r"TZ is 'Europe/Lundon'.*: lockd runs forget job \S+T00:00$", stderr)
 
 
-def test_exhausted_run_once_quota_refuses_only_new_keys(lockd):
+def test_exhausted_run_once_quota_refuses_only_new_keys(lockd, sh):
     assert lockd("quota", "set", "--prefix", "ci/", "--runs", "1").exit_code == 0
-    assert [lockd("run", "ci/a", "--once", key, "--", "true").exit_code for key in "aba"] == [0, 69, 0]
+    assert [sh.run(f"lockd run ci/a --once {key} -- true")[0] for key in "aba"] == [0, 69, 0]
     assert lockd("quota", "list").stdout.split() == ["PREFIX", "RUNS", "ci/", "1", "of", "1"]
 
 
@@ -205,9 +204,9 @@ def test_lockd_run_rejects_invalid_run_once_options_before_connecting(options, c
     assert message in result.stderr
 
 
-def test_runs_jobs_shows_the_schedule_the_state_and_the_next_run(lockd, lockd_server):
+def test_runs_jobs_shows_the_schedule_the_state_and_the_next_run(lockd, sh):
     for name, command in ("fails", "false"), ("works", "true"):
-        lockd("run", name, "--cron", "0 0 1 1 *", "--timezone", "UTC", "--", command)
+        sh.run(f"lockd run {name} --cron '0 0 1 1 *' --timezone UTC -- {command}")
     table = lockd("runs", "jobs").stdout
     assert re.search(r"^fails +0 0 1 1 \* UTC +failed +1 +never +20", table, re.MULTILINE)
     assert re.search(r"^works +0 0 1 1 \* UTC +succeeded +1 +20", table, re.MULTILINE)
