@@ -5,10 +5,11 @@ In CI (CI=true), a skipped test fails the run unless allowed_skips.txt names it.
 
 import asyncio
 import gc
+import logging
 import os
 import signal
 import tempfile
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -115,6 +116,19 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(tiers, "tiers")
     if os.environ.get("CI") == "true":
         config.pluginmanager.register(SkipGuard(), "skip-guard")
+
+
+@pytest.fixture(autouse=True)
+def restored_logging() -> Iterator[None]:
+    """Undoes a test's logging setup, such as that of `lockd serve`, which would change what later tests capture."""
+    root, audit = logging.getLogger(), logging.getLogger("lockd.audit")
+    handlers, levels = root.handlers[:], {logger: logger.level for logger in (root, audit)}
+    yield
+    root.handlers[:] = handlers
+    for logger, level in levels.items():
+        if logger.level != level:
+            logger.setLevel(level)
+    logging.captureWarnings(False)
 
 
 @pytest.fixture(scope="session")

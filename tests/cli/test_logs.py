@@ -4,7 +4,6 @@ import io
 import json
 import logging
 import warnings
-from collections.abc import Iterator
 
 import pytest
 import structlog
@@ -18,18 +17,6 @@ from lockd.access.errors import Reason, Refused
 class Terminal(io.StringIO):
     def isatty(self) -> bool:
         return True
-
-
-@pytest.fixture(autouse=True)
-def restored() -> Iterator[None]:
-    root = logging.getLogger()
-    before = (root.handlers[:], root.level)
-    yield
-    logging.captureWarnings(False)
-    structlog.reset_defaults()
-    root.handlers[:], _ = before
-    root.setLevel(before[1])
-    logging.getLogger(logs.AUDIT_LOGGER).setLevel(logging.NOTSET)
 
 
 def json_lines(stream: io.StringIO) -> list[dict[str, object]]:

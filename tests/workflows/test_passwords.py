@@ -90,14 +90,10 @@ def test_database_url_error_does_not_leak_a_query_string_password_that_contains_
 
 
 def test_passwords_in_library_logs_are_masked() -> None:
-    root, stream = logging.getLogger(), io.StringIO()
-    handlers, level, config = root.handlers[:], root.level, structlog.get_config()
+    stream, config = io.StringIO(), structlog.get_config()
     try:
         logs.configure("info", "json", stream, redact=mask_passwords)
         logging.getLogger("celery").error("no amqp://ann:Sesame@mq/", exc_info=OSError("at amqp://ann:Sesame@mq/"))
     finally:
-        root.handlers[:] = handlers
-        root.setLevel(level)
-        logging.captureWarnings(False)
         structlog.configure(**config)
     assert stream.getvalue().count("amqp://ann:***@mq/") == 2
