@@ -15,6 +15,7 @@ from tests.cli.command import FOLDERS, NOWHERE, run
 from tests.cli.completing import answered
 from tests.cli.stacks import MAIN
 from tests.client.fake_node import FakeNode
+from tests.support.eventually import TIMEOUT_S
 
 URI = "mysql://u@host:3306/db"
 
@@ -75,7 +76,8 @@ def test_bash_completion_script_completes_lock_names_and_fencing_tokens(
     held: FakeNode, tmp_path: Path, line: str, words: list[str], replies: list[str]
 ) -> None:
     lockd = tmp_path / "lockd"
-    lockd.write_text(f"#!/bin/sh\nexec {sys.executable} -c '{MAIN}'\n")
+    patient = f"from lockd.cli.completion import candidates; candidates.TIMEOUT_S = {TIMEOUT_S}; {MAIN}"
+    lockd.write_text(f"#!/bin/sh\nexec {sys.executable} -c '{patient}'\n")
     lockd.chmod(0o755)
     asked = """
         eval "$1"; COMP_LINE=$2 COMP_POINT=${#2} COMP_CWORD=$(($# - 4)) command=$3; shift 3; COMP_WORDS=("$@")

@@ -259,9 +259,9 @@ async def test_creating_an_access_token_fails_for_a_reused_secret_or_at_the_toke
             await create(node, "k" * 40)
 
 
-async def test_revoking_an_access_token_ends_its_request_and_watch_streams():
-    """The daemon checks for revoked tokens regularly. This test triggers the check itself."""
-
+async def test_revoking_an_access_token_ends_its_request_and_watch_streams(monkeypatch):
+    """The daemon checks for revoked tokens regularly. This test turns that off, and triggers the check itself."""
+    monkeypatch.setattr("lockd.daemon.node.Node._end_revoked_streams", lambda _self: None)
     async with running(auth=AUTH) as node:
         id = await create(node, "n" * 40)
         await ask(node, ADMIN, "Lock", name="a")
@@ -276,7 +276,7 @@ async def test_revoking_an_access_token_ends_its_request_and_watch_streams():
         await other.result()
         await ask(node, ADMIN, "RevokeToken", token_id=id)
         await stream.send(pb.Operation(id=2, is_locked=pb.IsLockedRequest(name="a")))
-        assert (await stream.result()).error.reason == "UNAUTHENTICATED", "at once, whoever looks when"
+        assert (await stream.result()).error.reason == "UNAUTHENTICATED", "it is refused even before the check"
         node.streams.end_revoked()
         node.watches.end_revoked()
         for talk in (stream, watch):
