@@ -102,7 +102,7 @@ def test_implicit_lock_sessions_close_once_the_client_and_its_locks_are_garbage_
 ) -> None:
     with LockdClient(port=node.port) as another:
         client = LockdClient(port=node.port)
-        transport = client._transport
+        transport, sessions = client._transport, weakref.ref(client._sessions)
         lock = client.lock("a", ttl=1.5, reentrant=True)
         lock.acquire()
         del client
@@ -111,7 +111,8 @@ def test_implicit_lock_sessions_close_once_the_client_and_its_locks_are_garbage_
         client_clock.advance_until(lambda: kept_alive(node) > before + 1)  # for the lock, which is still there
         lock.release()
         del lock
-        client_clock.advance_until(lambda: gc.collect() >= 0 and node.calls(lockd_pb2.CloseSessionRequest))
+        eventually(lambda: gc.collect() >= 0 and sessions() is None)  # Collecting at every step below is too slow.
+        client_clock.advance_until(lambda: node.calls(lockd_pb2.CloseSessionRequest))
         assert not another.is_locked("a")
         transport.close()
 
