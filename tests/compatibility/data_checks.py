@@ -16,9 +16,8 @@ def leases_go_on(wire: Wire, found: dict[str, Any]) -> None:
     """Asserts that the leases end no earlier than the released node reported, and that they can be renewed."""
     ends = deadlines(wire)
     assert {token: ends[token] >= end for token, end in found["deadlines"].items()} == dict.fromkeys(ends, True)
-    of_their_own = {
-        int(each["token"]) for each in found["state"]["holders"] if "ttl_ms" in each and "session_id" not in each
-    }
+    leased = [each for each in found["state"]["holders"] if "ttl_ms" in each]
+    of_their_own = {int(each["token"]) for each in leased if "session_id" not in each and "stopping" not in each}
     for token in of_their_own:
         assert wire.ask("Renew", token=token, ttl_ms=rich.HOURS_MS).outcome == pb.RENEWED
     for session in found["open_sessions"]:
@@ -146,3 +145,37 @@ def _periodic_jobs_go_on(wire: Wire, tokens: dict[str, int]) -> None:
     for token in (retry.token, held):
         assert wire.ask("Unlock", token=token, succeeded=True).run.succeeded
     assert jobs() == {"runs/backup": (retry.token, retry.token), "runs/report": (held, held)}
+
+
+def stops_go_on(wire: Wire, found: dict[str, Any]) -> None:
+    """Asserts that stored holders are still told to stop, and can confirm it, if the release had stops."""
+    if not (stops := found.get("stops")):
+        return
+
+    def outcome_of_break(hold: str) -> dict[str, Any]:
+        """Repeats the recorded request that told this hold to stop."""
+        requests = [each["request"] for each in found["repeated"] if "stop_ms" in each["request"]]
+        (request,) = [each for each in requests if int(each["token"]) == stops[hold]]
+        return rich.repeat(wire, "Unlock", request)
+
+    assert list(wire.ask("KeepAlive", session_id=stops["session"]).taken) == [stops["in_session"]]
+    assert wire.ask("Renew", token=stops["stopping"], ttl_ms=rich.HOURS_MS).outcome == pb.NOT_HELD
+    assert [outcome_of_break(hold).get("confirmed", False) for hold in ("confirmed", "unconfirmed")] == [True, False]
+    assert wire.ask("Unlock", token=stops["stopping"], request=rich.holders_request(wire, 6)).released
+    assert outcome_of_break("stopping")["confirmed"]
+    assert [holder.agent for holder in wire.ask("Get", name="stops/stopping").holders] == ["successor"]
+
+
+def schedules_go_on(wire: Wire, found: dict[str, Any]) -> None:
+    """Asserts that a stored job keeps its schedule and can undo an unused grant, if the release had schedules."""
+    if not (tokens := found.get("schedules")):
+        return
+    (job,) = wire.ask("ListPeriodicJobs", prefix="cron/").jobs
+    assert (job.schedule, job.failed, job.overdue) == (rich.SCHEDULE, True, False)
+    assert (job.due_unix_ms, job.overdue_unix_ms) == (rich.DUE_UNIX_MS, rich.DUE_UNIX_MS + rich.ALLOWANCE_MS)
+    assert (job.last_success.token, job.last_attempt.token) == (tokens["done"], tokens["retrying"])
+
+    assert wire.ask("Unlock", token=tokens["retrying"], unused=True).released
+    runs = {run.key: run for run in wire.ask("ListRuns", prefix="cron/").runs}
+    assert (runs["tuesday"].attempts, runs["tuesday"].token) == (1, tokens["failed"])
+    assert (runs["wednesday"].held, runs["wednesday"].schedule) == (True, rich.SCHEDULE)

@@ -15,7 +15,7 @@ RELEASES = Path(__file__).with_name("releases")
 
 CODE = ("lockd", "pyclient", "pyproject.toml")
 
-NEWEST = "fbe5396d"
+NEWEST = "f99b3903"
 """The commit of the latest recorded release."""
 
 SUPERSEDED = {"c82624f": "ba8620c"}

@@ -9,7 +9,7 @@ from typing import Any
 from google.protobuf.json_format import MessageToDict, ParseDict
 from google.protobuf.message import Message
 
-from lockd.machine.versions import HOLDERS, RUNS
+from lockd.machine.versions import HOLDERS, RUNS, SCHEDULES, STOPS
 from lockd_client.proto import lockd_pb2 as pb
 from tests.compatibility.wire import CALL_S, Wire, knows, plain
 from tests.support.eventually import eventually
@@ -24,6 +24,9 @@ DELAYED = "after/a break"
 BY_NAME = "as the Go lockd does"
 FREE = "never locked"
 DONE_KEY = "sha256:9f86 für 東京"
+SCHEDULE = "30 2 * * 1-5"
+DUE_UNIX_MS = 4_102_444_800_000
+ALLOWANCE_MS = 3_600_000
 SECRET, REVOKED = ("lockd_" + 3 * word for word in ("a-stored-token", "a-revoked-token"))
 """The secrets of two access tokens that are created if the cluster uses tokens. The second is then revoked."""
 
@@ -115,6 +118,10 @@ def fill(wire: Wire) -> dict[str, Any]:
         features["in_use"] = _fill_holds_in_use(filling)
     if version >= RUNS:
         features["runs"] = _fill_runs(filling)
+    if version >= STOPS:
+        features["stops"] = _fill_stops(filling)
+    if version >= SCHEDULES:
+        features["schedules"] = _fill_schedules(filling)
     return features | {
         "open_sessions": [first, second],
         "repeated": [
@@ -208,6 +215,58 @@ def _fill_runs(filling: Filling) -> dict[str, int]:
     assert filling.ask("ForgetRun", name="runs/retired", job=True).forgotten
     assert filling.ask("Lock", name="runs/index", mode=pb.ONCE, key=DONE_KEY).outcome == pb.DONE
     filling.ask("SetQuota", prefix="runs/", runs=20)
+    return tokens
+
+
+def holders_request(wire: Wire, sequence: int) -> pb.RequestId:
+    """Returns a request ID of the client that has the holds under stops/. Only that client can confirm a stop."""
+    until = wire.ask("Status").clock_ms + NOT_AFTER_MS
+    return pb.RequestId(client=b"a holder's bytes", sequence=sequence, not_after_ms=until)
+
+
+def _fill_stops(filling: Filling) -> dict[str, int]:
+    """Creates the stops of machine version 9, and returns the fencing tokens of their holds and the ID of a session."""
+    wire = filling.wire
+    session = filling.ask("OpenSession", ttl_ms=HOURS_MS, owner="workers").session_id
+
+    def lock_and_stop(name: str, sequence: int, **fields: Any) -> int:
+        token = wire.ask("Lock", name=name, in_use=True, request=holders_request(wire, sequence), **fields).token
+        answer = filling.ask("Unlock", token=token, force=True, stop_ms=HOURS_MS, reason="deploy", owner="bob")
+        assert answer.outcome == pb.STOPPING, answer
+        return int(token)
+
+    tokens = {
+        "stopping": lock_and_stop("stops/stopping", 1, ttl_ms=HOURS_MS),
+        "in_session": lock_and_stop("stops/in a session", 2, session_id=session, agent="worker"),
+        "confirmed": lock_and_stop("stops/confirmed", 3, ttl_ms=HOURS_MS),
+        "unconfirmed": lock_and_stop("stops/unconfirmed", 4, ttl_ms=HOURS_MS),
+    }
+    assert wire.ask("Unlock", token=tokens["confirmed"], request=holders_request(wire, 5)).released
+    assert wire.ask("Unlock", token=tokens["unconfirmed"], force=True, reason="now").released
+    filling.wait("stops/stopping", session_id=session, agent="successor")
+    return tokens | {"session": session}
+
+
+def _fill_schedules(filling: Filling) -> dict[str, int]:
+    """Creates the scheduled jobs and the finished hold of machine version 9, and returns their fencing tokens."""
+    session = filling.ask("OpenSession", ttl_ms=HOURS_MS, owner="schedulers").session_id
+    due: dict[str, Any] = {"due_in_ms": DAY_MS, "due_unix_ms": DUE_UNIX_MS, "allowance_ms": ALLOWANCE_MS}
+    scheduled: dict[str, Any] = {"mode": pb.ONCE, "schedule": SCHEDULE, "in_use": True, **due}
+
+    def begin(key: str) -> int:
+        answer = filling.ask("Lock", name="cron/export", key=key, ttl_ms=HOURS_MS, **scheduled)
+        assert answer.acquired, answer
+        return int(answer.token)
+
+    tokens = {"done": begin("monday")}
+    assert filling.ask("Unlock", token=tokens["done"], succeeded=True).released
+    tokens["failed"] = begin("tuesday")
+    assert filling.ask("Unlock", token=tokens["failed"]).released
+    tokens["retrying"] = begin("tuesday")
+    filling.wait("cron/export", key="wednesday", session_id=session, agent="next", **scheduled)
+
+    tokens["finished"] = filling.lock("cron/finished", ttl_ms=HOURS_MS, in_use=True)
+    assert filling.wire.ask("Renew", token=tokens["finished"], finished=True).outcome == pb.RENEWED
     return tokens
 
 

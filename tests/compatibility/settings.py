@@ -21,7 +21,7 @@ from click.testing import CliRunner
 from lockd.cli import main
 from lockd.config import Flags, load
 
-LEFT_OUT = ("warnings", "peer_secret", "sha256")
+LEFT_OUT = ("warnings", "peer_secret", "next_peer_secret", "sha256")
 """The fields that are not compared, because they are messages or are generated anew on each run."""
 
 MEMORY_BYTES = 25_276_125_184

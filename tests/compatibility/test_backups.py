@@ -15,6 +15,8 @@ from tests.compatibility.data_checks import (
     queues_move_on,
     requests_still_act_once,
     runs_go_on,
+    schedules_go_on,
+    stops_go_on,
     tokens_rise,
 )
 from tests.compatibility.wire import everything
@@ -43,6 +45,8 @@ def test_backup_from_a_release_is_restored_completely(name: str, tmp_path: Path)
             modes_still_work(wire, found)
             holds_stay_in_use(wire, found)
             runs_go_on(wire, found)
+            stops_go_on(wire, found)
+            schedules_go_on(wire, found)
         with wire_to(cluster, leader, rich.SECRET) as wire:
             assert wire.ask("Lock", name="stored/x").acquired
             if "modes" in found:  # This access token is the ticket's heir.

@@ -18,6 +18,8 @@ from tests.compatibility.data_checks import (
     queues_move_on,
     requests_still_act_once,
     runs_go_on,
+    schedules_go_on,
+    stops_go_on,
     tokens_rise,
 )
 from tests.compatibility.released import NEWEST, RELEASES, stored_releases
@@ -49,6 +51,8 @@ def test_data_directories_from_a_release_open_with_all_their_state(commit: str, 
             modes_still_work(wire, found)
             holds_stay_in_use(wire, found)
             runs_go_on(wire, found)
+            stops_go_on(wire, found)
+            schedules_go_on(wire, found)
             ids_are_not_used_again(wire, found)
         if "tokens" in found["state"]:
             with wire_to(cluster, leader, rich.SECRET) as wire:
@@ -80,7 +84,7 @@ def test_recordings_of_the_newest_release_contain_every_optional_kind_of_state()
     """The checks skip the state that a recording lacks, so they would pass if it had been left out by mistake."""
     backup = json.loads((BACKUPS / f"{NEWEST}.json").read_text())
     for found in (backup, *(Kept(NEWEST, kind).found() for kind in KINDS)):
-        assert found.keys() >= {"modes", "in_use", "runs"}
+        assert found.keys() >= {"modes", "in_use", "runs", "stops", "schedules"}
         assert all(found["state"][listing] for listing in ("sizes", "quotas", "runs", "jobs"))
         assert any(run.get("held") for run in found["state"]["runs"])
 

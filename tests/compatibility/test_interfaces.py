@@ -163,5 +163,6 @@ def test_config_compatibility_fixture_gives_every_setting_a_non_default_value(co
     """Every setting must differ from its default in all.yml, or a change of its meaning would go unnoticed."""
     kept = json.loads((RELEASES / commit / "settings.json").read_text())
     same = {place for place, value in kept["least.yml"].items() if kept["all.yml"].get(place) == value}
-    missing = same - {"me.id", "nodes[0].id", "persistence", "http_is_default"}  # the first node, and what no file says
+    in_no_file = {"persistence", "http_is_default", "max_machine_version"}
+    missing = same - in_no_file - {"me.id", "nodes[0].id"}  # The first node's ID is 1 in both files.
     assert missing == set(), f"set these in programs/{commit}_settings/all.yml, and record the release again"

@@ -11,7 +11,13 @@ import pytest
 from lockd.machine.constants import VERSION
 from tests.compatibility import rich
 from tests.compatibility.data import cluster_for, wire_to
-from tests.compatibility.data_checks import holds_stay_in_use, requests_still_act_once, runs_go_on
+from tests.compatibility.data_checks import (
+    holds_stay_in_use,
+    requests_still_act_once,
+    runs_go_on,
+    schedules_go_on,
+    stops_go_on,
+)
 from tests.compatibility.released import as_released, distinct_releases
 from tests.compatibility.wire import everything
 from tests.support.cluster import Cluster
@@ -91,3 +97,5 @@ def test_rolling_upgrade_and_downgrade_keep_locks_and_request_records(
             requests_still_act_once(wire, found)
             holds_stay_in_use(wire, found)
             runs_go_on(wire, found)
+            stops_go_on(wire, found)
+            schedules_go_on(wire, found)

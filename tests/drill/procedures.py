@@ -10,7 +10,7 @@ from tests.drill.hosts import Hosts
 from tests.integration.damage import add_stray_record
 from tests.support.eventually import eventually
 
-OLD_VERSION = 8
+OLD_VERSION = 9
 """The machine version of the previous release."""
 
 OLD_SECRET, NEW_SECRET = "pki/peer.secret", "pki/peer-2.secret"

@@ -66,9 +66,6 @@ def released_package() -> Path:
     if not package.exists():
         with tempfile.TemporaryDirectory(prefix="lockd-release-") as folder:
             script = unpack(NEWEST, Path(folder)) / "scripts" / "build_deb"
-            # The script of version 0.8.1 fails on its manual pages, so they are written in today's way.
-            writer = f'commands / "python", {str(ROOT / "scripts" / "man_pages.py")!r}'
-            script.write_text(script.read_text().replace('commands / "click-man", "lockd", "--target"', writer))
             subprocess.run([sys.executable, script], check=True)
             (made,) = Path(folder, "dist").glob("lockd_*.deb")
             shutil.move(made, package)
