@@ -62,12 +62,15 @@ class Refusals:
         """Counts one refusal, and logs it if access was denied. `peer` is the caller's address and port in gRPC's
         format.
         """
-        cause, minute = refused.limit or refused.reason.name, monotonic() // 60
-        if not self._minutes or self._minutes[-1][0] != minute:
-            self._minutes.append((minute, Counter()))
-        self.counts[cause] += 1
-        self._minutes[-1][1][cause] += 1
+        self.count(refused.limit or refused.reason.name)
         if refused.reason in _DENIED:
             host = peer.rpartition(":")[0]
             fields = {"reason": refused.reason.name, "identity": identity, "peer": host}
             self._log.warning("access denied", detail=str(refused), **fields)
+
+    def count(self, cause: str) -> None:
+        minute = monotonic() // 60
+        if not self._minutes or self._minutes[-1][0] != minute:
+            self._minutes.append((minute, Counter()))
+        self.counts[cause] += 1
+        self._minutes[-1][1][cause] += 1

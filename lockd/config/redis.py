@@ -16,7 +16,7 @@ def redis_section(reader: Reader, content: object) -> RedisSettings:
     section = reader.mapping({} if content is None else content, "redis", _FIELDS)
     names = reader.strings(section, "master_names", "a list of names, as in [mymaster]", "redis.")
     return RedisSettings(
-        allow_unchecked_writes=reader.boolean(section, "allow_unchecked_writes", "redis."),
+        allow_unchecked_writes=reader.boolean(section, "allow_unchecked_writes", "redis.", default=True),
         master_names=names or RedisSettings().master_names,
         scripts=_scripts(reader, {} if section.get("scripts") is None else section["scripts"]),
     )

@@ -215,7 +215,7 @@ RedisOperation = Literal[
 class RedisSettings:
     """Holds the `redis` section of cluster.yml, which applies to the nodes that have a `redis_port`."""
 
-    allow_unchecked_writes: bool = False
+    allow_unchecked_writes: bool = True
     """Whether clients may use DEL, SET XX and EXPIRE, which do not compare the lock's value."""
     master_names: tuple[str, ...] = ("mymaster", "lockd")
     """The names that SENTINEL MASTERS lists."""

@@ -102,7 +102,7 @@ class Services:
             writes=self._writes,
             disk=self.disk,
         )
-        diagnosis = DiagnosisService(cluster)
+        self._diagnosis = diagnosis = DiagnosisService(cluster)
         replica.monitor.own_health, replica.monitor.note_health = diagnosis.own_health, diagnosis.note_health
         self.streams = Streams(self.admission, cluster, refusals, shared, calls)
         replica.event_buffer.notify = self.streams.notices.deliver
@@ -171,7 +171,14 @@ class Services:
         """Creates the commands of the Redis port, with the authentication, limits and metrics of the other ports."""
         shared = self.http_context
         return Commands(
-            config, self.admission, shared.authentication, shared.refusals, shared.limits, shared.calls, clock
+            config,
+            self.admission,
+            shared.authentication,
+            shared.refusals,
+            shared.limits,
+            shared.calls,
+            clock,
+            self._diagnosis.serving_peers,
         )
 
     def _publish(self, events: Sequence[Event], revision: int) -> None:

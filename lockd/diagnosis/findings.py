@@ -19,6 +19,7 @@ from lockd.diagnosis.health import (
     waiting_nodes,
     why_no_leader,
 )
+from lockd.diagnosis.redis import refused_commands
 from lockd.escape import escaped
 from lockd.machine.versions import LIMIT_VARIABLE, VERSIONS
 from lockd.raft.safeguards.problems import REPAIR, UNDECIDED, ProblemKind, name_nodes
@@ -82,6 +83,7 @@ def diagnose(
     yield from disks(statuses, suggest)
     yield from limits(statuses, suggest)
     yield from quotas(statuses, suggest)
+    yield from (Finding("redis", what, do) for what, do in refused_commands(statuses))
     yield from clocks(answers)
     for line in expiring(answers, file):
         what, _, do = line.partition(". ")

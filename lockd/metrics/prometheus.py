@@ -15,7 +15,7 @@ from prometheus_client.registry import Collector, CollectorRegistry
 from lockd import __version__, logs
 from lockd.access.audit import Refusals
 from lockd.access.authorization import AccessPolicy
-from lockd.access.errors import Reason
+from lockd.access.redis_refusals import Cause
 from lockd.machine.apply import VERSION
 from lockd.machine.state import State
 from lockd.metrics import modes, runs
@@ -171,7 +171,7 @@ class NodeCollector(Collector):
             "method",
             sources.calls.durations,
         )
-        limits = {name: count for name, count in sources.refusals.counts.items() if name not in Reason.__members__}
+        limits = {name: count for name, count in sources.refusals.counts.items() if not name.isupper()}
         yield counter(
             "lockd_limit_refusals",
             "Calls that this node refused because of a limit, by the limit's name in cluster.yml.",
@@ -187,6 +187,12 @@ class NodeCollector(Collector):
         yield streams
         if sources.redis_connections:
             yield Gauge("lockd_redis_connections", "Connections to the Redis port.", sources.redis_connections())
+            yield counter(
+                "lockd_redis_refusals",
+                "Commands that the Redis port refused, by cause.",
+                ("cause",),
+                (((cause.name.lower(),), sources.refusals.counts[cause.counter]) for cause in Cause),
+            )
 
     def _totals(self) -> Iterator[Metric]:
         for name, help, value in _LOCKS:

@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from itertools import takewhile
 from typing import cast
 
 from lockd.access.limits.scheduler import RENEWALS
@@ -78,6 +79,7 @@ class Connection(asyncio.BufferedProtocol):
             address=address(*_host_and_port(transport.get_extra_info("peername"))),
             local_address=_host_and_port(transport.get_extra_info("sockname")),
             is_connected=self._is_connected,
+            wait_for_turn=self._wait_for_turn,
             certificate=certificate_of(peer_cert) if peer_cert else None,
         )
         self._socket: socket.socket = transport.get_extra_info("socket")
@@ -148,6 +150,13 @@ class Connection(asyncio.BufferedProtocol):
         if not self._is_lost:
             self._transport.abort()
 
+    def push(self, messages: Reply) -> None:
+        """Sends messages that answer no command. A client that is not reading is disconnected, and then asks again."""
+        if self._unsent or len(self._slots) >= PIPELINE_MAX:
+            self.abort()
+        else:
+            self._reply(messages)
+
     def cancel_commands(self) -> None:
         for task in (self.task, *self._jobs):
             task.cancel()
@@ -178,6 +187,15 @@ class Connection(asyncio.BufferedProtocol):
         hangups = select.poll()
         hangups.register(self._socket.fileno(), _HANGUP)
         return not hangups.poll(0)
+
+    async def _wait_for_turn(self) -> None:
+        current = asyncio.current_task()
+        assert current is not None
+        if any(self._latest[lock] is not current for lock in self._jobs[current].names):
+            return  # The client has gone on to use the lock without the reply, and waiting would stall its pipeline.
+        earlier = takewhile(lambda task: task is not current, self._jobs)
+        if unfinished := [task for task in earlier if not task.done()]:
+            await asyncio.wait(unfinished)
 
     async def _wait(self) -> None:
         self._changed.clear()
@@ -252,7 +270,7 @@ class Connection(asyncio.BufferedProtocol):
             if self._latest.get(lock) is task:
                 del self._latest[lock]
         if slot.data is None:
-            slot.data = encode(RedisError(DISCONNECTED), slot.protocol)
+            slot.data = encode(RedisError(DISCONNECTED, "UNCERTAIN"), slot.protocol)
             self._flush()
 
     def _reply(self, reply: Reply) -> None:

@@ -1,10 +1,11 @@
 """Defines the errors that Redis clients receive."""
 
 from lockd.access.errors import Reason, Refused
+from lockd.access.redis_refusals import Cause
 
 SHOWN_BYTES = 64
 
-PURPOSE = "this is lockd, which serves only locks on this port: SET with NX, and the scripts of known lock libraries"
+PURPOSE = "this is lockd, which serves only locks on this port"
 
 DISCONNECTED = "the client has closed the connection"
 
@@ -12,21 +13,40 @@ _CODES = {
     Reason.UNAUTHENTICATED: "NOAUTH",
     Reason.PERMISSION_DENIED: "NOPERM",
     Reason.LIMIT_REACHED: "TRYAGAIN",
+    Reason.QUOTA_REACHED: "TRYAGAIN",
     Reason.BUSY: "TRYAGAIN",
+    Reason.NO_ANSWER: "TRYAGAIN",
+    Reason.INTERNAL: "UNCERTAIN",
     Reason.NO_LEADER: "READONLY",
     Reason.STOPPING: "READONLY",
 }
-"""Clients act on the first word of an error. READONLY makes them ask Sentinel for another master."""
+"""Clients act on the first word of an error. READONLY makes them ask Sentinel for another master.
+
+No lock command fails with ERR, because phpredis turns that into `false`, which also means that a lock is taken.
+"""
+
+_CAUSES = {
+    Reason.INVALID_ARGUMENT: Cause.INVALID,
+    Reason.UNAUTHENTICATED: Cause.DENIED,
+    Reason.PERMISSION_DENIED: Cause.DENIED,
+    Reason.BUSY: Cause.DELAYED,
+    Reason.CANCELLED: Cause.DELAYED,
+}
+"""The other reasons are limits and failures of the cluster, which have checks and alerts of their own."""
 
 NODE_FAILURES = (Reason.NO_LEADER, Reason.STOPPING, Reason.NO_ANSWER, Reason.OUTCOME_UNKNOWN)
 """After these errors the connection is closed, so that the client looks for a node that works."""
 
 
 class RedisError(Exception):
-    """A command fails with this error. `code` is the first word of the reply."""
+    """A command fails with this error. `code` is the first word of the reply.
 
-    def __init__(self, message: str, code: str = "ERR") -> None:
+    `cause` is what operators are told. It is None if the error is harmless, or reaches them in another way.
+    """
+
+    def __init__(self, message: str, code: str = "REFUSED", cause: Cause | None = Cause.INVALID) -> None:
         super().__init__(f"{code} {message}")
+        self.message, self.code, self.cause = message, code, cause
 
 
 class ProtocolError(RedisError):
@@ -39,13 +59,15 @@ class ProtocolError(RedisError):
 def from_refusal(refused: Refused) -> RedisError:
     """Converts the reason why lockd refused a command into a Redis error."""
     if refused.reason is Reason.OUTCOME_UNKNOWN:
-        return RedisError("the cluster did not answer in time, so the outcome is unknown; do not rely on the lock")
-    return RedisError(str(refused), _CODES.get(refused.reason, "ERR"))
+        message = "the cluster did not answer in time, so the outcome is unknown; do not rely on the lock"
+        return RedisError(message, "UNCERTAIN", None)
+    cause = Cause.LONG_TTL if refused.limit == "ttl_max_ms" else _CAUSES.get(refused.reason)
+    return RedisError(str(refused), _CODES.get(refused.reason, "REFUSED"), cause)
 
 
 def unsupported(what: str) -> RedisError:
     """Builds the error for a command or an option that the port does not serve."""
-    return RedisError(f"{what} is not supported; {PURPOSE}")
+    return RedisError(f"{what} is not supported; {PURPOSE}", cause=Cause.UNSUPPORTED)
 
 
 def shown(argument: bytes) -> str:

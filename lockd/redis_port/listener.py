@@ -9,6 +9,7 @@ from collections.abc import Callable
 from lockd.config import address
 from lockd.gateway.acceptor import Acceptor
 from lockd.gateway.listener import Pem, ReloadableTls, bind
+from lockd.redis_port import availability
 from lockd.redis_port.commands import Commands
 from lockd.redis_port.connection import STALL_S, Connection
 
@@ -42,6 +43,7 @@ class RedisListener:
         self._ids = itertools.count(1)
         self._acceptor: Acceptor | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._leader_timer: asyncio.TimerHandle | None = None
         self._evictable: deque[Connection] = deque()
         """The connections that could be replaced at the last check, in the order in which they would be."""
         self.connections: set[Connection] = set()
@@ -72,6 +74,7 @@ class RedisListener:
         self.commands.arrivals.start()
         self.port = sock.getsockname()[1]
         self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._check_periodically)
+        self._watch_cluster()
 
     def _create_connection(self, release: Callable[[], None]) -> Connection:
         def on_closed() -> None:
@@ -85,11 +88,27 @@ class RedisListener:
         self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._check_periodically)
         self.check()
 
+    def _watch_cluster(self) -> None:
+        """Sends the clients away if this node has lost its leader, and invites those of a peer that has failed."""
+        self._leader_timer = asyncio.get_running_loop().call_later(availability.CHECK_S, self._watch_cluster)
+        commands = self.commands
+        if commands.availability.check():
+            for connection in self.connections:
+                connection.abort()
+        elif commands.availability.is_serving():
+            for node in commands.sentinel.newly_failed():
+                for connection in self.connections:
+                    if connection.session.subscriptions:
+                        connection.push(commands.sentinel.failover_events(connection.session, node))
+
     def check(self) -> None:
         """Counts one second for each connection, and closes those that have stalled or whose token was revoked."""
         is_valid: dict[str, bool] = {}
+        is_down = self.commands.availability.is_down
         for connection in self.connections:
             connection.check()
+            if is_down and connection.is_idle and connection.idle_s > 1:
+                connection.end()
             if caller := connection.session.caller:
                 if caller.credential not in is_valid:
                     is_valid[caller.credential] = self.commands.policy.is_valid(caller.credential)
@@ -129,8 +148,9 @@ class RedisListener:
         """Closes the port and all connections, without waiting for their commands."""
         await self.drain()
         self.commands.arrivals.stop()
-        if self._timer:
-            self._timer.cancel()
+        for timer in self._timer, self._leader_timer:
+            if timer:
+                timer.cancel()
         connections = list(self.connections)
         for connection in connections:
             connection.abort()

@@ -5,18 +5,17 @@ import re
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-import structlog
-
-from lockd.config import RedisSettings
+from lockd.access.redis_refusals import Cause
+from lockd.config import RedisOperation, RedisSettings
 from lockd.machine.constants import NAMES_PER_REQUEST_MAX
-from lockd.rate_limited_log import RateLimitedLog
 from lockd.redis_port.errors import PURPOSE, RedisError, shown, unsupported
 from lockd.redis_port.locks import Locks, Target
+from lockd.redis_port.lua import NotRecognised
+from lockd.redis_port.own_scripts import LearnedScripts, ScriptCall
+from lockd.redis_port.recognition import Form
 from lockd.redis_port.resp import OK, Reply, integer
 from lockd.redis_port.scripts import DIGESTS, OPERATIONS, Call, positive_ttl
 from lockd.redis_port.session import Job, Session
-
-log = structlog.get_logger("lockd.redis")
 
 _DIGEST = re.compile(r"[0-9a-f]{40}")
 _MILLISECONDS = {b"EX": 1000, b"PX": 1}
@@ -27,7 +26,7 @@ class LockCommands:
 
     def __init__(self, locks: Locks, settings: Callable[[], RedisSettings]) -> None:
         self._locks, self._settings = locks, settings
-        self._log = RateLimitedLog(log)
+        self._learned = LearnedScripts()
 
     def _target(self, session: Session, keys: list[bytes]) -> Target:
         if len(keys) > NAMES_PER_REQUEST_MAX:
@@ -98,50 +97,58 @@ class LockCommands:
         if not self._settings().allow_unchecked_writes:
             raise RedisError(
                 f"{command} does not compare the lock's value, so a late holder could end its successor's lock. "
-                "lockd refuses it unless cluster.yml sets redis.allow_unchecked_writes"
+                "lockd refuses it because cluster.yml sets redis.allow_unchecked_writes to false",
+                cause=Cause.UNCHECKED_WRITE,
             )
 
     # -- scripts
 
     def eval(self, session: Session, arguments: list[bytes]) -> Job:
-        return self._script(session, self._known_digest(session, arguments[0]), arguments[1:])
+        return self._script(session, self._load(_digest(arguments[0]), arguments[0]), arguments[1:])
 
     def evalsha(self, session: Session, arguments: list[bytes]) -> Job:
         digest = arguments[0].decode("latin-1").lower()
-        if not self._is_known(digest):
-            if _DIGEST.fullmatch(digest):
-                self._log_unknown(session, digest)
-            raise RedisError(f"No matching script: {shown(arguments[0])}; {PURPOSE}", "NOSCRIPT")
-        return self._script(session, digest, arguments[1:])
+        if (script := self._known(digest)) is None:
+            is_lasting = _DIGEST.fullmatch(digest) and self._learned.note_miss(digest)
+            message = f"No matching script: {shown(arguments[0])}. Please use EVAL; {PURPOSE}"
+            raise RedisError(message, "NOSCRIPT", Cause.UNKNOWN_SCRIPT if is_lasting else None)
+        return self._script(session, script, arguments[1:])
 
-    def script(self, session: Session, arguments: list[bytes]) -> Reply:
+    def script(self, _session: Session, arguments: list[bytes]) -> Reply:
         match [arguments[0].upper(), *arguments[1:]]:
             case [b"LOAD", text]:
-                return self._known_digest(session, text)
+                digest = _digest(text)
+                self._load(digest, text)
+                return digest
             case [b"EXISTS", *digests] if digests:
-                return [int(self._is_known(digest.decode("latin-1").lower())) for digest in digests]
+                return [int(self._known(digest.decode("latin-1").lower()) is not None) for digest in digests]
         raise unsupported(f"this form of SCRIPT {shown(arguments[0])}")
 
-    def _is_known(self, digest: str) -> bool:
-        return digest in DIGESTS or digest in self._settings().scripts
+    def _known(self, digest: str) -> RedisOperation | Form | None:
+        return DIGESTS.get(digest) or self._settings().scripts.get(digest) or self._learned.get(digest)
 
-    def _known_digest(self, session: Session, text: bytes) -> str:
-        """Returns the digest of a script's text. Raises RedisError if the script is unknown."""
-        digest = hashlib.sha1(text, usedforsecurity=False).hexdigest()
-        if not self._is_known(digest):
-            self._log_unknown(session, digest)
+    def _load(self, digest: str, text: bytes) -> RedisOperation | Form:
+        """Returns what a script does. Raises RedisError if that is unknown."""
+        try:
+            return self._known(digest) or self._learned.learn(digest, text)
+        except NotRecognised as reason:
             raise RedisError(
-                f"lockd runs no Lua, and does not know the script with the SHA-1 {digest}. If it is a lock library's, "
-                "an operator can map it to an operation under redis.scripts in cluster.yml"
-            )
-        return digest
+                f"lockd runs no Lua, and does not know the script with the SHA-1 {digest}: {reason}",
+                cause=Cause.UNKNOWN_SCRIPT,
+            ) from None
 
-    def _log_unknown(self, session: Session, digest: str) -> None:
-        self._log.warning("unknown Redis script", sha1=digest, detail=f"sent by {session.name or session.address}")
-
-    def _script(self, session: Session, digest: str, arguments: list[bytes]) -> Job:
+    def _script(self, session: Session, script: RedisOperation | Form, arguments: list[bytes]) -> Job:
         """Parses the number of keys, the keys and the arguments of a known script."""
-        name = DIGESTS.get(digest) or self._settings().scripts[digest]
+        if not isinstance(script, Form):
+            return self._operation(session, script, arguments)
+        count = integer(arguments[0])
+        if not 0 <= count < len(arguments):
+            raise RedisError(f"the number of keys is {count}, but {len(arguments) - 1} arguments follow")
+        call = ScriptCall(script, {"KEYS": arguments[1 : count + 1], "ARGV": arguments[count + 1 :]})
+        target = self._target(session, [call.key])
+        return Job(partial(call.run, self._locks, target), target.names, call.takes, call.extends)
+
+    def _operation(self, session: Session, name: RedisOperation, arguments: list[bytes]) -> Job:
         operation, count = OPERATIONS[name], integer(arguments[0])
         if count < 1 or (count > 1 and not operation.takes_sets):
             expected = "at least one key" if operation.takes_sets else "one key"
@@ -155,6 +162,10 @@ class LockCommands:
         is_acquire = name == "acquire"
         is_renewal = operation.arguments > 1 and not is_acquire
         return Job(partial(operation.run, self._locks, call), call.target.names, is_acquire, is_renewal)
+
+
+def _digest(text: bytes) -> str:
+    return hashlib.sha1(text, usedforsecurity=False).hexdigest()
 
 
 async def _ok_or_nil(run: Callable[[], Awaitable[bool]]) -> Reply:

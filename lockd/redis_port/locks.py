@@ -17,6 +17,8 @@ from lockd.access.errors import Reason, Refused
 from lockd.clock import Clock
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
+from lockd.machine.index.locks import Lock
+from lockd.machine.state import State
 from lockd.redis_port import mapping
 from lockd.redis_port.errors import DISCONNECTED, NODE_FAILURES, RedisError
 from lockd.redis_port.freshness import Freshness
@@ -31,6 +33,8 @@ LATE_SHARES = (0.1, 0.1, 0.5, 0.5)
 
 STALE_S = 1.0
 """A command that has waited this long may no longer shorten a lease, or end a hold that is newer than the command."""
+
+PAGE_SIZE = 100
 
 REFUSED_MAX = 10_000
 """A node remembers this many refused attempts, so that it can answer the releases that some libraries send next."""
@@ -105,30 +109,33 @@ class Locks:
 
         attempt = hash((target.names, value))
         self._refused.pop(attempt, None)
+        await self._proposer.finish_withdrawals(target.names)
         if self._is_blocked(target):
             self._proposer.check(build, target.caller)
             if await self._freshness.catch_up() and self._is_blocked(target):
                 return self._refuse(attempt)
-        _check_connected(target)
+        _check_connected(target, Reason.WITHDRAWN)
         sent = self._clock.monotonic()
+
+        async def deliver(grant: o.Granted) -> None:
+            await target.session.wait_for_turn()
+            if lease_ms and self._is_late(sent, lease_ms) and await self._renew(target, grant.token, lease_ms) is None:
+                raise Refused(Reason.BUSY, "the lock was granted, but ended before the reply could be sent")
+            _check_connected(target, Reason.WITHDRAWN)
+            target.session.newest_token = max(target.session.newest_token, grant.token)
+
         # A holder without a lease never extends it, so it would never learn that an operator wants it to stop.
-        outcome = await self._proposer.commit_request(build, target.caller, is_numbered=bool(lease_ms))
-        if not isinstance(outcome, o.Granted):
-            return self._refuse(attempt)
-        if lease_ms and self._is_late(sent, lease_ms):
-            try:
-                if await self._renew(target, outcome.token, lease_ms) is None:
-                    return False
-            except Refused:
-                self._proposer.release_later(outcome.token, target.caller)
-                raise
-        target.session.newest_token = max(target.session.newest_token, outcome.token)
-        return True
+        is_granted = await self._proposer.acquire(build, target.caller, deliver, is_numbered=bool(lease_ms))
+        return is_granted or self._refuse(attempt)
 
     def _is_blocked(self, target: Target) -> bool:
-        """Returns whether a lock has a holder, a waiter or a lock delay, according to this node's state."""
+        """Returns whether a lock has a live holder or waiter, or a lock delay, according to this node's state.
+
+        If a lease in the way has lapsed, the leader has to decide, because a request ends such a lease.
+        """
         state = self._admission.replica.state
-        return any(not lock.is_idle for name in target.names for lock in (state.lock(name), *state.trees_above(name)))
+        locks = (lock for name in target.names for lock in (state.lock(name), *state.trees_above(name)))
+        return any(not lock.is_idle and not _may_have_lapsed(state, lock) for lock in locks)
 
     def _refuse(self, attempt: int) -> bool:
         self._refused[attempt] = None
@@ -153,7 +160,27 @@ class Locks:
         if holder is None:
             return None
         value = None if holder.stop else mapping.value_of(holder)
+        if value is not None and not await self._keep(target, holder):
+            return None
         return f"lockd: held by {holder.owner!r} with fencing token {holder.token}".encode() if value is None else value
+
+    async def _keep(self, target: Target, holder: o.Holder) -> bool:
+        """Protects a hold from its withdrawal, before a client that may own it is told that it stands.
+
+        Returns False if it has ended.
+        """
+        if holder.token == target.own_token or holder.identity != target.caller.identity:
+            return True
+        return await self._proposer.keep(holder.token)
+
+    async def names(self, session: Session, prefix: str, after: str) -> tuple[list[str], str]:
+        """Returns a page of the locks that were taken through the port, and the name after which the next starts."""
+        assert session.caller is not None
+        size = min(PAGE_SIZE, self._admission.limits.list_page_max)
+        listing = c.ListHolds(call=self._proposer.new_call(), prefix=prefix, after=after, limit=size)
+        page = await self._proposer.commit(listing, session.caller)
+        assert isinstance(page, o.HoldPage)
+        return [each.name for each in page.holders if _is_live(each) and mapping.value_of(each) is not None], page.next
 
     async def remaining_ms(self, target: Target) -> int:
         """Returns the time for which the lock is certain to last, or MISSING or NO_EXPIRY."""
@@ -172,13 +199,14 @@ class Locks:
     ) -> T:
         """Calls `act` with the holders until it returns a result. It returns None if a hold had changed.
 
-        This node's state saves the first read if it shows the caller's value on all the locks.
+        This node's state saves the first read if it shows the caller's holds on all the locks.
         """
         self._admission.policy.check_role(target.caller.credential, c.Role.LOCK)
         known, identity = self._known_holders(target), target.caller.identity
-        is_known = all(each and each.identity == identity and mapping.value_of(each) == value for each in known)
+        values = [mapping.value_of(each) if each and each.identity == identity else None for each in known]
+        is_known = all(each is not None and value in (each, None) for each in values)
         for attempt in range(ATTEMPTS_MAX):
-            holders = known if is_known and value is not None and not attempt else await self.holders(target)
+            holders = known if is_known and not attempt else await self.holders(target)
             if (result := await act(holders)) is not None:
                 return result
         raise Refused(Reason.BUSY, "the lock keeps changing")
@@ -186,15 +214,19 @@ class Locks:
     # -- releasing
 
     async def release(self, target: Target, value: bytes | None) -> Released:
-        """Releases those of the locks that have this value. None stands for any value."""
+        """Releases those of the locks that have this value. None stands for any value.
+
+        A hold that is being broken stays until its time is up. Some libraries release after each failed extension,
+        while their program still works, so a release does not show that the holder has stopped.
+        """
         if value is not None and (holders := await self._holders_after_refusal(target, value)):
             return Released(0, any(holders))
         released: set[str] = set()
 
         async def act(holders: Holders) -> Released | None:
             held = [holder for holder in holders if holder and holder.name not in released]
-            for hold in _own_holds(target, held, value):
-                if not await self._release(target, hold, is_holder=value is not None):
+            for hold in _own_holds(target, [holder for holder in held if not holder.stop], value):
+                if not await self._release(target, hold, is_checked=value is not None):
                     return None
                 released.update(holder.name for holder in hold)
             return Released(len(released), any(holder.name not in released for holder in held))
@@ -215,10 +247,10 @@ class Locks:
         holders = self._known_holders(target)
         return None if any(holder and mapping.value_of(holder) == value for holder in holders) else holders
 
-    async def _release(self, target: Target, hold: list[o.Holder], *, is_holder: bool) -> bool:
+    async def _release(self, target: Target, hold: list[o.Holder], *, is_checked: bool) -> bool:
         """Releases these locks of one hold, and keeps its others. Returns False if the hold has ended."""
         token, names = hold[0].token, {holder.name for holder in hold}
-        self._check_is_timely(target, token)
+        self._check_is_timely(target, token, is_checked=is_checked)
         kept: tuple[c.Want, ...] = ()
         if len(names) < hold[0].names:
             if (row := self._admission.replica.state.holds.get(token)) is None:
@@ -230,22 +262,24 @@ class Locks:
                 return c.Convert(call=call, request=request, token=token, wants=kept)
             return c.Release(call=call, request=request, token=token)
 
-        outcome = await self._proposer.commit_request(build, target.caller, is_numbered=is_holder)
+        outcome = await self._proposer.commit_request(build, target.caller)
         return not isinstance(outcome, o.NotHeld)
 
-    def _check_is_timely(self, target: Target, token: int) -> None:
+    def _check_is_timely(self, target: Target, token: int, *, is_checked: bool) -> None:
         """Raises Refused if the hold may have been granted after the client gave up on this command.
 
         Some libraries use one value for all their acquisitions. Such a client may have left a frozen or isolated node,
         released the lock through another, and acquired it again. Its old command must not end the new hold.
+        A command that has not checked the value could end anyone's hold, including one from this node.
         """
         if token <= target.own_token:
             return
         _check_connected(target)
         replica = self._admission.replica
         hold = replica.state.holds.get(token)
-        is_from_elsewhere = hold is None or hold.call is None or hold.call.node != replica.me
-        if token > target.last_token and is_from_elsewhere and self._is_stale(target):
+        is_from_here = hold is not None and hold.call is not None and hold.call.node == replica.me
+        is_own = is_from_here if is_checked else token == target.session.newest_token
+        if token > target.last_token and not is_own and self._is_stale(target):
             raise Refused(Reason.BUSY, "the command was delayed, and the lock has changed since it arrived")
 
     def _is_stale(self, target: Target) -> bool:
@@ -267,7 +301,7 @@ class Locks:
             if not holds or (needs_expiry and not all(hold[0].ttl_ms for hold in holds)):
                 return False
             if ttl_ms <= 0:
-                return all([await self._release(target, hold, is_holder=value is not None) for hold in holds]) or None
+                return all([await self._release(target, hold, is_checked=value is not None) for hold in holds]) or None
             return (
                 all([await self._set_lease(target, hold, lease_ms, may_shorten=may_shorten) for hold in holds]) or None
             )
@@ -292,7 +326,7 @@ class Locks:
     async def has_value(self, target: Target, value: bytes, *, needs_expiry: bool = False) -> bool:
         """Returns whether the caller holds the lock with this value, and with a lease if `needs_expiry` is set."""
         holds = _extendable_holds(target, await self.holders(target), value)
-        return bool(holds and (holds[0][0].ttl_ms or not needs_expiry))
+        return bool(holds and (holds[0][0].ttl_ms or not needs_expiry)) and await self._keep(target, holds[0][0])
 
     async def replace(self, target: Target, value: bytes, ttl_ms: int) -> bool:
         """Gives a held lock a new value and TTL, whatever its value was. Returns False if it is free."""
@@ -306,7 +340,7 @@ class Locks:
                 return await self._set_lease(target, [holder], lease_ms) or None
             if holder.names > 1:
                 raise RedisError("the key was locked together with others, so its value cannot be replaced")
-            return await self._take_over(target, holder.token, target.owner, value, lease_ms) or None
+            return await self._take_over(target, holder, target.owner, value, lease_ms) or None
 
         return await self._compare_and_act(target, None, act)
 
@@ -321,13 +355,14 @@ class Locks:
         may_shorten, value = may_shorten and len(hold) == holder.names, mapping.value_of(holder)
         assert value is not None
         if not holder.ttl_ms:
-            await self.holders(target)  # The deadline of a take-over needs a current reading of the cluster clock.
-            return await self._take_over(target, holder.token, holder.owner, value, lease_ms)
+            return await self._take_over(target, holder, holder.owner, value, lease_ms)
+        if not await self._keep(target, holder):
+            return False
         remaining_ms = await self._renew(target, holder.token, lease_ms)
         if remaining_ms is None or remaining_ms <= lease_ms or not may_shorten:
             return remaining_ms is not None
         try:
-            return await self._take_over(target, holder.token, holder.owner, value, lease_ms)
+            return await self._take_over(target, holder, holder.owner, value, lease_ms)
         except Refused as refused:
             if refused.reason in NODE_FAILURES:
                 raise
@@ -350,20 +385,24 @@ class Locks:
                 return outcome.lease_remaining_ms
         raise Refused(Reason.BUSY, f"the cluster answers too slowly for a lease of {lease_ms} ms")
 
-    async def _take_over(self, target: Target, token: int, owner: str, value: bytes, lease_ms: int) -> bool:
+    async def _take_over(self, target: Target, old: o.Holder, owner: str, value: bytes, lease_ms: int) -> bool:
         """Replaces a hold with one that has this owner, value and lease. Returns False if the hold has ended.
 
-        This must happen promptly or not at all. The client may give up and extend the same hold through another node.
+        If it has a lease, this must happen promptly or not at all: the client may give up and extend the same hold
+        through another node. A first lease may come late, or the lock of a SETNX with an EXPIRE would never end.
         """
-        _check_connected(target)
-        if self._is_stale(target):
-            raise Refused(Reason.BUSY, "the command was delayed for too long to shorten a lease")
+        if not old.ttl_ms:
+            self._check_is_timely(target, old.token, is_checked=False)
+        else:
+            _check_connected(target)
+            if self._is_stale(target):
+                raise Refused(Reason.BUSY, "the command was delayed for too long to shorten a lease")
 
         def build(call: c.CallId, request: c.Request) -> c.TakeOver:
             return c.TakeOver(
                 call=call,
                 request=request,
-                token=token,
+                token=old.token,
                 ttl_ms=lease_ms,
                 owner=owner,
                 metadata=mapping.to_metadata(value),
@@ -371,21 +410,34 @@ class Locks:
                 by_holder=True,
             )
 
-        sent = self._clock.monotonic()
-        outcome = await self._proposer.commit_request(build, target.caller, within_ms=int(1000 * STALE_S))
+        sent, within_ms = self._clock.monotonic(), int(1000 * STALE_S) if old.ttl_ms else 0
+        outcome = await self._proposer.commit_request(build, target.caller, within_ms=within_ms)
         if not isinstance(outcome, o.Granted):
             return False
+        target.session.newest_token = max(target.session.newest_token, outcome.token)
         return not self._is_late(sent, lease_ms) or await self._renew(target, outcome.token, lease_ms) is not None
 
 
 def _first_holder(outcome: o.Outcome) -> o.Holder | None:
     assert isinstance(outcome, o.LockState)
-    return outcome.holders[0] if outcome.holders else None
+    return next(filter(_is_live, outcome.holders), None)
 
 
-def _check_connected(target: Target) -> None:
+def _is_live(holder: o.Holder) -> bool:
+    """Returns False for a hold whose lease has run out. After a mass expiry, such holds remain for a while."""
+    return holder.lease_remaining_ms > 0 or not holder.ttl_ms
+
+
+def _may_have_lapsed(state: State, lock: Lock) -> bool:
+    """Returns whether the lock's first holder, or else its first waiter, has a lease that has lapsed."""
+    if lock.holders:
+        return state.has_lapsed(state.holds[next(iter(lock.holders))].lease)
+    return bool(lock.queue) and state.has_lapsed(state.waiters[next(iter(lock.queue))].session)
+
+
+def _check_connected(target: Target, reason: Reason = Reason.CANCELLED) -> None:
     if not target.session.is_connected():
-        raise Refused(Reason.CANCELLED, DISCONNECTED)
+        raise Refused(reason, DISCONNECTED)
 
 
 def _own_holds(target: Target, holders: Sequence[o.Holder], value: bytes | None) -> list[list[o.Holder]]:

@@ -4,7 +4,7 @@ import asyncio
 import os
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from lockd.access.admission import Admission, Answer, Pending
 from lockd.access.caller import Caller
@@ -13,7 +13,11 @@ from lockd.access.idless_calls import GENERATED_DIGEST, NOT_AFTER_MS, generate_r
 from lockd.access.validation import CLIENT_BYTES
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
+from lockd.raft.errors import OutcomeUnknown, RaftError
 from lockd.raft.proposals import weight
+
+WITHDRAWN_MAX = 10_000
+"""A node remembers the latest withdrawn acquisition of this many locks."""
 
 _NOT_RETRIED = b"\x01"
 """This replaces a request's digest. Unlike with GENERATED_DIGEST, the node does not retry it once it has expired."""
@@ -35,6 +39,8 @@ class Proposer:
         self._client = os.urandom(CLIENT_BYTES)
         self._unanswered: OrderedDict[int, None] = OrderedDict()
         """The sequence numbers of the requests in flight, in ascending order."""
+        self._withdrawn: OrderedDict[str, tuple[c.Key, c.CallId]] = OrderedDict()
+        """The request and the call of each lock's latest withdrawn acquisition, oldest first."""
 
     def check(self, build: Build, caller: Caller) -> None:
         """Raises Refused if the command is unauthorized or invalid, without submitting it."""
@@ -42,11 +48,15 @@ class Proposer:
         self._admission.check(build(call, generate_request(call, caller.identity, self._admission.clock_ms)), caller)
 
     async def commit(self, command: c.Command, caller: Caller) -> o.Outcome:
-        """Commits a command and returns its outcome, or raises Refused.
+        """Commits a command and returns its outcome, or raises Refused."""
+        pending = Pending(command, weight(command), caller, time.monotonic())
+        try:
+            return await self._submit(pending)
+        except asyncio.CancelledError:
+            self._admission.abandon(pending, withdraws=False)
+            raise
 
-        If the outcome of an Acquire is unknown, the node withdraws it. If the task is cancelled, the node only stops
-        sending it. The client was not told that it failed, and may find its value with GET and go on to use the lock.
-        """
+    def _submit(self, pending: Pending) -> "asyncio.Future[o.Outcome]":
         answered: asyncio.Future[o.Outcome] = asyncio.get_running_loop().create_future()
 
         def on_answers(answers: Sequence[tuple[Pending, Answer]]) -> None:
@@ -58,43 +68,102 @@ class Proposer:
             else:
                 answered.set_result(answer)
 
-        pending = Pending(command, weight(command), caller, time.monotonic())
         self._admission.submit([pending], self._admission.timeout(), on_answers)
-        try:
-            return await answered
-        except asyncio.CancelledError:
-            self._admission.abandon(pending, withdraws=False)
-            raise
+        return answered
 
-    async def commit_request(
-        self, build: Build, caller: Caller, *, is_numbered: bool = True, within_ms: int = 0
-    ) -> o.Outcome:
+    async def commit_request(self, build: Build, caller: Caller, *, within_ms: int = 0) -> o.Outcome:
         """Works like commit(), for a command that needs a request ID.
 
-        A numbered request identifies this port as its client. The cluster then waits for the holder when an operator
-        stops it, and takes a release as its confirmation. With `within_ms`, the cluster refuses a numbered request that
-        reaches the log later than that.
+        With `within_ms`, the cluster refuses a request that reaches the log later than that.
         """
-        call, clock_ms = self.new_call(), self._admission.clock_ms
-        if not is_numbered:
-            return await self.commit(build(call, generate_request(call, caller.identity, clock_ms)), caller)
-        self._unanswered[call.number] = None
-        key = c.Key(caller.identity, c.CLIENT_ID + self._client + call.number.to_bytes(8))
-        digest, answered = _NOT_RETRIED if within_ms else GENERATED_DIGEST, c.Answered(next(iter(self._unanswered)))
-        request = c.Request(key, digest, clock_ms + (within_ms or NOT_AFTER_MS), answered)
+        call = self.new_call()
+        request = self._numbered_request(call, caller, within_ms)
         try:
             return await self.commit(build(call, request), caller)
-        except Refused as refused:
-            if refused.reason is Reason.OUTCOME_UNKNOWN:
-                # The withdrawal needs the request's record, so it must never be acknowledged.
-                self._client = os.urandom(CLIENT_BYTES)
-            raise
         finally:
             del self._unanswered[call.number]
 
-    def release_later(self, token: int, caller: Caller) -> None:
-        """Releases a hold whose client got an error instead of the grant, as soon as there is a leader."""
+    def _numbered_request(self, call: c.CallId, caller: Caller, within_ms: int = 0) -> c.Request:
+        """Returns a request ID that is not acknowledged until its call is removed from `_unanswered`."""
+        self._unanswered[call.number] = None
+        key = c.Key(caller.identity, c.CLIENT_ID + self._client + call.number.to_bytes(8))
+        digest, answered = _NOT_RETRIED if within_ms else GENERATED_DIGEST, c.Answered(next(iter(self._unanswered)))
+        return c.Request(key, digest, self._admission.clock_ms + (within_ms or NOT_AFTER_MS), answered)
+
+    # -- acquisitions
+
+    async def acquire(
+        self, build: Build, caller: Caller, deliver: Callable[[o.Granted], Awaitable[None]], *, is_numbered: bool
+    ) -> bool:
+        """Commits an Acquire, and returns whether it was granted. `deliver` prepares the reply to a grant.
+
+        The request is withdrawn if its outcome is unknown, if the task is cancelled, or if `deliver` raises.
+
+        A numbered request identifies this port as its client. The cluster then waits for the holder when an operator
+        stops it, even if it has no lease.
+        """
         call = self.new_call()
-        request = generate_request(call, caller.identity, self._admission.clock_ms)
-        release = c.Release(call=call, request=request, token=token, unused=True)
-        self._admission.replica.calls.submit(release, lambda _outcome: None, NOT_AFTER_MS / 1000, caller.credential)
+        if is_numbered:
+            request = self._numbered_request(call, caller)
+        else:
+            request = generate_request(call, caller.identity, self._admission.clock_ms)
+        command = build(call, request)
+        pending = Pending(command, weight(command), caller, time.monotonic())
+        try:
+            outcome = await self._submit(pending)
+            if isinstance(outcome, o.Granted):
+                await deliver(outcome)
+        except BaseException:
+            self._withdraw(pending)
+            raise
+        finally:
+            self._unanswered.pop(call.number, None)
+        return isinstance(outcome, o.Granted)
+
+    def _withdraw(self, pending: Pending) -> None:
+        """Undoes an acquisition at once, if it may have been granted. Its client cannot retry with the same ID."""
+        command, calls = pending.command, self._admission.replica.calls
+        assert isinstance(command, c.Acquire)
+        if pending.outcome is None:
+            calls.abandon(command.call, disconnected=False)
+            self._admission.abandon(pending, withdraws=False)
+        elif isinstance(pending.outcome, o.Granted):
+            calls.withdrawals.add(command.call, command.request.key, disconnected=False)
+        elif not isinstance(pending.outcome, OutcomeUnknown):  # The replica withdraws a call that has timed out.
+            return
+        self._client = os.urandom(CLIENT_BYTES)  # The withdrawal needs the request's record, so never acknowledge it.
+        for want in command.wants:
+            self._withdrawn[want.name] = command.request.key, command.call
+        while len(self._withdrawn) > WITHDRAWN_MAX:
+            self._withdrawn.popitem(last=False)
+
+    async def finish_withdrawals(self, names: Sequence[str]) -> None:
+        """Waits until this node's withdrawals of these locks are applied, so that a resent SET does not meet itself."""
+        for name in names:
+            if withdrawn := self._withdrawn.get(name):
+                key, call = withdrawn
+                await self._commit_own(c.Withdraw(call=self.new_call(), key=key, ended=call))
+                if self._withdrawn.get(name) is withdrawn:
+                    del self._withdrawn[name]
+
+    async def keep(self, token: int) -> bool:
+        """Makes sure that no node can withdraw a hold any more. Returns False if it has ended.
+
+        A client whose SET got no reply may find its value through another node and start to work, long before the first
+        node notices that it has left. So this repeats the hold's request, which marks the grant as delivered.
+        """
+        state = self._admission.replica.state
+        if (hold := state.holds.get(token)) is None:
+            return False
+        if hold.call is None or (record := state.records.get(hold.key)) is None:
+            return True
+        request = c.Request(hold.key, record.asked, not_after_ms=0)  # Without its record, it is too old to be granted.
+        await self._commit_own(c.Acquire(call=self.new_call(), request=request, wants=hold.wants))
+        return token in self._admission.replica.state.holds
+
+    async def _commit_own(self, command: c.Command) -> None:
+        """Commits a command of the node itself, which needs no admission. Raises Refused if there is no answer."""
+        try:
+            await self._admission.replica.calls.propose(command, self._admission.timeout().work_s)
+        except RaftError as error:
+            raise Refused(Reason.NO_ANSWER, f"{error}; nothing was done") from error

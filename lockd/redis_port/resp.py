@@ -34,6 +34,9 @@ Reply = None | int | bytes | str | Status | Pushes | RedisError | list["Reply"] 
 
 OK = Status("OK")
 
+NO_REPLY = Pushes([])
+"""This is sent in place of a reply when the node hangs up."""
+
 
 class Parser:
     """Splits a byte stream into commands. It checks each length as soon as it is announced."""

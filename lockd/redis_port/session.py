@@ -20,6 +20,8 @@ class Session:
     local_address: tuple[str, int]
     is_connected: Callable[[], bool]
     """This function returns False once the client has closed the connection, even if input remains to be read."""
+    wait_for_turn: Callable[[], Awaitable[None]]
+    """A job awaits this to wait until no earlier command of the connection can hold up its reply."""
     certificate: Certificate | None = None
     caller: Caller | None = None
     """The authenticated caller, or None until the client has authenticated."""
@@ -27,7 +29,10 @@ class Session:
     database: int = 0
     protocol: int = 2
     channels: set[bytes] = field(default_factory=set)
-    """The Sentinel channels to which the client has subscribed."""
+    patterns: set[bytes] = field(default_factory=set)
+    """The Sentinel channels, and the patterns of channels, to which the client has subscribed."""
+    master_name: bytes = b""
+    """The name under which the client last asked for the master."""
     in_transaction: bool = False
     is_ending: bool = False
     """True if the connection accepts no more commands, and closes after its last reply."""
@@ -35,6 +40,10 @@ class Session:
     """When the connection's latest input arrived."""
     newest_token: int = 0
     """The fencing token of the latest lock that was granted on this connection."""
+
+    @property
+    def subscriptions(self) -> int:
+        return len(self.channels) + len(self.patterns)
 
     @property
     def peer(self) -> str:

@@ -8,6 +8,7 @@ from lockd import __version__
 from lockd.access.authentication import SCHEME, Authenticator
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
+from lockd.access.redis_refusals import Cause
 from lockd.config import Limits, address
 from lockd.redis_port.errors import RedisError, shown, unsupported
 from lockd.redis_port.mapping import with_room_for_drift
@@ -109,7 +110,7 @@ class Handshake:
 
 
 def ping(session: Session, arguments: list[bytes]) -> Reply:
-    if session.channels and session.protocol == 2:
+    if session.subscriptions and session.protocol == 2:
         return ["pong", arguments[0] if arguments else b""]
     return arguments[0] if arguments else Status("PONG")
 
@@ -156,5 +157,7 @@ def end_transaction(session: Session, _arguments: list[bytes], *, is_exec: bool)
         raise RedisError(f"{'EXEC' if is_exec else 'DISCARD'} without MULTI")
     session.in_transaction = False
     if is_exec:
-        raise RedisError("Transaction discarded because lockd does not support transactions", "EXECABORT")
+        raise RedisError(
+            "Transaction discarded because lockd does not support transactions", "EXECABORT", Cause.UNSUPPORTED
+        )
     return OK

@@ -178,6 +178,16 @@ groups:
             Find the client that gets LIMIT_REACHED errors. It may be retrying without a delay, or leaking locks or
             sessions. If it needs more, raise {{ $labels.limit }} under limits in cluster.yml.
 
+      - alert: LockdRedisCommandsRefused
+        expr: sum by (job, instance, cause) (increase(lockd_redis_refusals_total[1h])) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "The Redis port of {{ $labels.instance }} has refused commands ({{ $labels.cause }})"
+          runbook: docs/alerts.md#lockdrediscommandsrefused
+          description: >-
+            Many applications hide such errors, and then skip their work or leave a lock held. Search the node's log for
+            "Redis command refused", which names the client, the command and the remedy.
+
       - alert: LockdStateFull
         expr: lockd_state_size_bytes / lockd_state_size_max_bytes > 0.8
         for: 5m

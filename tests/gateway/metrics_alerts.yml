@@ -78,6 +78,7 @@ tests:
       - {series: 'lockd_raft_peer_lag_entries{job="lockd", instance="db2", peer="1"}', values: '5000x120'}
       - {series: 'lockd_calls_total{job="lockd", instance="db2", method="Lock", outcome="GRANTED"}', values: '0+300x120'}
       - {series: 'lockd_calls_total{job="lockd", instance="db2", method="Lock", outcome="NO_LEADER"}', values: '0+30x120'}
+      - {series: 'lockd_redis_refusals_total{job="lockd", instance="db2", cause="unsupported"}', values: '0x60 1x59'}
       - {series: 'lockd_limit_refusals_total{job="lockd", instance="db2", limit="waits_per_caller_max"}', values: '0+30x120'}
       - {series: 'lockd_call_duration_seconds_bucket{job="lockd", instance="db2", method="Lock", le="0.5"}', values: '0x120'}
       - {series: 'lockd_call_duration_seconds_bucket{job="lockd", instance="db2", method="Lock", le="1.0"}', values: '0+300x120'}
@@ -114,6 +115,7 @@ tests:
           - {labels: '{alertname="LockdPeriodicJobFailed"}', value: 1}
           - {labels: '{alertname="LockdPeriodicJobOverdue"}', value: 1}
           - {labels: '{alertname="LockdQuotaNearlyUsed"}', value: 1}
+          - {labels: '{alertname="LockdRedisCommandsRefused"}', value: 1}
           - {labels: '{alertname="LockdReplicasDiverged"}', value: 1}
           - {labels: '{alertname="LockdRunRecordsNearlyFull"}', value: 1}
           - {labels: '{alertname="LockdSlowCalls"}', value: 1}

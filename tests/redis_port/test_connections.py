@@ -3,13 +3,15 @@
 import asyncio
 import hashlib
 import socket
+from dataclasses import replace
 
 import pytest
 
 from lockd.config import Auth, DeclaredToken, RedisSettings
 from lockd.raft.replica import Replica
-from lockd.redis_port import listener, sentinel
+from lockd.redis_port import availability, listener
 from lockd.redis_port.connection import LOGIN_BYTES_MAX, PIPELINE_MAX, STALL_S
+from lockd.redis_port.freshness import Freshness
 from lockd_client.proto import lockd_pb2 as pb
 from tests.redis_port.raw_client import connected, listener_of, packed, script, serving
 from tests.support.eventually import async_eventually
@@ -56,7 +58,7 @@ async def test_hello_switches_the_protocol_and_client_list_shows_only_the_caller
 async def test_commands_of_a_transaction_do_not_run():
     async with serving() as (_, redis):
         replies = [await redis(*command) for command in (["MULTI"], ["SETNX", "k", "v"], ["EXEC"], ["GET", "k"])]
-        assert [reply and reply.split()[0] for reply in replies] == ["+OK", "-ERR", "-EXECABORT", None]
+        assert [reply and reply.split()[0] for reply in replies] == ["+OK", "-REFUSED", "-EXECABORT", None]
 
 
 async def test_nothing_is_served_before_authentication():
@@ -83,7 +85,9 @@ async def test_another_identity_cannot_use_a_value_that_it_has_read():
         value = await bob("GET", "k")
         for command in script("release", "k", value), script("extend", "k", value, 0):
             assert await bob(*command) == "-NOPERM 'k' is held by another identity"
-        assert await ann(*script("release", "k", value)) == 1
+        assert await bob("DEL", "k") == "-NOPERM 'k' is held by another identity"
+        async with connected(node.daemon.redis_port, "ann") as again:
+            assert [await again("GET", "k"), await again(*script("release", "k", value))] == [value, 1]
 
 
 @pytest.mark.parametrize("password", ["ci", "viewer"])
@@ -114,14 +118,15 @@ async def test_redis_locks_and_other_locks_exclude_each_other():
         assert b"held by 'reader'" in await redis("GET", "shared")
 
 
-async def test_holder_of_a_lock_that_is_being_broken_cannot_extend_but_can_release():
+async def test_holder_can_neither_extend_nor_end_a_lock_that_is_being_broken():
     async with serving() as (node, redis):
         await redis("SET", "k", "v", "NX", "EX", 600)
         (holder,) = (await node.get("k")).holders
         await node.unlock(token=holder.token, force=True, stop_ms=600_000)
         assert await redis("GET", "k") not in (b"v", None)
         assert await redis(*script("extend", "k", "v", 600_000)) == 0
-        assert await redis(*script("release", "k", "v")) == 1
+        assert [await redis(*script("release", "k", "v")), await redis("DEL", "k")] == [0, 0]
+        assert not (await node.lock("k")).acquired
 
 
 async def test_long_pipeline_is_answered_in_order_shares_entries_and_leaves_few_records():
@@ -220,12 +225,55 @@ async def test_node_names_itself_as_the_master():
         assert await redis("PING") == [b"pong", b""]
 
 
-async def test_node_without_a_leader_sends_its_clients_elsewhere(monkeypatch):
-    monkeypatch.setattr(sentinel, "ELECTION_WAIT_S", 0)
+@pytest.mark.parametrize(
+    "command",
+    [("SENTINEL", "get-master-addr-by-name", "any"), ("ROLE",), ("INFO",), ("PING",), ("PSUBSCRIBE", "*")],
+    ids=lambda command: command[0],
+)
+async def test_node_without_a_leader_hangs_up_on_a_client_that_checks_it(monkeypatch, command):
+    monkeypatch.setattr(availability.Availability, "is_down", True)
+    async with serving(leads=False) as (_, redis):
+        redis.send(*command)
+        await assert_closed(redis)
+
+
+async def test_lock_command_on_a_node_without_a_leader_fails_and_closes_its_connection(monkeypatch):
+    monkeypatch.setattr(availability, "CHECK_S", 3600)
     async with serving(leads=False, default_deadline_ms=100) as (_, redis):
-        assert "cannot reach a leader" in await redis("SENTINEL", "get-master-addr-by-name", "any")
         assert (await redis("SETNX", "k", "v")).startswith("-READONLY")
         await assert_closed(redis)
+
+
+async def test_node_that_loses_its_leader_closes_its_connections_and_serves_again_later(monkeypatch):
+    async with serving() as (node, idle), connected(node.daemon.redis_port) as subscriber:
+        await subscriber("SUBSCRIBE", "+switch-master")
+        with monkeypatch.context() as leaderless:
+            leaderless.setattr(availability, "CHECK_S", 0.001)
+            leaderless.setattr(Freshness, "has_leader", False)
+            await assert_closed(idle)
+            await assert_closed(subscriber)
+            async with connected(node.daemon.redis_port) as late:
+                await late("SELECT", 1)
+                pass_seconds(node, 2)
+                await assert_closed(late)
+        async with connected(node.daemon.redis_port) as redis:
+            assert await redis("PING") == "+PONG"
+
+
+async def test_subscribers_are_told_to_move_here_when_another_node_fails(monkeypatch):
+    async with serving() as (node, named), connected(node.daemon.redis_port) as any_name:
+        await named("SENTINEL", "get-master-addr-by-name", "shop")
+        await named("SUBSCRIBE", "+switch-master")
+        assert "not supported" in await any_name("PSUBSCRIBE", "locks:*")
+        assert await any_name("PSUBSCRIBE", "[-+]sdown") == [b"psubscribe", b"[-+]sdown", 1]
+        commands = listener_of(node).commands
+        commands.nodes = [*commands.nodes, replace(commands.nodes[0], id=2, host="db2", redis_port=6380)]
+        monkeypatch.setattr(commands.sentinel, "_serving_peers", lambda: {2})
+        assert commands.sentinel.newly_failed() == []
+        monkeypatch.setattr(commands.sentinel, "_serving_peers", set)
+        switch = b"shop db2 6380 127.0.0.1 %d" % node.daemon.redis_port
+        assert await named.read() == [b"message", b"+switch-master", switch]
+        assert await any_name.read() == [b"pmessage", b"[-+]sdown", b"+sdown", b"master mymaster db2 6380"]
 
 
 async def test_draining_node_answers_the_commands_in_flight_and_closes_its_connections(monkeypatch):

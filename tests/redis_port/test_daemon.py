@@ -29,8 +29,8 @@ def test_redis_port_is_off_by_default_and_binds_to_the_clients_address():
 
 
 def test_redis_section_is_read_and_a_digest_of_digits_stays_a_string():
-    section = f"redis: {{allow_unchecked_writes: true, master_names: [a], scripts: {{{'0' * 40}: extend}}}}"
-    expected = RedisSettings(allow_unchecked_writes=True, master_names=("a",), scripts={"0" * 40: "extend"})
+    section = f"redis: {{allow_unchecked_writes: false, master_names: [a], scripts: {{{'0' * 40}: extend}}}}"
+    expected = RedisSettings(allow_unchecked_writes=False, master_names=("a",), scripts={"0" * 40: "extend"})
     assert resolved(NODE + section).redis == expected
 
 
@@ -73,7 +73,7 @@ def test_node_exits_if_its_redis_port_is_in_use(tmp_path):
 def test_real_node_requires_tls_accepts_certificates_reloads_its_settings_and_stops_cleanly(tmp_path):
     grants = {"tokens": [{"name": "admin", "role": "admin"}], "certificates": [{"name": "operator", "role": "lock"}]}
     with Cluster(tmp_path, 1, tls="required", auth=grants) as cluster:
-        write_redis_settings(cluster, port := free_port())
+        write_redis_settings(cluster, port := free_port(), allow_unchecked_writes=False)
         cluster.start(1)
         cluster.wait_for_leader()
         files = cluster.secured.credentials()
@@ -88,7 +88,7 @@ def test_real_node_requires_tls_accepts_certificates_reloads_its_settings_and_st
             async with connected(port, ssl=certified) as redis:
                 assert await redis("SETNX", "k", "v") == 1
                 assert "allow_unchecked_writes" in await redis("DEL", "k")
-                write_redis_settings(cluster, port, allow_unchecked_writes=True)
+                write_redis_settings(cluster, port)
                 cluster.nodes[1].send(signal.SIGHUP)
                 await asyncio.to_thread(cluster.wait_for_log, 1, "cluster.yml reloaded")
                 cluster.secured.authority.node(1, days=DAYS)

@@ -7,10 +7,10 @@ from contextlib import asynccontextmanager
 from typing import get_args
 
 import pytest
-from structlog.testing import capture_logs
 
 from lockd.config import Limits, RedisOperation, RedisSettings
 from lockd.machine import commands as c
+from lockd.machine import expiry
 from lockd.machine import outcomes as o
 from lockd.raft.pending_calls import PendingCalls
 from lockd.redis_port import arrivals, locks, mapping
@@ -19,7 +19,7 @@ from lockd.testing import InProcessLockd
 from tests.redis_port.raw_client import connected, script
 from tests.support.eventually import async_eventually
 
-UNCHECKED = RedisSettings(allow_unchecked_writes=True)
+STRICT = RedisSettings(allow_unchecked_writes=False)
 
 
 @pytest.fixture(autouse=True)
@@ -77,10 +77,30 @@ def test_every_configurable_operation_is_implemented():
 
 
 def test_lease_outlasts_its_ttl_and_pttl_gives_the_ttl_back():
-    for ttl_ms in (*range(1981, 2200), 9500, 86_400_000):
+    for ttl_ms in (*range(1981, 2200), *range(24_800, 25_300), 9500, 86_400_000):
         lease_ms = mapping.lease_ms(ttl_ms, Limits())
-        assert 100 * lease_ms >= 101 * ttl_ms
+        assert 100 * lease_ms >= min(101 * ttl_ms, 100 * (ttl_ms + 250))
         assert mapping.guaranteed_ms(lease_ms) == ttl_ms
+
+
+@pytest.mark.parametrize("interval", [60, 300, 3600, 86_400])
+async def test_lock_for_one_second_less_than_its_interval_is_free_in_time(interval):
+    async with stopped_clock() as (lockd, redis):
+        assert await redis("SET", "k", "1", "NX", "EX", interval - 1) == "+OK"
+        await lockd.advance_async(interval - 0.9)
+        assert await redis("SET", "k", "1", "NX", "EX", interval - 1) is None
+        await lockd.advance_async(0.2)
+        assert await redis("SET", "k", "1", "NX", "EX", interval - 1) == "+OK"
+
+
+async def test_lapsed_lock_that_has_not_been_removed_yet_refuses_nobody(monkeypatch):
+    async with stopped_clock() as (lockd, redis):
+        await redis("SET", "k", "old", "NX", "EX", 10)
+        monkeypatch.setattr(expiry, "_expire_leases", lambda _txn: None)  # Many other leases come first.
+        lockd._move(lockd._clock.now + 11)  # advance() would wait for the removal.
+        assert [await redis(command, "k") for command in ("GET", "EXISTS", "PTTL", "DEL")] == [None, 0, -2, 0]
+        assert len(lockd._node._node.replica.state.holds) == 1
+        assert await redis("SET", "k", "new", "NX", "EX", 10) == "+OK"
 
 
 @pytest.mark.parametrize("value", [b"1", b"", b"\xff\x00\r\n", "é".encode()])
@@ -120,7 +140,7 @@ async def test_lock_lasts_for_its_ttl_and_a_late_holder_cannot_touch_its_success
         (10_000, ("extend_if_positive", "w", 0), 0, 10_000),
         (10_000, ("extend_seconds", "v", 20), 1, 20_000),
         (0, ("extend_seconds", "v", 0), 1, -1),
-        (10_000, ("extend_seconds", "v", 0), "-ERR lockd cannot remove the TTL of a held lock", 10_000),
+        (10_000, ("extend_seconds", "v", 0), "-REFUSED lockd cannot remove the TTL of a held lock", 10_000),
         (None, ("extend_or_acquire", "v", 4_000), 1, 4_000),
         (10_000, ("extend_or_acquire", "w", 4_000), 0, 10_000),
         (10_000, ("add_or_extend", "v", 5_000, 0), 1, 15_000),
@@ -194,6 +214,8 @@ async def test_owner_is_the_clients_name_or_else_its_address():
         (("SET", "", "v", "NX"), "key is empty"),
         (("SET", b"\xff", "v", "NX"), "not valid UTF-8"),
         (("GET", "a\nb"), "control character"),
+        (("SCAN", 0, "MATCH", "a*b"), "MATCH with a prefix"),
+        (("SCAN", 7), "invalid cursor"),
         (("GET",), "wrong number of arguments for 'get'"),
         (("DEL", "k"), "redis.allow_unchecked_writes"),
         (("PEXPIRE", "k", 1), "redis.allow_unchecked_writes"),
@@ -206,16 +228,16 @@ async def test_owner_is_the_clients_name_or_else_its_address():
     ids=lambda value: str(value)[:30],
 )
 async def test_invalid_command_gets_an_error_even_if_the_lock_is_held_and_changes_nothing(command, message):
-    async with stopped_clock() as (_, redis):
+    async with stopped_clock(STRICT) as (_, redis):
         await redis("SETNX", "k", "held")
         error = await redis(*command)
-        assert error.startswith("-ERR ")
+        assert error.startswith("-REFUSED ")  # phpredis would turn ERR into the answer for a lock that is taken.
         assert message in error
         assert await redis("GET", "k") == b"held"
 
 
 async def test_unchecked_writes_touch_only_locks_that_were_taken_through_the_port():
-    async with stopped_clock(UNCHECKED) as (lockd, redis):
+    async with stopped_clock() as (lockd, redis):
         await lockd.async_client().lock("native", ttl=60).acquire()
         await redis("SETNX", "k", "v")
         for command in ("DEL", "k", "native"), ("EXPIRE", "native", 0), ("SET", "native", "v", "XX", "EX", 5):
@@ -226,14 +248,50 @@ async def test_unchecked_writes_touch_only_locks_that_were_taken_through_the_por
         assert [await redis("DEL", "k", "free"), await redis("SET", "k", "w", "XX", "EX", 9)] == [1, None]
 
 
-async def test_unknown_script_is_logged_with_its_digest_and_can_be_mapped():
+async def test_scan_lists_the_keys_of_its_database_that_were_locked_through_the_port(monkeypatch):
+    monkeypatch.setattr(locks, "PAGE_SIZE", 2)
+    async with stopped_clock() as (lockd, redis):
+        await lockd.async_client().lock("job-native", ttl=60).acquire()
+        for key in "job-1", "job-2", "job-3", "other":
+            await redis("SETNX", key, "v")
+        cursor, first = await redis("SCAN", 0, "MATCH", "job-*", "COUNT", 10)
+        assert await redis("DEL", *first) == 2
+        assert await redis("SCAN", cursor, "MATCH", "job-*") == [b"0", [b"job-3"]]
+        await redis("SELECT", 2)
+        await redis("SETNX", "job-4", "v")
+        assert await redis("SCAN", 0) == [b"0", [b"job-4"]]
+
+
+async def test_expire_gives_the_lock_of_a_setnx_its_ttl_even_if_it_is_delayed(monkeypatch):
+    async with stopped_clock() as (lockd, redis):
+        await redis("SETNX", "k", "v")
+        held = HeldCommands(monkeypatch, lockd, c.TakeOver)
+        redis.send("EXPIRE", "k", 30)
+        await held.wait()
+        await lockd.advance_async(3)
+        held.deliver()
+        assert [await redis.read(), await redis("TTL", "k")] == [1, 30]
+
+
+async def test_delayed_del_does_not_end_the_next_holders_lock(monkeypatch):
+    async with stopped_clock() as (lockd, redis), connected(lockd.redis_port) as other:
+        await redis("SET", "k", "old", "NX", "EX", 3)
+        held = HeldCommands(monkeypatch, lockd, c.Release)
+        redis.send("DEL", "k")
+        await held.wait()
+        await lockd.advance_async(4)
+        assert await other("SET", "k", "new", "NX", "EX", 60) == "+OK"
+        held.deliver()
+        assert (await redis.read()).startswith("-TRYAGAIN the command was delayed")
+        assert await other("GET", "k") == b"new"
+
+
+async def test_error_for_an_unknown_script_has_its_digest_which_can_be_mapped():
     known, unknown = (hashlib.sha1(text, usedforsecurity=False).hexdigest() for text in (b"mapped", b"return 1"))
     async with stopped_clock(RedisSettings(scripts={known: "release"})) as (_, redis):
-        with capture_logs() as lines:
-            assert (await redis("EVALSHA", unknown, 0)).startswith("-NOSCRIPT ")
-            assert unknown in await redis("EVAL", "return 1", 0)
-            assert unknown in await redis("SCRIPT", "LOAD", "return 1")
-        assert [line["sha1"] for line in lines if line["event"] == "unknown Redis script"] == [unknown]
+        assert (await redis("EVALSHA", unknown, 0)).startswith("-NOSCRIPT ")
+        assert unknown in await redis("EVAL", "return 1", 0)
+        assert unknown in await redis("SCRIPT", "LOAD", "return 1")
         assert await redis("SCRIPT", "EXISTS", known.upper(), unknown) == [1, 0]
         await redis("SETNX", "k", "v")
         assert [await redis("SCRIPT", "LOAD", "mapped"), await redis("EVAL", "mapped", 1, "k", "v")] == [
@@ -252,14 +310,14 @@ async def test_slow_grant_is_renewed_so_that_its_ttl_counts_from_the_reply(monke
         assert [await redis.read(), await redis("PTTL", "k")] == ["+OK", 5000]
 
 
-async def test_grant_that_expired_before_its_reply_is_reported_as_a_refusal(monkeypatch):
+async def test_grant_that_expired_before_its_reply_is_an_error(monkeypatch):
     async with stopped_clock() as (lockd, redis):
         grant = HeldAnswers(monkeypatch, lockd, o.Granted)
         redis.send("SET", "k", "v", "NX", "PX", 5000)
         await grant.wait()
         await lockd.advance_async(6)
         grant.deliver()
-        assert await redis.read() is None
+        assert (await redis.read()).startswith("-TRYAGAIN the lock was granted, but ended")
 
 
 @pytest.mark.parametrize("expiry", [(), ("EX", 600)])
@@ -270,27 +328,52 @@ async def test_set_with_an_unknown_outcome_gets_an_error_and_is_withdrawn(monkey
         await grant.wait()
         await other("SET", "other", "v", "NX", "EX", 600)  # It must not acknowledge the first request.
         await lockd.advance_async(11)
-        assert "the outcome is unknown" in await redis.read()
+        assert (await redis.read()).startswith("-UNCERTAIN ")
         await async_eventually(lambda: not lockd.holders("k"))
         with pytest.raises(EOFError):
             await redis.read()
 
 
-async def test_committed_set_is_not_undone_when_its_client_disconnects(monkeypatch):
+@pytest.mark.parametrize("expiry", [(), ("EX", 600)])
+async def test_resent_set_does_not_meet_the_lock_of_its_first_attempt(monkeypatch, expiry):
+    async with stopped_clock() as (lockd, redis), connected(lockd.redis_port) as again:
+        grant = HeldAnswers(monkeypatch, lockd, o.Granted)
+        redis.send("SET", "k", "v", "NX", *expiry)
+        await grant.wait()
+        withdrawal = HeldCommands(monkeypatch, lockd, c.Withdraw)
+        redis.writer.write_eof()
+        assert "closed the connection" in await redis.read()
+        assert await again("SET", "k", "v", "NX", *expiry) == "+OK"
+        withdrawal.deliver()
+        assert await again("GET", "k") == b"v"
+
+
+async def test_grant_whose_reply_waits_behind_another_is_withdrawn_when_its_client_disconnects(monkeypatch):
+    async with stopped_clock() as (lockd, redis), connected(lockd.redis_port) as other:
+        read = HeldAnswers(monkeypatch, lockd, o.LockState)
+        redis.send("GET", "slow")
+        await read.wait()
+        redis.send("SET", "k", "v", "NX", "EX", 600)
+        await async_eventually(lambda: lockd.holders("k"))
+        await other("SET", "other", "v", "NX", "EX", 600)  # It must not acknowledge the first request.
+        redis.writer.close()
+        await async_eventually(lambda: not lockd.holders("k"))
+
+
+@pytest.mark.parametrize("look", [("GET", "k"), script("extend", "k", "v", 90_000)], ids=["GET", "extend"])
+async def test_set_is_not_withdrawn_once_its_client_may_have_found_its_lock(monkeypatch, look):
     async with stopped_clock() as (lockd, redis), connected(lockd.redis_port) as again:
         grant = HeldAnswers(monkeypatch, lockd, o.Granted)
         redis.send("SET", "k", "v", "NX", "EX", 60)
         await grant.wait()
+        assert await again(*look) in (b"v", 1)
         redis.writer.write_eof()
         assert "closed the connection" in await redis.read()
-        assert await again("GET", "k") == b"v"
-        grant.deliver()
-        await lockd.advance_async(59)
-        assert await again("GET", "k") == b"v"
+        assert await again("SET", "k", "w", "NX", "EX", 60) is None
 
 
 async def test_release_compares_again_if_its_hold_was_replaced(monkeypatch):
-    async with stopped_clock(UNCHECKED) as (lockd, redis), connected(lockd.redis_port) as other:
+    async with stopped_clock() as (lockd, redis), connected(lockd.redis_port) as other:
         await redis("SET", "k", "v", "NX", "EX", 60)
         read = HeldAnswers(monkeypatch, lockd, o.LockState)
         redis.send(*script("release", ["k", "free"], "v"))
@@ -314,7 +397,7 @@ async def test_stale_release_does_not_end_a_newer_hold_with_the_same_value(monke
         assert [await other(*script("release", "k", "v")), await other("SET", "k", "v", "NX", "EX", 60)] == [1, "+OK"]
         assert await other(*script("extend", "k", "v", 30_000)) == 1  # Nothing links the new hold to this node now.
         read.deliver()
-        assert (await redis.read()).startswith(("-ERR the client has closed", "-TRYAGAIN the command was delayed"))
+        assert (await redis.read()).startswith(("-REFUSED the client has closed", "-TRYAGAIN the command was delayed"))
         assert await other("GET", "k") == b"v"
 
 

@@ -68,7 +68,7 @@ def test_integer_argument_must_be_a_plain_decimal(text):
         ([OK, True, "é"], b"*3\r\n+OK\r\n:1\r\n$2\r\n\xc3\xa9\r\n", b"*3\r\n+OK\r\n:1\r\n$2\r\n\xc3\xa9\r\n"),
         ({"a": -1}, b"*2\r\n$1\r\na\r\n:-1\r\n", b"%1\r\n$1\r\na\r\n:-1\r\n"),
         (Pushes([[1], [2]]), b"*1\r\n:1\r\n*1\r\n:2\r\n", b">1\r\n:1\r\n>1\r\n:2\r\n"),
-        (RedisError("a\r\n+OK"), b"-ERR a +OK\r\n", b"-ERR a +OK\r\n"),
+        (RedisError("a\r\n+OK"), b"-REFUSED a +OK\r\n", b"-REFUSED a +OK\r\n"),
     ],
 )
 def test_replies_are_encoded_in_the_connections_protocol(reply, resp2, resp3):

@@ -21,6 +21,9 @@ from lockd_client.proto import lockd_pb2 as pb
 SILENT_AFTER_S = 10.0
 """A peer whose latest status is older than this counts as unreachable, even if its connection is still open."""
 
+SERVING_FOR_S = 3.0
+"""A peer counts as serving for this long after a status in which it had a leader. That bridges an election."""
+
 CLOCK_SAMPLES = 5
 CLOCK_UNCERTAINTY_S = 0.5
 
@@ -31,6 +34,7 @@ class _PeerReport:
 
     status: pb.StatusResponse = field(default_factory=pb.StatusResponse)
     received_at: float = 0.0
+    had_leader_at: float = float("-inf")
     ahead_s: deque[float] = field(default_factory=lambda: deque(maxlen=CLOCK_SAMPLES))
     """How far the peer's clock seemed to be ahead of ours. A delayed message lowers this, so the maximum is best."""
 
@@ -58,6 +62,13 @@ class DiagnosisService:
         report = self._reports.setdefault(peer, _PeerReport())
         report.status, report.received_at = status, time.monotonic()
         report.ahead_s.append(status.unix_ms / 1000 - time.time())
+        if status.leader_id:
+            report.had_leader_at = report.received_at
+
+    def serving_peers(self) -> set[int]:
+        """Returns the IDs of the peers that have recently reported that they have a leader."""
+        since = time.monotonic() - SERVING_FOR_S
+        return {peer for peer, report in self._reports.items() if report.had_leader_at > since}
 
     async def Diagnose(self, message: pb.DiagnoseRequest, caller: Caller) -> pb.DiagnoseResponse:  # noqa: N802 - gRPC's name
         own = self._cluster.status(caller)
