@@ -24,9 +24,10 @@ from collections.abc import Callable, Iterator, Mapping, Set
 from typing import NoReturn
 
 from lockd.escape import escaped
-from lockd.supervision import kernel, processes
+from lockd.supervision import kernel, killing, processes
 from lockd.supervision.inherited import restore_locale
 from lockd.supervision.kernel import is_readable, try_signal
+from lockd.supervision.launchers import LAUNCHERS, launcher_named
 from lockd.supervision.processes import Process, attached, descendants, group_of
 from lockd.supervision.watchdog import Report, Watchdog
 from lockd.supervision.witness import Sighting, Witness
@@ -109,7 +110,12 @@ class Child:
         """These say whether the work was sent SIGTERM or SIGKILL because of its deadline, here or by the watchdog."""
         self.may_kill = True
         """This is false if the work belongs to another user, so that SIGKILL was denied."""
-        self.has_lost_watchdog = False
+        self.needs_witness = has_witness
+        """If this is true, the work is killed when its witness dies, because its exit code can no longer be trusted."""
+        self.lost_helper = ""
+        """This is "watchdog" or "witness" once someone has killed that process."""
+        self.launchers: set[str] = set()
+        """The launchers that were running when the work was told to stop, or was killed."""
         self._is_finished = self._is_closed = False
         self._ends_daemons = ends_daemons
         self._stopped_outside: list[int] = []
@@ -126,8 +132,10 @@ class Child:
 
         Call `enforce()` first, so that the command never runs without a deadline.
         """
-        if self._witness:
-            self._witness.forget()  # The signals so far did not reach the command.
+        if self._witness and not self._witness.forget():  # The signals so far did not reach the command.
+            self._note_lost_witness()
+        if self.lost_helper:
+            self.kill()
         self.is_started = True
         if self._wants_terminal:
             self._give_terminal()
@@ -141,19 +149,19 @@ class Child:
         """Sends SIGTERM once `grace` seconds are left, and SIGKILL once none are. Returns how soon to call it again.
 
         `time_left` returns the seconds until someone else may get the lock. If this is not called again in time, the
-        watchdog sends the signals. If the watchdog has died, the work is killed at once.
+        watchdog sends the signals. If a helper has died, the work is killed at once.
         """
         now = kernel.clock()  # It is read first, so that a pause only makes the watchdog's deadline earlier.
-        left = 0.0 if self.is_killed or self.has_lost_watchdog else time_left()
+        left = 0.0 if self.is_killed or self.lost_helper else time_left()
         if left <= 0:
-            self.is_killed, self.may_kill = True, self.end(signal.SIGKILL)
+            self.is_killed = True
+            self.may_kill = self.kill()
             return POLL_S
         is_due = left <= grace and not self.is_terminated
         self._watchdog.set_deadlines(math.inf if is_due or self.is_terminated else now + left - grace / 2, now + left)
         if is_due:
             self.is_terminated = True
-            self.end(signal.SIGTERM)
-            self.end(signal.SIGCONT)
+            killing.terminate(self._group(), self._survivors)
         # The watchdog must learn of a renewal well before the old deadline.
         return min(POLL_S, max(_POLL_MIN_S, left / 2), left if self.is_terminated else left - grace)
 
@@ -187,13 +195,21 @@ class Child:
     def _dismiss_witness(self) -> None:
         if self._witness:
             self._sightings += self._witness.dismiss()
+            if self._witness.was_killed:
+                self._note_lost_witness()
             self._witness = None
+
+    def _note_lost_witness(self) -> None:
+        if self.needs_witness and not self.is_killed:
+            self.lost_helper = self.lost_helper or "witness"
 
     def signal(self, number: int) -> bool:
         """Sends a signal to the command's process group or, once the command has exited, to the tracked processes.
 
         It returns false if permission is denied, which happens if the command has switched to another user.
         """
+        if number == signal.SIGKILL:  # The witness is in the group too.
+            self.needs_witness = False
         if self.code is not None:  # The group may be gone, and its ID may have been reused.
             return False not in [try_signal(os.kill, process.pid, number) for process in self.tracked()]
         try_signal(os.killpg, self.pid, number)
@@ -205,37 +221,53 @@ class Child:
 
     def signal_all(self, number: int) -> bool:
         """Works like `signal()`, but also reaches other groups of the command's session, such as that of `timeout`."""
-        return self._signal_with(number, lambda process: process.session == os.getsid(0))
+        allowed = self.signal(number)
+        if self.code is None and kernel.IS_LINUX:
+            for process in self.tracked():
+                if process.group != self.pid and process.session == os.getsid(0):
+                    try_signal(os.kill, process.pid, number)
+        return allowed
 
-    def end(self, number: int) -> bool:
-        """Sends a signal to everything that must not outlive the lock, and returns false if permission is denied.
+    def kill(self) -> bool:
+        """Kills everything that must not outlive the lock, and returns false if permission is denied.
 
         Beyond `signal_all()`, this reaches the processes that `track_sessions()` finds.
         """
-        self.track_sessions()
-        return self._signal_with(number, lambda _process: True)
+        self.needs_witness = False
+        killing.kill(self._group(), self._survivors)
+        return self.signal(0)
 
     def track_sessions(self) -> None:
         """Tracks the processes in their own session whose parent is still running, as under su, from now on.
 
-        Call it before a signal ends those parents, because the processes would then count as daemons.
+        Call it before a signal ends those parents, because the processes would then count as daemons. It also adds to
+        `launchers`.
         """
-        for session in {process.session for process in self._attached()} - self._sessions:
+        self._track(self._descendants())
+
+    def _track(self, found: list[Process]) -> None:
+        work = attached(found, self._sessions)
+        self.launchers.update(filter(None, (launcher_named(process.name) for process in work)))
+        for session in {process.session for process in work} - self._sessions:
             self._sessions.add(session)
             self._watchdog.add_session(session)
 
-    def _signal_with(self, number: int, is_wanted: Callable[[Process], bool]) -> bool:
-        """Works like `signal()`, and also signals the tracked processes of other groups that `is_wanted` accepts."""
-        allowed = self.signal(number)
-        if self.code is None and kernel.IS_LINUX:
-            for process in self.tracked():
-                if process.group != self.pid and is_wanted(process):
-                    try_signal(os.kill, process.pid, number)
-        return allowed
+    def _group(self) -> int:
+        """Returns the command's process group, or 0 after the command's exit, when the ID may have been reused."""
+        return self.pid if self.code is None else 0
+
+    def _survivors(self) -> list[Process]:
+        """Returns the processes that must not outlive the lock."""
+        found = self._descendants()
+        self._track(found)
+        return self._tracked_among(found)
 
     def tracked(self) -> list[Process]:
         """Returns the tracked processes that are still alive, including the command itself."""
-        found = [process for process in self._descendants() if self._ends_daemons or process.session in self._sessions]
+        return self._tracked_among(self._descendants())
+
+    def _tracked_among(self, candidates: list[Process]) -> list[Process]:
+        found = [process for process in candidates if self._ends_daemons or process.session in self._sessions]
         if found or self._is_finished:
             return found
         return [group_of(self.pid)] if self._has_hidden() else []
@@ -305,7 +337,10 @@ class Child:
             while (changed := os.waitpid(-1, os.WNOHANG | os.WUNTRACED))[0]:
                 pid, is_stopped = changed[0], os.WIFSTOPPED(changed[1])
                 if witness and pid == witness.pid:
-                    witness.pid = pid if is_stopped else 0
+                    if not is_stopped:
+                        witness.pid = 0
+                        yield from self._reported_changes(watchdog.reports())  # The watchdog may have killed it.
+                        self._note_lost_witness()
                 elif pid != watchdog.pid:
                     yield changed
                 elif is_stopped:  # It must be able to cover for this process.
@@ -313,9 +348,10 @@ class Child:
                 else:  # On Linux, its children are now ours.
                     watchdog.pid = 0
                     yield from self._reported_changes(watchdog.reports())
-                    self.has_lost_watchdog = not self._is_finished
-        if self.has_lost_watchdog and self.status is None and not kernel.IS_LINUX:
-            self.end(signal.SIGKILL)
+                    if not self._is_finished:
+                        self.lost_helper = "watchdog"
+        if self.lost_helper == "watchdog" and self.status is None and not kernel.IS_LINUX:
+            self.kill()
             yield self.pid, signal.SIGKILL  # Nobody is left to report the command's status.
 
     def _reported_changes(self, reports: Iterator[tuple[int, int, int]]) -> Iterator[tuple[int, int]]:
@@ -332,6 +368,8 @@ class Child:
                     self.is_killed = True
                 case Report.SESSION:
                     self._sessions.add(pid)
+                case Report.LAUNCHER:
+                    self.launchers.add(LAUNCHERS[status])
                 case Report.FINISHED:
                     self._is_finished = True
 

@@ -53,13 +53,14 @@ def try_signal(send: Callable[[int, int], None], to: int, number: int) -> bool:
     return True
 
 
-def signal_until_exit(pid: int, number: int) -> None:
-    """Signals a child that exits in response, and reaps it. If someone stops the child, it is continued."""
-    is_stopped = True
-    while is_stopped:
+def signal_until_exit(pid: int, number: int) -> int:
+    """Signals a child that exits in response, and returns its wait status. If someone stops it, it is continued."""
+    while True:
         os.kill(pid, number)
         os.kill(pid, signal.SIGCONT)
-        is_stopped = os.WIFSTOPPED(os.waitpid(pid, os.WUNTRACED)[1])
+        _, status = os.waitpid(pid, os.WUNTRACED)
+        if not os.WIFSTOPPED(status):
+            return status
 
 
 def group_id(pid: int) -> int | None:

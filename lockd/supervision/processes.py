@@ -12,6 +12,7 @@ _SHOWN_MAX = 60  # characters of a command line
 _SCANS_MAX = 3
 _STOPPED = "Tt"
 _DEAD = "ZXx"
+_PF_FORKNOEXEC = 0x40
 
 
 class Process(NamedTuple):
@@ -25,6 +26,8 @@ class Process(NamedTuple):
     session: int
     proc_pid: int = 0
     """The ID under which /proc shows the process, if that is not `pid`."""
+    is_fork: bool = False
+    """Whether the process still runs the program of the process that forked it."""
 
     @property
     def is_stopped(self) -> bool:
@@ -187,9 +190,8 @@ def _translated(processes: list[Process], depth: int) -> Iterator[Process]:
         if init_of(pid) == own:
             process, parent = by_pid[pid], ids.get(by_pid[pid].parent)
             local, group, session = (found[field][depth] for field in ("NSpid", "NSpgid", "NSsid"))
-            yield Process(
-                local, process.name, process.state, parent["NSpid"][depth] if parent else 0, group, session, pid
-            )
+            local_parent = parent["NSpid"][depth] if parent else 0
+            yield process._replace(pid=local, parent=local_parent, group=group, session=session, proc_pid=pid)
 
 
 def _namespace_ids(process: str) -> dict[str, list[int]]:
@@ -209,7 +211,8 @@ def _read(pid: int) -> Process | None:
     state, parent, group, session = fields[:4]
     if state == "Z" and int(fields[17]) > 1:  # Only its main thread has exited.
         state = "R"
-    return Process(pid, name, state, int(parent), int(group), int(session))
+    is_fork = bool(int(fields[6]) & _PF_FORKNOEXEC)
+    return Process(pid, name, state, int(parent), int(group), int(session), is_fork=is_fork)
 
 
 def _stat(process: str) -> tuple[str, list[str]]:

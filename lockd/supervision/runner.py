@@ -95,7 +95,7 @@ class _Runner:
     def _result(self) -> dict[str, Any]:
         if self._child.start_error:
             return {"error": f"cannot be started: {self._child.start_error}"}
-        if self._child.has_lost_watchdog:
+        if self._child.lost_helper:
             return {"error": "was killed from outside: its supervising process was killed"}
         if self._interruption:  # Its exit status means nothing, because it may have handled SIGTERM by exiting with 0.
             return {"interrupted": self._interruption}

@@ -17,9 +17,10 @@ from enum import IntEnum
 from functools import partial
 from typing import NoReturn
 
-from lockd.supervision import kernel
+from lockd.supervision import kernel, killing
 from lockd.supervision.kernel import clock, try_signal
-from lockd.supervision.processes import attached, descendants
+from lockd.supervision.launchers import LAUNCHERS, launcher_named
+from lockd.supervision.processes import Process, attached, descendants
 
 TICK_S = 1.0 if kernel.IS_LINUX else 0.1
 """The watchdog sleeps at most this long. Timers pause while the machine is suspended, and only Linux signals the death
@@ -56,6 +57,8 @@ class Report(IntEnum):
     """The watchdog has signalled the processes of this session, which therefore no longer count as daemons."""
     FINISHED = 5
     """No process is left, and the watchdog exits."""
+    LAUNCHER = 6
+    """The watchdog has signalled a launcher. In place of a status, the report has its index in `LAUNCHERS`."""
 
 
 class Watchdog:
@@ -206,34 +209,24 @@ class _Guard:
 
     def _terminate(self) -> bool:
         """Sends SIGTERM to the work, and returns whether there was any."""
-        others = [pid for pid in self._survivors() if kernel.group_id(pid) != self._command]
         has_group = self._group_exists()
-        for number in signal.SIGTERM, signal.SIGCONT:
-            self._signal_group(number)
-            for pid in others:
-                try_signal(os.kill, pid, number)
-        return has_group or bool(others)
+        return killing.terminate(self._command, self._survivors) or has_group
 
     def _kill(self) -> bool:
         """Kills the work, and returns whether there was any."""
-        has_group, killed = self._group_exists(), set[int]()
-        self._signal_group(signal.SIGSTOP)  # It must not work on during the scan, but the scan needs it alive.
-        # Scan twice, because a process may fork and exit during a scan.
-        while pids := set(self._survivors()) - killed or set(self._survivors()) - killed:
-            killed |= pids
-            for pid in pids:
-                try_signal(os.kill, pid, signal.SIGKILL)
-        self._signal_group(signal.SIGKILL)
-        return has_group or bool(killed)
+        has_group = self._group_exists()
+        return killing.kill(self._command, self._survivors) or has_group
 
-    def _survivors(self) -> list[int]:
+    def _survivors(self) -> list[Process]:
         """Returns the processes that must not outlive the lock, which are all except detached daemons."""
         found = descendants()
         found = found if self._ends_daemons else attached(found, self._sessions)
         for session in {process.session for process in found} - self._sessions:
             self._sessions.add(session)
             self._report(Report.SESSION, session)
-        return [process.pid for process in found]
+        for launcher in filter(None, (launcher_named(process.name) for process in found)):
+            self._report(Report.LAUNCHER, status=LAUNCHERS.index(launcher))
+        return found
 
     def _group_exists(self) -> bool:
         """Returns whether the command's process group has members. Once it has none, its ID may be reused."""
@@ -245,10 +238,6 @@ class _Guard:
         except PermissionError:
             pass
         return self._command > 0
-
-    def _signal_group(self, number: int) -> None:
-        if self._command:
-            try_signal(os.killpg, self._command, number)
 
     def _reap(self) -> bool:
         """Reaps the children that have exited, reports on them, and returns whether any child is left."""

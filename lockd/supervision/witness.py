@@ -52,33 +52,37 @@ class Witness:
             os.setpgid(self.pid, group)
         os.close(write_fd)
         os.set_blocking(self._fd, False)
+        self.was_killed = False
+        """This is true if `dismiss()` found that someone had killed the witness."""
 
     def sightings(self) -> list[Sighting]:
         """Returns the new sightings, without blocking."""
         return [each for each in self._read() if each.number != _FLUSH]
 
-    def forget(self) -> None:
+    def forget(self) -> bool:
         """Discards the sightings of all signals that have been sent so far, even if the witness has not run since.
 
-        If it does not answer in time, they are reported later, so no signal that is sent afterwards is ever missed.
+        If it does not answer in time, they are reported later, so no signal that is sent afterwards is ever missed. It
+        returns false if the witness is dead.
         """
         self._read()
         if not self.pid:
-            return
+            return False
         os.kill(self.pid, _FLUSH)
         os.kill(self.pid, signal.SIGCONT)
         end = kernel.clock() + _FLUSH_WAIT_S
         while (left := end - kernel.clock()) > 0 and kernel.is_readable(self._fd, left):
             numbers = [each.number for each in self._read()]
             if not numbers or _FLUSH in numbers:  # The pipe is readable but empty if the witness has died.
-                return
+                return bool(numbers)
+        return True
 
     def dismiss(self) -> list[Sighting]:
         """Ends the witness, and returns the last sightings, which include every signal that was sent before."""
         if self.pid:
             with contextlib.suppress(ProcessLookupError):  # It has been killed.
                 os.setpgid(self.pid, self.pid)
-            kernel.signal_until_exit(self.pid, _FLUSH)
+            self.was_killed = os.WIFSIGNALED(kernel.signal_until_exit(self.pid, _FLUSH))
         self.pid, found = 0, self.sightings()
         os.close(self._fd)
         return found

@@ -114,13 +114,15 @@ def test_run_of_docker_neither_confirms_a_break_nor_claims_to_have_killed_the_wo
 
 
 @pytest.mark.slow
-def test_container_wrapper_of_the_manual_removes_its_container_before_the_break_is_confirmed(sh, docker, lockd_client):
+def test_container_wrapper_of_the_manual_removes_its_container_when_its_lock_is_broken(sh, docker):
     section = (DOCS / "lockd-run.md").read_text().partition("## Work that runs elsewhere")[2]
     wrapper, line = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
     (sh.folder / "in-container").write_text(wrapper)
     (sh.folder / "in-container").chmod(0o755)
-    token = int(sh.start(line).stdout.readline())
-    assert lockd_client.break_hold(token, reason="stuck", stop_within=10).confirmed
+    job = sh.start(line)
+    token = int(job.stdout.readline())
+    sh.start(f"{BREAK.replace(' a ', ' report ')} --token {token}")
+    assert finish(job)[0] == 75
     assert (sh.folder / "removed").read_text() == f"rm --force job-{token}\n"
 
 

@@ -326,17 +326,17 @@ def look(frame, event, _):
         sys.setprofile(None)
         raise RuntimeError("as the test asked")
 
-kill = Child.signal
-Child.signal = lambda child, number: threading.Timer(1.0, kill, (child, number)).start()  # simulates a slow death
+kill = Child.kill
+Child.kill = lambda child: threading.Timer(1.0, kill, (child,)).start()  # simulates a slow death
 sys.setprofile(look)
 main()
 """
 REST_DIES_LATER = """
 import os
-def first_the_command(child, number):
+def first_the_command(child, number=9):
     threading.Timer(0.5, os.kill, (child.pid, number)).start()
     threading.Timer(1.0, os.killpg, (child.pid, number)).start()
-Child.signal = first_the_command
+Child.kill = first_the_command
 main()
 """
 

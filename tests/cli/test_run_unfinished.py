@@ -81,7 +81,7 @@ def test_sighup_under_nohup_does_not_keep_a_run_from_being_recorded(sh, lockd_cl
 
 @pytest.mark.slow
 @pytest.mark.linux
-@pytest.mark.parametrize("fate", [signal.SIGCONT, signal.SIGSTOP, signal.SIGKILL], ids=["runs", "lags", "is killed"])
+@pytest.mark.parametrize("fate", [signal.SIGCONT, signal.SIGSTOP], ids=["runs", "lags"])
 def test_signal_to_all_processes_during_the_wait_does_not_count_against_the_run(sh, lockd_client, fate):
     """A stopped witness stands for one that a busy machine has not scheduled by the time that the command starts."""
     with lockd_client.lock("index"):
@@ -94,6 +94,55 @@ def test_signal_to_all_processes_during_the_wait_does_not_count_against_the_run(
             eventually(lambda: witness.status() == psutil.STATUS_STOPPED)
         for each in everyone:
             each.send_signal(signal.SIGXCPU)
+    assert finish(process) == (0, "", "")
+    assert is_done(lockd_client)
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_command_does_not_start_if_its_witness_was_killed_during_the_wait(sh, lockd_client):
+    with lockd_client.lock("index"):
+        process = sh.start(f"exec {ONCE} -- echo ran")
+        eventually(lambda: lockd_client.get("index").waiters)
+        witness_of(psutil.Process(process.pid)).kill()
+    assert finish(process)[:2] == (137, "")
+    assert not is_done(lockd_client)
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_work_is_killed_with_its_witness(sh, lockd_client):
+    process, _ = start(sh, TIDY)
+    witness_of(psutil.Process(process.pid)).kill()
+    code, _, stderr = finish(process)
+    assert (code, stderr.endswith("the witness of sh was killed, so sh was killed too\n")) == (137, True)
+    assert not is_done(lockd_client)
+    assert not lockd_client.is_locked("index")
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_work_that_exits_0_before_the_death_of_its_witness_is_noticed_is_not_recorded(sh, lockd_client):
+    process, pid = start(sh, TIDY)
+    run = psutil.Process(process.pid)
+    witness = witness_of(run)
+    run.suspend()
+    witness.kill()
+    os.killpg(int(pid), signal.SIGTERM)
+    eventually(lambda: not psutil.pid_exists(int(pid)))
+    run.resume()
+    assert finish(process)[0] == 137
+    assert not is_done(lockd_client)
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_work_with_a_trusted_exit_code_outlives_its_witness(sh, lockd_client):
+    process, _ = start(sh, "echo started; await end", f"exec {ONCE} --trust-exit-code")
+    witness = witness_of(psutil.Process(process.pid))
+    witness.kill()
+    eventually(lambda: not witness.is_running())
+    (sh.folder / "end").touch()
     assert finish(process) == (0, "", "")
     assert is_done(lockd_client)
 

@@ -101,6 +101,7 @@ def test_watchdog_stops_reaping_an_endless_stream_of_orphans_at_its_deadline(mon
 def test_deadline_of_the_command_leaves_time_to_find_its_processes_before_the_lease_expires(lockd_client):
     with lockd_client.lock("a", ttl=3600) as lock:
         child, remaining = Mock(), lock.remaining()
+        child.enforce.return_value = 1.0
         Supervisor(child, lock, "sh", 10.0, 1.0, Mock(), True, Mock(), Mock()).start({})
         time_left, grace = child.enforce.call_args.args
         assert time_left() <= remaining - MARGIN_MAX_S

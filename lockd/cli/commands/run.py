@@ -1,8 +1,6 @@
 """Implements `lockd run`, which runs a command while it holds a lock."""
 
 import math
-import os
-import shutil
 import signal
 import threading
 from collections.abc import Iterator
@@ -22,24 +20,18 @@ from lockd.cli.options import (
 )
 from lockd.cli.output import hints
 from lockd.cli.output.runs import describe_attempt, describe_work, forget_line
-from lockd.cli.output.terminal import log_time, print_stderr
+from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import duration
 from lockd.cli.params import DURATION, NAME, SIGNAL, TEXT, WAIT
-from lockd.cli.run.loss_reason import describe_loss
-from lockd.cli.run.messages import Messages
-from lockd.cli.run.minimum_hold import MinimumHold
-from lockd.cli.run.nesting import Nesting
-from lockd.cli.run.notices import Notices
-from lockd.cli.run.once import configure_run, not_recorded_message, once_options, pop_once_options
-from lockd.cli.run.signals import Recipients, Signals
-from lockd.cli.run.supervisor import Supervisor, Termination
+from lockd.cli.run.command import Command, WithCommand, check_executable, find_command, own_arguments, script_option
+from lockd.cli.run.execution import Execution, Settings
+from lockd.cli.run.once import configure_run, once_options, pop_once_options
+from lockd.cli.run.signals import Recipients
 from lockd.cli.wants import mode_options
 from lockd.escape import escaped
-from lockd.supervision.child import NOT_FOUND, Child
-from lockd.wording import shorten_grpc_error
 
 if TYPE_CHECKING:
-    from lockd_client import Lock, LockdClient
+    from lockd_client import Lock
 
 TTL_S = 30.0
 GRACE_DIVISOR = 6
@@ -50,33 +42,10 @@ BREAK_GRACE_S = 1.0
 SHORT_TTL_S = 10.0
 """A short --at-least lowers the default TTL, but not below this value."""
 
-_COMMAND = "lockd.cli.commands.run.command"
-"""The key in click's `Context.meta` under which the arguments after `--` are stored."""
 
-
-class _WithCommand(click.Command):
-    """A click command that sets aside everything after the first `--`, so that click does not parse it."""
-
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        if "--" in args:
-            at = args.index("--")
-            args, ctx.meta[_COMMAND] = args[:at], args[at + 1 :]
-            return super().parse_args(ctx, args)
-        try:
-            return super().parse_args(ctx, args)
-        except click.UsageError as error:  # The unknown option often belongs to the command to run.
-            raise click.UsageError(
-                f"{error.format_message().rstrip('.')}. {self.missing_dashes_message(ctx)}", ctx
-            ) from None
-
-    def missing_dashes_message(self, ctx: click.Context) -> str:
-        """Returns the message for a command line that lacks `--`, with the corrected command."""
-        corrected = hints.insert_dashes(self, ctx, hints.arguments_of(ctx))
-        return f"Put `--` between the lock names and the command. Try:\n  {corrected}"
-
-
-@click.command("run", cls=_WithCommand, short_help="Run a command while holding a lock.")
+@click.command("run", cls=WithCommand, short_help="Run a command while holding a lock.")
 @click.argument("names", metavar="NAME... -- COMMAND [ARG]...", nargs=-1, type=NAME)
+@script_option
 @once_options
 @click.option(
     "--trust-exit-code",
@@ -117,6 +86,11 @@ class _WithCommand(click.Command):
     "behind from running the same job again.",
 )
 @click.option(
+    "--time-limit",
+    type=DURATION,
+    help="Stop COMMAND and its children after this long, not counting the wait for the lock, and exit with 124.",
+)
+@click.option(
     "-o",
     "--close",
     is_flag=True,
@@ -152,8 +126,8 @@ class _WithCommand(click.Command):
 @click.option(
     "--grace",
     type=DURATION,
-    help="Time between SIGTERM and SIGKILL if the lock cannot be renewed or is being broken. Default: a sixth of the "
-    "TTL, up to 10s, or up to 1s for a break.",
+    help="Time between SIGTERM and SIGKILL if the lock cannot be renewed or is being broken, or at --time-limit. "
+    "Default: a sixth of the TTL, up to 10s, or up to 1s for a break or the time limit.",
 )
 @lock_delay_option
 @click.option("--reason", type=TEXT, help="Why you need the lock. Others can see this. Default: the command's name.")
@@ -161,6 +135,7 @@ class _WithCommand(click.Command):
 @cluster_options
 def run_command(
     names: tuple[str, ...],
+    script: str | None,
     trust_exit_code: bool,
     ticket: int | None,
     wait: float,
@@ -168,6 +143,7 @@ def run_command(
     conflict_code: int,
     quiet: bool,
     at_least: float,
+    time_limit: float | None,
     close: bool,
     when_wanted: signal.Signals | None,
     when_asked: signal.Signals | None,
@@ -202,7 +178,8 @@ def run_command(
     Examples:
       lockd run nightly-report -- make report
       lockd run --wait 5m db/main -- pg_dump main -f main.sql
-      lockd run cron/backup --every 1d -- make-backup
+      lockd run db/main -c 'pg_dump main | gzip > main.sql.gz'
+      lockd run cron/backup --every 1d --time-limit 2h -- make-backup
       lockd run cron/report --cron '0 4 * * 1-5' -- make-report
       lockd run index/GRCh38 --once v110 --attempts 3 -- build-index
       lockd run gpu --slots 8 --take 2 -- sh -c 'train --gpus $LOCKD_SLOTS'
@@ -211,75 +188,61 @@ def run_command(
       lockd run --take-over "$ticket" -- ./finish.sh
     """
     ctx = click.get_current_context()
-    command: list[str] = ctx.meta.get(_COMMAND, [])
-    if not command:
-        assert isinstance(ctx.command, _WithCommand)
-        raise click.UsageError(ctx.command.missing_dashes_message(ctx))
+    command = find_command(ctx, names, script)
     once = pop_once_options(names, modes)
     wants = wanted_locks(names, ticket, modes)
-    arguments = hints.arguments_of(ctx)
     if no_wait and not math.isinf(wait):
         raise click.UsageError("--no-wait and --wait cannot be combined")
     if at_least and not hints.is_given("wait"):
         no_wait = True  # A host that waited would run the job a second time.
-    if any(pair in (("-o", "json"), ("-o", "text")) for pair in pairwise(arguments[: arguments.index("--")])):
+    if any(pair in (("-o", "json"), ("-o", "text")) for pair in pairwise(own_arguments(ctx))):
         print_stderr("lockd: note: for run, -o means --close, not --output. The word after it is the name of a lock.")
-    if shutil.which(command[0]) is None:
-        exits.fail(_not_found(ctx, names, command), NOT_FOUND)
+    if time_limit == 0:
+        exits.fail("--time-limit must be more than 0. For no limit, leave it out", exits.DATA)
+    check_executable(ctx, names, command)
     if ttl is None:
         ttl = min(TTL_S, max(SHORT_TTL_S, at_least)) if at_least else TTL_S
     given = _grace(ctx, ttl, grace)
-    break_grace = min(given, BREAK_GRACE_S) if grace is None else grace
-    child = Child(command, has_witness=bool(once or ticket))
-    signals, messages = Signals(child, forward_to), Messages()
-    nesting = Nesting(independent=independent, may_keep_hold=at_least > 0)
+    settings = Settings(
+        grace=given,
+        break_grace=min(given, BREAK_GRACE_S) if grace is None else grace,
+        time_limit=time_limit,
+        at_least=at_least,
+        has_lock_delay=bool(lock_delay),
+        may_have_record=bool(once or ticket),
+        trusts_exit_code=trust_exit_code,
+        waits_for_background=not close,
+        is_independent=independent,
+        forward_to=forward_to,
+        when_wanted=when_wanted,
+        when_asked=when_asked,
+    )
     attempt = Attempt(wants, ticket, ttl, 0.0 if no_wait else wait, once)
-    try:
-        with signals, connected(cluster, timeout) as client:
-            prepare_cluster_check(client)
-            lock = attempt.new_lock(
-                client,
-                owner=owner,
-                reason=_reason(command, at_least) if reason is None else reason,
-                lock_delay=lock_delay,
-            )
-            configure_run(lock, timeout)
-            nesting.apply_to(lock)
-            what, notices = escaped(os.path.basename(command[0])), Notices(lock, when_wanted, when_asked)
-            supervisor = Supervisor(child, lock, what, given, break_grace, signals, not close, notices, messages)
-            minimum = MinimumHold(client, lock, at_least, signals, may_expire=not lock_delay)
-            try:
-                if attempt.wait and nesting.has_other_agents_around:
-                    attempt.check_enclosing_runs(client, nesting.outer_holders)
-                if attempt.deadlock and once:  # Work that is done needs no lock, so ask without waiting.
-                    attempt.wait = 0.0
-                if not attempt.deadlock or once:
-                    with _explaining_timeout(attempt.names, timeout, quiet=quiet):
-                        attempt.acquire(client, lock)
-                warn_if_cluster_changed(client)
-                if not attempt.token:
-                    nesting.holds_nothing = True
-                    return _skip(attempt, lock, what, conflict_code, quiet=quiet)
-                minimum.begin(ttl)
-                lock.on_lost(signals.wake)
-                notices.listen(signals.wake)
-                with signals.job_control():
-                    variables = nesting.environment(lock.token, waits_for_background=not close)
-                    supervisor.start(_environment(lock) | variables)
-                    termination = supervisor.watch()
-            except BaseException:
-                supervisor.end(releases=not (child.is_started and minimum.left() > 0))
-                raise
-            code = _finish(client, supervisor, minimum, nesting, termination, trust_exit_code=trust_exit_code)
-    finally:
-        nesting.close()
-        if not child.is_started:
-            child.close()
-        messages.close()
-    # A shell script goes on after Ctrl-C unless its command dies of SIGINT. A group leader is not part of a script.
-    stops_script = code and signals.got_ctrl_c and os.getpgrp() != os.getpid()
-    if stops_script or (code == exits.INTERRUPTED and signals.got_sigint):
-        exits.die_of_sigint()
+    with Execution(command, settings) as execution, connected(cluster, timeout) as client:
+        nesting = execution.nesting
+        prepare_cluster_check(client)
+        lock = attempt.new_lock(
+            client,
+            owner=owner,
+            reason=_reason(command, at_least) if reason is None else reason,
+            lock_delay=lock_delay,
+        )
+        configure_run(lock, timeout)
+        with execution.guarding(client, lock):
+            if attempt.wait and nesting.has_other_agents_around:
+                attempt.check_enclosing_runs(client, nesting.outer_holders)
+            if attempt.deadlock and once:  # Work that is done needs no lock, so ask without waiting.
+                attempt.wait = 0.0
+            if not attempt.deadlock or once:
+                with _explaining_timeout(attempt.names, timeout, quiet=quiet):
+                    attempt.acquire(client, lock)
+            warn_if_cluster_changed(client)
+            if not attempt.token:
+                nesting.holds_nothing = True
+                return _skip(attempt, lock, escaped(command.name), conflict_code, quiet=quiet)
+            execution.supervise(ttl)
+        code = execution.finish()
+    execution.pass_on_interrupt(code)
     return code
 
 
@@ -304,29 +267,10 @@ def _skip(attempt: Attempt, lock: "Lock", what: str, conflict_code: int, *, quie
     return conflict_code
 
 
-def _environment(lock: "Lock") -> dict[str, str]:
-    """Returns the variables that tell the command what it holds. Each lock or semaphore has one line."""
-    names, held = [name for name, _ in lock.names], lock.held_slots
-    variables = {"LOCKD_NAME": "\n".join(names), "LOCKD_FENCE": str(lock.token)}
-    if held:  # Otherwise the command inherits the slots of an enclosing run.
-        variables["LOCKD_SLOTS"] = "\n".join(",".join(map(str, held[name])) for name in names if name in held)
-    if lock.key:
-        variables |= {"LOCKD_RUN_KEY": lock.key, "LOCKD_ATTEMPT": str(lock.attempt)}
-    return variables
-
-
-def _reason(command: list[str], at_least: float) -> str:
+def _reason(command: Command, at_least: float) -> str:
     # This explains why the lock is still held after the command has exited.
     kept = f", for at least {duration(at_least)}" if at_least else ""
-    return os.path.basename(command[0]) + kept
-
-
-def _not_found(ctx: click.Context, names: tuple[str, ...], command: list[str]) -> str:
-    text = f"{escaped(command[0])}: not found or not executable"
-    if any(shutil.which(name) for name in names[1:]):  # The command's own `--` was mistaken for ours.
-        corrected = hints.insert_dashes(ctx.command, ctx, hints.arguments_of(ctx))
-        text += f". If that `--` belongs to the command, put another before the command. Try:\n  {corrected}"
-    return text
+    return command.name + kept
 
 
 def _grace(ctx: click.Context, ttl: float, grace: float | None) -> float:
@@ -356,91 +300,3 @@ def _explaining_timeout(names: tuple[str, ...], timeout: float, *, quiet: bool) 
         yield
     finally:
         timer.cancel()
-
-
-def _record_success(client: "LockdClient", supervisor: Supervisor) -> None:
-    """Releases a lock that has a run record, and exits with 75 unless the command's success is now recorded."""
-    from lockd_client import LockLost, SuccessNotRecorded
-
-    lock = supervisor.lock
-    (name, _), token = lock.names[0], lock.token
-    try:
-        lock.release(succeeded=True)
-    except SuccessNotRecorded as error:
-        is_lost = isinstance(error.__cause__, LockLost)
-        why = describe_loss(client, [name], token) if is_lost else escaped(shorten_grpc_error(error.last_error))
-        message = not_recorded_message(supervisor.what, name, why, is_unknown=error.is_unknown)
-        exits.fail(f"{log_time()}: {message}", exits.TEMPFAIL)
-
-
-def _outcome(supervisor: Supervisor, *, trust_exit_code: bool) -> int:
-    """Returns the exit code of work that ended by itself. With a run record, it is 0 only if the work is finished."""
-    code, record = supervisor.code(), supervisor.lock._run_record
-    failure, why = (0, "") if code or trust_exit_code else supervisor.unfinished()
-    if failure and record:
-        supervisor.messages.say(
-            f"lockd: {why}, so {describe_work(record)} is not recorded as done.\n"
-            "lockd: If its exit code always says whether the work is finished, pass --trust-exit-code."
-        )
-        return failure
-    if failure and not supervisor.signals.stopped_by:
-        supervisor.messages.say(f"lockd: warning: {why}. To pass that failure on, `wait` for the process.")
-    return code
-
-
-def _finish(
-    client: "LockdClient",
-    supervisor: Supervisor,
-    minimum: MinimumHold,
-    nesting: Nesting,
-    termination: Termination | None,
-    *,
-    trust_exit_code: bool,
-) -> int:
-    """Releases the lock after the command has exited, and returns the command's exit code.
-
-    If the lock was lost, or the command was terminated because of that risk, it exits with 75 instead.
-    """
-    from lockd_client import LockdError, LockLost
-
-    lock, code, say = supervisor.lock, exits.TEMPFAIL, supervisor.messages.say
-    names, token = [name for name, _ in lock.names], lock.token
-    if termination is None:
-        supervisor.warn_about_daemons()
-    supervisor.child.close()
-    supervisor.signals.note_sightings()
-    if termination is None:
-        code = _outcome(supervisor, trust_exit_code=trust_exit_code)
-        if lock.key and code == 0:
-            # A ticket can have both a key and --at-least, and only a release records the success.
-            minimum.may_expire = False
-            minimum.leave_or_wait()
-            _record_success(client, supervisor)
-            nesting.holds_nothing = True
-            return code
-    was_held = False  # Whether the lock was still held when the command exited.
-    try:
-        if termination is None and minimum.left() > 0:
-            if not (lock.owned and client.check_token(names[0], token)):
-                raise LockLost
-            was_held = True
-            if minimum.leave_or_wait():
-                return code
-        is_broken = lock._time_to_stop() is not None  # The release then confirms that the work has stopped.
-        if termination is None or (supervisor.has_ended_work if is_broken else not minimum.left()):
-            lock.release()
-            nesting.holds_nothing = True
-    except LockLost:
-        if was_held:
-            how = describe_loss(client, names, token)
-            say(f"lockd: {log_time()}: {how}, before --at-least was over. Someone else may hold it now")
-        elif termination is None:
-            how = describe_loss(client, names, token)
-            exits.fail(f"{log_time()}: {how}, before {supervisor.what} exited", exits.TEMPFAIL)
-    except LockdError as error:
-        say(f"lockd: {log_time()}: {supervisor.names()} was not released, and will expire: {escaped(error.last_error)}")
-    if termination is not None:
-        how = supervisor.names() if termination.is_cut_off else describe_loss(client, names, token)
-        elsewhere = ". The work that it started elsewhere may still be running" if supervisor.only_launches else ""
-        exits.fail(termination.message(how) + elsewhere, exits.TEMPFAIL)
-    return code

@@ -8,15 +8,16 @@ import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from lockd.cli.output.terminal import is_terminal, log_time, time_of_day
 from lockd.cli.output.text import duration
 from lockd.cli.run.messages import Messages
 from lockd.cli.run.notices import Notices
+from lockd.cli.run.outcome import Cause, Termination
 from lockd.cli.run.signals import Signals
 from lockd.escape import escaped
-from lockd.supervision.child import BY_SIGNAL, POLL_S, Child, exit_code
+from lockd.supervision.child import POLL_S, Child
 from lockd.supervision.kernel import clock
 from lockd.supervision.processes import Process
 
@@ -38,41 +39,14 @@ LEFTOVER_WAIT_S = 0.3
 MESSAGE_WAIT_S = 0.5
 """Before this process suspends itself, it waits this long for its message to be printed."""
 
-_LAUNCHERS = frozenset({"docker", "podman", "nerdctl", "kubectl", "oc", "ssh", "systemd-run"})
-"""These programs only start work that runs elsewhere, and which killing them does not end."""
-
-
-class Termination(NamedTuple):
-    """Records why and when the supervisor terminated the command or its background processes.
-
-    `what` names the processes, and `at` is the formatted time. `is_lost` means that the lock was already lost, not
-    merely about to expire. `is_cut_off` means that the cause was failed renewals. `is_killed` is false if we lacked
-    permission to kill the processes.
-    """
-
-    what: str
-    at: str
-    is_lost: bool
-    is_cut_off: bool
-    is_killed: bool = True
-
-    def message(self, how: str) -> str:
-        """Returns the final message. `how` is the lock's name if renewals failed, or else how the hold ended."""
-        end = f"{self.what} was killed" if self.is_killed else f"{self.what} kept running, and has now exited"
-        if not self.is_cut_off:
-            return f"{self.at}: {how}; {end}"
-        if self.is_lost:
-            return f"{self.at}: {how} was lost because it could not be renewed; {end}"
-        return f"{self.at}: {self.what} was terminated because {how} could not be renewed"
-
 
 @dataclass(slots=True)
 class Supervisor:
     """Watches a running command together with the lock that it runs under.
 
     The command gets SIGKILL shortly before the lease expires, and SIGTERM `grace` seconds before that. If someone
-    breaks the lock, it gets SIGTERM at once, and SIGKILL after `break_grace` seconds. With `waits_for_background`, the
-    lock is also kept until the command's background processes have exited, except daemons.
+    breaks the lock, or `time_limit` is reached, it gets SIGTERM at once, and SIGKILL after `break_grace` seconds. With
+    `waits_for_background`, the lock is also kept until the command's background processes have exited, except daemons.
     """
 
     child: Child
@@ -84,9 +58,16 @@ class Supervisor:
     waits_for_background: bool
     notices: Notices
     messages: Messages
-    _termination: Termination | None = field(default=None, init=False)
-    _break_ends: float | None = field(default=None, init=False)  # When a break's grace period ends.
-    _has_survivors: bool = field(default=False, init=False)
+    time_limit: float | None = None
+    termination: Termination | None = field(default=None, init=False)
+    """Why the work was ended, if that was because of the lock."""
+    exceeded_limit: float = field(default=0.0, init=False)
+    """The time limit, once the work has been told to stop because of it."""
+    has_survivors: bool = field(default=False, init=False)
+    _limit_ends: float = field(default=math.inf, init=False)
+    _grace_ends: float = field(default=math.inf, init=False)  # When SIGKILL follows a break or the time limit.
+    _is_broken: bool = field(default=False, init=False)
+    _has_reported_denial: bool = field(default=False, init=False)
     _ended: float = field(default=0.0, init=False)  # The monotonic time at which the command exited.
     _has_reported: bool = field(default=False, init=False)  # Whether its background processes were reported.
 
@@ -94,12 +75,10 @@ class Supervisor:
         """Starts the command, unless the lock has been lost in the meantime."""
         self._enforce()
         self.child.start(environment)
+        self._limit_ends = clock() + (self.time_limit or math.inf)
 
-    def watch(self) -> Termination | None:
-        """Supervises the command until it and its background processes have exited.
-
-        It returns why they had to be terminated, or None if they exited by themselves.
-        """
+    def watch(self) -> None:
+        """Supervises the command until it and its background processes have exited."""
         while True:
             if self.child.poll():
                 self._stop(signal.SIGTSTP, whole_job=True)
@@ -107,7 +86,7 @@ class Supervisor:
             self.signals.note_sightings()
             if self.child.code is not None and self._is_over():
                 self.signals.is_over = True
-                return self._termination
+                return
             if self.signals.pending_stop:
                 self._handle_stop(self.signals.pending_stop)
             for number, why in self.notices.due().items():
@@ -117,59 +96,54 @@ class Supervisor:
             self._sleep(self._enforce())
 
     def _enforce(self) -> float:
-        """Signals the command if the lock is about to pass to someone else. Returns how soon to check again."""
-        if self._break_ends is None and self.lock._time_to_stop() is not None:
-            self._break_ends = clock() + self.break_grace
-        pause = self.child.enforce(self._time_left, self.grace if self._break_ends is None else math.inf)
+        """Signals the command if its time is up or the lock is about to pass on. Returns how soon to check again."""
+        self._is_broken = self._is_broken or self.lock._time_to_stop() is not None
+        if self.time_limit and clock() >= self._limit_ends:
+            self._limit_ends = math.inf
+            self.exceeded_limit = self.time_limit
+        is_due = self._is_broken or bool(self.exceeded_limit)
+        if is_due:
+            self._grace_ends = min(self._grace_ends, clock() + self.break_grace)
+        pause = self.child.enforce(self._time_left, math.inf if is_due else self.grace)
         self._note_termination()
-        return pause
+        return min(pause, self._limit_ends - clock())
 
     def _time_left(self) -> float:
         """Returns the seconds until the command must be dead."""
+        return min(self._lock_time_left(), self._grace_ends - clock())
+
+    def _lock_time_left(self) -> float:
         if (to_stop := self.lock._time_to_stop()) is None:
             return self.lock.remaining() - min(MARGIN_MAX_S, self.lock._spec.ttl / MARGIN_DIVISOR)
-        return min(to_stop - CONFIRM_S, (self._break_ends or math.inf) - clock())
+        return to_stop - CONFIRM_S
 
     def _note_termination(self) -> None:
         """Records and reports the signals that this process or the watchdog has sent because of the lock."""
-        child, before = self.child, self._termination
-        if child.has_lost_watchdog and before is None:
-            return  # The lock is still held.
-        if child.is_killed or (child.is_terminated and self._break_ends is not None):
-            if before is None or not before.is_lost:
-                what, is_cut_off = self._running_name(), before is not None and self._break_ends is None
-                self._termination = Termination(what, log_time(), is_lost=True, is_cut_off=is_cut_off)
-            if not child.may_kill and self._termination and self._termination.is_killed:
-                self._termination = found = self._termination._replace(is_killed=False)
+        child, before, what = self.child, self.termination, self._running_name()
+        has_other_cause = self.exceeded_limit or child.lost_helper
+        if has_other_cause and before is None and not self._is_broken and self._lock_time_left() > 0:
+            if not child.may_kill and not self._has_reported_denial:
+                self._has_reported_denial = True
+                self._say(
+                    f"{log_time()}: {what} must stop, but belongs to another user, so it cannot be killed and keeps "
+                    f"running. {self.names()} is held until it exits"
+                )
+        elif child.is_killed or (child.is_terminated and self._is_broken):
+            if before is None or before.cause is Cause.EXPIRING:
+                cause = Cause.EXPIRED if before and not self._is_broken else Cause.TAKEN
+                self.termination = Termination(cause, what, log_time())
+            if not child.may_kill and self.termination and self.termination.is_killed:
+                self.termination = found = self.termination._replace(is_killed=False)
                 self._say(
                     f"{found.at}: {self.names()} was lost. {found.what} belongs to another user, so it cannot be "
                     "killed and keeps running. Someone else may hold the lock now"
                 )
         elif child.is_terminated and before is None:
-            self._termination = found = Termination(self._running_name(), log_time(), is_lost=False, is_cut_off=True)
+            self.termination = found = Termination(Cause.EXPIRING, what, log_time())
             self._say(
                 f"{found.at}: {self.names()} could not be renewed and expires in {duration(self.lock.remaining())}: "
                 f"sending SIGTERM to {found.what}, then SIGKILL"
             )
-
-    def code(self) -> int:
-        """Returns the exit code of `lockd run`: the command's, or 128 + N if signal N killed what it left running."""
-        assert self.child.code is not None
-        ended_by, self.signals.ended_by = self.signals.ended_by, 0
-        if self.child.has_lost_watchdog:
-            self._say(f"{log_time()}: the watchdog of {self.what} was killed, so {self.what} was killed too")
-            ended_by = signal.SIGKILL
-        return self.child.code or (BY_SIGNAL + ended_by if ended_by else 0)
-
-    def unfinished(self) -> tuple[int, str]:
-        """Returns an exit code and the reason if the work is unfinished although the command exited with 0, or 0."""
-        if number := self.signals.stopped_by:
-            return BY_SIGNAL + number, f"{self.what} exited with 0 after {_signal_name(number)}"
-        if self.waits_for_background and self.child.background_failure:
-            pid, status = self.child.background_failure
-            how = f"exited with {status}" if status > 0 else f"was killed by {_signal_name(-status)}"
-            return exit_code(status), f"{self.what} exited with 0, but its background process {pid} {how}"
-        return 0, ""
 
     def warn_about_daemons(self) -> None:
         """Warns on stderr about daemons that the command started, because they keep running without the lock."""
@@ -184,29 +158,19 @@ class Supervisor:
     def end(self, *, releases: bool) -> None:
         """Cleans up after an error. It kills the command, and then releases the lock if `releases` is true.
 
-        If the command cannot be killed, the lock is left to expire.
+        If the command cannot be killed or has started work elsewhere, the lock is left to expire.
         """
         from lockd_client import LockdError
 
         if self.child.is_started and not self._kill_all():
             return  # The lock will expire.
         self.child.close()
-        if releases and self.lock.owned:
+        if releases and not self.child.launchers and self.lock.owned:
             with contextlib.suppress(LockdError):  # The original error matters more.
                 self.lock.release()
 
     def names(self) -> str:
         return escaped(", ".join(name for name, _ in self.lock.names))
-
-    @property
-    def only_launches(self) -> bool:
-        """Whether the command is known to run its work elsewhere, out of the reach of signals."""
-        return self.what in _LAUNCHERS
-
-    @property
-    def has_ended_work(self) -> bool:
-        """Whether the work is known to have ended after a termination, so that the lock may pass on at once."""
-        return not (self.only_launches or self._has_survivors)
 
     def _say(self, text: str) -> None:
         self.messages.say(f"lockd: {text}")
@@ -220,7 +184,7 @@ class Supervisor:
         def is_gone() -> bool:
             return self.child.code is not None and not self.child.tracked()
 
-        self.child.end(signal.SIGKILL)
+        self.child.kill()
         with contextlib.suppress(ChildProcessError):
             self._wait(is_gone, KILL_WAIT_S)
         return is_gone()
@@ -240,9 +204,9 @@ class Supervisor:
 
     def _is_over(self) -> bool:
         """Returns whether supervision can end after the command has exited. Reports any background processes once."""
-        was_ended = self._termination is not None or self.child.has_lost_watchdog
+        was_ended = bool(self.termination or self.exceeded_limit or self.child.lost_helper)
         if not self.waits_for_background:
-            self._has_survivors = was_ended and not self._kill_all()  # Its children may have ignored SIGTERM.
+            self.has_survivors = was_ended and not self._kill_all()  # Its children may have ignored SIGTERM.
             return True
         # Scan twice, because a process may fork and exit during a scan.
         tracked = self.child.tracked() or self.child.tracked()
@@ -299,9 +263,10 @@ class Supervisor:
         left = self.lock.remaining()
         if left > 0:
             what = self._running_name()
+            how = "`fg` resumes" if self.child.has_terminal else "SIGCONT resumes"
             self._say(
                 f"{what} is stopped, so {self.names()} is not being renewed and expires at "
-                f"{time_of_day(left)}, in {duration(left)}. `fg` resumes {what} until then, and kills it afterwards."
+                f"{time_of_day(left)}, in {duration(left)}. {how} {what} until then, and kills it afterwards."
             )
             self.messages.wait(min(MESSAGE_WAIT_S, left))
 
@@ -320,7 +285,3 @@ class Supervisor:
         self._enforce()  # The watchdog needs the latest deadline.
         self.child.stop()
         return True
-
-
-def _signal_name(number: int) -> str:
-    return next((each.name for each in signal.Signals if each == number), f"signal {number}")

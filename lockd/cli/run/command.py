@@ -1,0 +1,113 @@
+"""Finds the command to run in the arguments of `lockd run`: either after `--`, or as the string of -c."""
+
+import os
+import shutil
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.output import hints
+from lockd.cli.run.scripts import main_program
+from lockd.escape import escaped
+from lockd.supervision.child import NOT_FOUND
+
+_AFTER_DASHES = "lockd.cli.run.command"
+"""The key in click's `Context.meta` under which the arguments after `--` are stored."""
+
+script_option = click.option(
+    "-c",
+    "--command",
+    "script",
+    metavar="STRING",
+    help="Instead of COMMAND, run this string with $SHELL, or else /bin/sh. Its redirections, pipes and && then happen "
+    "under the lock.",
+)
+
+
+class Command(NamedTuple):
+    """A command line to execute, with the name by which messages and the default reason call it."""
+
+    arguments: list[str]
+    name: str
+
+
+class WithCommand(click.Command):
+    """A click command that sets aside everything after the first `--`, so that click does not parse it."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if "--" in args:
+            at = args.index("--")
+            ctx.meta[_AFTER_DASHES] = args[at + 1 :]
+            return super().parse_args(ctx, args[:at])
+        try:
+            return super().parse_args(ctx, list(args))
+        except click.UsageError as error:  # The unknown option often belongs to the command to run.
+            if {"-c", "--command"}.intersection(args) and not _has_program(_names_before_script(ctx, args)):
+                raise
+            raise click.UsageError(f"{error.format_message().rstrip('.')}. {_missing_dashes(ctx)}", ctx) from None
+
+
+def find_command(ctx: click.Context, names: tuple[str, ...], script: str | None) -> Command:
+    """Returns the command to run. It raises a usage error if there is none, or if the arguments are ambiguous."""
+    arguments: list[str] = ctx.meta.get(_AFTER_DASHES, [])
+    if script is None:
+        if not arguments:
+            raise click.UsageError(_missing_dashes(ctx))
+        return Command(arguments, os.path.basename(arguments[0]))
+    before = _names_before_script(ctx, own_arguments(ctx))
+    if _has_program(before):  # As in `lockd run db psql -c QUERY`.
+        raise click.UsageError(f"{_missing_dashes(ctx)}\nIf they are all lock names, put -c STRING before them.")
+    if arguments:
+        raise click.UsageError("-c and a command after `--` cannot be combined")
+    if before and len(before) < len(names):
+        raise click.UsageError(f"-c takes one argument, but {escaped(names[len(before)])} follows it. Put it in quotes")
+    if not script.strip():
+        raise click.UsageError("-c requires a command, but its string is empty")
+    shell = os.environ.get("SHELL") or "/bin/sh"
+    return Command([shell, "-c", script], main_program(script) or os.path.basename(shell))
+
+
+def own_arguments(ctx: click.Context) -> list[str]:
+    """Returns the arguments of `lockd run` that come before any `--`."""
+    arguments = hints.arguments_of(ctx)
+    return arguments[: arguments.index("--")] if "--" in arguments else arguments
+
+
+def check_executable(ctx: click.Context, names: tuple[str, ...], command: Command) -> None:
+    """Exits with 127 unless the command's program exists."""
+    if shutil.which(command.arguments[0]) is not None:
+        return
+    text = f"{escaped(command.arguments[0])}: not found or not executable"
+    if hints.is_given("script"):
+        text += ". -c uses the shell that $SHELL names"
+    elif _has_program(names):  # The command's own `--` was mistaken for ours.
+        corrected = hints.insert_dashes(ctx.command, ctx, hints.arguments_of(ctx))
+        text += f". If that `--` belongs to the command, put another before the command. Try:\n  {corrected}"
+    exits.fail(text, NOT_FOUND)
+
+
+def _has_program(names: Sequence[str]) -> bool:
+    """Returns whether a lock name after the first is also a program, which suggests that `--` is missing."""
+    return any(shutil.which(name) for name in names[1:])
+
+
+def _names_before_script(ctx: click.Context, arguments: list[str]) -> Sequence[str]:
+    """Returns the lock names that come before -c."""
+    names: Sequence[str] = ()
+    for end in range(1, len(arguments)):
+        with suppress(click.UsageError):  # The last option lacks its value, or belongs to another program.
+            options, _, _ = ctx.command.make_parser(ctx).parse_args(arguments[:end])
+            if "script" in options:
+                break
+            found = options.get("names")
+            names = found if isinstance(found, (list, tuple)) else ()
+    return names
+
+
+def _missing_dashes(ctx: click.Context) -> str:
+    """Returns the message for a command line that lacks `--`, with the corrected command."""
+    corrected = hints.insert_dashes(ctx.command, ctx, hints.arguments_of(ctx))
+    return f"Put `--` between the lock names and the command. Try:\n  {corrected}"

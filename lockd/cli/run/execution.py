@@ -1,0 +1,217 @@
+"""Carries out one `lockd run` from the grant of its lock: it starts the command, supervises it, and releases."""
+
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, NamedTuple, Self
+
+from lockd.cli import exits
+from lockd.cli.output.hints import command_line
+from lockd.cli.output.runs import describe_work
+from lockd.cli.output.terminal import log_time
+from lockd.cli.run.command import Command
+from lockd.cli.run.loss_reason import describe_loss
+from lockd.cli.run.messages import Messages
+from lockd.cli.run.minimum_hold import MinimumHold
+from lockd.cli.run.nesting import Nesting
+from lockd.cli.run.notices import Notices
+from lockd.cli.run.outcome import Answer, Cause, Facts, Release, decide
+from lockd.cli.run.scripts import find_launches
+from lockd.cli.run.signals import Recipients, Signals
+from lockd.cli.run.supervisor import Supervisor
+from lockd.escape import escaped
+from lockd.supervision.child import Child
+from lockd.wording import shorten_grpc_error
+
+if TYPE_CHECKING:
+    from lockd_client import Lock, LockdClient
+
+
+class Settings(NamedTuple):
+    """The options of `lockd run` that say how its command is supervised."""
+
+    grace: float
+    break_grace: float
+    time_limit: float | None
+    at_least: float
+    has_lock_delay: bool
+    may_have_record: bool
+    trusts_exit_code: bool
+    waits_for_background: bool
+    is_independent: bool
+    forward_to: Recipients
+    when_wanted: signal.Signals | None
+    when_asked: signal.Signals | None
+
+
+class Execution:
+    """A context manager for the processes and signal handlers of one run.
+
+    It forks, so create it before connecting to the cluster. Acquire the lock and call `supervise()` inside
+    `guarding()`. Then call `finish()`, and after the context has ended, `pass_on_interrupt()`.
+    """
+
+    def __init__(self, command: Command, settings: Settings) -> None:
+        self._what, self._settings = escaped(command.name), settings
+        self._launches = find_launches(command.arguments)
+        self._child = Child(command.arguments, has_witness=settings.may_have_record)
+        self._signals, self._messages = Signals(self._child, settings.forward_to), Messages()
+        self.nesting = Nesting(independent=settings.is_independent, may_keep_hold=settings.at_least > 0)
+
+    def __enter__(self) -> Self:
+        self._signals.__enter__()
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        try:
+            self._signals.__exit__(*exception)
+        finally:
+            self.nesting.close()
+            if not self._child.is_started:
+                self._child.close()
+            self._messages.close()
+
+    @contextmanager
+    def guarding(self, client: "LockdClient", lock: "Lock") -> Iterator[None]:
+        """Prepares to run under this lock. If the block raises, it ends the command and releases the lock."""
+        settings = self._settings
+        self._client, self._lock = client, lock
+        self.nesting.apply_to(lock)
+        self._notices = Notices(lock, settings.when_wanted, settings.when_asked)
+        self._minimum = MinimumHold(
+            client, lock, settings.at_least, self._signals, may_expire=not settings.has_lock_delay
+        )
+        self._supervisor = Supervisor(
+            self._child,
+            lock,
+            self._what,
+            settings.grace,
+            settings.break_grace,
+            self._signals,
+            settings.waits_for_background,
+            self._notices,
+            self._messages,
+            settings.time_limit,
+        )
+        try:
+            yield
+        except BaseException:
+            is_started = self._child.is_started
+            self._supervisor.end(releases=not (is_started and (self._minimum.left() or self._launches.launchers)))
+            raise
+
+    def supervise(self, ttl: float) -> None:
+        """Runs the command under the acquired lock, until it and its background processes have exited."""
+        lock, settings = self._lock, self._settings
+        self._minimum.begin(ttl)
+        lock.on_lost(self._signals.wake)
+        self._notices.listen(self._signals.wake)
+        self._child.needs_witness = bool(lock.key) and not settings.trusts_exit_code
+        with self._signals.job_control():
+            variables = self.nesting.environment(lock.token, waits_for_background=settings.waits_for_background)
+            self._supervisor.start(_environment(lock) | variables)
+            self._supervisor.watch()
+
+    def finish(self) -> int:
+        """Releases the lock as the outcome demands, and returns the exit code or exits with it."""
+        if not self._supervisor.termination:
+            self._supervisor.warn_about_daemons()
+        self._child.close()
+        self._signals.note_sightings()
+        facts = self._facts()
+        names, token = [name for name, _ in self._lock.names], self._lock.token
+        self._signals.ended_by = 0  # Only a further signal ends the wait for --at-least.
+        planned = decide(facts)
+        self._say(planned.notes)
+        answer, error = self._release(planned.release)
+        if facts.termination:
+            needs_reason = facts.termination.cause is Cause.TAKEN
+        else:
+            needs_reason = answer in (Answer.LOST, Answer.LOST_LATER)
+        loss = describe_loss(self._client, names, token) if needs_reason else ""
+        outcome = decide(facts._replace(at=log_time(), answer=answer, error=error, loss=loss))
+        self._say(outcome.notes[len(planned.notes) :])
+        if outcome.error:
+            exits.fail(outcome.error, outcome.code)
+        return outcome.code
+
+    def pass_on_interrupt(self, code: int) -> None:
+        """Dies of SIGINT if that signal ended the run, because a shell script otherwise goes on after Ctrl-C."""
+        is_in_script = os.getpgrp() != os.getpid()  # A group leader is not part of a script.
+        stops_script = code and self._signals.got_ctrl_c and is_in_script
+        if stops_script or (code == exits.INTERRUPTED and self._signals.got_sigint):
+            exits.die_of_sigint()
+
+    def _facts(self) -> Facts:
+        child, lock, supervisor = self._child, self._lock, self._supervisor
+        assert child.code is not None
+        return Facts(
+            what=self._what,
+            names=supervisor.names(),
+            code=child.code,
+            at=log_time(),
+            work=describe_work(lock._run_record) if lock._run_record else "",
+            runs_command=command_line("runs list", lock.names[0][0]),
+            trusts_exit_code=self._settings.trusts_exit_code,
+            waits_for_background=self._settings.waits_for_background,
+            has_minimum_left=self._minimum.left() > 0,
+            is_being_broken=lock._time_to_stop() is not None,
+            termination=supervisor.termination,
+            exceeded_limit=supervisor.exceeded_limit,
+            lost_helper=child.lost_helper,
+            stopped_by=self._signals.stopped_by,
+            ended_by=self._signals.ended_by,
+            background_failure=child.background_failure,
+            has_survivors=supervisor.has_survivors,
+            launchers=tuple(sorted(child.launchers | self._launches.launchers)),
+            submitter=self._launches.submitter,
+        )
+
+    def _release(self, release: Release) -> tuple[Answer, str]:
+        """Carries out a release, and returns its result with the text of any error."""
+        from lockd_client import LockdError, LockLost, SuccessNotRecorded
+
+        lock, if_lost = self._lock, Answer.LOST
+        if release is Release.NEVER:
+            return Answer.OK, ""
+        try:
+            if release is Release.AS_SUCCESS:
+                # A ticket can have both a key and --at-least, and only a release records the success.
+                self._minimum.may_expire = False
+                self._minimum.leave_or_wait()
+                lock.release(succeeded=True)
+            elif release is Release.AFTER_MINIMUM:
+                if not (lock.owned and self._client.check_token(lock.names[0][0], lock.token)):
+                    return Answer.LOST, ""
+                if_lost = Answer.LOST_LATER
+                if self._minimum.leave_or_wait():
+                    return Answer.OK, ""
+                lock.release()
+            else:
+                lock.release()
+        except SuccessNotRecorded as error:
+            if isinstance(error.__cause__, LockLost) and not error.is_unknown:
+                return Answer.LOST, ""
+            return Answer.UNKNOWN if error.is_unknown else Answer.FAILED, escaped(shorten_grpc_error(error.last_error))
+        except LockLost:
+            return if_lost, ""
+        except LockdError as error:
+            return Answer.FAILED, escaped(error.last_error)
+        self.nesting.holds_nothing = True
+        return Answer.OK, ""
+
+    def _say(self, notes: tuple[str, ...]) -> None:
+        if notes:
+            self._messages.say("\n".join(f"lockd: {note}" for note in notes))
+
+
+def _environment(lock: "Lock") -> dict[str, str]:
+    """Returns the variables that tell the command what it holds. Each lock or semaphore has one line."""
+    names, held = [name for name, _ in lock.names], lock.held_slots
+    variables = {"LOCKD_NAME": "\n".join(names), "LOCKD_FENCE": str(lock.token)}
+    if held:  # Otherwise the command inherits the slots of an enclosing run.
+        variables["LOCKD_SLOTS"] = "\n".join(",".join(map(str, held[name])) for name in names if name in held)
+    if lock.key:
+        variables |= {"LOCKD_RUN_KEY": lock.key, "LOCKD_ATTEMPT": str(lock.attempt)}
+    return variables

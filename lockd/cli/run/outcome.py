@@ -1,0 +1,249 @@
+"""Decides how `lockd run` ends: what happens to the lock and the run record, the exit code, and the messages.
+
+`decide()` is a pure function of `Facts`. It is called once to choose the release, and again with the cluster's answer.
+"""
+
+import signal
+from enum import Enum, auto
+from typing import NamedTuple
+
+from lockd.cli.exits import TEMPFAIL
+from lockd.cli.output.text import duration
+from lockd.supervision.child import BY_SIGNAL, exit_code
+from lockd.supervision.launchers import PARALLEL
+
+TIMED_OUT = 124
+"""The exit code after --time-limit has ended the work. timeout(1) uses the same one."""
+
+_WAITING_OPTIONS = {
+    "sbatch": "`sbatch --wait`",
+    "qsub": "`qsub -W block=true` (PBS) or `qsub -sync y` (Grid Engine)",
+    "bsub": "`bsub -K`",
+}
+
+
+class Cause(Enum):
+    """Lists the ways in which a lock can make the supervisor end the work."""
+
+    EXPIRING = auto()
+    """Renewals failed, and SIGTERM ended the work before the lease ran out."""
+    EXPIRED = auto()
+    """Renewals failed until the lease ran out."""
+    TAKEN = auto()
+    """The lock was broken, or was found to be lost."""
+
+
+class Termination(NamedTuple):
+    """Records that the supervisor ended the work because of its lock."""
+
+    cause: Cause
+    what: str
+    """The name of the command, or a phrase for its background processes."""
+    at: str
+    is_killed: bool = True
+    """This is false if the work belongs to another user, and so went on until it exited by itself."""
+
+
+class Release(Enum):
+    """Lists what can be done with the lock. A run record counts all but `AS_SUCCESS` as a failed attempt."""
+
+    AS_SUCCESS = auto()
+    NOW = auto()
+    """If the lock is being broken, this confirms that the work has stopped."""
+    AFTER_MINIMUM = auto()
+    """The lock is kept until --at-least is over."""
+    NEVER = auto()
+    """The lock is left to expire, so its lock delay applies and no break is confirmed."""
+
+
+class Answer(Enum):
+    """Lists the results of a release."""
+
+    OK = auto()
+    LOST = auto()
+    """The hold had ended before the command exited."""
+    LOST_LATER = auto()
+    """The hold ended after the command had exited, but before --at-least was over."""
+    FAILED = auto()
+    UNKNOWN = auto()
+    """A success may or may not have been recorded."""
+
+
+class Facts(NamedTuple):
+    """Everything that the outcome of a run depends on, once its command has exited."""
+
+    what: str
+    """The name of the command."""
+    names: str
+    """The names of the locks."""
+    code: int
+    """The command's exit code, as a shell reports it."""
+    at: str
+    """The current time, formatted for messages."""
+    work: str = ""
+    """The description of the run record, if there is one."""
+    runs_command: str = ""
+    """The command line that lists the run record."""
+    trusts_exit_code: bool = False
+    waits_for_background: bool = True
+    has_minimum_left: bool = False
+    is_being_broken: bool = False
+
+    termination: Termination | None = None
+    exceeded_limit: float = 0.0
+    """The value of --time-limit, if the work was ended because of it."""
+    lost_helper: str = ""
+    """This is "watchdog" or "witness" if someone killed that process."""
+    stopped_by: int = 0
+    """The first signal that told the work to stop."""
+    ended_by: int = 0
+    """The terminating signal that was forwarded to background processes after the command had exited."""
+    background_failure: tuple[int, int] | None = None
+    """The process ID and the exit status of a background process that failed."""
+    has_survivors: bool = False
+    """Whether processes on this host have outlived SIGKILL."""
+    launchers: tuple[str, ...] = ()
+    """The programs with which the command starts work elsewhere."""
+    submitter: str = ""
+    """The program with which the command submits a batch job without waiting for it."""
+
+    answer: Answer = Answer.OK
+    error: str = ""
+    """Why the release failed."""
+    loss: str = ""
+    """How the hold ended, if it was lost."""
+
+
+class Outcome(NamedTuple):
+    """What `lockd run` does at its end. `notes` are printed at once, and `error` last."""
+
+    release: Release
+    code: int
+    notes: tuple[str, ...] = ()
+    error: str = ""
+
+
+def decide(facts: Facts) -> Outcome:
+    """Returns the outcome of a run. The release never depends on `answer`, `error` or `loss`."""
+    if facts.termination:
+        outcome = _after_termination(facts, facts.termination)
+    elif facts.exceeded_limit or facts.lost_helper:
+        outcome = _after_kill(facts)
+    else:
+        outcome = _after_exit(facts)
+    return _with_answer(facts, outcome)
+
+
+def _after_termination(facts: Facts, termination: Termination) -> Outcome:
+    """Returns the outcome for work that was ended because of its lock."""
+    keeps_minimum = facts.has_minimum_left and not facts.is_being_broken
+    release = Release.NEVER if keeps_minimum or _may_go_on(facts) else Release.NOW
+    end = f"{termination.what} {'was killed' if termination.is_killed else 'kept running, and has now exited'}"
+    text = {
+        Cause.EXPIRING: f"{termination.what} was terminated because {facts.names} could not be renewed",
+        Cause.EXPIRED: f"{facts.names} was lost because it could not be renewed; {end}",
+        Cause.TAKEN: f"{facts.loss}; {end}",
+    }[termination.cause]
+    return Outcome(release, TEMPFAIL, error=f"{termination.at}: {text}{_what_goes_on(facts)}")
+
+
+def _after_kill(facts: Facts) -> Outcome:
+    """Returns the outcome for work that was ended while its lock was safe."""
+    if facts.exceeded_limit:
+        code = TIMED_OUT
+        text = f"{facts.what} was stopped at its time limit of {duration(facts.exceeded_limit)}"
+        text += f", so {facts.work} is not recorded as done" if facts.work else ""
+    else:
+        code = facts.code or BY_SIGNAL + signal.SIGKILL
+        text = f"the {facts.lost_helper} of {facts.what} was killed, so {facts.what} was killed too"
+    if _may_go_on(facts):
+        return Outcome(Release.NEVER, code, (f"{facts.at}: {text}{_what_goes_on(facts)}. The lock is left to expire",))
+    return Outcome(_plain_release(facts), code, (f"{facts.at}: {text}",))
+
+
+def _after_exit(facts: Facts) -> Outcome:
+    """Returns the outcome for work that ended by itself, or after a signal from someone else."""
+    code = facts.code or (BY_SIGNAL + facts.ended_by if facts.ended_by else 0)
+    failure, why = (0, "") if code or facts.trusts_exit_code else _unfinished(facts)
+    notes: list[str] = []
+    if failure and facts.work:
+        code = failure
+        notes += [
+            f"{why}, so {facts.work} is not recorded as done.",
+            "If its exit code always says whether the work is finished, pass --trust-exit-code.",
+        ]
+    elif failure and not facts.stopped_by:
+        notes.append(f"warning: {why}. To pass that failure on, `wait` for the process.")
+    if code and (facts.stopped_by or code > BY_SIGNAL) and set(facts.launchers).difference(PARALLEL):
+        notes.append(f"warning: {facts.what} was stopped{_what_goes_on(facts)}, without the lock {facts.names}.")
+    if not code and facts.submitter:
+        notes += _submission_warning(facts)
+    return Outcome(Release.AS_SUCCESS if facts.work and not code else _plain_release(facts), code, tuple(notes))
+
+
+def _with_answer(facts: Facts, outcome: Outcome) -> Outcome:
+    """Corrects an outcome whose release has failed."""
+    if facts.answer is Answer.OK or (facts.answer is Answer.LOST and facts.termination):
+        return outcome
+    if outcome.release is Release.AS_SUCCESS:
+        return outcome._replace(code=TEMPFAIL, error=f"{facts.at}: {_not_recorded(facts)}")
+    if facts.answer is Answer.LOST:
+        return outcome._replace(code=TEMPFAIL, error=f"{facts.at}: {facts.loss}, before {facts.what} exited")
+    if facts.answer is Answer.LOST_LATER:
+        note = f"{facts.loss}, before --at-least was over. Someone else may hold it now"
+    else:
+        note = f"{facts.names} was not released, and will expire: {facts.error}"
+    return outcome._replace(notes=(*outcome.notes, f"{facts.at}: {note}"))
+
+
+def _plain_release(facts: Facts) -> Release:
+    return Release.AFTER_MINIMUM if facts.has_minimum_left else Release.NOW
+
+
+def _may_go_on(facts: Facts) -> bool:
+    return facts.has_survivors or bool(facts.launchers)
+
+
+def _what_goes_on(facts: Facts) -> str:
+    """Returns the sentence to append to a message about ended work, if some of that work may not have ended."""
+    if facts.launchers:
+        how = "" if facts.launchers == (facts.what,) else f" with {' and '.join(facts.launchers)}"
+        return f". The work that it started elsewhere{how} may still be running"
+    return ". Some of its processes are still running" if facts.has_survivors else ""
+
+
+def _unfinished(facts: Facts) -> tuple[int, str]:
+    """Returns an exit code and the reason if the work is unfinished although the command exited with 0, or 0."""
+    if facts.stopped_by:
+        return BY_SIGNAL + facts.stopped_by, f"{facts.what} exited with 0 after {_signal_name(facts.stopped_by)}"
+    if facts.waits_for_background and facts.background_failure:
+        pid, status = facts.background_failure
+        how = f"exited with {status}" if status > 0 else f"was killed by {_signal_name(-status)}"
+        return exit_code(status), f"{facts.what} exited with 0, but its background process {pid} {how}"
+    return 0, ""
+
+
+def _submission_warning(facts: Facts) -> list[str]:
+    """Returns the warning about a job that was only submitted, unless an option says that this is intended."""
+    if facts.trusts_exit_code if facts.work else not facts.waits_for_background:
+        return []
+    recorded = f", and {facts.work} counts as done even if the job fails" if facts.work else ""
+    waiting, option = _WAITING_OPTIONS[facts.submitter], "--trust-exit-code" if facts.work else "--close"
+    return [
+        f"warning: {facts.submitter} only submits a job. The job runs without the lock {facts.names}{recorded}.",
+        f"Put `lockd run` inside the job's script, or use {waiting}. If only the submission matters, pass {option}.",
+    ]
+
+
+def _not_recorded(facts: Facts) -> str:
+    why = facts.loss or facts.error
+    if facts.answer is not Answer.UNKNOWN:
+        return f"{facts.what} succeeded, but its success was not recorded, so it may run again: {why}"
+    return (
+        f"{facts.what} succeeded, but it is not known whether its success was recorded, so it may run again: "
+        f"{why}\nTo find out: {facts.runs_command}"
+    )
+
+
+def _signal_name(number: int) -> str:
+    return next((each.name for each in signal.Signals if each == number), f"signal {number}")

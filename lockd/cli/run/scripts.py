@@ -1,0 +1,152 @@
+"""Reads a command line, and the shell scripts that it runs, to find the programs that it names.
+
+A program such as sbatch exits too quickly for a scan of the processes to see it. This reading is approximate, because
+it expands no variables and follows no branches. It may therefore only cause warnings and extra caution.
+"""
+
+import os
+import re
+import shutil
+from collections.abc import Iterator, Sequence
+from itertools import pairwise, takewhile
+from typing import NamedTuple
+
+from lockd.supervision.launchers import SUBMITTERS, launcher_named
+
+_DEPTH_MAX = 4
+_FILES_MAX = 20
+_BYTES_MAX = 64 * 1024
+
+_SHELLS = frozenset({"sh", "bash", "dash", "ash", "ksh", "mksh", "zsh", "csh", "tcsh"})
+_WRAPPERS = frozenset(
+    {"env", "exec", "time", "nice", "ionice", "chrt", "taskset", "numactl", "nohup", "setsid", "stdbuf", "timeout"}
+    | {"sudo", "doas", "su", "runuser", "setpriv", "flock", "chronic", "xargs", "parallel", "salloc", "eval"}
+)
+"""These programs run a command that is among their arguments."""
+_KEYWORDS = frozenset({"if", "then", "elif", "else", "fi", "while", "until", "do", "done", "esac", "!", "{", "}"})
+_PREPARATIONS = frozenset({"cd", "set", "export", "umask", "ulimit", "trap", "test", "[", "[[", ".", "source", "for"})
+"""These commands say little about what a script is for."""
+
+_HERE_DOCUMENT = re.compile(r"""(?<!<)<<-?[ \t]*['"\\]?(\w+)['"]?([^\n]*\n).*?^\t*\1$""", re.DOTALL | re.MULTILINE)
+_QUOTED = r"""'[^']*'|"(?:\\.|[^"\\])*"|\\."""
+_TOKEN = re.compile(
+    rf"""\#[^\n]* | \\\n
+    | (?P<redirection>\d*[<>]+[&|]?|&>+)
+    | (?P<separator>\$\(|[;&|()`\n])
+    | (?P<word>(?:{_QUOTED}|\$(?!\()|[^\s;&|()`<>'"\\$])+)""",
+    re.VERBOSE | re.DOTALL,
+)
+_ASSIGNMENT = re.compile(r"\w+=")
+_PLAIN_NAME = re.compile(r"[\w.+-]+")
+_WAITS = {
+    "sbatch": re.compile(r"--wait|-[HOQsv]*W[HOQsv]*|--test-only|--help|--usage|--version|-V"),
+    "qsub": re.compile(r"-I|(-W ?)?(\S+,)?block=[tT]rue\S*|-sync y(es)?|--version"),
+    "bsub": re.compile(r"-K|-I[A-Za-z]*|-V"),
+}
+"""With one of these arguments, a submitter waits for its job or submits none."""
+
+
+class Launches(NamedTuple):
+    """The launchers that a command names, and the first that submits a job without waiting for it, if any."""
+
+    launchers: frozenset[str]
+    submitter: str
+
+
+def find_launches(arguments: Sequence[str]) -> Launches:
+    """Finds the launchers in a command line, also behind programs such as env, and in shell strings and scripts."""
+    calls = [(launcher_named(os.path.basename(call[0])), call[1:]) for call in _calls(arguments, _DEPTH_MAX, set())]
+    submitters = (name for name, rest in calls if name and name in SUBMITTERS and not _waits(name, rest))
+    return Launches(frozenset(name for name, _ in calls if name), next(submitters, ""))
+
+
+def main_program(script: str) -> str | None:
+    """Returns the name of the first program that does a script's work. It never returns one of its arguments."""
+    names = (os.path.basename(words[1] if words[0] == "exec" and words[1:] else words[0]) for words in _split(script))
+    return next((name for name in names if name not in _PREPARATIONS and _PLAIN_NAME.fullmatch(name)), None)
+
+
+def _waits(submitter: str, arguments: Sequence[str]) -> bool:
+    if submitter == "sbatch" and "SBATCH_WAIT" in os.environ:
+        return True
+    return any(map(_WAITS[submitter].fullmatch, [*arguments, *map(" ".join, pairwise(arguments))]))
+
+
+def _calls(words: Sequence[str], depth: int, files: set[str]) -> Iterator[Sequence[str]]:
+    """Yields a command, and the commands that it runs in turn. `files` collects the paths that have been read."""
+    yield words
+    program, arguments = os.path.basename(words[0]), words[1:]
+    if not depth or launcher_named(program):
+        return
+    if program in _WRAPPERS:
+        inner = _wrapped(arguments)
+    elif program in _SHELLS or program in (".", "source"):
+        inner = _split(_shell_input(arguments, files))
+    else:
+        inner = _split(_read_script(shutil.which(words[0]), files, needs_shebang=True))
+    for command in inner:
+        yield from _calls(command, depth - 1, files)
+
+
+def _wrapped(arguments: Sequence[str]) -> list[Sequence[str]]:
+    """Returns the commands that a wrapper runs. Its options are unknown, so the first program among them counts."""
+    for at, word in enumerate(arguments):
+        if word in ("-c", "--command") and arguments[at + 1 :] and not arguments[at + 1][:1].isdecimal():
+            return _split(arguments[at + 1])
+        is_operand = not (word.startswith("-") or _ASSIGNMENT.match(word))
+        if is_operand and (launcher_named(os.path.basename(word)) or shutil.which(word)):
+            return [arguments[at:]]
+    return []
+
+
+def _shell_input(arguments: Sequence[str], files: set[str]) -> str:
+    """Returns the text that a shell with these arguments runs."""
+    options = list(takewhile(lambda word: word.startswith(("-", "+")), arguments))
+    operands = arguments[len(options) :]
+    if not operands:
+        return ""
+    if options and re.fullmatch(r"[-+][a-z]*[oO]", options[-1]):  # The next word is its value, as in `-o pipefail`.
+        return _shell_input([*options[:-1], options[-1][:-1], *operands[1:]], files)
+    if any(re.fullmatch(r"-[a-z]*c[a-z]*", option) for option in options):
+        return operands[0]
+    return _read_script(operands[0], files, needs_shebang=False)
+
+
+def _read_script(path: str | None, files: set[str], *, needs_shebang: bool) -> str:
+    """Returns the start of a shell script, or nothing if the file is something else or has been read before."""
+    if not path or path in files or len(files) >= _FILES_MAX or not os.path.isfile(path):
+        return ""
+    if os.path.abspath(path).startswith(("/dev/fd/", "/dev/stdin", "/proc/")):  # Reading may move the shell's offset.
+        return ""
+    try:
+        with open(path, "rb") as file:
+            first = os.fsdecode(file.readline(200))
+            is_script = first.startswith("#!") and not _SHELLS.isdisjoint(re.split(r"[/\s]", first))
+            if needs_shebang and not is_script:
+                return ""
+            files.add(path)
+            return first + os.fsdecode(file.read(_BYTES_MAX))
+    except OSError:
+        return ""
+
+
+def _split(script: str) -> list[Sequence[str]]:
+    """Splits a script into its simple commands, without their assignments and redirections."""
+    commands: list[list[str]] = [[]]
+    substituted: list[Sequence[str]] = []
+    is_target = False
+    for token in _TOKEN.finditer(_HERE_DOCUMENT.sub(r"\2", script.replace("\0", ""))):
+        if token["separator"]:
+            commands.append([])
+        elif raw := token["word"]:
+            word = re.sub(_QUOTED, _unquoted, raw, flags=re.DOTALL)
+            if "'" not in raw and (start := re.search(r"\$\(|`", word)):
+                substituted += _split(word[start.end() :].partition(")")[0].replace("$(", ";").replace("`", ";"))
+            if not is_target and (commands[-1] or not (word in _KEYWORDS or _ASSIGNMENT.match(word))):
+                commands[-1].append(word)
+        is_target = bool(token["redirection"])
+    return [*filter(None, commands), *substituted]
+
+
+def _unquoted(match: re.Match[str]) -> str:
+    return match[0][1:].strip("\n") if match[0].startswith("\\") else match[0][1:-1]

@@ -1,0 +1,16 @@
+"""Names the programs that start work elsewhere, such as on other hosts, where no signal from this host reaches it."""
+
+SUBMITTERS = ("sbatch", "qsub", "bsub")
+"""These submit a job to Slurm, PBS, Grid Engine or LSF. Unless they are told to wait, they exit before it has run."""
+PARALLEL = ("srun", "mpirun", "mpiexec", "orterun", "prterun", "prun", "oshrun", "mpirun_rsh", "aprun", "jsrun")
+"""These start the tasks of a parallel job. If they are told to stop, they end their tasks before they exit."""
+_REMOTE = ("ssh", "pdsh", "clush", "qrsh", "lsrun", "blaunch", "pbsdsh")
+_CONTAINERS = ("docker", "docker-compose", "podman", "nerdctl", "kubectl", "oc", "systemd-run")
+
+LAUNCHERS = (*SUBMITTERS, *PARALLEL, *_REMOTE, *_CONTAINERS)
+
+
+def launcher_named(program: str) -> str | None:
+    """Returns the launcher with this file name, or None. MPI's launchers have variants such as `mpiexec.hydra`."""
+    name = program.partition(".")[0] if program.startswith("mpi") else program
+    return name if name in LAUNCHERS else None
