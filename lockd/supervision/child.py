@@ -192,6 +192,11 @@ class Child:
         found, self._sightings = self._sightings, []
         return found + (self._witness.sightings() if self._witness else [])
 
+    def await_sightings(self) -> None:
+        """Makes sure that `take_sightings()` includes the signals that have been sent so far."""
+        if self._witness:
+            self._witness.catch_up()
+
     def _dismiss_witness(self) -> None:
         if self._witness:
             self._sightings += self._witness.dismiss()

@@ -52,30 +52,39 @@ class Witness:
             os.setpgid(self.pid, group)
         os.close(write_fd)
         os.set_blocking(self._fd, False)
+        self._collected: list[Sighting] = []
         self.was_killed = False
         """This is true if `dismiss()` found that someone had killed the witness."""
 
     def sightings(self) -> list[Sighting]:
         """Returns the new sightings, without blocking."""
-        return [each for each in self._read() if each.number != _FLUSH]
+        found = self._collected + self._read()
+        self._collected = []
+        return [each for each in found if each.number != _FLUSH]
 
-    def forget(self) -> bool:
-        """Discards the sightings of all signals that have been sent so far, even if the witness has not run since.
+    def catch_up(self) -> bool:
+        """Waits until the witness has reported all signals that have been sent so far. Returns false if it is dead.
 
-        If it does not answer in time, they are reported later, so no signal that is sent afterwards is ever missed. It
-        returns false if the witness is dead.
+        If it does not answer in time, they are reported later.
         """
-        self._read()
+        self._collected += self._read()
         if not self.pid:
             return False
         os.kill(self.pid, _FLUSH)
         os.kill(self.pid, signal.SIGCONT)
         end = kernel.clock() + _FLUSH_WAIT_S
         while (left := end - kernel.clock()) > 0 and kernel.is_readable(self._fd, left):
-            numbers = [each.number for each in self._read()]
-            if not numbers or _FLUSH in numbers:  # The pipe is readable but empty if the witness has died.
-                return bool(numbers)
+            found = self._read()
+            self._collected += found
+            if not found or any(each.number == _FLUSH for each in found):
+                return bool(found)  # The pipe is readable but empty if the witness has died.
         return True
+
+    def forget(self) -> bool:
+        """Works like `catch_up()`, but discards the sightings. No signal that is sent afterwards is ever missed."""
+        is_alive = self.catch_up()
+        self._collected = []
+        return is_alive
 
     def dismiss(self) -> list[Sighting]:
         """Ends the witness, and returns the last sightings, which include every signal that was sent before."""

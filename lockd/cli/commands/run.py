@@ -112,6 +112,12 @@ SHORT_TTL_S = 10.0
     "if it stops its own workers, or `none` if the sender signals every process itself.",
 )
 @click.option(
+    "--single-sigterm",
+    is_flag=True,
+    help="Forward SIGTERM after half a second, and only if COMMAND has not had one. Use this under Slurm, which "
+    "signals either this process alone or every process of the job, depending on its settings.",
+)
+@click.option(
     "--independent",
     is_flag=True,
     help="Inside another `lockd run`, do not assume that it waits for this one. Use this if a wait is wrongly refused "
@@ -148,6 +154,7 @@ def run_command(
     when_wanted: signal.Signals | None,
     when_asked: signal.Signals | None,
     forward_to: Recipients,
+    single_sigterm: bool,
     independent: bool,
     ttl: float | None,
     grace: float | None,
@@ -214,6 +221,7 @@ def run_command(
         waits_for_background=not close,
         is_independent=independent,
         forward_to=forward_to,
+        single_sigterm=single_sigterm,
         when_wanted=when_wanted,
         when_asked=when_asked,
     )

@@ -41,6 +41,7 @@ class Settings(NamedTuple):
     waits_for_background: bool
     is_independent: bool
     forward_to: Recipients
+    single_sigterm: bool
     when_wanted: signal.Signals | None
     when_asked: signal.Signals | None
 
@@ -55,8 +56,9 @@ class Execution:
     def __init__(self, command: Command, settings: Settings) -> None:
         self._what, self._settings = escaped(command.name), settings
         self._launches = find_launches(command.arguments)
-        self._child = Child(command.arguments, has_witness=settings.may_have_record)
-        self._signals, self._messages = Signals(self._child, settings.forward_to), Messages()
+        self._child = Child(command.arguments, has_witness=settings.may_have_record or settings.single_sigterm)
+        self._signals = Signals(self._child, settings.forward_to, single_sigterm=settings.single_sigterm)
+        self._messages = Messages()
         self.nesting = Nesting(independent=settings.is_independent, may_keep_hold=settings.at_least > 0)
 
     def __enter__(self) -> Self:

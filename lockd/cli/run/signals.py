@@ -1,6 +1,7 @@
 """Handles the signals that `lockd run` receives: it forwards them, relays job control, and wakes the supervisor."""
 
 import contextlib
+import math
 import os
 import signal
 import threading
@@ -22,6 +23,9 @@ _STOPS = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 
 UNSTOPPED_S = 0.1
 """If this process gets no SIGCONT within this time after it signalled itself to stop, it was never stopped."""
+HOLD_BACK_S = 0.5
+"""With --single-sigterm, a sender that signals one process after another gets this long to reach the command."""
+_NAP_S = 0.01
 
 
 class Terminated(KeyboardInterrupt):
@@ -33,9 +37,10 @@ class Signals:
 
     Before the command starts, a terminating signal interrupts the wait for the lock. Afterwards, signals are forwarded
     to the command or, once it has exited, to its background processes. `recipients` is the value of --forward-to.
+    With `single_sigterm`, which needs a witness, SIGTERM is forwarded only to work that has not had one.
     """
 
-    def __init__(self, child: Child, recipients: Recipients = "all") -> None:
+    def __init__(self, child: Child, recipients: Recipients = "all", *, single_sigterm: bool = False) -> None:
         self.ended_by = 0
         """The terminating signal that arrived after the command had exited, or 0 if there was none."""
         self.stopped_by = 0
@@ -48,6 +53,9 @@ class Signals:
         """The stop signal that arrived inside `job_control()` and has not been handled yet, or 0."""
         self._child = child
         self._recipients = recipients
+        self._single_sigterm = single_sigterm
+        self._sigterm_due_at = math.inf
+        self._work_had_sigterm = False
         self._ignored = {each for each in _FORWARDED if signal.getsignal(each) is signal.SIG_IGN}
         self._received: set[int] = set()
         self._was_continued = False
@@ -79,7 +87,9 @@ class Signals:
             os.close(self._write_fd)
 
     def sleep(self, seconds: float) -> None:
-        """Sleeps until a signal arrives, `wake()` is called, or `seconds` have passed."""
+        """Sleeps until a signal arrives, `wake()` is called, a held-back SIGTERM is due, or `seconds` have passed."""
+        if not self.is_over:
+            seconds = min(seconds, max(_NAP_S, self._sigterm_due_at - time.monotonic()))
         if is_readable(self._read_fd, seconds):
             os.read(self._read_fd, 4096)
 
@@ -143,6 +153,7 @@ class Signals:
             if self._recipients != "all" and number != signal.SIGKILL:
                 forward = self._child.signal_command
             forward(number)
+            self._work_had_sigterm |= number == signal.SIGTERM
             if self.ended_by == signal.SIGINT:  # Shells start background processes with SIGINT ignored.
                 self._child.signal(signal.SIGTERM)
 
@@ -150,9 +161,15 @@ class Signals:
         """Handles the signals that went straight to the command's process group.
 
         Without `lockd run`, the command would share its group with the calling script. So the terminal's signals are
-        passed on to that group, or the script would go on after Ctrl-C.
+        passed on to that group, or the script would go on after Ctrl-C. This also forwards a SIGTERM that was held back
+        until it was known whether the group has had one.
         """
+        is_sigterm_due = time.monotonic() >= self._sigterm_due_at
+        if is_sigterm_due:
+            self._sigterm_due_at = math.inf
+            self._child.await_sightings()
         for number, is_from_command, is_from_outside in self._child.take_sightings():
+            self._work_had_sigterm |= number == signal.SIGTERM and not is_from_command
             is_typed = number in _KEYBOARD and self._child.has_terminal and not is_from_outside
             if number in self._ignored or (is_from_command and not is_typed):
                 continue
@@ -164,6 +181,8 @@ class Signals:
                 os.kill(0, number)
                 signal.signal(number, handler)
             self.got_sigint |= number == signal.SIGINT
+        if is_sigterm_due and not (self._work_had_sigterm or self._child.is_terminated or self.is_over):
+            self.send(signal.SIGTERM)
 
     def _forward(self, number: int, _frame: FrameType | None) -> None:
         if not self._child.is_started:
@@ -176,8 +195,10 @@ class Signals:
             self.got_sigint |= number == signal.SIGINT
             self.got_ctrl_c |= number == signal.SIGINT and self._child.is_in_foreground()
         if self._recipients != "none":
-            self.send(number)
-            return
+            if not (self._single_sigterm and number == signal.SIGTERM):
+                self.send(number)
+                return
+            self._sigterm_due_at = min(self._sigterm_due_at, time.monotonic() + HOLD_BACK_S)
         self._prepare_for(number)
         if self._child.code is not None and self._terminates(number):
             self.ended_by = number
