@@ -1,10 +1,11 @@
 """Runs the suite in namespaces of its own, because Slurm listens on every address and starts jobs as root.
 
-The network has only a loopback interface. Linux kills all the daemons and jobs when the suite ends, however it ends.
+The network has only a loopback interface. Linux kills all the daemons and jobs when the suite ends.
 """
 
 import contextlib
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -23,18 +24,19 @@ HAS_FREEZER = "LOCKD_TEST_OWN_FREEZER"
 
 
 def run_isolated(module: str, arguments: Sequence[str]) -> int:
-    """Runs a Python module in the namespaces, and returns its exit code."""
+    """Runs a Python module in the namespaces, and returns its exit code. Its temporary files are removed."""
     command = [*UNSHARE, *INIT, sys.executable, "-m", module, *arguments]
-    with _freezer_group() as group:
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # An exception lets the blocks below clean up.
+    with tempfile.TemporaryDirectory(prefix="lockd-slurm-") as folder, _freezer_group() as group:
         if group:
             join = ["sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', str(group)]
             command = [*join, "env", f"{HAS_FREEZER}=1", *command]
-        return subprocess.run(command).returncode
+        return subprocess.run(command, env=os.environ | {"TMPDIR": folder}).returncode
 
 
 def set_up_network() -> None:
     """Brings up the namespace's loopback interface. Slurm's name lookups need an address other than 127.0.0.1 on it."""
-    assert [name for _, name in socket.if_nameindex() if name.startswith(("eth", "en", "wl"))] == [], "not isolated"
+    assert not subprocess.check_output(["ip", "-oneline", "address"]), "this is not a new network namespace"
     socket.sethostname("localhost")
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     subprocess.run(["ip", "address", "add", "127.0.0.2/8", "dev", "lo"], check=True)

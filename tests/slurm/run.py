@@ -92,10 +92,9 @@ def runnable(cells: list[Cell]) -> list[Cell]:
 def run_and_report(cells: list[Cell], at_once: int) -> int:
     set_up_network()
     began, results = time.monotonic(), list[Result]()
-    with tempfile.TemporaryDirectory(prefix="lockd-slurm-", ignore_cleanup_errors=True) as folder:
-        for result in run_cells(runnable(cells), Path(folder), at_once):
-            report(result)
-            results.append(result)
+    for result in run_cells(runnable(cells), Path(tempfile.gettempdir()), at_once):
+        report(result)
+        results.append(result)
     failed = sum(not result.has_passed for result in results)
     say(
         f"{len(cells)} cells in {time.monotonic() - began:.0f} s: {len(results) - failed} passed, {failed} failed, "

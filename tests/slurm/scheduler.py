@@ -53,7 +53,7 @@ def missing_programs() -> list[str]:
 def obstacle(mode: str) -> str:
     """Returns why this machine cannot run Slurm in a mode, or an empty string if it can."""
     if mode == "cgroup" and HAS_FREEZER not in os.environ:
-        return "it needs a writable cgroup v1 freezer, because Slurm uses cgroup v2 only through the host's systemd"
+        return "this machine has no writable cgroup v1 freezer, and the suite does not set up cgroup v2"
     return ""
 
 
