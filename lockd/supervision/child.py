@@ -25,6 +25,7 @@ from typing import NoReturn
 
 from lockd.escape import escaped
 from lockd.supervision import kernel, killing, processes
+from lockd.supervision.hidden import proc_hides_processes
 from lockd.supervision.inherited import restore_locale
 from lockd.supervision.kernel import is_readable, try_signal
 from lockd.supervision.launchers import LAUNCHERS, launcher_named
@@ -117,6 +118,9 @@ class Child:
         self.launchers: set[str] = set()
         """The launchers that were running when the work was told to stop, or was killed."""
         self._is_finished = self._is_closed = False
+        self._may_hide_work = proc_hides_processes()
+        """If /proc hides processes, this is true until the watchdog has found that only daemons are left."""
+        self._hidden_groups: set[int] = set()
         self._ends_daemons = ends_daemons
         self._stopped_outside: list[int] = []
         self._sessions = {os.getsid(0)}
@@ -275,7 +279,14 @@ class Child:
         found = [process for process in candidates if self._ends_daemons or process.session in self._sessions]
         if found or self._is_finished:
             return found
+        if self._may_hide_work and self._watchdog.pid:
+            self._hidden_groups = set(filter(kernel.group_exists, self._hidden_groups - self._foreign_groups))
+            return list(map(group_of, sorted(self._hidden_groups or {self.pid})))
         return [group_of(self.pid)] if self._has_hidden() else []
+
+    def may_have_hidden_daemons(self) -> bool:
+        """Returns whether processes are left that /proc may hide. Work under sudo looks like a daemon among those."""
+        return proc_hides_processes() and not self._is_finished and _has_children()
 
     def daemons(self) -> list[Process]:
         """Returns the command's descendants that have left its session."""
@@ -375,6 +386,10 @@ class Child:
                     self._sessions.add(pid)
                 case Report.LAUNCHER:
                     self.launchers.add(LAUNCHERS[status])
+                case Report.GROUP:
+                    self._hidden_groups.add(pid)
+                case Report.ONLY_DAEMONS:
+                    self._may_hide_work = False
                 case Report.FINISHED:
                     self._is_finished = True
 
@@ -395,7 +410,7 @@ class Child:
             return True
         except ProcessLookupError:
             return False
-        return not processes.can_list()
+        return self._may_hide_work or not processes.can_list()
 
     def _descendants(self) -> list[Process]:
         if self._is_finished:  # This is the usual case, and saves a scan of /proc.

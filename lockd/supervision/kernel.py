@@ -71,6 +71,14 @@ def group_id(pid: int) -> int | None:
         return None
 
 
+def group_exists(group: int) -> bool:
+    try:
+        os.killpg(group, 0)
+    except OSError as error:
+        return not isinstance(error, ProcessLookupError)
+    return True
+
+
 def is_readable(fd: int, seconds: float) -> bool:
     """Waits until a pipe has data or is closed. Unlike select(), it works if a thousand descriptors were inherited."""
     poll = select.poll()

@@ -32,17 +32,20 @@ def terminate(group: int, find: Finder) -> bool:
 def kill(group: int, find: Finder) -> bool:
     """Kills the processes, including any that they fork meanwhile. Returns whether it found any."""
     killed: set[int] = set()
+    groups = {group}
 
-    def remaining() -> set[int]:
-        return {process.pid for process in find() if not _cancels_tasks(process)} - killed
+    def remaining() -> list[Process]:
+        return [process for process in find() if process.pid not in killed and not _cancels_tasks(process)]
 
     _signal_group(group, signal.SIGSTOP)  # It must not work on during the scan, but the scan needs it alive.
-    while pids := remaining() or remaining():  # Scan twice, because a process may fork and exit during a scan.
-        killed |= pids
-        for pid in pids:
-            try_signal(os.kill, pid, signal.SIGKILL)
+    while found := remaining() or remaining():  # Scan twice, because a process may fork and exit during a scan.
+        killed.update(process.pid for process in found)
+        groups.update(process.group for process in found if process.pid == process.group)
+        for process in found:
+            try_signal(os.kill, process.pid, signal.SIGKILL)
     _let_helpers_cancel(find)
-    _signal_group(group, signal.SIGKILL)
+    for each in groups:  # This reaches the members that /proc does not show.
+        _signal_group(each, signal.SIGKILL)
     return bool(killed)
 
 

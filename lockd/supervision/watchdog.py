@@ -18,6 +18,7 @@ from functools import partial
 from typing import NoReturn
 
 from lockd.supervision import kernel, killing
+from lockd.supervision.hidden import ChildSearch, proc_hides_processes
 from lockd.supervision.kernel import clock, try_signal
 from lockd.supervision.launchers import LAUNCHERS, launcher_named
 from lockd.supervision.processes import Process, attached, descendants
@@ -59,6 +60,10 @@ class Report(IntEnum):
     """No process is left, and the watchdog exits."""
     LAUNCHER = 6
     """The watchdog has signalled a launcher. In place of a status, the report has its index in `LAUNCHERS`."""
+    GROUP = 7
+    """This process group has background work. It is reported only if /proc hides processes."""
+    ONLY_DAEMONS = 8
+    """All the processes that are left are daemons. This is reported only if /proc hides processes."""
 
 
 class Watchdog:
@@ -161,6 +166,10 @@ class _Guard:
         self._terminate_at = self._kill_at = self._exited_at = math.inf
         self._has_terminated = self._has_failure = self._has_news = False
         self._sessions = {os.getsid(0)}
+        self._search = ChildSearch() if proc_hides_processes() else None
+        self._search_steps: Iterator[bool] | None = None
+        self._has_work_exited = False  # Whether a process of the work has exited since the last search began.
+        self._found: list[int] = []
 
     def run(self) -> None:
         """Guards the command until no process is left or the parent has died."""
@@ -176,6 +185,7 @@ class _Guard:
                 self._report(Report.FINISHED)
             elif self._kill_at != _DISMISSED:
                 self._enforce(now)
+                self._advance_search()
             if (self._flush() and is_finished) or self._kill_at == _DISMISSED:
                 return
             self._sleep()
@@ -190,7 +200,7 @@ class _Guard:
                 self._terminate_at, self._kill_at = terminate_at, kill_at
 
     def _sleep(self) -> None:
-        due = min(self._terminate_at, self._kill_at)
+        due = 0.0 if self._search_steps else min(self._terminate_at, self._kill_at)
         signal.setitimer(signal.ITIMER_REAL, min(TICK_S, max(0.001, due - clock())))
         number, sender = kernel.wait_for_signal(_WAKING | _RELAYED)
         if number in _RELAYED and kernel.group_id(sender) == self._command:
@@ -206,6 +216,36 @@ class _Guard:
             if not self._has_terminated and self._terminate():
                 self._has_terminated = True
                 self._report(Report.TERMINATED)
+
+    def _advance_search(self) -> None:
+        """Takes one step of the search for hidden background work.
+
+        The search is repeated whenever some work has exited, or has become a daemon.
+        """
+        if not self._search or self._exited_at == math.inf:
+            return
+        if not self._search_steps and (self._has_work_exited or not all(map(self._is_work, self._found))):
+            self._has_work_exited = False
+            self._search_steps = self._search_for_work(self._search)
+        if self._search_steps and not next(self._search_steps, False):
+            self._search_steps = None
+
+    def _search_for_work(self, search: ChildSearch) -> Iterator[bool]:
+        self._found = []
+        for children in search.batches():
+            for pid in filter(self._is_work, children):
+                self._found.append(pid)
+                self._report(Report.GROUP, os.getpgid(pid))
+            yield True
+        if not self._found and not self._has_work_exited:  # Work that exits may leave a child that was passed over.
+            self._report(Report.ONLY_DAEMONS)
+
+    def _is_work(self, child: int) -> bool:
+        """Returns whether a child still exists, and is not a daemon."""
+        try:
+            return os.getsid(child) in self._sessions or self._ends_daemons
+        except ProcessLookupError:
+            return False
 
     def _terminate(self) -> bool:
         """Sends SIGTERM to the work, and returns whether there was any."""
@@ -230,13 +270,8 @@ class _Guard:
 
     def _group_exists(self) -> bool:
         """Returns whether the command's process group has members. Once it has none, its ID may be reused."""
-        try:
-            if self._command:
-                os.killpg(self._command, 0)
-        except ProcessLookupError:
+        if self._command and not kernel.group_exists(self._command):
             self._command = 0
-        except PermissionError:
-            pass
         return self._command > 0
 
     def _reap(self) -> bool:
@@ -245,6 +280,7 @@ class _Guard:
             while changed := _next_change():
                 pid, session, status = changed
                 self._has_news |= self._exited_at < math.inf  # The parent is waiting for the last process.
+                self._has_work_exited |= pid == self._command or session in self._sessions or self._ends_daemons
                 if os.WIFSTOPPED(status):
                     self._report(Report.CHANGED, pid, status)
                 elif self._exited_at == math.inf and pid == self._command:

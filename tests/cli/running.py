@@ -80,3 +80,7 @@ def of_another_user(script: str) -> tuple[str, ...]:
 
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="root alone becomes another user")
+
+_HIDING = 'mount -t proc -o hidepid=2,gid=65533 proc /proc && exec setpriv --bounding-set=-sys_ptrace "$@"'
+WITH_HIDEPID = ("unshare", "--mount", "--propagation=private", "sh", "-c", _HIDING, "sh")
+"""With this prefix, root runs a command whose /proc hides the processes that the command may not debug."""

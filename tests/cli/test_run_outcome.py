@@ -38,7 +38,7 @@ ROWS = {
     "lease was ending within the minimum": (EXPIRING | MINIMUM, NEVER, 75, "could not be renewed"),
     "break": (ONCE | TRUST | BROKEN, NOW, 75, "11:59: the lock a was lost; job was killed"),
     "break within the minimum": (BROKEN | MINIMUM, NOW, 75, "job was killed"),
-    "break with survivors": (BROKEN | {"has_survivors": True}, NEVER, 75, "Some of its processes are still running"),
+    "break with survivors": (BROKEN | {"has_survivors": True}, NEVER, 75, "its processes may still be running"),
     "work of another user": (UNKILLED, NOW, 75, "job kept running, and has now exited"),
     "time limit": (LIMIT | {"code": 143}, NOW, 124, "12:00: job was stopped at its time limit of 2h"),
     "time limit although trusted": (ONCE | TRUST | LIMIT, NOW, 124, "so a (key v1) is not recorded as done"),

@@ -1,6 +1,7 @@
 """Lists the cells of the matrix, each of which pairs a holder with a failure."""
 
 import math
+import os
 import random
 from typing import NamedTuple
 
@@ -18,6 +19,9 @@ class Cell(NamedTuple):
 
         none                    The work finishes, which must be recorded.
         kill:ROLE               A supervising process gets SIGKILL.
+        kill:witness            The innermost witness gets SIGKILL, and then the command's group gets SIGTERM.
+        time-limit              The work outlasts --time-limit.
+        hidepid                 /proc hides the work, whose parents then die. It finishes later. This needs root.
         stop:ROLE               It gets SIGSTOP, and the cluster falls silent, so that the others must end the work.
         silence                 A proxy drops all traffic between the holder and the cluster.
         blocked-output          The same happens while the holder's stdout and stderr are a full pipe.
@@ -42,6 +46,9 @@ def failures(holder: type[Holder]) -> list[str]:
     return [
         "none",
         *(f"{action}:{role}" for action in ("kill", "stop") for role in holder.roles),
+        "kill:witness",
+        *(["time-limit"] if holder.has_time_limit else []),
+        *(["hidepid"] if os.geteuid() == 0 else []),
         "silence",
         "blocked-output",
         *(f"{action}:{lock}" for action in ("break", "unlock") for lock in holder.lock_roles),

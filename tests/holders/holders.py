@@ -17,6 +17,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 import psutil
 
 from lockd_client import LockdClient
+from tests.cli.running import WITH_HIDEPID
 from tests.holders.plants import python_arguments
 from tests.support.cluster import ROOT
 from tests.support.eventually import TIMEOUT_S, eventually
@@ -24,6 +25,7 @@ from tests.support.ports import free_port
 
 SHORT_TTL_S = 5
 LONG_TTL_S = 600
+TIME_LIMIT_S = 8
 
 _WRAPPER = 'trap : TERM INT HUP QUIT XCPU; "$@"; exit 0'
 """This script waits for its child whatever signal it gets, and then hides how the child ended."""
@@ -44,6 +46,8 @@ class Setting:
     output: Path
     lasting: int | None
     plant: str | None
+    hides_processes: bool
+    limits_time: bool
 
 
 class Holder(ABC):
@@ -52,6 +56,7 @@ class Holder(ABC):
     roles: ClassVar[tuple[str, ...]]
     """The supervising processes, from the outermost to the command's parent."""
     lock_roles: ClassVar[tuple[str, ...]] = ("lock",)
+    has_time_limit: ClassVar[bool] = False
     locks: list[str]
     process: "subprocess.Popen[bytes]"
 
@@ -86,6 +91,8 @@ class Holder(ABC):
         return 2
 
     def _spawn(self, command: Sequence[str]) -> None:
+        if self.setting.hides_processes:
+            command = [*WITH_HIDEPID, *command]
         with self.setting.output.open("wb") as output:
             self.process = subprocess.Popen(
                 ["sh", "-c", 'ulimit -c 0; exec "$@"', "sh", *command],
@@ -102,6 +109,7 @@ class PlainRun(Holder):
     """This holder is `lockd run --once`."""
 
     roles: ClassVar[tuple[str, ...]] = ("run", "watchdog")
+    has_time_limit = True
 
     def start(self) -> None:
         self.locks = [f"{self.setting.name}/{role}" for role in self.lock_roles]
@@ -109,7 +117,8 @@ class PlainRun(Holder):
         runs = []
         for index, lock in enumerate(self.locks):
             ttl = LONG_TTL_S if index == self.setting.lasting else SHORT_TTL_S
-            runs += [*lockd, "run", lock, "--once", "key", "--ttl", str(ttl), "--"]
+            limit = ["--time-limit", str(TIME_LIMIT_S)] if self.setting.limits_time and index == 0 else []
+            runs += [*lockd, "run", lock, "--once", "key", "--ttl", str(ttl), *limit, "--"]
         self._spawn([*runs, *self.command])
 
     def claims_success(self, client: LockdClient) -> bool:

@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from enum import StrEnum
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,11 +22,13 @@ from tests.holders.cells import SIGNALS, Cell
 from tests.holders.holders import HOLDERS, Setting
 from tests.holders.journal import NEXT, Journal
 from tests.support.cluster import ROOT, Cluster
-from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
 from tests.support.proxy import Proxy
 
 SET_UPS_MAX = 3
 POLL_S = 0.1
+HIDDEN_S = 2.0
+"""Hidden work goes on for this long after its parents have died."""
 
 
 class Verdict(StrEnum):
@@ -76,6 +79,8 @@ class _Trial:
         self._environment = cluster.client_environments(1)[0]
         kind = HOLDERS[cell.holder]
         arguments = [str(self._folder), str(cell.tidy_s), *(["own-group"] if cell.has_own_group else [])]
+        if cell.failure == "hidepid":
+            arguments.append("hidden")
         setting = Setting(
             name=f"cell_{os.urandom(6).hex()}",
             folder=self._folder,
@@ -84,6 +89,8 @@ class _Trial:
             output=self._folder / "output",
             lasting=kind.lock_roles.index(self._target) if self._target in kind.lock_roles else None,
             plant=plant,
+            hides_processes=cell.failure == "hidepid",
+            limits_time=cell.failure == "time-limit",
         )
         self._holder = kind(setting)
 
@@ -147,6 +154,21 @@ class _Trial:
         action, target = self._action, self._target
         if action == "none":
             (self._folder / "finish").touch()
+        elif action == "time-limit":
+            pass  # The holder was started with a limit.
+        elif action == "hidepid":
+            shells = takewhile(lambda each: each not in supervisors.values(), worker.parents())
+            _signal_each(list(shells)[::-1], signal.SIGKILL)
+            sleep_in_real_time(HIDDEN_S)
+            (self._folder / "finish").touch()
+        elif target == "witness":
+            groups = {os.getpgid(worker.ppid()), os.getpgid(worker.pid)}
+            siblings = supervisors[self._holder.roles[-2]].children()
+            (witness,) = [each for each in siblings if each.name().startswith("witness")]
+            witness.kill()
+            for group in groups:
+                with suppress(ProcessLookupError):
+                    os.killpg(group, signal.SIGTERM)
         elif action == "kill":
             supervisors[target].kill()
         elif action in SIGNALS:

@@ -1,11 +1,12 @@
 """Does the work of the holder under test, and is as hard to stop as a program can reasonably be.
 
-    python work.py FOLDER TIDY_S [own-group]
+    python work.py FOLDER TIDY_S [own-group] [hidden]
 
 It writes to the journal in FOLDER fifty times a second until the file `finish` appears. After a stopping signal it
 keeps writing for TIDY_S seconds, and then exits with 0 although it is unfinished. A later attempt finishes at once.
 """
 
+import ctypes
 import fcntl
 import math
 import os
@@ -15,6 +16,7 @@ import time
 
 STOPPING = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGXCPU}
 BEAT_S = 0.02
+PR_SET_DUMPABLE = 4
 
 
 def main(folder: str, tidy_s: str, *options: str) -> None:
@@ -22,6 +24,8 @@ def main(folder: str, tidy_s: str, *options: str) -> None:
     os.chdir(folder)
     if "own-group" in options:  # timeout(1) does this too.
         os.setpgid(0, 0)
+    if "hidden" in options:  # hidepid then hides this process, as it does those of other users.
+        ctypes.CDLL(None).prctl(PR_SET_DUMPABLE, 0, 0, 0, 0)
     journal = os.open("journal", os.O_WRONLY | os.O_APPEND)
     fcntl.flock(journal, fcntl.LOCK_SH)
     is_first = os.fstat(journal).st_size == 0
@@ -32,7 +36,8 @@ def main(folder: str, tidy_s: str, *options: str) -> None:
     note("started")
     give_up_at = math.inf
     while is_first and not os.path.exists("finish"):
-        if signal.sigtimedwait(STOPPING, BEAT_S):
+        time.sleep(BEAT_S)
+        if signal.sigtimedwait(STOPPING, 0):
             give_up_at = min(give_up_at, time.monotonic() + float(tidy_s))
             note("signalled")
         if time.monotonic() >= give_up_at or not os.path.exists("journal"):

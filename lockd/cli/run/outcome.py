@@ -101,7 +101,7 @@ class Facts(NamedTuple):
     background_failure: tuple[int, int] | None = None
     """The process ID and the exit status of a background process that failed."""
     has_survivors: bool = False
-    """Whether processes on this host have outlived SIGKILL."""
+    """Whether processes on this host may have outlived SIGKILL."""
     launchers: tuple[str, ...] = ()
     """The programs with which the command starts work elsewhere."""
     submitter: str = ""
@@ -209,7 +209,7 @@ def _what_goes_on(facts: Facts) -> str:
     if facts.launchers:
         how = "" if facts.launchers == (facts.what,) else f" with {' and '.join(facts.launchers)}"
         return f". The work that it started elsewhere{how} may still be running"
-    return ". Some of its processes are still running" if facts.has_survivors else ""
+    return ". Some of its processes may still be running" if facts.has_survivors else ""
 
 
 def _unfinished(facts: Facts) -> tuple[int, str]:

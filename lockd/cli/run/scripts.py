@@ -38,6 +38,7 @@ _TOKEN = re.compile(
 )
 _ASSIGNMENT = re.compile(r"\w+=")
 _PLAIN_NAME = re.compile(r"[\w.+-]+")
+_WAIT_DIRECTIVE = re.compile(r"^#SBATCH[^#\n]*[ \t](--wait|-W)(\s|$)", re.MULTILINE)
 _WAITS = {
     "sbatch": re.compile(r"--wait|-[HOQsv]*W[HOQsv]*|--test-only|--help|--usage|--version|-V"),
     "qsub": re.compile(r"-I|(-W ?)?(\S+,)?block=[tT]rue\S*|-sync y(es)?|--version"),
@@ -67,8 +68,10 @@ def main_program(script: str) -> str | None:
 
 
 def _waits(submitter: str, arguments: Sequence[str]) -> bool:
-    if submitter == "sbatch" and "SBATCH_WAIT" in os.environ:
-        return True
+    if submitter == "sbatch":
+        scripts = (_read_script(argument, set(), needs_shebang=True) for argument in arguments)
+        if "SBATCH_WAIT" in os.environ or any(map(_WAIT_DIRECTIVE.search, scripts)):
+            return True
     return any(map(_WAITS[submitter].fullmatch, [*arguments, *map(" ".join, pairwise(arguments))]))
 
 
@@ -94,7 +97,8 @@ def _wrapped(arguments: Sequence[str]) -> list[Sequence[str]]:
         if word in ("-c", "--command") and arguments[at + 1 :] and not arguments[at + 1][:1].isdecimal():
             return _split(arguments[at + 1])
         is_operand = not (word.startswith("-") or _ASSIGNMENT.match(word))
-        if is_operand and (launcher_named(os.path.basename(word)) or shutil.which(word)):
+        is_user = at > 0 and arguments[at - 1] in ("-u", "--user")  # Some users are named like programs.
+        if is_operand and not is_user and (launcher_named(os.path.basename(word)) or shutil.which(word)):
             return [arguments[at:]]
     return []
 

@@ -86,6 +86,7 @@ class Supervisor:
             self.signals.note_sightings()
             if self.child.code is not None and self._is_over():
                 self.signals.is_over = True
+                self.has_survivors |= self._was_ended() and self.child.may_have_hidden_daemons()
                 return
             if self.signals.pending_stop:
                 self._handle_stop(self.signals.pending_stop)
@@ -175,6 +176,9 @@ class Supervisor:
     def _say(self, text: str) -> None:
         self.messages.say(f"lockd: {text}")
 
+    def _was_ended(self) -> bool:
+        return bool(self.termination or self.exceeded_limit or self.child.lost_helper)
+
     def _running_name(self) -> str:
         return f"the background work of {self.what}" if self._ended else self.what
 
@@ -204,7 +208,7 @@ class Supervisor:
 
     def _is_over(self) -> bool:
         """Returns whether supervision can end after the command has exited. Reports any background processes once."""
-        was_ended = bool(self.termination or self.exceeded_limit or self.child.lost_helper)
+        was_ended = self._was_ended()
         if not self.waits_for_background:
             self.has_survivors = was_ended and not self._kill_all()  # Its children may have ignored SIGTERM.
             return True
