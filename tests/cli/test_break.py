@@ -109,6 +109,7 @@ def test_run_of_docker_neither_confirms_a_break_nor_claims_to_have_killed_the_wo
     breaking = sh.start(f"{BREAK} --token {int(job.stdout.readline())}")
     code, _, stderr = finish(job)
     assert (code, stderr.endswith("The work that it started elsewhere may still be running\n")) == (75, True)
+    assert "the lock a is being broken by bob" in stderr
     lockd_server.advance(11)
     assert "did not confirm" in finish(breaking)[2]
 

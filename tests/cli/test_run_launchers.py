@@ -105,6 +105,7 @@ def test_run_record_around_a_bare_submission_warns_even_with_quiet(sh):
         ("sh -c 'for x in a b; do if true; then qsub $x; fi; done'", "qsub", "qsub"),
         ("ssh login sbatch job", "ssh", ""),
         ("sh -c 'echo sbatch; command -v qsub > bsub # srun'", "", ""),
+        ("sh -c 'case $1 in a) true;; sbatch|qsub) srun work;; esac'", "srun", ""),
         ("env grep sbatch log", "", ""),
         ("sh -o", "", ""),
         ("""sh -c '"" "unclosed'""", "", ""),

@@ -36,6 +36,8 @@ ROWS = {
     "lease was ending": (EXPIRING, NOW, 75, "11:59: job was terminated because a could not be renewed"),
     "lease ended": (EXPIRED | {"answer": Answer.LOST}, NOW, 75, "a was lost because it could not be renewed; job was"),
     "lease was ending within the minimum": (EXPIRING | MINIMUM, NEVER, 75, "could not be renewed"),
+    "lease was ending with a lock delay": (EXPIRING | {"has_lock_delay": True}, NEVER, 75, "could not be renewed"),
+    "break with a lock delay": (BROKEN | {"has_lock_delay": True}, NOW, 75, "job was killed"),
     "break": (ONCE | TRUST | BROKEN, NOW, 75, "11:59: the lock a was lost; job was killed"),
     "break within the minimum": (BROKEN | MINIMUM, NOW, 75, "job was killed"),
     "break with survivors": (BROKEN | {"has_survivors": True}, NEVER, 75, "its processes may still be running"),

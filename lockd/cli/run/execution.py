@@ -131,7 +131,8 @@ class Execution:
             needs_reason = facts.termination.cause is Cause.TAKEN
         else:
             needs_reason = answer in (Answer.LOST, Answer.LOST_LATER)
-        loss = describe_loss(self._client, names, token) if needs_reason else ""
+        may_remain = planned.release is Release.NEVER
+        loss = describe_loss(self._client, names, token, may_remain=may_remain) if needs_reason else ""
         outcome = decide(facts._replace(at=log_time(), answer=answer, error=error, loss=loss))
         self._say(outcome.notes[len(planned.notes) :])
         if outcome.error:
@@ -158,6 +159,7 @@ class Execution:
             trusts_exit_code=self._settings.trusts_exit_code,
             waits_for_background=self._settings.waits_for_background,
             has_minimum_left=self._minimum.left() > 0,
+            has_lock_delay=self._settings.has_lock_delay,
             is_being_broken=lock._time_to_stop() is not None,
             termination=supervisor.termination,
             exceeded_limit=supervisor.exceeded_limit,

@@ -5,6 +5,7 @@ import threading
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from lockd.cli.output.locks import describe_asker
 from lockd.cli.output.terminal import time_of_day
 from lockd.cli.output.text import duration
 from lockd.escape import escaped
@@ -18,28 +19,37 @@ _EVENTS_BACK = (100_000, 10_000, 1000, 100)
 """The search starts this many events back. Nodes keep a limited number, so smaller values are tried in turn."""
 
 
-def describe_loss(client: "LockdClient", names: Sequence[str], token: int) -> str:
+def describe_loss(client: "LockdClient", names: Sequence[str], token: int, *, may_remain: bool = False) -> str:
     """Describes how a hold ended, such as `the lock a was broken by ann@web1:7 at 03:12:07, 5.0s ago: host is down`.
 
-    If the reason cannot be found in time, the description is just `the lock a was lost`.
+    If the reason cannot be found in time, the description is just `the lock a was lost`. Pass `may_remain` if the
+    hold was not released, so that a break may still be waiting for it.
     """
     from lockd_client import LockdError
 
     what = f"the lock {escaped(names[0])}" if len(names) == 1 else f"the locks {escaped(', '.join(names))}"
-    verb = "was" if len(names) == 1 else "were"
+    verb, present = ("was", "is") if len(names) == 1 else ("were", "are")
     found: queue.SimpleQueue[str] = queue.SimpleQueue()
 
     def search() -> None:
         try:
-            found.put(_find_end(client, names[0], token))
+            if may_remain and (breaker := _find_breaker(client, names[0], token)):
+                found.put(f"{present} being broken by {breaker}")
+            else:
+                found.put(f"{verb} {_find_end(client, names[0], token)}")
         except LockdError:  # The loss is still reported, without a reason.
-            found.put("lost")
+            found.put(f"{verb} lost")
 
     threading.Thread(target=search, daemon=True).start()
     try:
-        return f"{what} {verb} {found.get(timeout=SEARCH_TIMEOUT_S)}"
+        return f"{what} {found.get(timeout=SEARCH_TIMEOUT_S)}"
     except queue.Empty:
         return f"{what} {verb} lost"
+
+
+def _find_breaker(client: "LockdClient", name: str, token: int) -> str:
+    stops = (holder.stopping for holder in client.holders(name) if holder.token == token)
+    return next((describe_asker(stop) for stop in stops if stop), "")
 
 
 def _find_end(client: "LockdClient", name: str, token: int) -> str:

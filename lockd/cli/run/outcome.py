@@ -87,6 +87,7 @@ class Facts(NamedTuple):
     trusts_exit_code: bool = False
     waits_for_background: bool = True
     has_minimum_left: bool = False
+    has_lock_delay: bool = False
     is_being_broken: bool = False
 
     termination: Termination | None = None
@@ -136,8 +137,9 @@ def decide(facts: Facts) -> Outcome:
 
 def _after_termination(facts: Facts, termination: Termination) -> Outcome:
     """Returns the outcome for work that was ended because of its lock."""
-    keeps_minimum = facts.has_minimum_left and not facts.is_being_broken
-    release = Release.NEVER if keeps_minimum or _may_go_on(facts) else Release.NOW
+    # A release would skip the lock delay, which is meant for work that was cut off. A break applies it anyway.
+    must_expire = (facts.has_minimum_left or facts.has_lock_delay) and not facts.is_being_broken
+    release = Release.NEVER if must_expire or _may_go_on(facts) else Release.NOW
     end = f"{termination.what} {'was killed' if termination.is_killed else 'kept running, and has now exited'}"
     text = {
         Cause.EXPIRING: f"{termination.what} was terminated because {facts.names} could not be renewed",

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from lockd.supervision.launchers import SUBMITTERS, launcher_named
 
 _DEPTH_MAX = 4
-_FILES_MAX = 20
+_FILES_MAX = 200
 _BYTES_MAX = 64 * 1024
 
 _SHELLS = frozenset({"sh", "bash", "dash", "ash", "ksh", "mksh", "zsh", "csh", "tcsh"})
@@ -27,7 +27,9 @@ _KEYWORDS = frozenset({"if", "then", "elif", "else", "fi", "while", "until", "do
 _PREPARATIONS = frozenset({"cd", "set", "export", "umask", "ulimit", "trap", "test", "[", "[[", ".", "source", "for"})
 """These commands say little about what a script is for."""
 
-_HERE_DOCUMENT = re.compile(r"""(?<!<)<<-?[ \t]*['"\\]?(\w+)['"]?([^\n]*\n).*?^\t*\1$""", re.DOTALL | re.MULTILINE)
+_HERE_DOCUMENT = re.compile(
+    r"""(?<!<)<<-?[ \t]*+['"\\]?([A-Za-z_]\w*+)['"]?([^\n]*+\n?).*?(?:^\t*+\1$|\Z)""", re.DOTALL | re.MULTILINE
+)
 _QUOTED = r"""'[^']*'|"(?:\\.|[^"\\])*"|\\."""
 _TOKEN = re.compile(
     rf"""\#[^\n]* | \\\n
@@ -69,14 +71,14 @@ def main_program(script: str) -> str | None:
 
 def _waits(submitter: str, arguments: Sequence[str]) -> bool:
     if submitter == "sbatch":
-        scripts = (_read_script(argument, set(), needs_shebang=True) for argument in arguments)
+        scripts = (_read_script(argument, set(), is_program=False) for argument in arguments)
         if "SBATCH_WAIT" in os.environ or any(map(_WAIT_DIRECTIVE.search, scripts)):
             return True
     return any(map(_WAITS[submitter].fullmatch, [*arguments, *map(" ".join, pairwise(arguments))]))
 
 
 def _calls(words: Sequence[str], depth: int, files: set[str]) -> Iterator[Sequence[str]]:
-    """Yields a command, and the commands that it runs in turn. `files` collects the paths that have been read."""
+    """Yields a command, and the commands that it runs in turn. `files` collects the names that have been looked up."""
     yield words
     program, arguments = os.path.basename(words[0]), words[1:]
     if not depth or launcher_named(program):
@@ -86,8 +88,8 @@ def _calls(words: Sequence[str], depth: int, files: set[str]) -> Iterator[Sequen
     elif program in _SHELLS or program in (".", "source"):
         inner = _split(_shell_input(arguments, files))
     else:
-        inner = _split(_read_script(shutil.which(words[0]), files, needs_shebang=True))
-    for command in inner:
+        inner = _split(_read_script(words[0], files, is_program=True))
+    for command in dict.fromkeys(map(tuple, inner)):
         yield from _calls(command, depth - 1, files)
 
 
@@ -113,12 +115,16 @@ def _shell_input(arguments: Sequence[str], files: set[str]) -> str:
         return _shell_input([*options[:-1], options[-1][:-1], *operands[1:]], files)
     if any(re.fullmatch(r"-[a-z]*c[a-z]*", option) for option in options):
         return operands[0]
-    return _read_script(operands[0], files, needs_shebang=False)
+    return _read_script(operands[0], files, is_program=False)
 
 
-def _read_script(path: str | None, files: set[str], *, needs_shebang: bool) -> str:
-    """Returns the start of a shell script, or nothing if the file is something else or has been read before."""
-    if not path or path in files or len(files) >= _FILES_MAX or not os.path.isfile(path):
+def _read_script(name: str, files: set[str], *, is_program: bool) -> str:
+    """Returns the start of a file, once. A program is looked up in the PATH, and read only if it is a shell script."""
+    if name in files or len(files) >= _FILES_MAX:
+        return ""
+    files.add(name)
+    path = shutil.which(name) if is_program else name
+    if not path or not os.path.isfile(path):
         return ""
     if os.path.abspath(path).startswith(("/dev/fd/", "/dev/stdin", "/proc/")):  # Reading may move the shell's offset.
         return ""
@@ -126,9 +132,8 @@ def _read_script(path: str | None, files: set[str], *, needs_shebang: bool) -> s
         with open(path, "rb") as file:
             first = os.fsdecode(file.readline(200))
             is_script = first.startswith("#!") and not _SHELLS.isdisjoint(re.split(r"[/\s]", first))
-            if needs_shebang and not is_script:
+            if is_program and not is_script:
                 return ""
-            files.add(path)
             return first + os.fsdecode(file.read(_BYTES_MAX))
     except OSError:
         return ""
@@ -138,9 +143,13 @@ def _split(script: str) -> list[Sequence[str]]:
     """Splits a script into its simple commands, without their assignments and redirections."""
     commands: list[list[str]] = [[]]
     substituted: list[Sequence[str]] = []
-    is_target = False
+    is_target, nesting, pipeline_start = False, 0, 0
     for token in _TOKEN.finditer(_HERE_DOCUMENT.sub(r"\2", script.replace("\0", ""))):
-        if token["separator"]:
+        if separator := token["separator"]:
+            if separator == ")" and not nesting:  # These were the patterns of a `case`.
+                del commands[pipeline_start:]
+            nesting = max(0, nesting + separator.count("(") - separator.count(")"))
+            pipeline_start = pipeline_start if separator == "|" else len(commands)
             commands.append([])
         elif raw := token["word"]:
             word = re.sub(_QUOTED, _unquoted, raw, flags=re.DOTALL)
