@@ -31,6 +31,9 @@ if TYPE_CHECKING:
 NO_CONTACT = "has no contact with"
 """These words mark the error with which a node describes a peer that it cannot reach."""
 
+IF_HOST_IS_LOST = "If the host is lost for good, replace or remove it: see docs/members.md#replacing-a-disk-or-a-host."
+IF_QUORUM_IS_LOST = "If their hosts are lost for good, back up a remaining node and restore it: see docs/backup.md."
+
 FIXED_LIMITS = frozenset(("backups", "history_readers", "reports", "searches"))
 """These limits on concurrent calls have no setting in cluster.yml."""
 
@@ -145,18 +148,22 @@ def nodes(answers: tuple[StatusResult, ...], suggest: Suggest = shell_command) -
         what = f"node {ids[0]} is" if len(ids) == 1 else f"nodes {', '.join(ids)} are"
         add = suggest("member add", options=" ".join(ids))
         yield Finding("nodes", f"{what} waiting to be added to the cluster", f"Run: {add}")
+    has_leader = any(status.leader_id for status in statuses)
     for answer in answers:
         if answer.status is None:
             error = escaped(shorten_grpc_error(answer.error))
-            yield Finding("nodes", f"a node does not answer: {error}", _connection_advice(error))
+            do = _connection_advice(error)
+            if has_leader and not all(peer.connected for status in statuses for peer in status.peers):
+                do += f" {IF_HOST_IS_LOST}"
+            yield Finding("nodes", f"a node does not answer: {error}", do)
         elif answer.status.role == "joining" and answer.status.node_id not in waiting and not is_in_grace(answers):
             yield Finding(
                 "nodes",
                 f"node {answer.status.node_id} has not joined the cluster yet, and grants no locks",
                 "Start all other nodes, because it must hear from each of them. Its log lists the missing ones.",
             )
-    if statuses and not any(status.leader_id for status in statuses) and not is_in_grace(answers):
-        do = "Start the nodes that are down. No lock is lost in the meantime."
+    if statuses and not has_leader and not is_in_grace(answers):
+        do = f"Start the nodes that are down. No lock is lost in the meantime. {IF_QUORUM_IS_LOST}"
         if all(answer.status for answer in answers):
             do = "If this persists, the network between the nodes is slow or partitioned. Check their logs."
         yield Finding("nodes", why_no_leader(answers), do)

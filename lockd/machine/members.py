@@ -22,6 +22,14 @@ before the table existed.
 """
 
 
+def placeholder_for(node: int) -> int:
+    """Returns the storage ID that the table lists for a voter whose real one was unknown at the first change.
+
+    No store has this ID. Real ones are node IDs, or have bit 61 or 62 set.
+    """
+    return 1 << 60 | node
+
+
 def validate(command: ChangeMember) -> str:
     """Returns the reason why a proposed ChangeMember must not enter the log, or an empty string if it is valid."""
     if command.part not in (LEARNER, REMOVED):
@@ -82,3 +90,14 @@ class Configuration(Struct, frozen=True):
     def storage_id_of(self, node: int) -> int:
         """Returns the storage ID of a voter or learner, or 0 if the node is not a member."""
         return self.voters.get(node) or self.learners.get(node, 0)
+
+    def is_removed(self, node: int, storage_id: int) -> bool:
+        """Returns whether a store was removed, under its own ID or under its node's placeholder."""
+        if storage_id in self.removed:
+            return True
+        is_unlisted_founder = storage_id < RANDOM_STORAGE_ID_MIN and storage_id != self.storage_id_of(node)
+        return is_unlisted_founder and placeholder_for(node) in self.removed
+
+    def is_behind_placeholder(self, node: int, storage_id: int) -> bool:
+        """Returns whether a store from before the table belongs to a voter that is listed with a placeholder."""
+        return storage_id < RANDOM_STORAGE_ID_MIN and self.voters.get(node) == placeholder_for(node)

@@ -13,6 +13,7 @@ from tests.cli.command import run
 from tests.cli.statuses import GIB, PLACES, WELL, status
 from tests.client.fake_node import FakeNode
 from tests.support.cluster import running
+from tests.support.eventually import eventually
 
 
 def found(*changed: Status) -> list[str]:
@@ -110,3 +111,10 @@ def test_doctor_finds_a_stopped_node_in_a_real_cluster_and_leaves_no_files(tmp_p
         assert result.exit_code == 1
         assert f"a node does not answer: {cluster.nodes[3].endpoint}: connection refused" in result.stdout
         assert {path for path in tmp_path.rglob("*") if "store" not in path.parts} == before
+
+        def advice() -> str:
+            return " ".join(run(cluster.nodes[1].endpoint, "doctor").stdout.split())
+
+        eventually(lambda: findings.IF_HOST_IS_LOST in advice())
+        cluster.stop(2)
+        eventually(lambda: findings.IF_QUORUM_IS_LOST in advice())

@@ -80,7 +80,7 @@ class Hosts(Cluster):
         """Runs `lockd status --wait`, and returns its output."""
         return self.lockd("status", "--wait", f"{TIMEOUT_S:.0f}", is_old=is_old)
 
-    def configure(self, **fields: str | None) -> None:
+    def configure(self, **fields: object) -> None:
         """Edits the operator's cluster.yml. None removes a field."""
         content = json.loads(self.file.read_text()) | fields
         self.file.write_text(json.dumps({name: value for name, value in content.items() if value is not None}))

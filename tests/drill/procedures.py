@@ -121,6 +121,25 @@ def repair_diverged_node(hosts: Hosts) -> None:
     hosts.lockd("doctor")
 
 
+def remove_lost_leader(hosts: Hosts) -> None:
+    """Loses the leader's host for good, and follows `lockd doctor` and docs/members.md."""
+    lost = hosts.wait_for_leader()
+    hosts.kill(lost)
+    hosts.wait_for_leader(*hosts.others(lost))
+    assert "docs/members.md#replacing-a-disk-or-a-host" in hosts.lockd("doctor", exit_code=1)
+    hosts.lockd("member", "remove", str(lost))
+
+    hosts.configure(nodes=[node for node in json.loads(hosts.file.read_text())["nodes"] if node["id"] != lost])
+    del hosts.nodes[lost]
+    for id in hosts.nodes:
+        hosts.copy(id, "cluster.yml")
+        hosts.reload(id)
+    members = json.loads(hosts.lockd("member", "list", "-o", "json"))["members"]
+    assert {member["node_id"]: member["part"] for member in members} == dict.fromkeys(hosts.nodes, "votes")
+    eventually(lambda: not any(status.members_complaint for status in hosts.statuses().values()))
+    hosts.wait()
+
+
 def lose_all_disks(hosts: Hosts) -> None:
     hosts.kill(*hosts.nodes)
     for id in hosts.nodes:

@@ -1,6 +1,7 @@
 """Runs `make drill`: an upgrade, a rollback, a new peer secret, a repair and a restore on one cluster, under load.
 
-No lock may be lost before the disks are, and none may ever be held twice.
+A second, new cluster then has its lost leader removed. No lock may be lost before the disks are, and none may ever be
+held twice.
 """
 
 import os
@@ -9,6 +10,7 @@ import signal
 import sys
 import tempfile
 import time
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -34,12 +36,12 @@ STEPS = {
 }
 
 
-def maintain(hosts: Hosts, contests: list[Contest]) -> None:
+def maintain(hosts: Hosts, contests: list[Contest], steps: Mapping[str, Callable[[Hosts], None]]) -> None:
     """Runs the steps during which no call may fail, no lock may be lost, and no sound node may diverge."""
     held = held_through(hosts, 1)
     environments = hosts.client_environments(STEADY_PROCESSES)
     with LoadProcesses(steady, environments, interval_s=steady_interval_s(LOCKS_PER_SECOND)) as load:
-        for name, step in STEPS.items():
+        for name, step in steps.items():
             click.echo(f"{name}: ", nl=False)
             began, grants = time.monotonic(), load.ledger.grants
             step(hosts)
@@ -77,9 +79,18 @@ def recover(hosts: Hosts, contests: list[Contest], processes: ExitStack) -> None
     click.echo(f"{time.monotonic() - began:.0f} s")
 
 
+def shrink(folder: Path) -> None:
+    """Removes the lost leader of a cluster whose members have never changed."""
+    with Hosts(folder) as hosts, ExitStack() as processes:
+        hosts.start()
+        hosts.wait()
+        steps = {"remove the lost leader of a new cluster": procedures.remove_lost_leader}
+        maintain(hosts, [Contest(hosts, "holder", processes)], steps)
+
+
 @click.command()
 def main() -> None:
-    """Follow the manual through an upgrade, a rollback, a new peer secret, a repair and a restore."""
+    """Follow the manual through an upgrade, a rollback, a new peer secret, a repair, a restore and a removal."""
     os.environ["GRPC_VERBOSITY"] = "NONE"  # gRPC would log every node that is killed.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # Unwind the stack, so that no node is left running.
     folder = Path(tempfile.mkdtemp(prefix="lockd-drill-"))
@@ -88,8 +99,9 @@ def main() -> None:
         hosts.start()
         hosts.wait(is_old=True)
         contests = [Contest(hosts, "old-holder", processes, is_old=True), Contest(hosts, "new-holder", processes)]
-        maintain(hosts, contests)
+        maintain(hosts, contests, STEPS)
         recover(hosts, contests, processes)
+    shrink(folder / "new-cluster")
     click.echo("no lock was lost before the disks were, and none had two holders")
     shutil.rmtree(folder)  # After a failure the folder is kept for inspection.
 

@@ -196,6 +196,78 @@ def test_a_lost_disk_is_replaced_while_another_member_is_down():
 # -- before the log lists the members
 
 
+def without_first_leader(size: int, *, absent: int = 0) -> tuple[Cluster, list[Member]]:
+    """Kills the leader and `absent` followers of a new cluster, and returns them once another leader is elected."""
+    cluster = Cluster(size)
+    cluster.do(range(3))
+    cluster.run(1.0)
+    down = [cluster.leader, *cluster.followers[:absent]]
+    for member in down:
+        member.kill()
+    cluster.run(3.0)
+    cluster.do(range(3, 6))
+    return cluster, down
+
+
+def test_lost_leader_can_be_removed_as_the_first_change_and_stops_if_it_returns():
+    cluster, (lost,) = without_first_leader(3)
+    assert ask(cluster, REMOVED, lost.id) == ""
+    assert voters(cluster) == sorted({1, 2, 3} - {lost.id})
+    cluster.do(range(20, 23))
+    term = cluster.leader.replica.engine.term
+    lost.boot()
+    cluster.until(lambda: is_removed(lost))
+    assert cluster.leader.replica.engine.term == term
+
+
+def test_node_id_of_a_removed_lost_leader_can_be_used_again():
+    cluster, (lost,) = without_first_leader(3)
+    assert ask(cluster, REMOVED, lost.id) == ""
+    lost.lose_disk()
+    lost.boot()
+    cluster.until(lambda: waiting(cluster) == [lost.id])
+    assert ask(cluster, LEARNER, lost.id) == ""
+    cluster.until(lambda: voters(cluster) == [1, 2, 3])
+    cluster.do(range(20, 23))
+
+
+def test_two_lost_hosts_of_five_can_be_removed_as_the_first_changes():
+    cluster, down = without_first_leader(5, absent=1)
+    for member in down:
+        assert ask(cluster, REMOVED, member.id) == ""
+    assert len(voters(cluster)) == 3
+    for member in down:
+        member.boot()
+    cluster.until(lambda: all(map(is_removed, down)))
+    cluster.do(range(20, 23))
+
+
+def test_voter_that_was_down_during_the_first_removal_rejoins_with_its_data():
+    cluster, (lost, absent) = without_first_leader(5, absent=1)
+    storage_id = absent.replica.members.storage_id
+    assert ask(cluster, REMOVED, lost.id) == ""
+    absent.boot()
+    cluster.until(lambda: absent.replica.members.config.is_replicated and absent.replica.members.is_member)
+    assert cluster.leader.replica.members.config.storage_id_of(absent.id) == storage_id
+    cluster.do(range(20, 23))
+    assert absent.failure is None
+
+
+def test_first_change_cannot_remove_a_running_node_that_the_quorum_needs():
+    cluster, (lost,) = without_first_leader(3)
+    (other,) = {1, 2, 3} - {lost.id, cluster.leader.id}
+    assert "the 2 remaining voters would have no quorum" in ask(cluster, REMOVED, other)
+
+
+def test_first_change_cannot_add_a_node_while_a_voter_is_missing():
+    cluster, (lost,) = without_first_leader(3)
+    start(cluster, 4)
+    cluster.run(1.0)
+    refusal = ask(cluster, LEARNER, 4)
+    assert refusal.startswith(f"node {lost.id} has not responded")
+    assert "remove it first" in refusal
+
+
 def test_cluster_grows_by_config_file_if_a_majority_has_data():
     cluster = Cluster(3)
     cluster.do(range(3))

@@ -7,6 +7,7 @@ from lockd.machine.commands import BeginEpoch, ChangeMember
 from lockd.machine.members import Configuration
 from lockd.machine.outcomes import MemberChanged
 from lockd.machine.tables import LEARNER, REMOVED
+from lockd.machine.versions import MEMBERS
 from lockd.persistence.memory import MemoryStore
 from lockd.raft import codec
 from lockd.raft.errors import RaftError
@@ -49,6 +50,9 @@ class OperatedSimulation(Simulation):
 
     def _begin_faults(self) -> None:
         """Starts the operator and the faults. In half of the seeds, faults wait until the log lists the members."""
+        if self.seed % 4 == 3 and len(self.nodes) >= 3:
+            self._when(lambda: self._leader() is not None and self._is_intact(), self._lose_first_leader, 3.0)
+            self.steady_from = self.world.now + 1.0
         self._operate()
         if self.rng.random() < 0.5:
             self._begin_all_faults()
@@ -83,7 +87,7 @@ class OperatedSimulation(Simulation):
         applying = [node.id for node in self.nodes if node.id not in members]
         if self.calm:
             self.wanted = len(living)
-        if gone and (len(roster.learners) or len(living) >= self.wanted):
+        if gone and (roster.learners or len(living) >= self.wanted or not roster.is_replicated):
             self._ask(leader, REMOVED, gone[0])
         elif applying:
             self._ask(leader, LEARNER, applying[0])
@@ -194,6 +198,20 @@ class OperatedSimulation(Simulation):
             node.kill()
             self.lost_hosts.add(node.id)
 
+    def _lose_first_leader(self) -> None:
+        """Loses the leader's host before the log lists the members. In a larger cluster, a follower is down too."""
+        leader = self._leader()
+        assert leader is not None
+        if self.roster.is_replicated or leader.replica.state.scalars.version < MEMBERS:
+            return
+        self.referee.counts["first leader lost"] += 1
+        self._lose_host(leader)
+        self.wanted = len(self.nodes) - 1
+        if len(self.nodes) >= 5:
+            absent = self.rng.choice([node for node in self.nodes if node is not leader])
+            absent.kill()
+            self.world.later(self.rng.uniform(1.0, 4.0), self._reboot, absent)
+
     def _old_disk_returns(self, node: SimNode) -> None:
         """Restarts a node on the disk that it had before that was replaced."""
         if not self._was_replaced(node):
@@ -220,7 +238,7 @@ class OperatedSimulation(Simulation):
         if not node.old_disk or not self.roster.is_replicated:
             return False
         old = Journal(MemoryStore(node.old_disk), WriteBatch())
-        return old.joined and (old.storage_id or node.id) in self.roster.removed
+        return old.joined and self.roster.is_removed(node.id, old.storage_id or node.id)
 
     def _replace_disk(self, node: SimNode) -> None:
         if self._is_intact():
@@ -243,7 +261,8 @@ class OperatedSimulation(Simulation):
         members = {**self.roster.voters, **self.roster.learners}
         if self.lost_hosts & members.keys():
             raise Violation(f"hosts {self.lost_hosts} are gone and still members: {self.roster}")
-        if unaware := [node.id for node in self.nodes if node.process.alive and disk_of(node) in self.roster.removed]:
+        alive = [node for node in self.nodes if node.process.alive]
+        if unaware := [node.id for node in alive if self.roster.is_removed(node.id, disk_of(node))]:
             raise Violation(f"nodes {unaware} were removed and go on")
         self.nodes = [node for node in self.all if node.id in members]
         self.referee.nodes = {node.id: node for node in self.nodes}

@@ -21,6 +21,8 @@ lists no members, and nodes vote by their node IDs alone. Each rule below preven
 - A candidate steps down when it applies a change of the voters. Otherwise it could win with the vote of a removed node,
   possibly its own.
 - A removed storage ID gets no reply except the RemovalNotice. Otherwise it could depose leaders.
+- If the first change is a removal, it lists a placeholder for each voter that the leader has not heard from. Otherwise
+  a lost host could never be removed. A placeholder never votes, so a voter that comes back must replace it as a learner.
 - Messages from unlisted storage IDs are handled, because a lagging node must be able to vote for a newer member.
 """
 
@@ -33,7 +35,7 @@ from msgspec.structs import replace
 
 from lockd.clock import Clock
 from lockd.machine import commands as c
-from lockd.machine.members import RANDOM_STORAGE_ID_MIN, Configuration
+from lockd.machine.members import RANDOM_STORAGE_ID_MIN, Configuration, placeholder_for
 from lockd.machine.state import State
 from lockd.machine.tables import LEARNER, REMOVED, VOTER, Scalars
 from lockd.raft.engine.adapter import Engine
@@ -56,6 +58,7 @@ TRANSFER_S = 2.0
 """A leader that is asked to remove itself tries to transfer leadership for this long."""
 
 BUSY = "another membership change is in progress"
+UNHEARD = "node {} has not responded since this leader was elected"
 
 REPLACED_AFTER_S = 10.0
 """A member's store is considered lost if it is silent this long while another store asks to join in its place."""
@@ -127,6 +130,11 @@ class Members:
     def is_member(self) -> bool:
         """Whether this node, with its current storage ID, is a voter or a learner."""
         return self._is_among(self.me, self.storage_id, [*self.config.voters, *self.config.learners])
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether this node's store was removed, according to the applied state."""
+        return self.config.is_removed(self.me, self.storage_id)
 
     def update_from(self, state: State) -> None:
         """Updates the configuration from the applied state."""
@@ -227,11 +235,13 @@ class Members:
         if isinstance(content, RemovalNotice):
             self._removed_storage_id = content.storage_id
             return None
-        if storage_id in self.config.removed:
+        if self.config.is_removed(peer, storage_id):
             self.notify_if_removed(peer, storage_id)
             return None
         if isinstance(content, LogQuery) and content.wants_admission:
             self._join_requests[peer] = JoinRequest(storage_id, now, content.connected)
+        elif self.config.is_behind_placeholder(peer, storage_id):  # It does not know yet that it has to ask.
+            self._join_requests[peer] = JoinRequest(storage_id, now, frozenset())
         if not isinstance(content, dict) or content["type"] not in ("response_vote", "next_node_idx"):
             return content
         if is_voter or (is_learner and content["type"] != "response_vote"):
@@ -242,7 +252,7 @@ class Members:
 
     def notify_if_removed(self, peer: int, storage_id: int) -> None:
         """Tells a peer that it was removed, once the others no longer need its vote."""
-        if storage_id in self.settled_config.removed:
+        if self.settled_config.is_removed(peer, storage_id):
             self._send(peer, RemovalNotice(storage_id))
 
     def report(self) -> LogReport:
@@ -264,7 +274,7 @@ class Members:
             return
         self._queried_at = now
         commit = self.journal.commit
-        wants_admission = not self.is_member and self.storage_id not in self.config.removed
+        wants_admission = not self.is_member and not self.is_removed
         for peer in sorted(connected):
             self._send(peer, LogQuery(wants_admission, commit_index=commit, commit_term=self.journal.term_of(commit)))
 
@@ -349,9 +359,15 @@ class Members:
             self.transfer_until = self._clock.monotonic() + TRANSFER_S
             return replace(change, refused=f"node {node} must transfer leadership first", is_passing=True)
         founders = {} if config.is_replicated else {voter: self._storage_id_of(voter) for voter in config.voters}
-        storage_id = self.joining_storage_id(node) if part == LEARNER else self._storage_id_of(node)
-        if reason := self._refusal_reason(node, part, storage_id, founders):
+        silent = [voter for voter, its_storage_id in founders.items() if not its_storage_id]
+        founders |= {voter: placeholder_for(voter) for voter in silent}
+        storage_id = (
+            self.joining_storage_id(node) if part == LEARNER else founders.get(node, config.storage_id_of(node))
+        )
+        if reason := self._refusal_reason(node, part, storage_id, silent):
             return replace(change, refused=reason)
+        if (staying := [voter for voter in silent if voter != node]) and self._silence_s(staying[0]) < REPLACED_AFTER_S:
+            return replace(change, refused=UNHEARD.format(staying[0]), is_passing=True)  # It may only be restarting.
         return replace(
             change,
             disk=storage_id,
@@ -359,13 +375,16 @@ class Members:
             founders=tuple([c.Founder(*founder) for founder in founders.items()]),
         )
 
-    def _refusal_reason(self, node: int, part: int, storage_id: int, founders: Mapping[int, int]) -> str:
-        """Returns the reason why a change must be refused, or an empty string if it is safe."""
+    def _refusal_reason(self, node: int, part: int, storage_id: int, silent: list[int]) -> str:
+        """Returns the reason why a change must be refused, or an empty string if it is safe.
+
+        `silent` has the voters whose storage IDs are unknown.
+        """
         config = self.config
         if part == LEARNER and node in self.followers | {self.me} and self.is_responsive(node):
             return f"node {node} is a member, and is still running with its data"
-        if silent := [voter for voter, its_storage_id in founders.items() if not its_storage_id]:
-            return f"node {silent[0]} has not responded since this leader was elected"
+        if silent and part != REMOVED:
+            return f"{UNHEARD.format(silent[0])}: start it, or remove it first if its host is lost"
         if not storage_id:
             return f"node {node} is not waiting to join" if part == LEARNER else f"node {node} is not a member"
         if part == LEARNER and node not in self.followers:

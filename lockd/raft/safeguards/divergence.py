@@ -106,7 +106,7 @@ class Divergence:
         return {
             peer: mismatch
             for peer, mismatch in self.standing.mismatches.items()
-            if peer in members.followers and mismatch.storage_id not in members.config.removed
+            if peer in members.followers and not members.config.is_removed(peer, mismatch.storage_id)
         }
 
     def compared_since(self, index: int) -> set[int]:
@@ -168,7 +168,7 @@ class Divergence:
         testimony = status.testimony or Testimony(UNRECORDED)
         digest = Digest(status.digest_index, status.digest, testimony.sources)
         report = _Report(digest, storage_id, testimony, is_old=status.testimony is None)
-        if report == self._reports.get(peer) or storage_id in self._members.config.removed:
+        if report == self._reports.get(peer) or self._members.config.is_removed(peer, storage_id):
             return
         self._reports[peer] = report
         if mismatch := self.standing.mismatches.get(peer):
@@ -190,7 +190,7 @@ class Divergence:
 
     def _compare(self) -> None:
         members = self._members
-        if members.storage_id in members.config.removed:
+        if members.is_removed:
             return
         for index, own in sorted(self._own.items()):
             reports = {peer: self._reports[peer] for peer in sorted(members.followers) if self.answered(peer) == index}
