@@ -210,6 +210,8 @@ def check_release(command: c.Release, limits: Limits) -> None:
         raise invalid("succeeded", "cannot be combined with force; a broken hold never records a success")
     if command.unused and (command.succeeded or command.force or command.stop_ms):
         raise invalid("unused", "cannot be combined with succeeded, force or stop_ms; it says that no work was started")
+    if command.lost and (command.succeeded or command.unused or command.force or command.stop_ms):
+        raise invalid("lost", "cannot be combined with succeeded, unused, force or stop_ms; the hold ends as expired")
     if command.stop_ms:
         _check_stop(command)
     if command.force and not command.token:

@@ -29,6 +29,9 @@ SWEPT_PER_ENTRY = 256
 LOCKS_PER_SEARCH = 2_000
 """The search for lapsed holds beneath a tree gives up after this many locks, which may all be under a lock delay."""
 
+HOLDS_PER_READ = 4_096
+"""A read of one lock checks this many of its holds for lapsed leases. No semaphore has more."""
+
 STEPS_PER_ENTRY = 128
 """From version 7 on, an entry stops examining waiters after this many steps. A step is about one lock of one waiter."""
 

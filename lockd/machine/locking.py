@@ -52,7 +52,7 @@ from lockd.machine.validation import (
     check_ttl,
     check_wants,
 )
-from lockd.machine.versions import SCHEDULES
+from lockd.machine.versions import LATE_RELEASES, SCHEDULES
 from lockd.machine.wants import PLAIN_MODES, contains, covers
 
 # -- Acquire
@@ -256,7 +256,9 @@ def _is_released_by(hold: Hold, name: str) -> bool:
     )
 
 
-def _release_once(txn: Transaction, hold: Hold, key: Key, *, reason: str = "", is_unused: bool = False) -> int:
+def _release_once(
+    txn: Transaction, hold: Hold, key: Key, *, reason: str = "", is_unused: bool = False, is_lost: bool = False
+) -> int:
     """Decrements the hold's re-entrancy count, ends the hold if that reaches 0, and returns the remaining count.
 
     `key` is the ID of the request that is being made or cancelled, which shows whether it comes from the holder. If
@@ -268,9 +270,8 @@ def _release_once(txn: Transaction, hold: Hold, key: Key, *, reason: str = "", i
         txn.state.put_hold(replace(hold, count=hold.count - 1))
         return hold.count - 1
     is_confirmed = hold.stop is not None and stopping.is_from_holder(key, hold)
-    txn.end_hold(
-        hold, EventKind.RELEASED, reason=reason, is_taken=is_taken, is_confirmed=is_confirmed, is_unused=is_unused
-    )
+    kind = EventKind.EXPIRED if is_lost and not hold.is_finished else EventKind.RELEASED
+    txn.end_hold(hold, kind, reason=reason, is_taken=is_taken, is_confirmed=is_confirmed, is_unused=is_unused)
     return 0
 
 
@@ -286,8 +287,10 @@ def release(txn: Transaction, command: Release) -> Outcome:
     previous = look_up(txn, command.request)
     if previous is not None:
         return replay_final(txn, previous)
+    if txn.state.scalars.version < LATE_RELEASES and (command.lost or command.unless_stopping):
+        command = replace(command, lost=False, unless_stopping=False)
     hold = _hold_to_release(txn.state, command)
-    if hold is None:
+    if hold is None or overdue.end_if_lapsed(txn, hold) or (hold.stop and command.unless_stopping):
         other = txn.state.holds.get(command.token)
         name = command.name or (other.wants[0].name if other else "")
         names = (name,) if name else ()
@@ -300,7 +303,7 @@ def release(txn: Transaction, command: Release) -> Outcome:
     elif command.succeeded and hold.once:
         return _release_succeeded(txn, command, hold)
     else:
-        count = _release_once(txn, hold, command.request.key, is_unused=command.unused)
+        count = _release_once(txn, hold, command.request.key, is_unused=command.unused, is_lost=command.lost)
     return record_release(txn, command.request, Released(hold.token, count))
 
 
@@ -388,6 +391,8 @@ def ask(txn: Transaction, command: Ask) -> Outcome:
     """Marks a hold as asked for, unless it already is. If it has ended, this marks its possible successors."""
     hold = txn.state.holds.get(command.token)
     holds = [hold] if hold is not None else _possible_successors(txn.state, command)
+    if txn.state.scalars.version >= LATE_RELEASES:
+        holds = [hold for hold in holds if not txn.state.has_lapsed(hold.lease)]
     if not holds:
         return NotHeld()
     asked = Asked(command.reason, command.owner, command.caller, txn.now)

@@ -1,4 +1,7 @@
-"""Answers the read-only commands about locks. They can also run on a lagging replica, and then return stale data."""
+"""Answers the read-only commands about locks. They can also run on a lagging replica, and then return stale data.
+
+They leave out the holds that have lapsed but are still waiting to be removed (overdue.py).
+"""
 
 from collections.abc import Iterator
 from heapq import merge
@@ -7,12 +10,13 @@ from operator import itemgetter
 
 from lockd.machine import blocking
 from lockd.machine.commands import CheckToken, Get, IsLocked, Key, ListHolds, Mode, Want
-from lockd.machine.constants import HOLDERS_REPORTED_MAX, NAMES_PER_PAGE
+from lockd.machine.constants import HOLDERS_REPORTED_MAX, HOLDS_PER_READ, NAMES_PER_PAGE
 from lockd.machine.index.locks import Lock
 from lockd.machine.outcomes import Holder, HoldPage, LockState, TokenState, WaiterInfo
 from lockd.machine.state import State
-from lockd.machine.tables import Waiter
-from lockd.machine.transaction import holder, holders
+from lockd.machine.tables import Hold, Waiter
+from lockd.machine.transaction import holder
+from lockd.machine.versions import LAPSES
 from lockd.machine.wants import EXCLUSIVE_MODES, TREE_MODES, slots_of
 
 ROWS_PER_PAGE = 10_000
@@ -31,16 +35,61 @@ def _lock_state(state: State, name: str, *, holders_max: int, waiters_max: int) 
     """Describes a lock. The trees above it count as holders, waiters and delays of the lock itself."""
     own, size = state.lock(name), state.sizes.get(name)
     locks = [*state.trees_above(name), own]
+    lapsed = _lapsed_holds(state, locks)
     return LockState(
-        holders=tuple(holders(state, name, holders_max)),
+        holders=_holders(state, locks, name, holders_max, lapsed),
         waiters=tuple(islice(_waiters(state, locks, name), waiters_max)) if waiters_max else (),
-        holders_count=sum([len(lock.holders) for lock in locks]),
+        holders_count=sum([len(lock.holders) - len(lapsed.keys() & lock.holders.keys()) for lock in locks]),
         waiters_count=sum([len(lock.queue) for lock in locks]),
-        delayed_until_ms=max([lock.delayed_until_ms for lock in locks]),
+        delayed_until_ms=max([lock.delayed_until_ms for lock in locks] + _coming_delays(state, lapsed)),
         size=size.size if size else 0,
-        slots_held=own.semaphore.held,
+        slots_held=slots_held(state, name),
         slots_reserved=blocking.reserved_count(state.locks, own) if own.semaphore.requests else 0,
     )
+
+
+def holders(state: State, name: str, limit: int) -> tuple[Holder, ...]:
+    """Returns up to `limit` holders of a lock: those of the trees above it, and then its own in grant order."""
+    locks = [*state.trees_above(name), state.lock(name)]
+    return _holders(state, locks, name, limit, _lapsed_holds(state, locks))
+
+
+def slots_held(state: State, name: str) -> int:
+    """Returns how many slots of a semaphore are held."""
+    lock = state.lock(name)
+    if not lock.semaphore.held:
+        return 0
+    lapsed = [slots_of(hold.slots, name) for hold in _lapsed_holds(state, [lock]).values()]
+    return lock.semaphore.held - sum([slots.take for slots in lapsed if slots])
+
+
+def _lapsed_holds(state: State, locks: list[Lock]) -> dict[int, Hold]:
+    """Returns the holds of these locks that have lapsed, by fencing token."""
+    if not state.may_have_lapsed_leases():
+        return {}
+    holds = (state.holds[token] for lock in locks for token in islice(lock.holders, HOLDS_PER_READ))
+    return {hold.token: hold for hold in holds if has_lapsed(state, hold)}
+
+
+def has_lapsed(state: State, hold: Hold) -> bool:
+    """Returns whether a hold only waits to be removed. Before version 9 it blocks others until then, so it counts."""
+    return state.scalars.version >= LAPSES and state.has_lapsed(hold.lease)
+
+
+def _coming_delays(state: State, lapsed: dict[int, Hold]) -> list[int]:
+    """Returns the earliest end of each lock delay that begins when one of these holds is removed."""
+    expired = [
+        hold for hold in lapsed.values() if hold.stop or not (hold.is_finished or state.leases[hold.lease].closed)
+    ]
+    return [state.scalars.clock_ms + hold.lock_delay_ms for hold in expired if hold.lock_delay_ms]
+
+
+def _holders(state: State, locks: list[Lock], name: str, limit: int, lapsed: dict[int, Hold]) -> tuple[Holder, ...]:
+    """Returns up to `limit` holders of these locks, in grant order for each, as holders of the lock `name`."""
+    held = (
+        (token, Want(lock.name, mode)) for lock in locks for token, mode in lock.holders.items() if token not in lapsed
+    )
+    return tuple([holder(state, state.holds[token], want, name) for token, want in islice(held, limit)])
 
 
 def list_holds(state: State, command: ListHolds) -> HoldPage:
@@ -74,7 +123,7 @@ def _names_of_hold(state: State, command: ListHolds) -> HoldPage:
     They are all on one page, because `next` could reveal a name that the caller may not see.
     """
     hold = state.holds.get(command.token)
-    if hold is None:
+    if hold is None or has_lapsed(state, hold):
         return HoldPage(())
     wants = [want for want in hold.wants if want.name.startswith(command.prefix) and want.name > command.after]
     matching = sorted(want for want in wants if _matches(command, hold.owner, want.mode))
@@ -85,7 +134,7 @@ def _matching_holders(state: State, command: ListHolds, locks: list[Lock]) -> It
     for lock in locks:
         for token, mode in lock.holders.items():
             hold = state.holds[token]
-            if _matches(command, hold.owner, mode):
+            if _matches(command, hold.owner, mode) and not has_lapsed(state, hold):
                 yield holder(state, hold, Want(lock.name, mode), lock.name)
 
 
@@ -106,10 +155,11 @@ def _matches(command: ListHolds, owner: str, mode: Mode) -> bool:
 
 def check_token(state: State, command: CheckToken) -> TokenState:
     """Reports whether the token's hold covers the lock, directly or as a tree, and whether anybody wants that hold."""
-    found = tuple(holders(state, command.name, HOLDERS_REPORTED_MAX))
-    if not any(command.token in lock.holders for lock in (*state.trees_above(command.name), state.lock(command.name))):
+    locks = [*state.trees_above(command.name), state.lock(command.name)]
+    found = holders(state, command.name, HOLDERS_REPORTED_MAX)
+    hold = state.holds.get(command.token)
+    if hold is None or state.has_lapsed(hold.lease) or not any(hold.token in lock.holders for lock in locks):
         return TokenState(is_current=False, holders=found)
-    hold = state.holds[command.token]
     return TokenState(is_current=True, holders=found, wanted=blocking.is_wanted(state.locks, hold), asked=hold.asked)
 
 

@@ -11,6 +11,7 @@ from lockd.machine.deadlock import Budget, SearchTooLong
 from lockd.machine.dedup import look_up, record_outcome, replay_final
 from lockd.machine.excerpt import Excerpt
 from lockd.machine.outcomes import Deadlock, Outcome, SizeInfo, SizePage, SizeSet, TooFewSlots
+from lockd.machine.queries import slots_held
 from lockd.machine.state import State
 from lockd.machine.tables import Size, Waiter
 from lockd.machine.transaction import Transaction
@@ -145,5 +146,5 @@ def list_sizes(state: State, command: ListSizes) -> SizePage:
     page = []
     for name in names[: command.limit]:
         semaphore = state.lock(name).semaphore
-        page.append(SizeInfo(name, state.sizes[name].size, semaphore.held, len(semaphore.requests)))
+        page.append(SizeInfo(name, state.sizes[name].size, slots_held(state, name), len(semaphore.requests)))
     return SizePage(tuple(page), page[-1].name if page and len(names) > len(page) else "")

@@ -6,7 +6,7 @@ stopped, or else at a deadline. The record of the Release lasts until then, so t
 
 Only the request IDs can show that a release comes from the holder, because many processes share one identity. So a
 holder whose IDs name no client cannot confirm. Nor does closing a session confirm anything: an operator can close it,
-and a client closes a lost session without waiting for its work.
+and another thread of the client can do so while the work goes on.
 """
 
 from msgspec.structs import replace
@@ -21,7 +21,9 @@ from lockd.machine.versions import STOPS
 
 def can_be_told(txn: Transaction, hold: Hold) -> bool:
     """Returns whether a client works under the hold, and would learn of a stop from a renewal or on its stream."""
-    return txn.state.scalars.version >= STOPS and hold.in_use and bool(hold.lease or hold.key.client)
+    if txn.state.scalars.version < STOPS or txn.is_idle(hold):
+        return False
+    return hold.in_use and bool(hold.lease or hold.key.client)
 
 
 def is_from_holder(key: Key, hold: Hold) -> bool:

@@ -48,7 +48,7 @@ from lockd.machine.outcomes import (
 )
 from lockd.machine.state import State
 from lockd.machine.tables import LATEST, Asked, Delay, Gate, GateKind, Hold, Lease, Mark, Record, Waiter
-from lockd.machine.versions import STOPS
+from lockd.machine.versions import FINISHED_HOLDS, STOPS
 from lockd.machine.wants import TREE_MODES, slots_of
 
 
@@ -212,6 +212,10 @@ class Transaction:
         if hold.session and hold.token not in (session := state.leases[hold.session]).taken:
             state.put_lease(replace(session, taken=(*session.taken, hold.token)[-TAKEN_TOKENS_MAX:]))
 
+    def is_idle(self, hold: Hold) -> bool:
+        """Returns whether a hold's work is known to have ended, so that a break need not wait for anything."""
+        return hold.is_finished and self.state.scalars.version >= FINISHED_HOLDS
+
     def end_hold(
         self,
         hold: Hold,
@@ -244,7 +248,7 @@ class Transaction:
             state.drop_lease(state.leases[hold.lease])
         for record in state.records_of_hold(hold):
             self.expire_record(record)
-        if hold.lock_delay_ms and kind in (EventKind.EXPIRED, EventKind.BROKEN):
+        if hold.lock_delay_ms and kind in (EventKind.EXPIRED, EventKind.BROKEN) and not self.is_idle(hold):
             self._begin_delays(hold)
         if state.waiters:
             for want in hold.wants:
@@ -471,12 +475,6 @@ def granted(state: State, hold: Hold, waited_ms: int = 0) -> Granted:
     return Granted(hold.token, remaining_ms, waited_ms, hold.count, wants, hold.slots, run)
 
 
-def holders(state: State, name: str, limit: int) -> list[Holder]:
-    """Returns up to `limit` holders of a lock: those of the trees above it, and then its own in grant order."""
-    held = ((lock, token, mode) for _, lock in _locks_on(state, (name,)) for token, mode in lock.holders.items())
-    return [holder(state, state.holds[token], Want(lock.name, mode), name) for lock, token, mode in islice(held, limit)]
-
-
 def holder(state: State, hold: Hold, want: Want, name: str) -> Holder:
     """Describes one want of a hold. `name` is the want's own name, or a name beneath it if the want is a tree."""
     lease = state.leases.get(hold.lease)
@@ -500,6 +498,6 @@ def holder(state: State, hold: Hold, want: Want, name: str) -> Holder:
         asked=hold.asked,
         run_key=hold.once.key if hold.once else "",
         run_attempt=hold.run_attempt,
-        in_use=hold.in_use,
+        in_use=hold.in_use and not hold.is_finished,
         stop=hold.stop,
     )

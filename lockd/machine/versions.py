@@ -49,6 +49,14 @@ LAPSES = 9
 FOREIGN_SESSIONS = 9
 """From this version on, closing another identity's session is refused instead of ignored (sessions.py)."""
 
+LATE_RELEASES = 10
+"""From this version on, releasing a hold that has lapsed, or that its holder has lost, does not skip its lock delay.
+A lapsed hold cannot be asked for, and a release can leave a stopping hold alone (locking.py).
+"""
+
+FINISHED_HOLDS = 10
+"""From this version on, a hold whose holder has finished is broken at once, without a stop or a lock delay."""
+
 LIMIT_VARIABLE = "LOCKD_MAX_MACHINE_VERSION"
 """This environment variable holds the version back. Unlike a field of cluster.yml, it is ignored by older releases."""
 
@@ -93,6 +101,7 @@ VERSIONS = {
         ),
         Version(RUNS, "run records", marker="!upgrade this node: it does not know run records"),
         Version(SCHEDULES, "forgetting run records by prefix"),
+        Version(LATE_RELEASES, risk="a holder that releases a lock which it has lost can skip the lock delay"),
     )
 }
 

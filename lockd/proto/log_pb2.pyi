@@ -315,7 +315,7 @@ class Acquire(_message.Message):
     def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., attempt: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., reentrant: bool = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., by_name: bool = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., in_use: bool = ..., global_agent: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ..., schedule: _Optional[_Union[Schedule, _Mapping]] = ...) -> None: ...
 
 class Release(_message.Message):
-    __slots__ = ("call", "request", "token", "name", "session", "agent", "by_name", "force", "reason", "owner", "credential", "succeeded", "stop_ms", "unused")
+    __slots__ = ("call", "request", "token", "name", "session", "agent", "by_name", "force", "reason", "owner", "credential", "succeeded", "stop_ms", "unused", "lost", "unless_stopping")
     CALL_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -330,6 +330,8 @@ class Release(_message.Message):
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     STOP_MS_FIELD_NUMBER: _ClassVar[int]
     UNUSED_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
+    UNLESS_STOPPING_FIELD_NUMBER: _ClassVar[int]
     call: Call
     request: Request
     token: int
@@ -344,7 +346,9 @@ class Release(_message.Message):
     succeeded: bool
     stop_ms: int
     unused: bool
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., token: _Optional[int] = ..., name: _Optional[str] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., by_name: bool = ..., force: bool = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., credential: _Optional[str] = ..., succeeded: bool = ..., stop_ms: _Optional[int] = ..., unused: bool = ...) -> None: ...
+    lost: bool
+    unless_stopping: bool
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., token: _Optional[int] = ..., name: _Optional[str] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., by_name: bool = ..., force: bool = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., credential: _Optional[str] = ..., succeeded: bool = ..., stop_ms: _Optional[int] = ..., unused: bool = ..., lost: bool = ..., unless_stopping: bool = ...) -> None: ...
 
 class Cancel(_message.Message):
     __slots__ = ("call", "key")

@@ -20,7 +20,7 @@ from lockd.testing.clients import Clients, running_loop
 from lockd.testing.manual_clock import ManualClock
 from lockd.testing.node import IdleState, NodeThread
 from lockd.testing.proxy import HOST, TcpProxy
-from lockd_client import AsyncLockdClient, LockdClient, clock, now
+from lockd_client import AsyncLockdClient, LockdClient, clock
 from lockd_client.aio_locks import AsyncLock, AsyncSession
 from lockd_client.errors import NotOwned
 from lockd_client.locks import Lock, Session
@@ -267,7 +267,7 @@ class InProcessLockd:
         if lease is None:
             raise NotOwned(repr(lock))
         with self._exclusive():
-            self._all_clients.call(lock._transport, lambda engine: engine.leases.lose(lease, now()))
+            self._all_clients.call(lock._transport, lambda engine: engine.leases.lose(lease))
             self._settle()
 
     # ---- inspection

@@ -366,7 +366,7 @@ class AsyncSession(_Session):
         """End the session and release all its locks. It is safe to call this twice.
 
         If the call fails or is interrupted, the client keeps trying in the background. At worst, the session expires
-        after its TTL.
+        after its TTL. A session that was lost is left to expire, so that the lock delays of its locks apply.
         """
         await self._transport.run(self.hold.close())
 

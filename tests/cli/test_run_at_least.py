@@ -11,7 +11,7 @@ from lockd_client import EventKind, Holder, LockdClient
 from tests.cli.command import Process
 from tests.cli.running import ENDLESS, ended_by
 from tests.client.fake_node import FakeNode
-from tests.support.eventually import TIMEOUT_S
+from tests.support.eventually import TIMEOUT_S, eventually
 
 
 def runs(lockd: InProcessLockd, *arguments: str, **files: Any) -> Process:
@@ -158,3 +158,17 @@ def test_lock_that_is_left_to_expire_does_not_count_as_a_dead_holder(
         pass
     lockd_server.advance(51)
     assert [lockd_client.history(name).entries[0].end for name in ("job", "function")] == [EventKind.RELEASED] * 2
+
+
+@pytest.mark.parametrize("options", [(), ("--lock-delay", "30")], ids=["exited", "waiting"])
+def test_break_of_a_finished_job_neither_waits_nor_warns(
+    lockd_server: InProcessLockd, lockd_client: LockdClient, options: tuple[str, ...]
+) -> None:
+    with runs(lockd_server, "--at-least", "600", *options, "job", "--", "true") as job:
+        (holder,) = eventually(lambda: [each for each in lockd_client.holders("job") if not each.in_use])
+        arguments = "job", "--token", str(holder.token), "--reason", "again", "--yes"
+        with Process(cast(FakeNode, lockd_server), "break", *arguments) as breaking:
+            code, _, stderr = breaking.end()
+        assert (code, "confirm" in stderr) == (0, False)
+        assert job.end()[0] == 0
+    assert lockd_client.try_lock("job", ttl=60)

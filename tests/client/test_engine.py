@@ -452,7 +452,7 @@ def test_lease_stays_lost_if_its_renewal_response_arrives_after_the_deadline() -
     assert lease.deadline == 129.0
 
 
-def test_a_session_that_is_lost_is_closed_and_not_revived() -> None:
+def test_lost_session_is_neither_closed_nor_renewed() -> None:
     bench = Bench()
     lease = Lease(30, deadline=129.0, sent=100.0, session_id=3)
     bench.engine.leases.keep(lease)
@@ -461,8 +461,8 @@ def test_a_session_that_is_lost_is_closed_and_not_revived() -> None:
     bench.out()
     bench.pass_time(30)
     assert lease.is_lost
-    bench.open()  # over a new connection, because the lock call timed out
-    assert fields(bench.out()) == ["close_session"]
+    assert lease not in bench.engine.leases
+    assert not bench.engine.unfinished
 
 
 def test_closing_the_client_fails_its_pending_and_later_calls(bench: Bench) -> None:

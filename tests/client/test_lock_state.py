@@ -67,7 +67,7 @@ def test_grant_is_released_if_its_session_is_lost_during_acquire() -> None:
     flow = holding.acquire("agent", 0)
     next(flow)
     granted = Grant(token=7, deadline=0, sent=0)
-    driver.before.append(lambda: driver.engine.leases.lose(lease, now()))
+    driver.before.append(lambda: driver.engine.leases.lose(lease))
     with pytest.raises(SessionLost):
         flow.send(granted)
     assert (holding.is_owned, holding.is_taken, driver.given_back) == (False, False, [7])

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from lockd_client import InvalidArgument, LockLost
+from lockd_client._core.renewals import LeaseRenewer
 from tests.support.eventually import TIMEOUT_S, eventually
 
 TTL_S = 600
@@ -152,3 +153,19 @@ def test_session_that_misses_a_notice_learns_of_the_break_from_its_next_renewal(
 def test_invalid_stop_within_is_refused_by_its_name(lockd_client, within):
     with pytest.raises(InvalidArgument, match="stop_within"):
         lockd_client.break_hold(1, reason="x", stop_within=within)
+
+
+def test_finished_run_once_is_broken_without_a_stop(lockd_server, break_hold):
+    with lockd_server.client() as client:
+        assert client.run_once("a", at_least=TTL_S)(lambda: "done")() == "done"
+        (holder,) = client.holders("a")
+    answer = break_hold(holder.token, math.inf).result(TIMEOUT_S)
+    assert (holder.in_use, answer.released, answer.confirmed, answer.may_run_for) == (False, True, None, 0)
+
+
+def test_minimum_hold_confirms_a_stop_that_it_had_not_heard_of(lockd_client, break_hold, monkeypatch):
+    monkeypatch.setattr(LeaseRenewer, "heed", lambda *_: None)
+    with lockd_client.lock("a", ttl=TTL_S, at_least=60) as lock:
+        answer = break_hold(lock.token, math.inf)
+        eventually(lambda: lockd_client.holders("a")[0].stopping)
+    assert answer.result(TIMEOUT_S).confirmed is True

@@ -179,3 +179,5 @@ def schedules_go_on(wire: Wire, found: dict[str, Any]) -> None:
     runs = {run.key: run for run in wire.ask("ListRuns", prefix="cron/").runs}
     assert (runs["tuesday"].attempts, runs["tuesday"].token) == (1, tokens["failed"])
     assert (runs["wednesday"].held, runs["wednesday"].schedule) == (True, rich.SCHEDULE)
+    (finished,) = wire.ask("Get", name="cron/finished").holders
+    assert (finished.token, finished.in_use) == (tokens["finished"], False)

@@ -18,7 +18,7 @@ from lockd.machine import tables as t
 from lockd.machine.blocking import is_wanted
 from lockd.machine.gates import is_due
 from lockd.machine.state import State
-from lockd.machine.versions import LAPSES, RUNS, SCHEDULES, STOPS
+from lockd.machine.versions import FINISHED_HOLDS, LAPSES, LATE_RELEASES, RUNS, SCHEDULES, STOPS
 from tests.machine.driver import EXCLUSIVE, FOREVER, SHARED, client_key, free_key, whole
 from tests.machine.expiry import more_is_due
 from tests.machine.model import Model
@@ -444,6 +444,12 @@ class Comparison:
         token, ttl_ms = self.pick(leased * 2 + [*self.model.holds, 99]), self.pick([1, 10, 1_000])
         return c.Renew(call=call, caller=self.pick(["ann", "ann", "ann", "bo"]), token=token, ttl_ms=ttl_ms)
 
+    def new_late_release(self, call: c.CallId) -> c.Command:
+        """Generates a Release with the fields of version 10, preferably of a hold that has lapsed or is stopping."""
+        late = [token for token, hold in self.model.holds.items() if hold.stop or self.model.has_lapsed(hold.lease)]
+        token, lost = self.pick([*late * 3, *self.model.holds, 99]), self.pick([True, False])
+        return c.Release(call=call, request=self.request(b"unlock"), token=token, lost=lost, unless_stopping=not lost)
+
     def new_open(self, call: c.CallId) -> c.Command:
         ttl_ms, owner = self.pick([(20, ""), (1_000, "ann"), (1_000, ""), (KEEP_MS * 9, "bob")])
         return c.OpenSession(call=call, request=self.request(b"open"), ttl_ms=ttl_ms, owner=owner)
@@ -667,8 +673,9 @@ class ComparisonWithStops(ComparisonWithRuns):
 
     def __init__(self, pick: Pick) -> None:
         super().__init__(pick)
-        self.version = pick([RUNS, STOPS, STOPS, STOPS])
+        self.version = pick([RUNS, STOPS, STOPS, FINISHED_HOLDS, FINISHED_HOLDS])
         self.kinds += ["stop"] * 12 + ["poll"] * 6 + ["confirm"] * 6 + ["reenter"] * 3 + ["renew", "keep", "close"]
+        self.kinds += ["finish"] * 4 + ["late_release"] * 4
         self.crowd_kinds += ["stop", "stop", "confirm", "poll"]
         self.stops: list[c.Release] = []
 
@@ -692,6 +699,9 @@ class ComparisonWithStops(ComparisonWithRuns):
         self.stops.append(ask)
         return ask
 
+    def new_finish(self, call: c.CallId) -> c.Command:
+        return c.Renew(call=call, caller="ann", token=self.pick([*self.model.holds, 99]), ttl_ms=0, finished=True)
+
     def new_poll(self, call: c.CallId) -> c.Command:
         """Repeats a recent request to stop a holder, or cancels it."""
         if not self.stops:
@@ -711,8 +721,9 @@ class ComparisonWithLapses(Comparison):
 
     def __init__(self, pick: Pick) -> None:
         super().__init__(pick)
-        self.version = LAPSES
-        self.crowd_kinds += ["open", "filler", "filler"] * 3 + ["keep", "renew"]
+        self.version = pick([LAPSES, LATE_RELEASES])
+        self.kinds += ["late_release"] * 4
+        self.crowd_kinds += ["open", "filler", "filler"] * 3 + ["keep", "renew", "late_release"]
 
     def at_the_next_bound(self) -> None:
         self.batch(1_001, self.renewals())

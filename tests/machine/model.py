@@ -181,11 +181,14 @@ class Model(ModelLeases):
     def end_blocking_holds(self, wants: Iterable[c.Want], own: t.Hold | None = None) -> None:
         for want in wants if self.is_v9 else ():
             for hold in self.lapsed_blockers(want, own):
-                lease = self.leases[hold.lease] = replace(self.leases[hold.lease], ending=True)
-                self.free(hold, o.EventKind.RELEASED if lease.closed or hold.is_finished else o.EventKind.EXPIRED)
+                self.end_lapsed(hold)
                 self.names_left = max(0, self.names_left - len(hold.wants))
                 if not self.names_left:
                     break
+
+    def end_lapsed(self, hold: t.Hold) -> None:
+        lease = self.leases[hold.lease] = replace(self.leases[hold.lease], ending=True)
+        self.free(hold, o.EventKind.RELEASED if lease.closed or hold.is_finished else o.EventKind.EXPIRED)
 
     def end_node(self, key: t.NodeKey) -> None:
         self.nodes[key] = replace(self.nodes[key], ending=True)
@@ -309,7 +312,7 @@ class Model(ModelLeases):
         for key, record in self.records.items():
             if record.outcome == "Granted" and record.token == hold.token and not record.until_ms:
                 self.records[key] = replace(record, until_ms=self.now + self.record_keep_ms)
-        if hold.lock_delay_ms and what in (o.EventKind.EXPIRED, o.EventKind.BROKEN):
+        if what in (o.EventKind.EXPIRED, o.EventKind.BROKEN) and hold.lock_delay_ms and not self.has_finished(hold):
             for name, mode in hold.wants:
                 delay = t.Delay(name, mode, self.now + hold.lock_delay_ms, numbers(hold, name))
                 self.delays[delay.key] = max(delay, self.delays.get(delay.key, delay), key=lambda each: each.until_ms)
@@ -319,14 +322,17 @@ class Model(ModelLeases):
                 reason=stop.reason, by=stop.by, by_identity=stop.by_identity, by_credential=stop.by_credential
             )
 
-    def let_go(self, hold: t.Hold, key: c.Key, reason: str = "", *, is_unused: bool = False) -> int:
+    def let_go(
+        self, hold: t.Hold, key: c.Key, reason: str = "", *, is_unused: bool = False, is_lost: bool = False
+    ) -> int:
         """Undoes one acquisition on behalf of the request with this key, and returns how many remain."""
         is_holder = key.client == hold.key.client if hold.key.client else key == hold.key
         is_stranger = hold.in_use and bool(hold.key.client) and not is_holder
         if hold.count == 1 or (hold.stop and is_stranger):
             if is_stranger:
                 self.notify(hold, has_ended=True)
-            self.free(hold, o.EventKind.RELEASED, reason, is_idle=is_holder, is_unused=is_unused)
+            what = o.EventKind.EXPIRED if is_lost and not hold.is_finished else o.EventKind.RELEASED
+            self.free(hold, what, reason, is_idle=is_holder, is_unused=is_unused)
             return 0
         self.holds[hold.token] = replace(hold, count=hold.count - 1)
         return hold.count - 1
@@ -541,6 +547,11 @@ class Model(ModelLeases):
             key=lambda hold: max(outermost_first(want) for want in hold.wants if on(ask.name)(want) or not ask.name),
             reverse=True,
         )
+        if meant and self.is_v10 and self.has_lapsed(meant[0].lease):
+            self.end_lapsed(meant[0])
+            meant = []
+        if meant and self.is_v10 and meant[0].stop and ask.unless_stopping:
+            meant = []
         if meant and ask.stop_ms and self.can_stop(meant[0]):
             return self.stop(ask, meant[0])
         if meant and ask.force:
@@ -550,7 +561,7 @@ class Model(ModelLeases):
         if meant and meant[0].once and ask.succeeded:
             return self.release_succeeded(ask.request.key, meant[0])
         if meant:
-            count = self.let_go(meant[0], ask.request.key, is_unused=ask.unused)
+            count = self.let_go(meant[0], ask.request.key, is_unused=ask.unused, is_lost=ask.lost and self.is_v10)
             self.note(ask.request.key, "Released", token=meant[0].token, count=count)
             return o.Released(meant[0].token, count)
         of_token = self.holds.get(ask.token)
@@ -614,6 +625,7 @@ class Model(ModelLeases):
         if not holds and self.is_v7 and ask.name and ask.token:
             holds = [hold for hold in self.holds.values() if hold.replaces >= ask.token]
             holds = [hold for hold in holds if any(map(on(ask.name), hold.wants))]
+        holds = [hold for hold in holds if not (self.is_v10 and self.has_lapsed(hold.lease))]
         if not holds:
             return self.answer(ask.call, o.NotHeld())
         asked = t.Asked(ask.reason, ask.owner, ask.caller, self.now)

@@ -303,7 +303,7 @@ class ModelState:
                 slots=slots_entry(hold, want.name),
                 run_key=run_of(hold)[1],
                 run_attempt=hold.run_attempt,
-                in_use=hold.in_use,
+                in_use=hold.in_use and not hold.is_finished,
                 stop=hold.stop,
                 **{field: getattr(hold, field) for field in HOLDER_AS_HOLD},
             )
@@ -347,14 +347,30 @@ class ModelState:
 
     # -- reads
 
+    def is_gone(self, token: int) -> bool:
+        """Returns whether reads leave a hold out, although it has not been removed yet."""
+        return self.scalars.version >= 9 and self.has_lapsed(self.holds[token].lease)
+
+    def live_holders(self, name: str, matches: Filter) -> list[o.Holder]:
+        return [holder for holder in self.holders(name, matches) if not self.is_gone(holder.token)]
+
+    def delayed_until_ms(self, name: str) -> int:
+        """Returns when the lock delays end, counting those that would begin if the lapsed holds were removed now."""
+        ends = [self.conflict((name,)).delayed_until_ms]
+        for hold in [self.holds[each.token] for each in self.holders(name, on(name)) if self.is_gone(each.token)]:
+            is_released = (hold.is_finished or self.leases[hold.lease].closed) and not hold.stop
+            if hold.lock_delay_ms and not is_released:
+                ends.append(self.now + hold.lock_delay_ms)
+        return max(ends)
+
     def lock_state(self, name: str, holders_max: int, waiters_max: int) -> o.LockState:
-        holders, waiting = self.holders(name, on(name)), self.waiting(name, on(name))
+        holders, waiting = self.live_holders(name, on(name)), self.waiting(name, on(name))
         return o.LockState(
             tuple(holders[:holders_max]),
             tuple(waiting[:waiters_max]),
             len(holders),
             len(waiting),
-            self.conflict((name,)).delayed_until_ms,
+            self.delayed_until_ms(name),
             self.sizes[name].size if name in self.sizes else 0,
             sum(holder.slots.take for holder in holders if holder.slots),
             len(self.world().reserved(name, self.waiters)),
@@ -378,14 +394,14 @@ class ModelState:
             if len(found) + len(waiting) >= ask.limit or place == self.limits.names_per_page:
                 return self.answer(ask.call, o.HoldPage(tuple(found), tuple(waiting), next=page[place - 1]))
             listed = named(name, only_tree=not name.startswith(ask.prefix))
-            found += [each for each in self.holders(name, listed) if self.is_asked_for(ask, each)][: ask.limit]
+            found += [each for each in self.live_holders(name, listed) if self.is_asked_for(ask, each)][: ask.limit]
             if ask.with_waiters:
                 waiting += [each for each in self.waiting(name, listed) if self.is_asked_for(ask, each)][: ask.limit]
         return self.answer(ask.call, o.HoldPage(tuple(found), tuple(waiting)))
 
     def rows_of_token(self, ask: c.ListHolds) -> list[o.Holder]:
         names = sorted({name for hold in self.holds.values() for name in names_of(hold.wants)})
-        rows = [row for name in names for row in self.holders(name, named(name)) if row.token == ask.token]
+        rows = [row for name in names for row in self.live_holders(name, named(name)) if row.token == ask.token]
         in_place = [row for row in rows if row.name.startswith(ask.prefix) and row.name > ask.after]
         return [row for row in in_place if self.is_asked_for(ask, row)]
 
@@ -396,9 +412,9 @@ class ModelState:
         )
 
     def CheckToken(self, ask: c.CheckToken) -> None:
-        holders = self.holders(ask.name, on(ask.name))
+        holders = self.live_holders(ask.name, on(ask.name))
         state = o.TokenState(False, tuple(holders[: self.limits.holders_shown]))
-        if ask.token in [holder.token for holder in holders]:
+        if ask.token in [holder.token for holder in holders] and not self.has_lapsed(self.holds[ask.token].lease):
             hold = self.holds[ask.token]
             state = replace(state, is_current=True, wanted=self.world().is_wanted(hold), asked=hold.asked)
         self.answer(ask.call, state)

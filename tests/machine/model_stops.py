@@ -11,7 +11,16 @@ STOP_WAIT_MS = 10_000
 
 
 class ModelStops(ModelRuns):
+    @property
+    def is_v10(self) -> bool:
+        return self.scalars.version >= 10
+
+    def has_finished(self, hold: t.Hold) -> bool:
+        return self.is_v10 and hold.is_finished
+
     def can_stop(self, hold: t.Hold) -> bool:
+        if self.has_finished(hold):
+            return False
         return self.scalars.version >= 9 and hold.in_use and (hold.lease > 0 or hold.key.client != b"")
 
     def stop(self, ask: c.Release, hold: t.Hold) -> o.Outcome:

@@ -61,8 +61,8 @@ def test_upgrading_the_state_machine_version_under_the_same_leader_changes_no_ot
     machine.entry(at=900)
     before = machine.state.scalars
     rows = whole(machine.state)[1:]
-    assert machine.begin(before.epoch, version=9) == Applied()
-    assert machine.state.scalars == replace(before, version=9)
+    assert machine.begin(before.epoch, version=before.version + 1) == Applied()
+    assert machine.state.scalars == replace(before, version=before.version + 1)
     assert whole(machine.state)[1:] == rows
 
 

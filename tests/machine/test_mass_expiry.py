@@ -8,12 +8,13 @@ from lockd.machine import commands as c
 from lockd.machine.constants import CLEARED_PER_ENTRY, NAMES_PER_ENTRY, NAMES_PER_REQUEST_MAX, SWEPT_PER_ENTRY
 from lockd.machine.outcomes import EventKind, Granted, HeldByOther, Kept, Lost, NotHeld, SessionEnded
 from lockd.machine.state import State
-from lockd.machine.versions import LAPSES
+from lockd.machine.versions import LAPSES, LATE_RELEASES
 from lockd.raft import codec
 from tests.machine.driver import (
     SHARED,
     Wanted,
     again,
+    call,
     close,
     convert,
     ended,
@@ -220,3 +221,32 @@ def test_version_8_keeps_an_overdue_lease_valid_until_its_turn():
     applied = farm.entry(lock("x"), keep_alive(CROWD + 1), at=LATE_MS)
     assert len(ended(applied)) == NAMES_PER_ENTRY
     assert list(map(type, outcomes(applied))) == [HeldByOther, Kept]
+
+
+@pytest.mark.parametrize("shape", ["TTLs", "one session"])
+def test_reads_leave_out_a_lapsed_hold_and_report_its_coming_lock_delay(shape):
+    farm = crowded(shape)
+    token = farm.hold(slots("x", of=2), lock_delay_ms=500, **last_lease(farm, shape))
+    alive = farm.hold(slots("x", of=2))
+    farm.entry(at=LATE_MS)
+    check = farm.run(c.CheckToken(call=call(), name="x", token=token))
+    assert (check.is_current, [holder.token for holder in check.holders]) == (False, [alive])
+    found = farm.lock_state("x")
+    assert ([holder.token for holder in found.holders], found.holders_count, found.slots_held) == ([alive], 1, 1)
+    assert found.delayed_until_ms == LATE_MS + 500
+    assert [holder.token for holder in farm.run(c.ListHolds(call=call(), prefix="x", limit=9)).holders] == [alive]
+    assert farm.run(c.ListHolds(call=call(), token=token, limit=9)).holders == ()
+    assert token in farm.state.holds
+
+
+@pytest.mark.parametrize("end", [unlock, stop])
+def test_release_of_a_lapsed_hold_finds_it_expired(end):
+    farm = crowded("TTLs", LATE_RELEASES)
+    token = farm.hold("x", ttl_ms=TTL_MS, lock_delay_ms=500, in_use=True)
+    farm.entry(at=LATE_MS)
+    assert farm.run(c.Ask(call=call(), token=token, caller="bob")) == NotHeld()
+    assert token in farm.state.holds
+    release = end(token)
+    assert token in ended(farm.entry(release))
+    assert farm.last_answer(release) == NotHeld()
+    assert farm.state.lock("x").delayed_until_ms == LATE_MS + 500

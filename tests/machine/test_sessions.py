@@ -13,7 +13,6 @@ from lockd.machine.outcomes import (
     Opened,
     Queued,
     Refusal,
-    Released,
     SessionEnded,
     Superseded,
 )
@@ -221,11 +220,13 @@ def test_waiter_gets_a_lock_of_a_large_expired_session_before_the_cleanup_reache
     assert names_left(large) == "bcde"
 
 
-def test_lock_can_be_released_while_its_expired_session_is_still_being_cleaned_up(large):
-    large.entry(at=1_001)
+def test_lock_counts_as_expired_while_its_session_is_still_being_cleaned_up(large):
     token = large.tokens("e")[0]
-    assert large.run(unlock(token)) == Released(token)
+    large.entry(at=1_001)
+    assert large.tokens("e") == []
+    assert token in large.state.holds
     assert large.run(unlock(token)) == NotHeld()
+    assert token not in large.state.holds
 
 
 def test_session_close_is_answered_only_after_all_its_holds_are_released(large):

@@ -244,3 +244,50 @@ def test_older_version_breaks_at_once_and_stores_nothing_that_older_nodes_lack()
 def test_time_to_stop_above_the_limit_cannot_enter_the_log():
     assert not validation_error(stop(1, STOP_WAIT_MAX_MS))
     assert validation_error(stop(1, STOP_WAIT_MAX_MS + 1)).startswith("stop_ms")
+
+
+def finish(machine, token):
+    assert machine.run(replace(renew(token, 0), finished=True)).lease_remaining_ms == TTL_MS
+
+
+def test_finished_hold_is_broken_at_once_and_without_its_lock_delay(machine):
+    token, waiter = work(machine, lock_delay_ms=5_000), machine.wait("a")
+    finish(machine, token)
+    assert not machine.holders("a")[0].in_use
+    ask = stop(token, reason="again")
+    (event, _) = machine.entry(ask).events
+    assert (event.kind, event.reason) == (EventKind.BROKEN, "again")
+    assert machine.last_answer(ask) == Released(token)
+    assert granted(machine.last_answer(waiter))
+
+
+def test_finished_hold_is_told_to_stop_before_version_10():
+    machine = Machine(version=versions.FINISHED_HOLDS - 1)
+    token = work(machine)
+    finish(machine, token)
+    told(machine, token)
+
+
+def test_finished_hold_does_not_become_a_ticket(machine):
+    token = work(machine)
+    finish(machine, token)
+    assert machine.run(take_over(token, ttl_ms=TTL_MS)) == NotHeld()
+
+
+@pytest.mark.parametrize(("version", "remains"), [(versions.LATE_RELEASES - 1, False), (versions.LATE_RELEASES, True)])
+def test_release_can_leave_a_stopping_hold_alone_from_version_10(version, remains):
+    machine = Machine(version=version)
+    stopping, other = work(machine), work(machine, "b")
+    ask = told(machine, stopping)
+    outcomes = [machine.run(replace(unlock(each, req=of_client()), unless_stopping=True)) for each in (stopping, other)]
+    assert [type(outcome) for outcome in outcomes] == [NotHeld if remains else Released, Released]
+    assert machine.run(again(ask)) == (Stopping(stopping) if remains else Confirmed(stopping))
+
+
+@pytest.mark.parametrize(("version", "kind"), [(9, EventKind.RELEASED), (10, EventKind.EXPIRED)])
+def test_release_of_a_lost_hold_starts_its_lock_delay_from_version_10(version, kind):
+    machine = Machine(version=version)
+    token = work(machine, lock_delay_ms=5_000)
+    (event,) = machine.entry(replace(unlock(token, req=of_client()), lost=True), at=100).events
+    assert event.kind is kind
+    assert machine.lock_state("a").delayed_until_ms == (5_100 if kind is EventKind.EXPIRED else 0)

@@ -11,8 +11,8 @@ from structlog.testing import capture_logs
 from lockd.backup.format import Backup, BadBackup, read
 from lockd.backup.rebase import rebase_state, seed_records
 from lockd.config import Auth, DeclaredToken, Limits
+from lockd.machine.queries import holders
 from lockd.machine.state import State
-from lockd.machine.transaction import holders
 from lockd.machine.versions import MODES, RUNS, SCHEDULES, STOPS
 from lockd.persistence.memory import MemoryStore
 from lockd.raft.codec import MARKERS, STATE, decode_records

@@ -56,10 +56,16 @@ class MinimumHold:
         return max(0.0, self._until - now()) if self._until else 0.0
 
     def leave_or_wait(self) -> bool:
-        """Returns true if the lock should be left to expire. Otherwise waits out the minimum time and returns false."""
-        left = self.left()
-        if not left:
+        """Returns true if the lock should be left to expire. Otherwise waits out the minimum time and returns false.
+
+        Either way it first tells the cluster that the work has finished, so that a break need not wait for it.
+        """
+        from lockd_client._rpc import calls
+
+        if not self.left():
             return False
+        self.client._transport.run(calls.leave_to_expire(self.lock.token))
+        left = self.left()
         leaves = self.may_expire and left >= self.lock.remaining()
         if is_terminal(sys.stderr):
             how = "" if leaves else "; press Ctrl-C to exit and let it expire"
@@ -69,8 +75,4 @@ class MinimumHold:
         while not leaves and (left := self.left()) and self.lock.remaining() > 0:
             self.signals.sleep(min(left, 1.0))
             leaves = self.signals.ended_by > 0
-        if leaves:
-            from lockd_client._rpc import calls
-
-            self.client._transport.run(calls.leave_to_expire(self.lock.token))
         return leaves

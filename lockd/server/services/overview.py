@@ -17,10 +17,10 @@ from lockd.machine.commands import Want
 from lockd.machine.constants import HOLDERS_REPORTED_MAX
 from lockd.machine.index.locks import Lock
 from lockd.machine.outcomes import Holder
-from lockd.machine.queries import awaited_locks, describe_waiter
+from lockd.machine.queries import awaited_locks, describe_waiter, holders
 from lockd.machine.state import State
 from lockd.machine.tables import Lease, Waiter
-from lockd.machine.transaction import holder, holders
+from lockd.machine.transaction import holder
 from lockd.machine.wants import TREE_MODES
 from lockd.owners import owner_matches
 from lockd.server.services import paging, translate
@@ -79,6 +79,8 @@ class Overview:
             lease
             async for lease in _in_chunks(state.leases.values())
             if lease.is_session
+            and lease.id in state.leases
+            and not state.has_lapsed(lease.id)
             and lease.id > message.after
             and message.owner in ("", lease.owner)
             and owner_matches(lease.owner, message.owner_part)
@@ -145,7 +147,7 @@ def _awaited(state: State, want: Want, first: Waiter, within: str = "") -> pb.Aw
         found = list(islice(_blockers_of_tree(state, Want(within or want.name, want.mode)), HOLDERS_REPORTED_MAX))
         count = len(found)
     else:
-        found = holders(state, want.name, 1)
+        found = list(holders(state, want.name, 1))
         count = sum(len(lock.holders) for lock in state.locks.enclosing(want))
     return pb.AwaitedLock(
         name=want.name,

@@ -20,10 +20,10 @@ from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.access.limits.slots import FairSlots
 from lockd.machine.commands import Want
-from lockd.machine.queries import awaited_locks
+from lockd.machine.queries import awaited_locks, has_lapsed, holders, slots_held
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Waiter
-from lockd.machine.transaction import holder, holders
+from lockd.machine.transaction import holder
 from lockd.machine.wants import TREE_MODES
 from lockd.owners import owner_matches
 from lockd.server.services import paging, translate
@@ -150,6 +150,8 @@ async def _matching_locks(state: State, message: pb.SearchRequest, prefixes: tup
     async for chunk in _chunks((request, want) for request in requests for want in request.wants):
         for request, want in chunk:
             name, mode = want
+            if isinstance(request, Hold) and request.token in state.holds and has_lapsed(state, request):
+                continue
             if not (name.startswith(prefixes) or (mode in TREE_MODES and _is_above(name, prefixes))):
                 continue
             row = rows.get(name) or rows.setdefault(name, _Row(name))
@@ -227,8 +229,8 @@ def _message(state: State, row: _Row, may_see: Callable[[str], bool]) -> pb.Sear
         shown = [holder(state, state.holds[row.hold.token], row.want, row.want.name)]
     if row.locks == 1 and may_see(row.name):  # The prefix of a tree above the caller's prefixes is not theirs to read.
         size = state.sizes.get(row.name)
-        found.size, found.slots_held = size.size if size else 0, state.lock(row.name).semaphore.held
-        shown = shown or holders(state, row.name, 1)
+        found.size, found.slots_held = size.size if size else 0, slots_held(state, row.name)
+        shown = shown or list(holders(state, row.name, 1))
     for fields in translate.holders(shown):
         found.holder.CopyFrom(pb.Holder(**fields | {"metadata": {}}))
     return found

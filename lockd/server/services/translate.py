@@ -277,6 +277,7 @@ def release(message: pb.UnlockRequest, call: c.CallId, context: RequestContext) 
         succeeded=message.succeeded,
         stop_ms=message.stop_ms,
         unused=message.unused,
+        lost=message.lost,
     )
 
 

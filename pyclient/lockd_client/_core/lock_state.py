@@ -448,7 +448,7 @@ class LockState(LeaseOwner):
             is_deferred = (was_lost and not is_awaited) or self.replacement is not None
             if is_deferred and not lease.is_inherited:
                 if lease.has_expired(now()):  # if only the hold has ended, its session lives on
-                    engine.leases.lose(lease, now())
+                    engine.leases.lose(lease)
                 self._unlock_in_background(engine, lease, was_used=True)
             self.count -= 1
             if not self.count:
@@ -567,7 +567,8 @@ class LockState(LeaseOwner):
     def _unlock_in_background(self, engine: Engine, lease: Lease, *, was_used: bool) -> None:
         """Releases one acquisition, as soon as it is known which token counts. The engine must be locked."""
         if self.replacement is None:
-            call = calls.unlock(self.token) if was_used else calls.give_back(self.token)
+            unlock = calls.unlock_lost if lease.has_expired(now()) else calls.unlock
+            call = unlock(self.token) if was_used else calls.give_back(self.token)
             engine.background(call.issued_at(lease.opened), now())
         else:
             self.replacement.is_released = True
@@ -649,11 +650,11 @@ class LockState(LeaseOwner):
         if lease.session_id:
             self._mark_ended(lease)
         else:
-            engine.leases.lose(lease, now())
+            engine.leases.lose(lease)
 
     def _release_calls(self) -> list[Call[Any]]:
         """Reports an abandoned hold as lost, and returns the calls that release it. The engine must be locked."""
-        lease, unlocks = self.lease, [calls.unlock(self.token) for _ in range(self.count)]
+        lease, unlocks = self.lease, [calls.unlock_lost(self.token) for _ in range(self.count)]
         if lease is None:
             return []
         if self.replacement is not None:

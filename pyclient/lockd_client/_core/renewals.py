@@ -9,7 +9,6 @@ from typing import Any
 
 from lockd_client._core.leases import Lease
 from lockd_client._core.operation import Answer, Operation, ignore_result
-from lockd_client._rpc import calls
 from lockd_client._rpc.calls import Call
 from lockd_client.clock import deadline_of
 from lockd_client.errors import SessionLost
@@ -18,7 +17,7 @@ from lockd_client.proto import lockd_pb2
 Submit = Callable[[Call[Any], Callable[[Operation], None], float], Operation]
 
 CLEANUP_TIMEOUT_S = 300.0
-"""The client keeps trying for this long to close a lost session or to release an abandoned hold."""
+"""The client keeps trying for this long to release an abandoned hold."""
 TAKEN_MAX = 4096
 """The client remembers this many holds that were taken away, because a notice can overtake the grant."""
 WARNED_MAX = 256
@@ -106,19 +105,19 @@ class LeaseRenewer(LeaseSchedule):
             self.taken[notice.token] = min(deadline, self.taken.get(notice.token, math.inf))
         for lease in list(self._leases) if sessions else ():
             if lease.token in self.taken:
-                self.lose(lease, time)
+                self.lose(lease)
             elif lease.session_id and lease.session_id in sessions:
                 lease.check_holds()
         while len(self.taken) > TAKEN_MAX:
             del self.taken[next(iter(self.taken))]
 
-    def lose(self, lease: Lease, time: float) -> None:
-        """Marks a lease as lost. A lost session is also closed, so that none of its holds survive in the cluster."""
+    def lose(self, lease: Lease) -> None:
+        """Marks a lease as lost, and leaves it to expire.
+
+        Closing a lost session would release its holds without their lock delays, while their work may still go on.
+        """
         self.forget(lease)
-        if not lease.is_lost:
-            lease.lose()
-            if lease.session_id:
-                self._in_background(calls.close_session(lease.session_id).issued_at(lease.opened), time)
+        lease.lose()
 
     def process_due(self, time: float) -> None:
         """Renews, suspends or expires each lease that is due."""
@@ -126,7 +125,7 @@ class LeaseRenewer(LeaseSchedule):
             if lease.unreferenced:
                 self._warn_of_unreferenced(lease)
             if lease.has_expired(time):
-                self.lose(lease, time)
+                self.lose(lease)
                 continue
             lease.notify(time)
             for call in lease.release_abandoned(time):
@@ -168,12 +167,12 @@ class LeaseRenewer(LeaseSchedule):
         """
         time, result = operation.ended, operation.result
         if lease.has_expired(time) or isinstance(result, SessionLost):
-            self.lose(lease, time)
+            self.lose(lease)
             return
         if isinstance(result, Answer):
             answer = operation.call.decode(result.message, result.sent)
             if not (lease.renewed(answer, time) or lease.excuse_rejection(time)):
-                self.lose(lease, time)
+                self.lose(lease)
                 return
             if lease.session_id and (missed := [token for token in result.message.taken if token not in self.taken]):
                 self.heed([lockd_pb2.Notice(token=token, session_id=lease.session_id) for token in missed], time)

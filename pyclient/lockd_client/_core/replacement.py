@@ -113,7 +113,8 @@ class Replacement:
             if lease in self._engine.leases:
                 self._engine.leases.keep(lease)
         if self.is_released:
-            self._engine.background(calls.unlock(token).issued_at(lease.opened), now())
+            unlock = calls.unlock_lost if lease.has_expired(now()) else calls.unlock
+            self._engine.background(unlock(token).issued_at(lease.opened), now())
         else:
             self._on_settled(outcome)
 

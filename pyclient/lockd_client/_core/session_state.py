@@ -178,10 +178,11 @@ class SessionState(LeaseOwner):
             self.in_background(calls.close_session(self.id).issued_at(lease.opened))
 
     def _end_lease(self, lease: Lease) -> bool:
-        """Stops renewing the session. Returns False if it was lost already."""
+        """Stops renewing the session. Returns False if it was lost already, so that it must be left to expire."""
         with self.driver.locked_engine() as engine:
             engine.leases.forget(lease)
-            was_lost, lease.is_lost = lease.is_lost, True
+            was_lost = lease.has_expired(now())
+            lease.is_lost = True
         return not was_lost
 
 
@@ -215,7 +216,7 @@ class ManagedSessions:
             self._sessions.clear()
 
     def _end(self, engine: Engine, session: SessionState) -> None:
-        if session.lease is not None and not session.lease.is_lost:
+        if session.lease is not None and not session.lease.has_expired(now()):
             engine.leases.forget(session.lease)
             engine.background(calls.close_session(session.id).issued_at(session.lease.opened), now())
 

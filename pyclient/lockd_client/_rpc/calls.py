@@ -172,14 +172,25 @@ def give_back(token: int) -> Call[UnlockAnswer]:
     return Call(methods.UNLOCK, message, _unlock_answer, Repeat.SAFE, needs_id=True)
 
 
-def leave_to_expire(token: int) -> Flow[None]:
-    """Tells the cluster that a holder has finished, so that the end of its lease counts as a release.
+def unlock_lost(token: int) -> Call[UnlockAnswer]:
+    """Returns the release of a hold whose lease the client has lost. It counts as an expiry, with its lock delay."""
+    message = lockd_pb2.UnlockRequest(token=token, lost=True)
+    return Call(methods.UNLOCK, message, _unlock_answer, Repeat.SAFE, needs_id=True)
 
-    Only statistics depend on this, so errors are ignored. Older nodes refuse the call, because it has no TTL.
+
+def leave_to_expire(token: int) -> Flow[None]:
+    """Tells the cluster that a holder has finished, so that its lease ends as a release and a break need not wait.
+
+    If a break has already begun, this releases the hold, which confirms the stop. The lock is safe without either, so
+    errors are ignored. Older nodes refuse the call, because it has no TTL.
     """
     message = lockd_pb2.RenewRequest(token=token, finished=True)
     with suppress(LockdError):
-        yield Call(methods.RENEW, message, translate.renew_answer, Repeat.SAFE, timeout=LEAVE_TIMEOUT_S)
+        answer = yield Call(methods.RENEW, message, translate.renew_answer, Repeat.SAFE, timeout=LEAVE_TIMEOUT_S)
+        if not answer.renewed:
+            confirmation = unlock(token)
+            confirmation.timeout = LEAVE_TIMEOUT_S
+            yield confirmation
 
 
 def open_session(ttl: float | timedelta, owner: str | None) -> Call[translate.Opened]:

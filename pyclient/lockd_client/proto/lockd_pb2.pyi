@@ -692,7 +692,7 @@ class ForgetRunResponse(_message.Message):
     def __init__(self, forgotten: bool = ..., run: _Optional[_Union[Run, _Mapping]] = ..., clock_ms: _Optional[int] = ..., count: _Optional[int] = ..., kept: _Optional[int] = ..., next: _Optional[str] = ...) -> None: ...
 
 class UnlockRequest(_message.Message):
-    __slots__ = ("token", "name", "request", "session_id", "agent", "force", "reason", "owner", "succeeded", "stop_ms", "unused")
+    __slots__ = ("token", "name", "request", "session_id", "agent", "force", "reason", "owner", "succeeded", "stop_ms", "unused", "lost")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
@@ -704,6 +704,7 @@ class UnlockRequest(_message.Message):
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     STOP_MS_FIELD_NUMBER: _ClassVar[int]
     UNUSED_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
     token: int
     name: str
     request: RequestId
@@ -715,7 +716,8 @@ class UnlockRequest(_message.Message):
     succeeded: bool
     stop_ms: int
     unused: bool
-    def __init__(self, token: _Optional[int] = ..., name: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., force: bool = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., succeeded: bool = ..., stop_ms: _Optional[int] = ..., unused: bool = ...) -> None: ...
+    lost: bool
+    def __init__(self, token: _Optional[int] = ..., name: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., force: bool = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., succeeded: bool = ..., stop_ms: _Optional[int] = ..., unused: bool = ..., lost: bool = ...) -> None: ...
 
 class UnlockResponse(_message.Message):
     __slots__ = ("outcome", "released", "holders", "clock_ms", "count", "run", "told_to_stop", "confirmed", "may_run_ms")
