@@ -22,7 +22,7 @@ lists no members, and nodes vote by their node IDs alone. Each rule below preven
   possibly its own.
 - A removed storage ID gets no reply except the RemovalNotice. Otherwise it could depose leaders.
 - If the first change is a removal, it lists a placeholder for each voter that the leader has not heard from. Otherwise
-  a lost host could never be removed. A placeholder never votes, so a voter that comes back must replace it as a learner.
+  a lost host could never be removed. A placeholder never votes, and a voter that comes back replaces it as a learner.
 - Messages from unlisted storage IDs are handled, because a lagging node must be able to vote for a newer member.
 """
 
