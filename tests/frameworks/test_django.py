@@ -27,6 +27,7 @@ from lockd_client import (
     LockLost,
     LockTimeout,
     Unavailable,
+    clock,
     distributed_lock,
     redis_lock,
 )
@@ -427,6 +428,25 @@ def test_scheduled_django_command_runs_until_it_returns_once(caplog: pytest.LogC
         call_command(command(exit_cleanly, **schedule))
     assert "ended with sys.exit(0), so it is not recorded as done" in caplog.text
     assert [call_command(command(**schedule)) for _ in range(2)] == ["ran", None]
+
+
+@pytest.mark.parametrize(("attributes", "ttl"), [({}, 300), ({"lock_ttl": 30}, 30)])
+def test_scheduled_django_command_has_the_default_ttl_of_its_schedule(other: LockdClient, attributes, ttl) -> None:
+    seen = []
+    scheduled = command(
+        lambda _: seen.append(other.get(COMMAND_LOCK).holders[0].ttl), lock_cron="@yearly", **attributes
+    )
+    call_command(scheduled)
+    assert seen == [ttl]
+
+
+@pytest.mark.parametrize("schedule", ["0 0 1 * *", "0 1 1 1 *"], ids=["shared name", "edited"])
+def test_scheduled_django_command_warns_if_another_schedule_has_done_its_run(caplog, monkeypatch, schedule) -> None:
+    monkeypatch.setattr(clock, "_unix_offset", 1_704_110_400 - clock.now())  # noon on 1 January 2024
+    ran = [call_command(command(lock_cron=each, lock_timezone="UTC")) for each in ("@yearly", schedule)]
+    assert ran == ["ran", None]
+    assert f"'{schedule} UTC'" in caplog.text
+    assert "'@yearly UTC'" in caplog.text
 
 
 def test_waiting_command_prints_the_lock_holder(server: InProcessLockd, other: LockdClient) -> None:

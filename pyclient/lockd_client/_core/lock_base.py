@@ -157,15 +157,17 @@ class _Lock:
     def __copy__(self) -> Any:
         return shallow_copy(self)
 
-    def _configure(self, *, agent: str = "", is_patient: bool = False) -> None:
+    def _configure(self, *, agent: str = "", is_patient: bool = False, needs_contact: bool = True) -> None:
         """Sets options that only lockd's command line has. Call it before acquiring the lock.
 
-        `agent` is sent instead of the label of the calling thread. For `is_patient`, see `LockSpec`.
+        `agent` is sent instead of the label of the calling thread. For the others, see `LockSpec`.
         """
         if agent:
             self._agent = lambda: agent
         if is_patient:
             self._holding.wants.is_patient = True
+        if not needs_contact:
+            self._holding.wants.needs_contact = False
 
     @property
     def _spec(self) -> LockSpec:

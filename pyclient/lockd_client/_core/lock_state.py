@@ -76,6 +76,8 @@ class LockSpec:
     """Whether the caller may pass the hold's token to `take_over()`, because it does not renew the hold itself."""
     is_patient = False
     """Whether even a wait without a time limit outlasts an outage that began before it (see `patience.py`)."""
+    needs_contact = True
+    """Whether a wait fails after the client's timeout if the client has never reached a node."""
     expected_name: str | None = None
     """A name that the `ticket` must hold."""
 
@@ -121,6 +123,11 @@ class LockSpec:
     def names(self) -> tuple[tuple[str, bool], ...]:
         """The `(name, shared)` pair of each item."""
         return tuple(map(pair_of, self.items))
+
+    def set_ttl(self, ttl: float) -> None:
+        """Changes the TTL of later requests."""
+        self.ttl = ttl
+        self._template.ttl_ms = milliseconds(ttl)
 
     def hold_at_least(self, duration: float | timedelta, *, has_session: bool) -> None:
         """Sets the minimum time of a hold, which needs a lease of its own."""
@@ -390,6 +397,7 @@ class LockState(LeaseOwner):
         elif self.monitor is not None:
             self.monitor.reset()
         refusal, patience = None, Patience(end, is_requested=self.wants.is_patient)
+        patience.needs_contact = self.wants.needs_contact
         for tries in count(1):
             session = None
             try:

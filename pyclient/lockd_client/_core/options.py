@@ -51,9 +51,9 @@ class RunOnceOptions(TypedDict, total=False):
     progress_within: float | timedelta | None
 
 
-def run_once_ttl(at_least: float | timedelta | None) -> float:
-    """Returns the default TTL of `run_once()`. As in `lockd run`, a short minimum time lowers it, down to 10 s."""
-    return 30.0 if at_least is None else min(30.0, max(10.0, seconds(at_least, "at_least")))
+def run_once_ttl(at_least: float | timedelta) -> float:
+    """Returns the default TTL of `run_once()` with `at_least`. As in `lockd run`, a short time lowers it to 10 s."""
+    return min(30.0, max(10.0, seconds(at_least, "at_least")))
 
 
 def check_once_arguments(at_least: object, options: Iterable[str], **for_records: object) -> None:

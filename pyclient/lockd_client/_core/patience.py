@@ -17,8 +17,9 @@ class Patience:
     A wait without a time limit is the default, so its caller may not expect to hang while the cluster is down. For such
     a wait, `is_active` is set only when a node queues the request. A call ends early if its `session` is lost.
 
-    A scheduled run has no second chance, so it can clear `needs_contact` to keep trying before any node has responded.
-    It gives up at the time `queued_by` unless a node has queued its request.
+    A scheduled run has no second chance, and a command with `--wait` has a new client. Both clear `needs_contact`, to
+    keep trying before any node has responded. A scheduled run gives up at the time `queued_by` unless a node has queued
+    its request.
     """
 
     __slots__ = ("end", "is_active", "needs_contact", "queued_by", "session")

@@ -2,15 +2,19 @@
 
 import logging
 import math
+import re
 from typing import TYPE_CHECKING
 
+from lockd_client._core import other_schedules
 from lockd_client._core.hold_changes import ChangeableLockState
 from lockd_client._core.patience import Patience
 from lockd_client._core.periods import DAY_S, HOUR_S, Period, Schedule
-from lockd_client._core.run_spec import RunSpec
+from lockd_client._core.run_spec import PUNCTUAL_S, RunSpec
+from lockd_client._rpc import runs
 from lockd_client._rpc.calls import Flow
 from lockd_client.clock import now, unix_time
 from lockd_client.errors import AlreadyDone, InvalidArgument, LockTimeout
+from lockd_client.runs import RunRecord
 
 if TYPE_CHECKING:
     from lockd_client._core.cron import CronSchedule
@@ -22,6 +26,9 @@ AHEAD_MAX_S = HOUR_S
 ZONES_APART_S = 26 * HOUR_S
 """A host in another time zone can rightly run a period this long before it starts here."""
 
+_TTL_LIMITS = re.compile(r"ttl_ms is \d+\D.*?(\d+) (?:to|and) (\d+)")
+"""Matches a node's rejection of a TTL, in the words of any release."""
+
 
 class PeriodicState(ChangeableLockState):
     """The state of a lock object for a scheduled job."""
@@ -32,13 +39,15 @@ class PeriodicState(ChangeableLockState):
     def acquire(self, agent: str, end: float, *, must_succeed: bool = False) -> Flow[bool]:
         """Acquires the lock with the key of the current period, and gives up when that period ends."""
         run, self.missed = self._spec, ""
-        period = run.enter_period()
+        period, began = run.enter_period(), unix_time()
         self._warn_of_unknown_zone(period)
         try:
             yield from self._acquire_in_steps(agent, min(end, run.due), self._queued_by(end))
         except AlreadyDone as done:
             if self._starts_after(period, done.record.began + ZONES_APART_S + AHEAD_MAX_S):
                 self._warn(period, "was run more than a day before its start, by a host whose clock may be wrong")
+            if other_schedules.differs(self._schedule, done.record):
+                self._warn_of_shared_name(period, done.record)
             raise
         except LockTimeout as error:
             if run.due < end:
@@ -54,6 +63,10 @@ class PeriodicState(ChangeableLockState):
             assert self.run is not None
             if self._starts_after(period, self.run.began + AHEAD_MAX_S):
                 self._warn(period, "starts more than an hour ahead of the cluster's clock. Check this host's clock")
+            # No other run can succeed while the lock is held, so the last success cannot change after this check.
+            if self.run.attempts == 1 and (success := (yield from self._success_before_edit(began))):
+                self._warn_of_edit(period, success)
+                raise runs.refusal_by(success)
         except BaseException:
             self.roll_back(0, self.token)
             raise
@@ -81,7 +94,7 @@ class PeriodicState(ChangeableLockState):
         while True:
             until = min(end, now() + step)
             patience = Patience(until)
-            patience.needs_contact, patience.queued_by = self._spec.needs_contact, queued_by
+            patience.needs_contact, patience.queued_by = self.wants.needs_contact, queued_by
             try:
                 return (yield from patience.apply_to(super().acquire(agent, until, must_succeed=True)))
             except LockTimeout:
@@ -89,9 +102,37 @@ class PeriodicState(ChangeableLockState):
                     raise
                 queued_by = math.inf
             except InvalidArgument as error:
-                if "wait_ms" not in error.last_error or step <= 1:
+                if "wait_ms" in error.last_error and step > 1:
+                    step = max(1.0, (until - now()) / 2)
+                elif not self._fit_ttl(error):
                     raise
-                step = max(1.0, (until - now()) / 2)
+
+    def _fit_ttl(self, refusal: InvalidArgument) -> bool:
+        """Brings a default TTL within the limits that a node has named, and returns whether that has changed it."""
+        limits, before = _TTL_LIMITS.search(refusal.last_error), self.wants.ttl
+        if limits and self._spec.has_default_ttl:
+            self.wants.set_ttl(min(max(before, int(limits[1]) / 1000), int(limits[2]) / 1000))
+        return self.wants.ttl != before
+
+    def _success_before_edit(self, began: float) -> Flow[RunRecord | None]:
+        """Returns the success under another schedule that a late start at the Unix time `began` would repeat, if any.
+
+        With `every`, nearly all starts are late, and jobs with different periods can share a name. So the success must
+        then lie within this period, and the previous period must have no record.
+        """
+        schedule, name = self._schedule, self._names()
+        start = schedule.start_at(began)
+        if began - start <= PUNCTUAL_S:
+            return None
+        patience = Patience(now() + self.remaining())
+        success = yield from patience.apply_to(runs.last_success(name))
+        if success is None or not other_schedules.stands_in(schedule, success, began):
+            return None
+        if isinstance(schedule, Schedule):
+            previous = schedule.period_at(start - 1).key
+            if success.began < start or (yield from patience.apply_to(runs.get(name, previous))):
+                return None
+        return success
 
     def _period_blocked_by(self, age: float) -> str:
         """Returns the key of the first period that has begun and ended during a hold of this age, if there is one."""
@@ -110,11 +151,30 @@ class PeriodicState(ChangeableLockState):
 
     def _warn(self, period: Period, problem: str) -> None:
         """Warns of a run at the wrong time, which makes all hosts skip the period when it really comes."""
+        logging.getLogger("lockd_client").warning(
+            "the period %s of %s %s. If its run is too early, forget it once it has ended: %s",
+            *(period.key, self._names(), problem, self._forget_line(period.key)),
+        )
+
+    def _warn_of_shared_name(self, period: Period, success: RunRecord) -> None:
+        logging.getLogger("lockd_client").warning(
+            "the run %s of %s with the schedule %r is skipped, because it has succeeded with the schedule %r. "
+            "If these are two jobs, give each a name of its own",
+            *(period.key, self._names(), self._schedule.label, other_schedules.label_in(success)),
+        )
+
+    def _warn_of_edit(self, period: Period, success: RunRecord) -> None:
+        logging.getLogger("lockd_client").warning(
+            "the run %s of %s with the schedule %r is not made up for, because the job last succeeded with the "
+            "schedule %r, which is not due again yet. If these are two jobs, give each a name of its own. To run it "
+            "anyway, first forget that schedule: %s",
+            *(period.key, self._names(), self._schedule.label, other_schedules.label_in(success), self._forget_line()),
+        )
+
+    def _forget_line(self, key: str = "") -> str:
+        """Returns the command that forgets the record with this key, or else the job."""
         import shlex
 
         name = self._names()
-        words = ["--", name, period.key] if name.startswith("-") else [name, period.key]
-        logging.getLogger("lockd_client").warning(
-            "the period %s of %s %s. If its run is too early, forget it once it has ended: %s %s",
-            *(period.key, name, problem, self._spec.forget_command, shlex.join(words)),
-        )
+        words = [*([] if key else ["--job"]), *(["--"] if name.startswith("-") else []), name, *([key] if key else [])]
+        return f"{self._spec.forget_command} {shlex.join(words)}"

@@ -30,6 +30,15 @@ class Schedule(NamedTuple):
     zone: tzinfo | None = None
 
     @property
+    def label(self) -> str:
+        """The schedule as messages name it."""
+        return f"every {in_units(self.length)}"
+
+    @property
+    def shortest_period(self) -> int:
+        return self.length
+
+    @property
     def uses_system_zone(self) -> bool:
         return self.zone is None and self.length > HOUR_S
 
@@ -38,10 +47,20 @@ class Schedule(NamedTuple):
 
         Like cron, this counts periods of up to an hour in elapsed time, and longer ones by the local calendar.
         """
-        zone = timezone.utc if self.length <= HOUR_S else self.zone
-        length, local = timedelta(seconds=self.length), local_time(moment, zone)
-        start = local - (local - _A_MONDAY) % length
-        return Period(self._key(start), first_reached(start + length, zone, after=moment))
+        start = self._local_start(moment)
+        return Period(self._key(start), first_reached(start + timedelta(seconds=self.length), self._zone, after=moment))
+
+    def start_at(self, moment: float) -> int:
+        """Returns the Unix time at which the period of `period_at()` begins."""
+        return first_reached(self._local_start(moment), self._zone, after=moment - self.length - DAY_S)
+
+    @property
+    def _zone(self) -> tzinfo | None:
+        return timezone.utc if self.length <= HOUR_S else self.zone
+
+    def _local_start(self, moment: float) -> datetime:
+        local = local_time(moment, self._zone)
+        return local - (local - _A_MONDAY) % timedelta(seconds=self.length)
 
     def _key(self, start: datetime) -> str:
         """Returns a key such as `2026-03-29/1d`. Keys sort by time, and differ between periods of different lengths."""

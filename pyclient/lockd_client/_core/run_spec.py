@@ -1,5 +1,6 @@
 """Validates the arguments that give a lock a run record."""
 
+import math
 from datetime import timedelta, tzinfo
 from typing import TYPE_CHECKING
 
@@ -17,6 +18,10 @@ ATTEMPTS_MAX = 2**32 - 1
 KEEP_MAX_S = 3650 * DAY_S
 ALLOWANCE_MAX_S = DAY_S / 2
 """By default, a job is overdue at most this long after its scheduled time."""
+TTL_S, SCHEDULED_TTL_MAX_S = 30.0, 300.0
+"""The default TTL of a scheduled run is a quarter of its period, within these bounds. Other runs get the lower one."""
+PUNCTUAL_S = 15 * 60
+"""A run that starts at most this long after its scheduled time is not late."""
 
 
 class RunSpec:
@@ -28,8 +33,10 @@ class RunSpec:
     """The reading of `now()` at which the current period ends, and the next run is due."""
     outage_limit: float | None = None
     """If set, a scheduled run tries for this many seconds to be queued, however long it may wait for the lock."""
-    needs_contact = False
-    """Whether a scheduled run fails after the client's timeout if the client has never reached a node."""
+    has_default_ttl = False
+    """Whether the caller gave no TTL, so that it may be changed to fit the cluster's limits."""
+    scheduled_at = -math.inf
+    """The Unix time for which `lockd cron` has started this run. A punctual run keeps that period if it has ended."""
     forget_command = "lockd runs forget"
     """The command that warnings suggest, without its arguments."""
     _end = 0.0  # The Unix time at which the current period ends.
@@ -69,11 +76,16 @@ class RunSpec:
         self.attempts = _checked_attempts(attempts)
         self.overdue_after = _checked_duration(overdue_after, "overdue_after")
 
+    @property
+    def default_ttl(self) -> float:
+        """The TTL if the caller gives none. It outlasts a short outage, and leaves another host time to take over."""
+        return min(SCHEDULED_TTL_MAX_S, max(TTL_S, self.schedule.shortest_period / 4)) if self.schedule else TTL_S
+
     def enter_period(self) -> Period:
         """Makes later requests refer to the period that this host's clock is in now, and returns that period."""
         assert self.schedule is not None
         moment, reading = unix_time(), now()
-        period = self.schedule.period_at(moment)
+        period = self.schedule.period_at(self.scheduled_at if moment - self.scheduled_at <= PUNCTUAL_S else moment)
         self.key, self._end, self.due = period.key, period.end, reading + period.end - moment
         self._gap = self.schedule.period_at(period.end).end - period.end
         return period

@@ -75,6 +75,13 @@ def periodic_jobs(prefix: str) -> Flow[tuple[PeriodicJob, ...]]:
             return tuple(found)
 
 
+def last_success(name: str) -> Flow[RunRecord | None]:
+    """Returns the run of a periodic job that has succeeded most recently, if there is one."""
+    message = build(lockd_pb2.ListPeriodicJobsRequest, prefix=name, limit=1)  # A name sorts before its extensions.
+    answer = yield from if_supported(Call(methods.LIST_JOBS, message, lambda answer, _: answer, Repeat.READ))
+    return next((_job_of(job, answer.clock_ms).last_success for job in answer.jobs if job.name == name), None)
+
+
 def forget_run(name: str, key: str) -> Flow[bool]:
     return _forget(build(lockd_pb2.ForgetRunRequest, name=name, key=checked_key(key)))
 

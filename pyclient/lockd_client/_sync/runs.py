@@ -80,8 +80,8 @@ class _Runs:
             wait: How many seconds a call waits for the lock. None waits indefinitely, or until the period ends.
             at_least: For how many seconds from its start a call keeps others from running. Choose a time that is longer
                 than the differences between the hosts' schedules, and shorter than the interval between runs.
-            ttl: How many seconds the lock lasts without renewal. The default is 30, or `at_least` if that is shorter,
-                but at least 10.
+            ttl: How many seconds the lock lasts without renewal. The default is that of `run_lock()`. With
+                `at_least`, it is that time, but from 10 to 30.
             **options: `owner`, `reason`, `metadata`, `lock_delay` or `progress_within`, as for `lock()`.
 
         Raises:
@@ -97,13 +97,13 @@ class _Runs:
             "wait": wait,
         }
         check_once_arguments(at_least, options, key=key, **for_records)
-        lease = run_once_ttl(at_least) if ttl is None else ttl
         skipping = AlreadyDone if at_least is None else LockTimeout
 
         def new_lock(name: str, key: str | None) -> locks.Lock:
             if at_least is not None:
+                lease = run_once_ttl(at_least) if ttl is None else ttl
                 return self.lock(name, ttl=lease, wait=0, at_least=at_least, **options)
-            return self.run_lock(name, key, ttl=lease, **for_records, **options)
+            return self.run_lock(name, key, ttl=ttl, **for_records, **options)
 
         new_lock("name" if callable(name) else name, "key" if callable(key) else key)  # Report bad arguments now.
 
@@ -141,7 +141,7 @@ class _Runs:
         overdue_after: float | timedelta | None = None,
         keep: float | timedelta | None = None,
         attempts: int | None = None,
-        ttl: float | timedelta = 30,
+        ttl: float | timedelta | None = None,
         wait: float | timedelta | None = None,
         owner: str | None = None,
         reason: str = "",
@@ -155,6 +155,8 @@ class _Runs:
         Acquiring it raises `AlreadyDone` if the work has succeeded, `AttemptsExhausted` if it has failed too often, and
         `Unsupported` if the cluster is too old. Success is recorded by `release(succeeded=True)`, or when the block
         ends without an exception. A process can die just before that, so the work must be safe to repeat.
+
+        After a schedule was edited, a late start also raises `AlreadyDone`, until the old schedule would be due again.
 
         Args:
             name: The name of the lock. Runs of one name never overlap, whatever their keys.
@@ -172,7 +174,8 @@ class _Runs:
                 `every`, it is two periods, but at least a day. For `cron`, the record always lasts until the second
                 next scheduled time, and for at least a day.
             attempts: Do not acquire the lock if this many attempts have failed. By default, there is no limit.
-            ttl: How many seconds the lock lasts without renewal.
+            ttl: How many seconds the lock lasts without renewal. The default is 30 with `key`. With a schedule, it is a
+                quarter of the period, from 30 to 300, and within the cluster's limits.
             wait: How many seconds `with` waits. None waits indefinitely. If the cluster is down, a scheduled
                 run keeps trying for this long, or else for 15 minutes. A client that was given a `timeout` does so only
                 once it has reached a node.
@@ -186,13 +189,16 @@ class _Runs:
         Raises:
             InvalidArgument: An argument is invalid.
         """
-        wants = LockSpec(
-            names=((name, False),), ttl=ttl, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay
-        )
-        wants.run = RunSpec(
+        run = RunSpec(
             key, every=every, cron=cron, timezone=timezone, overdue_after=overdue_after, keep=keep, attempts=attempts
         )
-        wants.run.needs_contact = self._timeout != TIMEOUT_S
+        run.has_default_ttl = ttl is None
+        lease = run.default_ttl if ttl is None else ttl
+        wants = LockSpec(
+            names=((name, False),), ttl=lease, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay
+        )
+        wants.run = run
+        wants.needs_contact = run.schedule is None or self._timeout != TIMEOUT_S
         return self._lock(wants, wait, True, progress_within, None, independent)
 
     def runs(self, prefix: str = "", *, name: str = "") -> Iterator[RunRecord]:

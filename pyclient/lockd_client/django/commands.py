@@ -43,7 +43,7 @@ class LockedCommandMixin(_Base):  # type: ignore[misc]  # Django has no types.
     lock_name = ""
     """The name of the lock. The default is `command/NAME` after the `PREFIX` of `settings.LOCKD`."""
     lock_ttl: float | timedelta = 30
-    """How many seconds the lock lasts without renewal."""
+    """How many seconds the lock lasts without renewal. A scheduled command has the default of `run_lock()` instead."""
     lock_wait: float | timedelta | None = 0
     """How many seconds to wait for the lock. None waits indefinitely, as a scheduled command does by default."""
     lock_at_least: float | timedelta = 0
@@ -141,7 +141,7 @@ class LockedCommandMixin(_Base):  # type: ignore[misc]  # Django has no types.
             cron=self.lock_cron,
             timezone=self.lock_timezone,
             overdue_after=self.lock_overdue_after,
-            ttl=self.lock_ttl,
+            ttl=self.lock_ttl if self._overrides("lock_ttl") else None,
             wait=wait,
             reason=reason,
         )
