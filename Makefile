@@ -161,6 +161,10 @@ simulate: $(STAMP)  ## simulate 500 clusters with faults; ARGS: --first SEED --s
 schedules: $(STAMP)  ## simulate a year of 20 cron jobs on three hosts that reboot, in three time zones, about two minutes
 	@WHOLE_YEAR=1 $(BIN)/python -m pytest -rP --timeout 0 tests/schedules/test_year.py $(ARGS)
 
+.PHONY: crontabs
+crontabs: $(STAMP)  ## run 20 jobs on three schedulers that are killed, paused and restarted, 16 minutes; ARGS: --minutes N --seed N
+	@$(BIN)/python -m tests.cron.trial $(ARGS)
+
 .PHONY: simulate-damage
 simulate-damage: $(STAMP)  ## simulate 500 clusters in which one node's state is damaged; ARGS: --first SEED --jobs N
 	@$(BIN)/python -m tests.simulation.damage --seeds 350 --nodes 3 $(ARGS)
@@ -201,6 +205,10 @@ bench-many: $(STAMP)  ## measure holding and expiring 100,000 locks, under two m
 .PHONY: bench-arrays
 bench-arrays: $(STAMP)  ## measure job arrays of 10,000 beside an unrelated client, about a minute; ARGS: --jobs, --shape
 	@$(BIN)/python -m bench.job_arrays $(ARGS)
+
+.PHONY: bench-crontab
+bench-crontab: $(STAMP)  ## measure 50 jobs that are due at once on three schedulers, about two minutes; ARGS: --jobs, --schedulers
+	@$(BIN)/python -m bench.crontab $(ARGS)
 
 .PHONY: bench-greedy
 bench-greedy: $(STAMP)  ## measure how a greedy caller slows down another, about two minutes; ARGS: --kind
@@ -271,7 +279,7 @@ try-deb: $(STAMP) deb  ## install, use, upgrade and purge them on three emulated
 	@$(BIN)/python -m tests.integration.debian
 
 .PHONY: try-cron
-try-cron: $(STAMP) deb  ## run the README's crontab under Debian's cron for two users in a chroot, about 5 minutes; as root
+try-cron: $(STAMP) deb  ## run the README's crontabs under lockd cron and Debian's cron for two users in a chroot, about 5 minutes; as root
 	@$(BIN)/python -m tests.integration.cron
 
 # ---- tidy

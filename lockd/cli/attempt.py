@@ -93,7 +93,8 @@ class Attempt:
         from lockd_client import AlreadyDone, AttemptsExhausted, DeadlockError, LockdError, LockLost, TooFewSlots
 
         timeout = -1 if self.wait in (0, math.inf) else self.wait
-        lock._configure(is_patient=self.wait == math.inf and is_given("wait"))
+        outlasts_outage = is_given("wait") and self.wait > 0
+        lock._configure(is_patient=outlasts_outage, needs_contact=not outlasts_outage or is_given("timeout"))
         shows_status = self.wait > 0 and is_terminal(sys.stderr)
         try:
             with showing_wait_status(client, self.wants, lock.agent) if shows_status else nullcontext():

@@ -2,6 +2,7 @@
 
 import math
 import re
+import shlex
 import signal
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -15,6 +16,7 @@ from lockd.escape import escaped
 TOKEN_MAX = 2**53 - 1
 SIZE_MAX = 4096
 SECONDS_MAX = 1e9  # Much longer durations would overflow the protocol's fields.
+CRON_FIELDS = 5
 FOREVER = ("forever", "-1")
 
 _UNITS_S = {"d": 86400, "h": 3600, "min": 60, "ms": 0.001, "m": 60, "s": 1}  # "min" and "ms" must precede "m".
@@ -177,6 +179,8 @@ class Period(Duration):
     name = "period"
 
     def convert(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        if isinstance(value, str) and (value.startswith("@") or len(value.split()) == CRON_FIELDS):
+            self.fail(f"this is a cron expression, not a period. Use --cron {shlex.quote(value)}", param, ctx)
         return super().convert("7d" if value == "1w" else value, param, ctx)
 
 

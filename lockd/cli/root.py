@@ -23,6 +23,7 @@ from lockd.escape import escaped
 
 COMMANDS = {
     "run": "commands.run",
+    "cron": "commands.cron",
     "lock": "commands.locks",
     "unlock": "commands.locks",
     "convert": "commands.convert",

@@ -21,6 +21,8 @@ _COMMAND_SYNONYMS = {
     "steal": "break",
     "kill": "break",
     "exec": "run",
+    "jobs": "runs jobs",
+    "schedule": "cron",
     "upgrade": "convert",
     "downgrade": "convert",
     "unfreeze": "thaw",
@@ -38,6 +40,8 @@ _COMMAND_SYNONYMS = {
 
 _OPTION_SYNONYMS = {"--force": "--yes", "-f": "--yes", "--lease": "--ttl", "--prefix": "--tree"}
 """Maps options that users try from habit to the option of ours that does the same."""
+
+_RECORD_OPTIONS = ("--once", "--every", "--cron", "--timezone", "--overdue-after", "--keep", "--attempts")
 
 _INTEGER = re.compile("is not a valid integer( range)?")  # These three patterns match click's own messages.
 _RANGE = re.compile(r"(\S+) is not in the range (\d+)<=x<=(\d+)\.")
@@ -73,6 +77,8 @@ def _describe(error: click.UsageError, command: click.Command, name: str, typed:
                 hint,
                 f"  lockd break {' '.join(map(shell_word, rest))}",
             ]
+        case click.NoSuchOption(option_name="--force" | "-f") if name == "run" and "--" in typed:
+            return [f"run has no option {error.option_name}", *_instead_of_force(typed, error.option_name)]
         case click.NoSuchOption():
             options = [name for param in command.params for name in (*param.opts, *param.secondary_opts)]
             plain = {name.lstrip("-"): name for name in options}
@@ -103,6 +109,21 @@ def _describe(error: click.UsageError, command: click.Command, name: str, typed:
     return [error.format_message().rstrip(".")]
 
 
+def _instead_of_force(typed: Sequence[str], force: str) -> list[str]:
+    """Returns lines that say how to repeat work that is done, or else how to take a lock from its holder."""
+    end, kept = typed.index("--"), list[str]()
+    words = (word for word in typed[:end] if word != force)
+    for word in words:
+        if word.partition("=")[0] not in _RECORD_OPTIONS:
+            kept.append(word)
+        elif "=" not in word:
+            next(words, None)
+    if len(kept) == end - typed[:end].count(force):
+        return ["To take a lock from its holder, use `lockd break`."]
+    hint = "To run the job although it is done, leave out its schedule or key. It still takes the lock:"
+    return [hint, f"  lockd {' '.join(map(shell_word, [*kept, *typed[end:]]))}"]
+
+
 def _find_command(typed: Sequence[str], root: click.Group) -> tuple[click.Command, list[str]]:
     """Returns the command that the arguments name, and the words that name it, such as `["token", "create"]`."""
     command: click.Command = root
@@ -119,9 +140,9 @@ def _find_command(typed: Sequence[str], root: click.Group) -> tuple[click.Comman
 def _similar_commands(name: str, group: click.Command) -> list[str]:
     """Returns at most one command of the group that the user may have meant by an unknown name."""
     known = list(group.commands) if isinstance(group, click.Group) else []
-    other = _COMMAND_SYNONYMS.get(name.lower())
+    other = _COMMAND_SYNONYMS.get(name.lower(), "")
     options = [option for param in group.params for option in param.opts]
-    return [other] if other in (*known, *options) else _closest(name.lower(), known)
+    return [other] if other.partition(" ")[0] in (*known, *options) else _closest(name.lower(), known)
 
 
 def _closest(word: str, known: Iterable[str]) -> list[str]:
@@ -137,7 +158,8 @@ def _did_you_mean(typed: Sequence[str], wrong: str, right: Iterable[str]) -> lis
         words = list(typed)
         for index, each in enumerate(words):
             if each == wrong or each.startswith(f"{wrong}="):
-                words[index] = word + each.removeprefix(wrong)
+                *first, last = word.split()
+                words[index : index + 1] = [*first, last + each.removeprefix(wrong)]
                 break
         return ["Did you mean this?", f"  lockd {' '.join(map(shell_word, words))}"]
     return []

@@ -19,6 +19,6 @@ VOLUME /var/lib/lockd
 # gRPC, HTTP and Raft
 EXPOSE 2080 2081 2082
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["ready"]
-# lockd can run as PID 1, because it handles SIGTERM and starts no child processes.
+# lockd can run as PID 1. A node handles SIGTERM and starts no child processes, and `lockd cron` reaps orphans.
 ENTRYPOINT ["lockd"]
 CMD ["serve", "--cluster", "/etc/lockd/cluster.yml"]

@@ -93,6 +93,7 @@ def test_only_the_expected_commands_lack_the_output_option() -> None:
     ]
     assert without == [
         "run",
+        "cron",
         "runs",
         "slots",
         "serve",

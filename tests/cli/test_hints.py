@@ -41,7 +41,7 @@ def test_list_command_prints_no_wildcard_hint_if_a_lock_name_really_contains_the
 
 def test_unlock_without_a_fencing_token_is_a_usage_error_even_if_the_lock_is_free(node: FakeNode) -> None:
     result = run(node, "unlock", "nope")
-    assert (result.exit_code, result.stderr.startswith("lockd: unlock requires --token")) == (64, True)
+    assert (result.exit_code, result.stderr.startswith("lockd: nope is not held")) == (64, True)
     assert run(node, "unlock", "nope", "--token", "1").exit_code == 1
 
 

@@ -78,7 +78,7 @@ class Hosts:
             "LOG": str(self._log),
             "END": str(self._end),
         }
-        return Started(cast(FakeNode, self._lockd), "sh", "-c", here, env=env | environment)
+        return Started(cast(FakeNode, self._lockd), "sh", "-c", here, env=env | environment, cwd=self.root)
 
     def starts_unit(self, heading: str) -> Started:
         """Starts a service's main process. systemd splits the line like a shell, but expands `%` and `$` itself."""
@@ -110,9 +110,9 @@ def option(command: str, name: str) -> str:
 
 
 def cron_jobs(page: str, heading: str = "") -> list[tuple[str, str, dict[str, str]]]:
-    """Returns the schedule, the command and the environment of each job in a page's crontabs, as cron reads them."""
+    """Returns the schedule, the command and the environment of each job in a page's crontabs for the system's cron."""
     jobs = []
-    for crontab in examples.blocks(page, heading, "crontab"):
+    for crontab in [each for each in examples.blocks(page, heading, "crontab") if "# lockd:" not in each]:
         environment = {"PATH": CRON_PATH}
         for line in crontab.splitlines():
             if setting := re.fullmatch(r"(\w+)=(.*)", line):
@@ -126,23 +126,26 @@ def cron_jobs(page: str, heading: str = "") -> list[tuple[str, str, dict[str, st
 @pytest.mark.parametrize("hosts", [PIP, pytest.param(DEBIAN, marks=pytest.mark.slow)], indirect=True)
 def test_readme_crontab_makes_one_backup_on_two_hosts_without_output(hosts: Hosts, lockd_client: LockdClient) -> None:
     ((_, command, environment),) = cron_jobs("../README.md")
-    hosts.program("make-backup")
+    hosts.program("pg_dump", WORK + "echo rows\n")
+    hosts.program("gzip")
     with hosts.starts(command, **environment) as first, hosts.starts(command, **environment) as second:
         waits(lockd_client, "cron/backup", 1)
         hosts.finish()
         assert (first.end(), second.end()) == ((0, "", ""), (0, "", ""))
-    assert hosts.log() == ["begins make-backup ", "ends"]
+    assert hosts.log() == ["begins pg_dump shop", "ends", "begins gzip -f shop.sql", "ends"]
+    assert (hosts.root / "shop.sql").read_text() == "rows\n"
 
 
 @pytest.mark.slow
 def test_each_crontab_line_of_the_manual_runs_its_job_without_output(hosts: Hosts) -> None:
     hosts.finish()
     for _, command, environment in cron_jobs("scheduled-jobs.md"):
-        program = command.split()[-1]
-        hosts.program(program)
+        programs = [each.split()[0] for each in option(command, "-c").split("&&")]
+        for program in programs:
+            hosts.program(program)
         with hosts.starts(command, **environment) as job:
             assert job.end() == (0, "", "")
-        assert hosts.log()[-2:] == [f"begins {program} ", "ends"]
+        assert hosts.log()[-2:] == [f"begins {programs[-1]} ", "ends"]
 
 
 def test_recipes_give_lockd_the_same_schedule_as_the_scheduler() -> None:
@@ -284,6 +287,8 @@ def test_systemd_accepts_every_line_of_the_units_and_finds_lockd(hosts: Hosts) -
     folder = hosts.root / "etc/systemd/system"
     folder.mkdir(parents=True)
     units = {Path(text.splitlines()[0]).name: text for text in blocks(TIMER, "ini") + blocks(LEADER, "ini")}
+    if hosts.root.joinpath("usr/bin/lockd").exists():
+        units["lockd-cron@ann.service"] = (DOCS.parent / "packaging/debian/lockd-cron@.service").read_text()
     for name, text in (units | {"sysinit.target": "[Unit]"}).items():
         (folder / name).write_text(text)
     verify = ["systemd-analyze", "verify", "--man=no", f"--root={hosts.root}", *units]

@@ -14,6 +14,7 @@ from lockd_client import clock
 from tests.cli.command import Process, Started, run
 from tests.cli.completing import answered
 from tests.cli.stacks import MAIN
+from tests.support.cluster import Cluster
 
 SHOW = ("--", "sh", "-c", 'echo "$LOCKD_RUN_KEY $LOCKD_ATTEMPT"')
 UNTIL_INPUT_ENDS = ("--", "sh", "-c", "echo; cat")
@@ -180,7 +181,7 @@ def test_run_once_inside_a_run_on_the_same_lock_reports_a_deadlock_unless_the_jo
         ("--every 1d --keep 1d", 65, "--keep is 1d; it must be at least two periods of 1d"),
         ("--cron '0 24 * * *'", 65, "--cron has an invalid hour, '24'"),
         ("--cron '0 4 30 2 *'", 65, "--cron is '0 4 30 2 *', which never matches"),
-        ("--cron 0 4 1 1 1", 64, "put the expression in quotes"),
+        ("--cron 0 4 1 1 1", 64, "put the cron expression in quotes"),
         ("--cron @daily --every 1d", 64, "--every and --cron cannot be combined"),
         ("--cron @daily --overdue-after 0", 65, "--overdue-after must be more than 0"),
         ("--once --quiet", 64, "--once requires a key, but is followed by the option --quiet"),
@@ -225,3 +226,69 @@ def test_runs_forget_with_a_prefix_removes_its_records_and_reports_those_that_ar
     arguments = (["file/"], ["file/"], [""], ["other", "other"])
     assert [lockd("runs", "forget", "--prefix", *each).exit_code for each in arguments] == [0, 1, 64, 64]
     assert [record.name for record in lockd_client.runs()] == ["other"]
+
+
+@pytest.mark.parametrize(
+    ("options", "redirection", "warned"),
+    [
+        ("--cron @yearly", "> dump", [True, True]),
+        pytest.param("--every 1w", "> dump 2> /dev/stderr", [True, True], marks=pytest.mark.slow),
+        pytest.param("--at-least 1m --ttl 1m", "> dump", [True, True], marks=pytest.mark.slow),
+        pytest.param("--once v1", "> dump", [False, True], marks=pytest.mark.slow),
+        pytest.param("--cron @yearly", ">> log", [False, False], marks=pytest.mark.slow),
+        pytest.param("--cron @yearly", "> /dev/null", [False, False], marks=pytest.mark.slow),
+        pytest.param("", "> dump", [False, False], marks=pytest.mark.slow),
+    ],
+)
+def test_run_that_can_be_skipped_warns_if_the_shell_empties_its_output_file(sh, options, redirection, warned):
+    said = [sh.run(f"lockd run job {options} --quiet -- echo rows {redirection}")[2] for _ in warned]
+    assert ["Put the redirection under the lock" in each for each in said] == warned
+
+
+def test_scheduled_run_whose_errors_go_to_its_output_file_adds_no_warning_to_it(sh):
+    assert sh.run("lockd run job --cron @yearly -- echo rows > log 2>&1; cat log") == (0, "rows\n", "")
+
+
+def test_quiet_run_says_that_another_schedule_has_done_its_run(lockd, lockd_client, monkeypatch):
+    monkeypatch.setattr(clock, "_unix_offset", 1_704_067_210 - clock.now())
+    lockd_client.run_once("job", cron="@daily", timezone="UTC")(lambda: None)()
+    result = lockd("run", "job", "--cron", "0 0 * * mon", "--timezone", "UTC", "--quiet", "--", "false")
+    assert result.exit_code == 0
+    assert re.search("warning: .*'0 0 . . mon UTC' is skipped.*'@daily UTC'", result.stderr)
+
+
+def test_scheduled_run_holds_its_lock_for_a_quarter_of_its_period_by_default(sh):
+    holders = sh.run("lockd run job --every 10m --grace 1m -- lockd info job -o json")[1]
+    assert re.search(r'"ttl": 150\b', holders)
+
+
+def test_doctor_mentions_failed_and_overdue_jobs_without_counting_them_as_problems(lockd, lockd_server, lockd_client):
+    lockd_client.run_once("late", every=60)(lambda: None)()
+    lockd_client.run_once("well", cron="@yearly")(lambda: None)()
+    with pytest.raises(ZeroDivisionError):
+        lockd_client.run_once("bad", cron="@yearly")(lambda: 1 / 0)()
+    lockd_server.advance(100)
+    assert (
+        "Scheduled jobs need attention: bad (failed), late (overdue); see `lockd runs jobs`" in lockd("doctor").stdout
+    )
+    report = json.loads(lockd("doctor", "--json").stdout)
+    assert [job["name"] for job in report["jobs"]] == ["bad", "late"]
+    assert not [finding for finding in report["findings"] if "job" in finding["what"]]
+
+
+def test_break_without_a_token_first_says_that_the_lock_is_not_held(lockd):
+    assert lockd("break", "free").stderr == "lockd: free is not held, so there is nothing to break\n"
+
+
+@pytest.mark.parametrize("command", ["run a --wait 15m -- true", "lock a --wait forever"])
+@pytest.mark.slow
+def test_explicit_wait_outlasts_an_outage_that_began_before_the_command(tmp_path, command):
+    options = f"main.commands[{command.split()[0]!r}].params"
+    impatient = (
+        f"from lockd.cli import main; next(each for each in {options} if each.name == 'timeout').default = 0.5; {MAIN}"
+    )
+    arguments = (sys.executable, "-c", impatient, *command.split())
+    with Cluster(tmp_path, 1) as cluster, Started(cluster.nodes[1], *arguments) as process:
+        assert "the cluster is not responding" in process.popen.stderr.readline()
+        cluster.start()
+        assert process.end()[0] == 0

@@ -1,6 +1,7 @@
 """Tests that `lockd run` answers a mistaken command line with the complete, corrected command."""
 
 import os
+import shlex
 import subprocess
 import sys
 
@@ -76,3 +77,27 @@ def test_lockd_run_suggests_a_corrected_command_line_for_an_out_of_range_duratio
     assert (result.returncode, result.stdout) == (65, "")
     assert text in result.stderr
     assert typed(result) == f"lockd run {meant} x -- echo 'a b'"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "said"),
+    [
+        (
+            "run a --cron @daily --attempts=1 -q --force -- dump -f",
+            "It still takes the lock:\n  lockd run a -q -- dump -f\n",
+        ),
+        ("run a -f -- dump", "use `lockd break`"),
+        ("run list", "Did you mean this?\n  lockd runs list\n"),
+        ("run jobs cron/", "Did you mean this?\n  lockd runs jobs cron/\n"),
+        ("jobs cron/", "Did you mean this?\n  lockd runs jobs cron/\n"),
+        ("run a --every '0 4 * * *' -- true", "Use --cron '0 4 * * *'"),
+        ("run a --every @daily -- true", "Use --cron @daily"),
+        ("run a --cron 6h -- true", "Use --every 6h"),
+        ("run a --cron 0 4 x y x y x y -- true", "put the cron expression in quotes, as in --cron '0 4 * * *'"),
+        ("run a --cron '*/5' '*' '*' '*' '*' -- true", "put the cron expression in quotes"),
+    ],
+)
+def test_mistake_about_a_scheduled_job_gets_a_message_that_names_the_fix(arguments: str, said: str) -> None:
+    result = run(None, *shlex.split(arguments))
+    assert result.exit_code == 64
+    assert said in result.stderr

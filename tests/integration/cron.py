@@ -1,8 +1,10 @@
-"""Runs the README's crontab under Debian's cron. Run it with `make try-cron`, as root on Debian.
+"""Runs the README's crontabs under Debian's cron and under `lockd cron`. Run `make try-cron`, as root on Debian.
 
 It installs cron and lockd-client in a throwaway chroot, and configures that as the manual describes. Two users, who
 stand for two hosts, then have the README's crontab with a schedule of every minute. Three minutes must give three runs
 and no mail. A third user's job fails, which shows that mail would be noticed.
+
+Meanwhile, the two users run the README's other crontab with the command of the package's systemd unit.
 """
 
 import argparse
@@ -37,9 +39,9 @@ auth:
 """
 
 PROGRAMS = {
-    "usr/local/bin/make-backup": (
+    "usr/local/bin/pg_dump": (
         f'[ "$LOGNAME" != {FAILING_USER} ] || {{ echo disk full >&2; exit 1; }}\n'
-        'sleep 2; echo "$LOCKD_RUN_KEY" >>/tmp/runs'
+        'sleep 2; echo rows; echo "$LOCKD_NAME $LOCKD_RUN_KEY" >>/tmp/runs'
     ),
     "usr/sbin/sendmail": 'cat >>"/tmp/mail-$(id -un)"',
 }
@@ -71,11 +73,22 @@ def add_users(root: Path, folder: Path) -> None:
     """Creates the users, lets them use the cluster, and installs their crontabs."""
     for name, content in job_host_files(folder).items():
         (root / name).write_bytes(content)
-    (crontab,) = blocks("../README.md", "", "crontab")
-    crontab = crontab.replace("0 4 * * *", "* * * * *")
+    own, crontab = (each.replace("0 4 * * *", "* * * * *") for each in blocks("../README.md", "", "crontab"))
     for user in (*USERS, FAILING_USER):
         (root / "crontab").write_text(crontab if user in USERS else crontab.replace("cron/backup", "cron/other"))
         inside(root, f"useradd --create-home {user}\n{job_host_script(user)}\ncrontab -u {user} /crontab")
+        (root / f"etc/lockd/{user}.crontab").write_text(own.replace("cron/backup", "cron/own"))
+
+
+def start_scheduler(root: Path, user: str) -> "subprocess.Popen[str]":
+    """Starts the command of the systemd unit as that unit would."""
+    unit = (root / "lib/systemd/system/lockd-cron@.service").read_text().replace("%i", user)
+    (command,) = re.findall("^ExecStart=(.*)", unit, re.MULTILINE)
+    environment = ("env", "-i", "PATH=/usr/local/bin:/usr/bin:/bin", f"HOME=/home/{user}")
+    as_user = ("setpriv", f"--reuid={user}", f"--regid={user}", "--init-groups")
+    return subprocess.Popen(
+        ["chroot", root, *environment, *as_user, *command.split()], stdout=subprocess.PIPE, text=True
+    )
 
 
 def run_cron(root: Path) -> None:
@@ -88,15 +101,23 @@ def run_cron(root: Path) -> None:
         log = sessions.read_text() if sessions.exists() else ""
         return all(log.count(f"close_session\n{user}\n") >= MINUTES for user in (*USERS, FAILING_USER))
 
+    schedulers = [start_scheduler(root, user) for user in USERS]
     with subprocess.Popen(["chroot", root, "env", "-i", "/usr/sbin/cron", "-f"]) as cron:
         try:
             eventually(have_all_ended, PATIENCE_S, every_s=1.0)
         finally:
-            cron.terminate()
+            for each in (cron, *schedulers):
+                each.terminate()
+    for each in schedulers:
+        sys.stdout.write(each.communicate(timeout=PATIENCE_S)[0])
+        assert each.returncode == 0
 
 
 def check(root: Path) -> None:
-    runs = Counter((root / "tmp/runs").read_text().split())
+    lines = [line.split() for line in (root / "tmp/runs").read_text().splitlines()]
+    runs, own = (Counter(key for name, key in lines if name == wanted) for wanted in ("cron/backup", "cron/own"))
+    assert set(own.values()) == {1}, own
+    assert len(own) >= MINUTES - 1, own  # The schedulers may start after cron's first minute has begun.
     mail = {file.name.removeprefix("mail-"): file.read_text() for file in (root / "tmp").glob("mail-*")}
     assert list(mail) == [FAILING_USER], mail
     assert mail[FAILING_USER].count("disk full") == MINUTES, mail

@@ -16,6 +16,8 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
+from lockd.cli.cron.crontab import parse
+from lockd.cli.cron.timetable import Timetable
 from lockd.machine import jobs
 from lockd.machine.apply import apply
 from lockd.machine.commands import Batch, Once, Schedule
@@ -163,3 +165,18 @@ def test_each_scheduled_time_succeeds_once_despite_skew_reboots_and_clock_change
     assert not simulation.waiting
     assert list(simulation.state.invariants()) == []
     sys.stdout.write(f"{zone}: {len(simulation.successes)} runs in {days} days, with {dict(simulation.seen)}\n")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("zone", "day", "days"), list(spans()))
+def test_lockd_cron_starts_each_job_when_debians_cron_would(zone, day, days):
+    first = unix(day) - (0 if WHOLE_YEAR else days // 2 * DAY_S)
+    last, expressions = first + days * DAY_S, (*EXPRESSIONS, "*/7 * * * *")
+    lines = [f"CRON_TZ={zone}", *(f"# lockd: '{each}'\n{each} true" for each in expressions)]
+    timetable, started = Timetable(catch_up=0), {each: [] for each in expressions}
+    list(timetable.replace(parse("\n".join(lines).encode()).jobs, first - 1))
+    for moment in range(first, last, 60):
+        for due in timetable.advance(moment):
+            started[due.job.name].append((moment, due.time.local))
+    assert started == {each: list(starts(each, zone, first, last)) for each in expressions}
+    sys.stdout.write(f"{zone}: {sum(map(len, started.values()))} starts in {days} days\n")

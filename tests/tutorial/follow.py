@@ -21,7 +21,7 @@ from pathlib import Path
 import psutil
 
 from tests.cli.terminal import Terminal
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.examples import DOCS
 from tests.support.time_zones import midday_zone
 
@@ -30,8 +30,11 @@ FENCED = re.compile(r"^```(\w+) (?:terminal=(\d)|file=(\S+))\n(.*?)^```$", re.DO
 PROMPT = "<ready> "
 SHELL = ["bash", "--norc", "--noprofile", "--noediting", "-i"]
 CTRL_C = "^C"
+MINUTE_S = 60
+"""The page's crontab takes up to this long to become due."""
 
 CHANGING = {
+    r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d(:\d\d)?": "DATE",
     r"\d\d:\d\d UTC": "TIME",
     r"\b\d+m\d\ds\b|\b\d+(\.\d)?s\b": "SPAN",
     r"\[\d\] \d+": "[JOB] PROCESS",
@@ -116,7 +119,7 @@ class Shell(Terminal):
             self.type("\x03" if step.typed == CTRL_C else f"{step.typed}\n")
         expected = ".*".join(map(re.escape, settled(step.shown).split("…")))
         try:
-            eventually(lambda: self._shows(expected, goes_on=step.goes_on))
+            eventually(lambda: self._shows(expected, goes_on=step.goes_on), MINUTE_S + TIMEOUT_S)
         except AssertionError as error:
             seen = settled(self._new())
             raise AssertionError(f"$ {step.typed}\nThe page shows:\n{step.shown}\nHere it is:\n{seen}") from error

@@ -12,6 +12,7 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
+from lockd.cli.diagnosis.jobs import describe_jobs, troubled_jobs
 from lockd.cli.diagnosis.queries import query_cluster
 from lockd.cli.options import (
     cluster_options,
@@ -51,7 +52,8 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
     With --cluster, it validates that file too. On a node's host, this includes host names, certificates and secrets,
     and the disk if the node is down.
 
-    The exit code is 1 if it finds a problem.
+    The exit code is 1 if it finds a problem. It also mentions scheduled jobs that have failed or are overdue, but these
+    are no problems of the cluster.
 
     \b
     Example:
@@ -59,6 +61,7 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
     """
     with connected(cluster, timeout) as client:
         answers = query_cluster(client)
+        jobs = troubled_jobs(client, answers)
     found = [
         *findings.diagnose(answers, cluster.cluster, command_line),
         *(_check_file(cluster.cluster, answers) if cluster.cluster else ()),
@@ -67,12 +70,15 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
     if as_data or output == "json":
         cluster_id = next(iter(clusters)) if len(clusters) == 1 else None
         listed = [asdict(each) for each in found]
-        click.echo(as_json({"ok": not found, "cluster_id": cluster_id, "clusters": clusters, "findings": listed}))
+        content = {"ok": not found, "cluster_id": cluster_id, "clusters": clusters, "findings": listed}
+        click.echo(as_json(content | {"jobs": [asdict(job) for job in jobs]}))
     else:
         for id, endpoints in clusters.items():
             click.echo(escaped(f"Cluster {id}: {', '.join(endpoints)}"))
         for each in found:
             print_wrapped(f"{each.about}: {each.what}", f"    {each.do}")
+        if jobs:
+            print_wrapped(describe_jobs(jobs))
         healthy = f"No problems found on {counted(len(answers), 'node')}"
         click.echo(f"{counted(len(found), 'problem')} found" if found else healthy)
     raise SystemExit(exits.ANSWER_IS_NO if found else 0)

@@ -57,7 +57,7 @@ _stop_options = combined(
     "--wait",
     type=WAIT,
     default=0.0,
-    help="How long to wait for the lock, or `forever`. Default: do not wait.",
+    help="How long to wait for the lock, or `forever`, also through an outage. Default: do not wait.",
 )
 @click.option("-n", "--no-wait", is_flag=True, help="Do not wait. This is the default.")
 @click.option(
@@ -293,7 +293,7 @@ def _missing_token_message(command: str, name: str, info: "LockInfo", reason: st
     """Returns the message for `unlock` or `break` without --token: each holder, and the command that frees the lock."""
     if not info.holders:
         note_wildcard(name, "list")
-        return f"{command} requires --token ({escaped(name)} is not held, so there is nothing to {command})"
+        return f"{escaped(name)} is not held, so there is nothing to {command}"
     return "\n".join(
         line for each in info.holders for line in (describe_holder(each), *release_hint(each, command, reason))
     )

@@ -23,9 +23,11 @@ from lockd.cli.output.runs import describe_attempt, describe_work, forget_line
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import duration
 from lockd.cli.params import DURATION, NAME, SIGNAL, TEXT, WAIT
+from lockd.cli.run import redirection
 from lockd.cli.run.command import Command, WithCommand, check_executable, find_command, own_arguments, script_option
 from lockd.cli.run.execution import Execution, Settings
-from lockd.cli.run.once import configure_run, once_options, pop_once_options
+from lockd.cli.run.once import TTL_S, configure_run, default_ttl, once_options, pop_once_options
+from lockd.cli.run.scheduler_link import Event, SchedulerLink
 from lockd.cli.run.signals import Recipients
 from lockd.cli.wants import mode_options
 from lockd.escape import escaped
@@ -33,12 +35,6 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import Lock
 
-TTL_S = 30.0
-GRACE_DIVISOR = 6
-"""By default, the grace period is the TTL divided by this number."""
-GRACE_MAX_S = 10.0
-BREAK_GRACE_S = 1.0
-"""By default, a command whose lock is being broken gets at most this long between SIGTERM and SIGKILL."""
 SHORT_TTL_S = 10.0
 """A short --at-least lowers the default TTL, but not below this value."""
 
@@ -60,7 +56,9 @@ SHORT_TTL_S = 10.0
     "--wait",
     type=WAIT,
     default=math.inf,
-    help="How long to wait for the lock (--timeout does not limit this). Default: forever, or 0 with --at-least.",
+    help="How long to wait for the lock, also through an outage (--timeout does not limit this). Default: forever, or "
+    "0 with --at-least. Without this option or a schedule, a run fails after --timeout if the cluster is down at its "
+    "start.",
 )
 @click.option("-n", "--no-wait", is_flag=True, help="Do not wait for the lock.")
 @click.option(
@@ -127,7 +125,8 @@ SHORT_TTL_S = 10.0
     "--ttl",
     type=DURATION,
     help="Lease length. The lock is renewed while COMMAND runs, and expires this long after the last renewal. "
-    "Default: 30s, or --at-least if that is shorter, but at least 10s.",
+    "Default: 30s, or --at-least if that is shorter, but at least 10s. With --cron or --every, a quarter of the "
+    "period, from 30s to 5m.",
 )
 @click.option(
     "--grace",
@@ -179,7 +178,7 @@ def run_command(
     its attempt in LOCKD_ATTEMPT. It must be safe to repeat, because a host can die just before its success is recorded.
 
     If the cluster is down, a run with --every or --cron keeps trying for its --wait, or else for 15 minutes, but never
-    past its period. Pass --timeout to set another limit.
+    past its period. Pass --timeout to set another limit. To run a whole crontab, use `lockd cron`.
 
     \b
     Examples:
@@ -208,11 +207,14 @@ def run_command(
         exits.fail("--time-limit must be more than 0. For no limit, leave it out", exits.DATA)
     check_executable(ctx, names, command)
     if ttl is None:
-        ttl = min(TTL_S, max(SHORT_TTL_S, at_least)) if at_least else TTL_S
-    given = _grace(ctx, ttl, grace)
+        ttl = min(TTL_S, max(SHORT_TTL_S, at_least)) if at_least else default_ttl(once)
+    _check_grace(ctx, ttl, grace)
+    is_scheduled = bool(at_least or (once and once["key"] is None))
+    if is_scheduled:
+        redirection.warn_before_run()
+    scheduler = SchedulerLink()
     settings = Settings(
-        grace=given,
-        break_grace=min(given, BREAK_GRACE_S) if grace is None else grace,
+        grace=grace,
         time_limit=time_limit,
         at_least=at_least,
         has_lock_delay=bool(lock_delay),
@@ -242,23 +244,28 @@ def run_command(
             if attempt.deadlock and once:  # Work that is done needs no lock, so ask without waiting.
                 attempt.wait = 0.0
             if not attempt.deadlock or once:
-                with _explaining_timeout(attempt.names, timeout, quiet=quiet):
+                with _explaining_timeout(attempt.names, timeout, quiet=quiet), scheduler.waiting(lock):
                     attempt.acquire(client, lock)
             warn_if_cluster_changed(client)
             if not attempt.token:
                 nesting.holds_nothing = True
-                return _skip(attempt, lock, escaped(command.name), conflict_code, quiet=quiet)
-            execution.supervise(ttl)
+                if once and not is_scheduled:
+                    redirection.warn_after_skip()
+                return _skip(attempt, lock, scheduler, escaped(command.name), conflict_code, quiet=quiet)
+            scheduler.report(Event.STARTED, lock.key + (f" (attempt {lock.attempt})" if lock.attempt > 1 else ""))
+            execution.supervise(scheduler.variables)
         code = execution.finish()
     execution.pass_on_interrupt(code)
     return code
 
 
-def _skip(attempt: Attempt, lock: "Lock", what: str, conflict_code: int, *, quiet: bool) -> int:
+def _skip(
+    attempt: Attempt, lock: "Lock", scheduler: SchedulerLink, what: str, conflict_code: int, *, quiet: bool
+) -> int:
     """Reports why the command does not run, and returns the exit code or exits with it."""
     record = attempt.record
     if record and record.succeeded:
-        if not quiet:
+        if not scheduler.report(Event.SKIPPED, describe_attempt(record)) and not quiet:
             print_stderr(f"lockd: {describe_work(record)} is already done: {describe_attempt(record)}")
         return 0
     if record:
@@ -281,17 +288,14 @@ def _reason(command: Command, at_least: float) -> str:
     return command.name + kept
 
 
-def _grace(ctx: click.Context, ttl: float, grace: float | None) -> float:
-    """Returns the grace period in seconds. Exits if --ttl is 0, or if --grace is too long for it."""
+def _check_grace(ctx: click.Context, ttl: float, grace: float | None) -> None:
+    """Exits if --ttl is 0, or if --grace is too long for it."""
     if ttl == 0:
         text = "--ttl must be more than 0. For a lock that never expires, use `lockd lock`"
         exits.fail(f"{text}. {hints.suggest_value(hints.arguments_of(ctx), '--ttl', TTL_S)}", exits.DATA)
-    if grace is None:
-        return min(GRACE_MAX_S, ttl / GRACE_DIVISOR)
-    if grace > ttl / 2:
+    if grace is not None and grace > ttl / 2:
         text = f"--grace is {grace:g}s, but it must be at most half of the TTL of {ttl:g}s"
         exits.fail(f"{text}. {hints.suggest_value(hints.arguments_of(ctx), '--grace', ttl / 2)}", exits.DATA)
-    return grace
 
 
 @contextmanager

@@ -109,5 +109,9 @@ def _names_before_script(ctx: click.Context, arguments: list[str]) -> Sequence[s
 
 def _missing_dashes(ctx: click.Context) -> str:
     """Returns the message for a command line that lacks `--`, with the corrected command."""
-    corrected = hints.insert_dashes(ctx.command, ctx, hints.arguments_of(ctx))
+    arguments = hints.arguments_of(ctx)
+    if arguments[:1] in (["list"], ["jobs"], ["forget"]):
+        meant = hints.typed(arguments, command_name="runs")
+        return f"run requires `--` and a command after the lock names. Did you mean this?\n  {meant}"
+    corrected = hints.insert_dashes(ctx.command, ctx, arguments)
     return f"Put `--` between the lock names and the command. Try:\n  {corrected}"

@@ -27,12 +27,17 @@ from lockd.wording import shorten_grpc_error
 if TYPE_CHECKING:
     from lockd_client import Lock, LockdClient
 
+GRACE_DIVISOR = 6
+"""By default, the grace period is the TTL divided by this number."""
+GRACE_MAX_S = 10.0
+BREAK_GRACE_S = 1.0
+"""By default, a command whose lock is being broken gets at most this long between SIGTERM and SIGKILL."""
+
 
 class Settings(NamedTuple):
     """The options of `lockd run` that say how its command is supervised."""
 
-    grace: float
-    break_grace: float
+    grace: float | None
     time_limit: float | None
     at_least: float
     has_lock_delay: bool
@@ -88,8 +93,7 @@ class Execution:
             self._child,
             lock,
             self._what,
-            settings.grace,
-            settings.break_grace,
+            *self._graces(),
             self._signals,
             settings.waits_for_background,
             self._notices,
@@ -103,16 +107,17 @@ class Execution:
             self._supervisor.end(releases=not (is_started and (self._minimum.left() or self._launches.launchers)))
             raise
 
-    def supervise(self, ttl: float) -> None:
-        """Runs the command under the acquired lock, until it and its background processes have exited."""
+    def supervise(self, environment: dict[str, str]) -> None:
+        """Runs the command with these added variables, until it and its background processes have exited."""
         lock, settings = self._lock, self._settings
-        self._minimum.begin(ttl)
+        self._supervisor.grace, self._supervisor.break_grace = self._graces()  # The cluster may have lowered the TTL.
+        self._minimum.begin(lock._spec.ttl)
         lock.on_lost(self._signals.wake)
         self._notices.listen(self._signals.wake)
         self._child.needs_witness = bool(lock.key) and not settings.trusts_exit_code
         with self._signals.job_control():
             variables = self.nesting.environment(lock.token, waits_for_background=settings.waits_for_background)
-            self._supervisor.start(_environment(lock) | variables)
+            self._supervisor.start(environment | _environment(lock) | variables)
             self._supervisor.watch()
 
     def finish(self) -> int:
@@ -145,6 +150,12 @@ class Execution:
         stops_script = code and self._signals.got_ctrl_c and is_in_script
         if stops_script or (code == exits.INTERRUPTED and self._signals.got_sigint):
             exits.die_of_sigint()
+
+    def _graces(self) -> tuple[float, float]:
+        """Returns the seconds between SIGTERM and SIGKILL if the lock cannot be renewed, and if it is being broken."""
+        ttl, given = self._lock._spec.ttl, self._settings.grace
+        grace = min(GRACE_MAX_S, ttl / GRACE_DIVISOR) if given is None else min(given, ttl / 2)
+        return grace, min(grace, BREAK_GRACE_S) if given is None else grace
 
     def _facts(self) -> Facts:
         child, lock, supervisor = self._child, self._lock, self._supervisor

@@ -9,12 +9,14 @@ from lockd.cli import exits
 from lockd.cli.imports import import_quickly
 from lockd.cli.options import combined
 from lockd.cli.output.hints import command_line, is_given
-from lockd.cli.params import DURATION, PERIOD, TEXT
+from lockd.cli.params import CRON_FIELDS, DURATION, PERIOD, TEXT, parse_units
 from lockd.cli.wants import MODE_PARAMETERS
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
     from lockd_client import Lock
+
+TTL_S = 30.0
 
 _PARAMETERS = ("once", "every", "cron", "timezone", "overdue_after", "keep", "attempts")
 _KINDS = ("--once", "--every", "--cron")
@@ -86,6 +88,7 @@ def pop_once_options(names: tuple[str, ...], options: dict[str, Any]) -> dict[st
     given = [f"--{name.replace('_', '-')}" for name, value in values.items() if value is not None]
     if not given:
         return None
+    _check_expression(names, values)
     _check_combination(names, given)
     values["key"] = values.pop("once")
     _check_key_is_no_option(values["key"] or "")
@@ -99,6 +102,19 @@ def pop_once_options(names: tuple[str, ...], options: dict[str, Any]) -> dict[st
         problem = re.sub("^--key", "the key of --once", f"--{error}").replace("--overdue_after", "--overdue-after")
         exits.fail(escaped(problem), exits.DATA)
     return values
+
+
+def _check_expression(names: tuple[str, ...], values: dict[str, Any]) -> None:
+    """Catches a cron expression without quotes, and a period that was given to --cron."""
+    cron = values["cron"] or ""
+    is_one_word = values["every"] is not None or (len(cron.split()) == 1 and not cron.startswith("@"))
+    if is_one_word and len(names) >= CRON_FIELDS:
+        raise click.UsageError(
+            "put the cron expression in quotes, as in --cron '0 4 * * *'. Without them, the shell splits it and "
+            "replaces each * with the names of files"
+        )
+    if parse_units(cron):
+        raise click.UsageError(f"--cron: this is a period, not a cron expression. Use --every {escaped(cron)}")
 
 
 def _check_key_is_no_option(key: str) -> None:
@@ -121,22 +137,21 @@ def _check_combination(names: tuple[str, ...], given: list[str]) -> None:
         if is_given(parameter):
             raise click.UsageError(f"{first} and {option} cannot be combined: {reason}")
     if len(names) > 1:
-        why = "put the expression in quotes" if first == "--cron" and len(names) > 4 else _ONE_LOCK
-        raise click.UsageError(f"{first} takes one NAME, not {len(names)}: {why}")
+        raise click.UsageError(f"{first} takes one NAME, not {len(names)}: {_ONE_LOCK}")
+
+
+def default_ttl(once: dict[str, Any] | None) -> float:
+    """Returns the TTL of a run without --ttl, given the result of `pop_once_options()`."""
+    if once is None:
+        return TTL_S
+    from lockd_client._core.run_spec import RunSpec
+
+    return RunSpec(**once).default_ttl
 
 
 def configure_run(lock: "Lock", timeout: float) -> None:
-    """Makes a scheduled run obey an explicit --timeout, and suggest commands that reach the same cluster."""
+    """Tells a run with a record which options were given, and how to suggest commands that reach the same cluster."""
     if run := lock._spec.run:
+        run.has_default_ttl = not is_given("ttl")
         run.outage_limit = timeout if is_given("timeout") else None
         run.forget_command = command_line("runs forget")
-
-
-def not_recorded_message(what: str, name: str, why: str, *, is_unknown: bool) -> str:
-    """Returns the message for a command that succeeded, but whose success was not recorded or may not have been."""
-    if not is_unknown:
-        return f"{what} succeeded, but its success was not recorded, so it may run again: {why}"
-    return (
-        f"{what} succeeded, but it is not known whether its success was recorded, so it may run again: {why}\n"
-        f"To find out: {command_line('runs list', name)}"
-    )

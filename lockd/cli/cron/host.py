@@ -1,0 +1,76 @@
+"""Says what a job finds on this host: its home directory, its shell and its programs."""
+
+import os
+import pwd
+import re
+import shutil
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from lockd.cli.cron.crontab import Crontab, Job, Problem, parse
+
+_USER_AND_COMMAND = re.compile(r"([a-z_][a-z0-9_.-]*)[ \t]+\S")
+_BUILTINS = re.compile(
+    r"alias|case|cd|command|declare|echo|eval|exec|exit|export|false|for|function|if|kill|let|printf|pwd|read|set|shopt"
+    r"|source|test|time|trap|true|type|ulimit|umask|unset|until|wait|while"
+)
+_USER_COLUMN = "lockd cron does not change users. Remove the user column, and run one `lockd cron` for each user"
+
+
+def load(file: Path, content: bytes, *, is_check: bool = False) -> Crontab:
+    """Parses a crontab, and adds the problems that its jobs would have on this host.
+
+    With `is_check`, a missing shell or home directory is only a warning, because the file may be for another host.
+    """
+    crontab = parse(content)
+    is_system_file = file.absolute() == Path("/etc/crontab") or file.absolute().parent == Path("/etc/cron.d")
+    reported: set[str] = set()
+    for job in crontab.jobs:
+        crontab.problems += _check_first_word(job, is_system_file=is_system_file)
+        for text in _missing_places(job):
+            if text not in reported:
+                reported.add(text)
+                crontab.problems.append(Problem(job.line, text, is_error=not is_check))
+    crontab.problems.sort(key=lambda problem: problem.line)
+    return crontab
+
+
+def home_of(job: Job) -> str:
+    """Returns the directory in which a job runs."""
+    return job.variables.get("HOME") or os.path.expanduser("~")
+
+
+def variables_of(job: Job) -> dict[str, str]:
+    """Returns the variables that a job gets in addition to the scheduler's environment."""
+    defaults = {}
+    with suppress(KeyError):  # A container can run as a user who has no name.
+        defaults["LOGNAME"] = pwd.getpwuid(os.getuid()).pw_name
+    return defaults | dict(job.variables) | {"HOME": home_of(job), "SHELL": job.shell}
+
+
+def _missing_places(job: Job) -> Iterator[str]:
+    if not (os.path.isabs(job.shell) and shutil.which(job.shell)):
+        yield f"SHELL is {job.shell!r}, which is not the full path of a program on this host"
+    if not (os.path.isabs(home_of(job)) and os.path.isdir(home_of(job))):
+        yield f"the job would run in {home_of(job)!r}, which is not a directory on this host. Set HOME above the job"
+
+
+def _check_first_word(job: Job, *, is_system_file: bool) -> Iterator[Problem]:
+    """Yields a problem if a command seems to begin with a user's name, as the lines in /etc/cron.d do."""
+    found = _USER_AND_COMMAND.match(job.command)
+    if found is None or _BUILTINS.fullmatch(found[1]):
+        return
+    word, is_program = found[1], bool(shutil.which(found[1], path=job.variables.get("PATH")))
+    if is_system_file or (_is_user(word) and not is_program):
+        yield Problem(job.line, f"{word} is a user, but {_USER_COLUMN}")
+    elif not is_program:
+        yield Problem(job.line, f"{word} is not a program on PATH. If it is a user: {_USER_COLUMN}", is_error=False)
+
+
+def _is_user(name: str) -> bool:
+    try:
+        pwd.getpwnam(name)
+    except KeyError:
+        return False
+    return True

@@ -1,0 +1,127 @@
+"""Decides which runs to start at a given time, and which were missed. It does no I/O and reads no clock."""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from lockd.cli.cron.crontab import Job
+from lockd.cli.output.text import duration
+from lockd_client import PeriodicJob
+from lockd_client._core.cron import Occurrence
+from lockd_client._core.other_schedules import differs, label_in, stands_in
+
+ON_TIME_S = 60
+"""A run that is at most this late is started even if catching up is turned off."""
+
+
+class Due(NamedTuple):
+    """A run to start now."""
+
+    job: Job
+    time: Occurrence
+
+
+class Note(NamedTuple):
+    """A message about a job, such as why one of its runs is not started."""
+
+    job: Job
+    text: str
+
+
+@dataclass(slots=True)
+class _Entry:
+    job: Job
+    next: Occurrence
+    earlier: Occurrence | None
+    """The latest time from before the job was loaded, until the cluster has said whether to make up for it."""
+    started: Occurrence | None = None
+
+
+class Timetable:
+    """The next scheduled time of each job. A time that is at most `catch_up` seconds old is still made up for."""
+
+    def __init__(self, catch_up: float) -> None:
+        self._catch_up = catch_up
+        self._entries: dict[str, _Entry] = {}
+        self._now = 0.0
+
+    @property
+    def jobs(self) -> dict[str, Job]:
+        return {name: entry.job for name, entry in self._entries.items()}
+
+    @property
+    def undecided(self) -> list[str]:
+        """The names of the jobs that await `catch_up()`."""
+        return [name for name, entry in self._entries.items() if entry.earlier]
+
+    @property
+    def next_time(self) -> float:
+        """The Unix time at which the next run is due."""
+        return min((entry.next.moment for entry in self._entries.values()), default=float("inf"))
+
+    def replace(self, jobs: Iterable[Job], now: float) -> Iterator[Note]:
+        """Replaces all jobs. One that keeps its name and its schedule also keeps its place."""
+        before, self._entries = self._entries, {}
+        for job in jobs:
+            entry, schedule = before.get(job.name), job.schedule
+            if entry and (entry.job.schedule.fields, entry.job.schedule.zone) == (schedule.fields, schedule.zone):
+                entry.job = job
+            else:
+                entry = _Entry(job, schedule.next(int(now)), earlier=schedule.latest(int(now)))
+                yield Note(job, f"next due at {entry.next.key} ({schedule.label})")
+            self._entries[job.name] = entry
+
+    def advance(self, now: float, *, has_new_zone: bool = False) -> Iterator[Due | Note]:
+        """Yields the runs that have become due since the last call, and a note for those that are too old."""
+        has_gone_back, self._now = now < self._now, now
+        for entry in self._entries.values():
+            if entry.next.moment <= now:
+                yield from self._take(entry, now)
+            if entry.next.moment <= now or has_gone_back or has_new_zone:
+                entry.next = entry.job.schedule.next(int(now))
+
+    def catch_up(self, names: Iterable[str], known: Iterable[PeriodicJob], now: float) -> Iterator[Due | Note]:
+        """Yields the runs from before these jobs were loaded that must be made up for, given the cluster's jobs."""
+        by_name = {each.name: each for each in known}
+        for entry in filter(None, map(self._entries.get, names)):
+            time, entry.earlier = entry.earlier, None
+            if time:
+                yield from self._make_up(entry, time, by_name.get(entry.job.name), now)
+
+    def _take(self, entry: _Entry, now: float) -> Iterator[Due | Note]:
+        job, time = entry.job, entry.job.schedule.latest(int(now))
+        why = "because it was paused or its clock jumped"
+        if entry.next.moment < time.moment:
+            yield Note(job, f"this host missed {_span(job, entry.next, time)}, {why}")
+        if now - time.moment > max(self._catch_up, ON_TIME_S):
+            yield Note(job, f"this host missed {time.key} by {duration(now - time.moment)}, {why}")
+        elif time != entry.started:  # The clock may have gone back a little.
+            entry.started = time
+            yield Due(job, time)
+
+    def _make_up(self, entry: _Entry, time: Occurrence, known: PeriodicJob | None, now: float) -> Iterator[Due | Note]:
+        job, is_recent = entry.job, now - time.moment <= self._catch_up
+        if known is None:
+            if is_recent:
+                yield Note(job, f"{time.key} is not made up for, because the cluster has never seen this job")
+            return
+        last, success = known.last_attempt, known.last_success
+        if success and success.key == time.key:
+            return
+        if success and stands_in(job.schedule, success, now):
+            yield Note(job, f"{time.key} is not made up for, because the job last ran as {label_in(success)!r}")
+            return
+        if known.due_at and known.due_at < time.moment and not differs(job.schedule, last):
+            yield Note(job, f"no host ran {_span(job, job.schedule.latest(round(known.due_at)), time)}")
+        if is_recent and entry.started is None:
+            entry.started = time
+            yield Due(job, time)
+        elif last.key != time.key:
+            age = duration(now - time.moment)
+            yield Note(job, f"{time.key} is not made up for, because it is {age} old, and may have been missed")
+
+
+def _span(job: Job, first: Occurrence, end: Occurrence) -> str:
+    """Names the scheduled times from `first` up to, but not including, `end`."""
+    last = job.schedule.latest(end.moment - 1)
+    return first.key if last.moment <= first.moment else f"the times from {first.key} to {last.key}"

@@ -1,0 +1,114 @@
+"""Connects a `lockd run` process to the `lockd cron` that has started it.
+
+The scheduler passes an `Order` in an environment variable. Over a socket, it can then end the wait for the lock, and
+the run reports an `Event` on each line. lockd can be upgraded while a scheduler runs, so this format must not change.
+"""
+
+import json
+import os
+import signal
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from enum import StrEnum
+from typing import TYPE_CHECKING, NamedTuple
+
+from lockd.cli import exits
+from lockd.log_queue import start_thread
+
+if TYPE_CHECKING:
+    from lockd_client import Lock
+
+VARIABLE = "LOCKD_CRON_ORDER"
+END_WAIT = b"\n"
+
+
+class Order(NamedTuple):
+    """What the scheduler tells a run.
+
+    `link` is the socket, and `output` is the read end of the pipe to which the job writes. `due` is the scheduled Unix
+    time. `variables` are the crontab's, which apply to the job but not to lockd, and must not show in `ps`.
+    """
+
+    link: int
+    output: int
+    due: int
+    variables: dict[str, str]
+
+    def as_environment(self) -> dict[str, str]:
+        return {VARIABLE: json.dumps(self._asdict())}
+
+
+class Event(StrEnum):
+    """Lists what a run tells the scheduler."""
+
+    STARTED = "started"
+    SKIPPED = "skipped"
+    WITHDRAWN = "withdrawn"
+
+
+class _WaitEnded(KeyboardInterrupt):
+    """The scheduler has ended the wait, or has died."""
+
+
+class SchedulerLink:
+    """The run's end of the link. Without a scheduler, it does nothing. Create it before the command is forked."""
+
+    def __init__(self) -> None:
+        text = os.environ.pop(VARIABLE, "")
+        self._order = Order(**json.loads(text)) if text else None
+        if self._order:
+            os.set_inheritable(self._order.link, False)
+            os.set_inheritable(self._order.output, False)
+
+    @property
+    def variables(self) -> dict[str, str]:
+        return self._order.variables if self._order else {}
+
+    def report(self, event: Event, detail: str = "") -> bool:
+        """Tells the scheduler of an event, and returns whether there is a scheduler."""
+        if self._order:
+            with suppress(OSError):
+                os.write(self._order.link, f"{event} {detail}\n".encode())
+        return self._order is not None
+
+    @contextmanager
+    def waiting(self, lock: "Lock") -> Iterator[None]:
+        """Lets the scheduler end the wait for a lock, unless it has already been granted. This process then exits."""
+        if self._order is None:
+            yield
+            return
+
+        def end_wait(_number: int, _frame: object) -> None:
+            if not lock.token:
+                raise _WaitEnded
+
+        assert lock._spec.run is not None
+        lock._spec.run.scheduled_at = self._order.due
+        try:
+            try:
+                signal.signal(signal.SIGIO, end_wait)
+                start_thread(self._listen, "lockd-scheduler")
+                yield
+            finally:
+                signal.signal(signal.SIGIO, lambda _number, _frame: None)
+        except _WaitEnded:
+            self.report(Event.WITHDRAWN)
+            raise SystemExit(exits.TEMPFAIL) from None
+
+    def _listen(self) -> None:
+        """Ends the wait on request. If the scheduler dies, it also discards the job's output, so that the job goes on.
+
+        SIGPIPE could otherwise end one command of a line, and the line could still exit with 0.
+        """
+        assert self._order is not None
+        main = threading.main_thread().ident
+        assert main is not None
+        with suppress(OSError):
+            os.read(self._order.link, 1)
+        signal.pthread_kill(main, signal.SIGIO)
+        with suppress(OSError):
+            while os.read(self._order.link, 1):
+                pass
+        while os.read(self._order.output, 65536):
+            pass

@@ -1,0 +1,178 @@
+"""Tests how `lockd cron` reads a crontab, and what `lockd cron --check` reports."""
+
+import codecs
+import re
+
+import pytest
+
+from lockd.cli.cron.crontab import parse, split_input
+from lockd.cli.cron.watching import Watcher
+from tests.cli.command import run
+
+CRONTAB = """\
+A = one
+# lockd: first --time-limit 2h --reason 'two words'
+# It needs the database.
+
+*/5 4  * * mon-fri   dump > file && send # today
+CRON_TZ=Europe/London
+A=' two '
+#lockd: second
+@daily mail%dear all%
+"""
+
+
+@pytest.fixture
+def check(tmp_path):
+    def check(text):
+        (tmp_path / "jobs").write_text(text)
+        result = run(None, "cron", "--check", str(tmp_path / "jobs"))
+        return result.exit_code, result.stdout, result.stderr.replace(f"{tmp_path}/", "")
+
+    return check
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        CRONTAB.encode(),
+        codecs.BOM_UTF8 + CRONTAB.encode(),
+        CRONTAB.encode("utf-16"),
+        CRONTAB.replace("\n", "\r\n").encode(),
+        CRONTAB.replace("  ", "\t").replace("\n", "\n \t").encode(),
+        CRONTAB.rstrip("\n").encode(),
+    ],
+    ids=["plain", "bom", "utf-16", "crlf", "tabs", "no last newline"],
+)
+def test_crontab_gives_the_same_jobs_however_it_was_saved(content):
+    crontab = parse(content)
+    assert [(each.line, each.text[:31], each.is_error) for each in crontab.problems] == [
+        (9, "the command ends at its first %", False)
+    ]
+    assert [
+        (job.name, job.schedule.label, job.options, job.command, job.input, job.variables) for job in crontab.jobs
+    ] == [
+        (
+            "first",
+            "*/5 4 * * mon-fri",
+            ("--time-limit", "2h", "--reason", "two words"),
+            "dump > file && send # today",
+            "",
+            {"A": "one"},
+        ),
+        ("second", "@daily Europe/London", (), "mail", "dear all\n", {"A": " two ", "CRON_TZ": "Europe/London"}),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("text", "command", "given"),
+    [
+        (r"date +\%F", "date +%F", ""),
+        (r"cat%a%b", "cat", "a\nb\n"),
+        (r"cat%100\%%%", "cat", "100%\n\n"),
+        (r"echo a\b 'c\\d' \\%x\y", r"echo a\b 'c\d' \ ".rstrip(), "x\\y\n"),
+        ("echo a\\", "echo a\\", ""),
+        ("cat%", "cat", ""),
+    ],
+)
+def test_percent_signs_and_backslashes_are_read_as_in_debians_cron(text, command, given):
+    assert split_input(text) == (command, given)
+
+
+@pytest.mark.parametrize(
+    ("line", "variables"),
+    [
+        ("A=$B:~/c # d  ", {"A": "$B:~/c # d"}),
+        ('A = "b c"', {"A": "b c"}),
+        ("A=b='c'", {"A": "b='c'"}),
+        ('A=""', {"A": ""}),
+        ("A=", {"A": ""}),
+        ("LOGNAME=root", {}),
+    ],
+)
+def test_variable_is_taken_literally_apart_from_its_quotes(line, variables):
+    assert parse(f"{line}\n# lockd: a\n@daily true".encode()).jobs[0].variables == variables
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("# lockd: a\n@reboot true", "2: @reboot is not supported"),
+        ("# lockd: a\n0 4 * * * root true", "2: root is a user, but lockd cron does not change users"),
+        ("# lockd: a\n0 0 4 * * * true", "2: the schedule has more than five fields"),
+        ("# lockd: a\n0 24 * * * true", "2: the schedule has an invalid hour, '24'"),
+        ("# lockd: a\n0 4 * * true", "2: the line has no command"),
+        ("# lockd: a\n0 4 30 2 * true", "2: the schedule is '0 4 30 2 *', which never matches"),
+        ("# lockd: a\n0\u00a04 * * * true now", "2: the schedule is not valid; there is a no-break space"),
+        ("# lockd: a\n@daily cat%" + "x" * 4096, "2: the input after % has 4097 bytes; the limit is 4096"),
+        ("export A=b", "1: expected five time fields and a command, or NAME=VALUE"),
+        ('A="b" # c', "1: the value of A must end with its closing quote"),
+        ("CRON_TZ=Europe/Lundon", "1: CRON_TZ must be UTC or a name in this host's tzdata"),
+        ("LOCKD_ENDPOINTS=db1", "1: LOCKD_ENDPOINTS must be set in the environment of `lockd cron`"),
+        ("# lockd: a\n@daily true\n# lockd: a\n@hourly true", "3: the job on line 2 is also named a"),
+        ("# lockd: a\n# @daily old\n@daily true", "3: the job has no name"),
+        ("# lockd: a --attempts 1\n# lockd: b\n@daily true", "2: line 1 also has a `# lockd:` comment"),
+        ("# lockd: a", "1: no job follows this comment"),
+        ("# lockd: --ttl 5m\n@daily true", "1: the comment must begin with the job's name"),
+        (
+            "# lockd: nightly backup\n@daily true",
+            "1: a job has one name, which only options can follow, but not backup",
+        ),
+        ("# lockd: a\u00a0--attempts\u00a01\n@daily true", "1: the name must be 1 to 512 bytes of printable"),
+        ("# lockd: a --every 1d\n@daily true", "1: --every is not an option of a job. These are: --attempts, "),
+        ("# lockd: a --time-limit soon\n@daily true", "1: Invalid value for '--time-limit': 'soon' is not a duration"),
+        ("# lockd: a --attempts 0\n@daily true", "1: --attempts must be from 1"),
+        ("# lockd: a --grace 20\n* * * * * true", "1: --grace is 20s, but it must be at most half of the TTL of 30s"),
+    ],
+)
+def test_check_names_the_line_and_the_cause_of_an_error(check, text, message):
+    code, stdout, stderr = check(text)
+    assert (code, stdout) == (78, "")
+    assert stderr.startswith(f"jobs:{message}")
+    assert stderr.endswith("lockd: jobs has 1 error\n")
+
+
+@pytest.mark.parametrize(
+    ("line", "warning"),
+    [
+        ("MAILTO=ann", "jobs:1: warning: MAILTO has no effect"),
+        ('MAILTO=""', ""),
+        ("HOME=/nowhere", "jobs:3: warning: the job would run in '/nowhere'"),
+        ("SHELL=/bin/nosh", "jobs:3: warning: SHELL is '/bin/nosh'"),
+        ("PATH=/nowhere", "jobs:3: warning: ls is not a program on PATH. If it is a user: "),
+    ],
+)
+def test_check_warns_of_what_may_not_work_and_still_lists_the_jobs(check, line, warning):
+    code, stdout, stderr = check(f"{line}\n# lockd: a\n@yearly ls -l\n")
+    assert (code, stderr[: len(warning) or None]) == (0, warning)
+    assert re.fullmatch(r"NAME +SCHEDULE +NEXT +THEN +COMMAND\na +@yearly( +\d{4}-01-01T00:00){2} +ls -l\n", stdout)
+
+
+def test_comments_that_check_suggests_make_an_ordinary_crontab_valid(check):
+    lines = ["@daily cd /srv && nice python3 ./report.py", "@hourly /opt/report --short", "@weekly A=b /bin/sh ~/x.sh"]
+    comments = re.findall("  (# lockd: .*)", check("\n".join(lines))[2])
+    assert comments == ["# lockd: cron/report", "# lockd: cron/report-2", "# lockd: cron/x"]
+    assert check("".join(f"{comment}\n{line}\n" for comment, line in zip(comments, lines, strict=True)))[0] == 0
+
+
+def test_scheduler_refuses_to_start_if_a_job_has_no_home_directory(tmp_path):
+    (tmp_path / "jobs").write_text("HOME=/nowhere\n# lockd: a\n@daily true\n")
+    result = run(None, "cron", str(tmp_path / "jobs"))
+    assert (result.exit_code, "Set HOME above the job" in result.stderr) == (78, True)
+
+
+def test_watcher_reports_a_change_once_and_only_after_the_file_has_stopped_changing(tmp_path):
+    file = tmp_path / "jobs"
+    watcher, seen = Watcher(file, b"old"), []
+    for content in (
+        b"old",
+        b"@daily rm -r /srv",
+        b"@daily rm -r /srv/tmp",
+        b"@daily rm -r /srv/tmp",
+        b"@daily rm -r /srv/tmp",
+    ):
+        file.write_bytes(content)
+        seen.append(watcher.poll())
+    file.unlink()
+    seen += [watcher.poll() for _ in range(3)]
+    assert seen == [None, None, None, b"@daily rm -r /srv/tmp", None, None, "No such file or directory", None]

@@ -1,0 +1,104 @@
+"""Tests when the scheduler starts its jobs, and what it says about the times that it misses."""
+
+from dataclasses import replace
+
+import pytest
+
+from lockd.cli.cron.crontab import Job
+from lockd.cli.cron.timetable import Due, Timetable
+from lockd_client import PeriodicJob, RunRecord
+from lockd_client._core.cron import checked_cron
+from tests.cron.schedulers import unix
+
+
+def at(time):
+    return unix(f"2024-01-{time}")
+
+
+def job(expression, command="true"):
+    return Job(name="a", line=1, schedule=checked_cron(expression, "UTC"), command=command)
+
+
+def loaded(expression, time, catch_up=900):
+    timetable = Timetable(catch_up)
+    list(timetable.replace([job(expression)], at(time)))
+    return timetable
+
+
+def told(decisions):
+    return [f"start {each.time.key}" if isinstance(each, Due) else each.text for each in decisions]
+
+
+def known(expression, time, *, succeeded=True):
+    """Returns the job as the cluster lists it after an attempt at this time."""
+    schedule = checked_cron(expression, "UTC")
+    period = schedule.period_at(at(time))
+    blank = dict.fromkeys(("token", "began", "ended", "expires_in", "every"), 0) | {"owner": "", "identity": ""}
+    run = RunRecord(
+        name="a", key=period.key, succeeded=succeeded, running=False, attempts=1, schedule=schedule.label, **blank
+    )
+    success = run if succeeded else None
+    return PeriodicJob(
+        name="a", every=0, last_attempt=run, last_success=success, overdue_at=0, overdue=False, due_at=period.end
+    )
+
+
+def test_job_starts_at_its_time_and_only_once():
+    timetable = loaded("0 4 * * *", "01T03:00")
+    seen = [told(timetable.advance(at("01T04:00") + offset)) for offset in (-0.001, 0, 1, -1, 0.5)]
+    assert seen == [[], ["start 2024-01-01T04:00"], [], [], []]
+
+
+def test_pause_makes_up_for_the_latest_time_and_names_the_others():
+    span = "from 2024-01-01T04:00 to 2024-01-01T04:10"
+    assert told(loaded("*/5 * * * *", "01T03:59").advance(at("01T04:17"))) == [
+        f"this host missed the times {span}, because it was paused or its clock jumped",
+        "start 2024-01-01T04:15",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("catch_up", "time", "is_started"),
+    [(900, "01T04:15", True), (900, "01T04:16", False), (7200, "01T05:59", True), (0, "01T04:00:30", True)],
+)
+def test_time_is_made_up_for_only_within_the_limit(catch_up, time, is_started):
+    (said,) = told(loaded("0 4 * * *", "01T03:00", catch_up).advance(at(time)))
+    assert said.startswith("start 2024-01-01T04:00" if is_started else "this host missed 2024-01-01T04:00 by 16m")
+
+
+def test_job_goes_on_after_a_clock_that_was_far_ahead_is_corrected():
+    timetable = loaded("0 4 * * *", "01T03:00")
+    for time in ("30T12:00", "01T03:30"):
+        list(timetable.advance(at(time)))
+    assert told(timetable.advance(at("01T04:00"))) == ["start 2024-01-01T04:00"]
+
+
+def test_edited_command_keeps_its_place_and_an_edited_schedule_gets_a_new_one():
+    timetable = loaded("0 4 * * *", "01T03:00")
+    assert told(timetable.replace([job("0 4 * * *", "new")], at("01T04:00:01"))) == []
+    assert [due.job.command for due in timetable.advance(at("01T04:00:01"))] == ["new"]
+    assert told(timetable.replace([job("0 5 * * *")], at("01T04:01"))) == [
+        "next due at 2024-01-01T05:00 (0 5 * * * UTC)"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("time", "jobs", "expected"),
+    [
+        ("05T04:10", [], ["2024-01-05T04:00 is not made up for, because the cluster has never seen this job"]),
+        ("05T09:00", [], []),
+        ("05T04:10", [known("0 4 * * *", "05T04:00")], []),
+        ("05T04:10", [known("0 4 * * *", "04T04:00")], ["start 2024-01-05T04:00"]),
+        ("05T04:10", [known("0 4 * * *", "05T04:00", succeeded=False)], ["start 2024-01-05T04:00"]),
+        ("05T04:10", [known("0 4 * * *", "03T04:00")], ["no host ran 2024-01-04T04:00", "start 2024-01-05T04:00"]),
+        ("05T04:16", [known("0 4 * * *", "04T04:00")], ["2024-01-05T04:00 is not made up for, because it is 16m"]),
+        ("05T04:10", [known("55 3 * * *", "05T03:55")], ["2024-01-05T04:00 is not made up for, because the job last"]),
+        ("05T04:10", [known("55 3 * * *", "04T03:55")], ["start 2024-01-05T04:00"]),
+        ("05T04:10", [replace(known("0 4 * * *", "04T04:00"), name="ab")], ["2024-01-05T04:00 is not made up for"]),
+    ],
+)
+def test_time_before_the_start_is_made_up_for_according_to_the_clusters_records(time, jobs, expected):
+    timetable = loaded("0 4 * * *", time)
+    said = told(timetable.catch_up(timetable.undecided, jobs, at(time)))
+    assert [text[: len(start)] for text, start in zip(said, expected, strict=True)] == expected
+    assert timetable.undecided == []
