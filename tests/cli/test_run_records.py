@@ -7,6 +7,7 @@ import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from typing import Any, cast
 
 import pytest
 
@@ -288,7 +289,8 @@ def test_explicit_wait_outlasts_an_outage_that_began_before_the_command(tmp_path
         f"from lockd.cli import main; next(each for each in {options} if each.name == 'timeout').default = 0.5; {MAIN}"
     )
     arguments = (sys.executable, "-c", impatient, *command.split())
-    with Cluster(tmp_path, 1) as cluster, Started(cluster.nodes[1], *arguments) as process:
+    with Cluster(tmp_path, 1) as cluster, Started(cast(Any, cluster.nodes[1]), *arguments) as process:
+        assert process.popen.stderr is not None
         assert "the cluster is not responding" in process.popen.stderr.readline()
         cluster.start()
         assert process.end()[0] == 0

@@ -17,7 +17,7 @@ DAY_S = 86_400
 def start(lockd_server, lockd_client, monkeypatch):
     """Returns a function that starts a job at a time in January 2024, and returns the key of its run or None."""
 
-    started = []
+    started: list[str] = []
 
     def start(time, schedule, work=lambda: current_run().key):
         moment = datetime.fromisoformat(f"2024-01-{time}Z").timestamp()

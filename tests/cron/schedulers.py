@@ -62,7 +62,14 @@ class Scheduler:
         stdout: int | None = None,
     ) -> None:
         path = os.pathsep.join([str(clock.folder), FOLDERS]) if clock else FOLDERS
-        command = [*under, sys.executable, *(("-c", _FAST) if clock else ("-m", "lockd")), "cron", *options, crontab]
+        command = [
+            *under,
+            sys.executable,
+            *(("-c", _FAST) if clock else ("-m", "lockd")),
+            "cron",
+            *options,
+            str(crontab),
+        ]
         self._log = log
         self._seen: set[psutil.Process] = set()
         with log.open("ab") as file:

@@ -4,6 +4,7 @@ import os
 import shutil
 import signal
 import subprocess
+from functools import partial
 
 import psutil
 import pytest
@@ -27,7 +28,7 @@ class Hosts:
         self.crontab = self.home / "crontab"
         self.clock = FakeClock(folder / "clock", unix("2024-01-01T03:00"))
         self.environment = os.environ | {"LOCKD_ENDPOINTS": endpoint}
-        self.started = []
+        self.started: list[Scheduler] = []
         self._folder = folder
 
     def write(self, **commands):
@@ -175,6 +176,11 @@ def test_job_of_a_killed_scheduler_keeps_its_lock_and_can_still_write_output(hos
 @slow
 def test_blocked_output_delays_no_job_and_the_dropped_lines_are_reported(hosts, lockd_client):
     hosts.write(loud="yes $(printf 'x\\%.0s' $(seq 1000)) | head -n 20000")
+
+    def has_succeeded(key):
+        record = lockd_client.run_record("loud", key)
+        return record and record.succeeded
+
     read_end, write_end = os.pipe()
     with open(read_end) as output:
         scheduler = hosts.start(stdout=write_end, is_awaited=False)
@@ -182,8 +188,8 @@ def test_blocked_output_delays_no_job_and_the_dropped_lines_are_reported(hosts, 
         next(line for line in output if "connected" in line)
         for key in (KEY, "2024-01-02T04:00"):
             hosts.reach(key)
-            eventually(lambda key=key: getattr(lockd_client.run_record("loud", key), "succeeded", False))
-        seen = []
+            eventually(partial(has_succeeded, key))
+        seen: list[str] = []
         while sum("finished" in line for line in seen) < 2:
             seen += [line for line in [output.readline()] if " | " not in line]
         scheduler.send(signal.SIGTERM)

@@ -1,6 +1,7 @@
 """Tests when the scheduler starts its jobs, and what it says about the times that it misses."""
 
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
@@ -33,7 +34,7 @@ def known(expression, time, *, succeeded=True):
     """Returns the job as the cluster lists it after an attempt at this time."""
     schedule = checked_cron(expression, "UTC")
     period = schedule.period_at(at(time))
-    blank = dict.fromkeys(("token", "began", "ended", "expires_in", "every"), 0) | {"owner": "", "identity": ""}
+    blank: dict[str, Any] = dict.fromkeys(("token", "began", "ended", "expires_in", "every", "owner", "identity"), 0)
     run = RunRecord(
         name="a", key=period.key, succeeded=succeeded, running=False, attempts=1, schedule=schedule.label, **blank
     )

@@ -106,7 +106,8 @@ def run_cron(root: Path) -> None:
         try:
             eventually(have_all_ended, PATIENCE_S, every_s=1.0)
         finally:
-            for each in (cron, *schedulers):
+            cron.terminate()
+            for each in schedulers:
                 each.terminate()
     for each in schedulers:
         sys.stdout.write(each.communicate(timeout=PATIENCE_S)[0])

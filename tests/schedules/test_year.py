@@ -17,7 +17,7 @@ import pytest
 from msgspec.structs import replace
 
 from lockd.cli.cron.crontab import parse
-from lockd.cli.cron.timetable import Timetable
+from lockd.cli.cron.timetable import Due, Timetable
 from lockd.machine import jobs
 from lockd.machine.apply import apply
 from lockd.machine.commands import Batch, Once, Schedule
@@ -173,10 +173,11 @@ def test_lockd_cron_starts_each_job_when_debians_cron_would(zone, day, days):
     first = unix(day) - (0 if WHOLE_YEAR else days // 2 * DAY_S)
     last, expressions = first + days * DAY_S, (*EXPRESSIONS, "*/7 * * * *")
     lines = [f"CRON_TZ={zone}", *(f"# lockd: '{each}'\n{each} true" for each in expressions)]
-    timetable, started = Timetable(catch_up=0), {each: [] for each in expressions}
+    timetable, started = Timetable(catch_up=0), {each: list[tuple[int, datetime]]() for each in expressions}
     list(timetable.replace(parse("\n".join(lines).encode()).jobs, first - 1))
     for moment in range(first, last, 60):
         for due in timetable.advance(moment):
+            assert isinstance(due, Due), due
             started[due.job.name].append((moment, due.time.local))
     assert started == {each: list(starts(each, zone, first, last)) for each in expressions}
     sys.stdout.write(f"{zone}: {sum(map(len, started.values()))} starts in {days} days\n")
