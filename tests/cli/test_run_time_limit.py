@@ -1,9 +1,12 @@
 """Tests `lockd run --time-limit`."""
 
+import os
+import signal
+
 import pytest
 
 from tests.cli.command import run
-from tests.cli.running import ENDLESS, as_root
+from tests.cli.running import ENDLESS, NOBODY, as_root
 from tests.cli.shell import finish
 from tests.support.eventually import eventually, sleep_in_real_time
 
@@ -42,6 +45,22 @@ def test_hung_pipeline_under_su_is_gone_before_the_next_holder_starts(sh, lockd_
     assert first.stdout.readline() == "started\n"
     assert sh.run("lockd run a -- flock --nonblock alive echo alone")[:2] == (0, "alone\n")
     assert finish(first)[:2] == (124, "")
+
+
+@pytest.mark.linux
+@pytest.mark.external
+@as_root
+def test_lock_is_kept_past_the_time_limit_for_work_that_cannot_be_killed(sh, lockd_client):
+    work = f"setpriv --reuid={NOBODY} --clear-groups sh -c 'echo $$; exec sleep 600'"
+    process = sh.start(f"exec setpriv --bounding-set=-kill lockd run a --time-limit 2 -- {work}")
+    pid = int(process.stdout.readline())
+    try:
+        assert "cannot be killed and keeps running. a is held until it exits" in process.stderr.readline()
+        assert lockd_client.is_locked("a")
+    finally:
+        os.kill(pid, signal.SIGKILL)
+    assert finish(process)[0] == 124
+    assert not lockd_client.is_locked("a")
 
 
 def test_time_limit_of_zero_is_refused():

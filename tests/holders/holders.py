@@ -25,7 +25,6 @@ from tests.support.ports import free_port
 
 SHORT_TTL_S = 5
 LONG_TTL_S = 600
-TIME_LIMIT_S = 8
 
 _WRAPPER = 'trap : TERM INT HUP QUIT XCPU; "$@"; exit 0'
 """This script waits for its child whatever signal it gets, and then hides how the child ended."""
@@ -47,7 +46,7 @@ class Setting:
     lasting: int | None
     plant: str | None
     hides_processes: bool
-    limits_time: bool
+    time_limit: int | None
 
 
 class Holder(ABC):
@@ -117,7 +116,7 @@ class PlainRun(Holder):
         runs = []
         for index, lock in enumerate(self.locks):
             ttl = LONG_TTL_S if index == self.setting.lasting else SHORT_TTL_S
-            limit = ["--time-limit", str(TIME_LIMIT_S)] if self.setting.limits_time and index == 0 else []
+            limit = ["--time-limit", str(self.setting.time_limit)] if self.setting.time_limit and index == 0 else []
             runs += [*lockd, "run", lock, "--once", "key", "--ttl", str(ttl), *limit, "--"]
         self._spawn([*runs, *self.command])
 

@@ -26,6 +26,8 @@ from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
 from tests.support.proxy import Proxy
 
 SET_UPS_MAX = 3
+TIME_LIMIT_S = 8
+"""The time limit must outlast the set-up, so each repetition adds this much to it."""
 POLL_S = 0.1
 HIDDEN_S = 2.0
 """Hidden work goes on for this long after its parents have died."""
@@ -52,7 +54,7 @@ def run_cell(cluster: Cluster, cell: Cell, plant: str | None = None) -> Result:
     """Runs a cell. Only a failed set-up is repeated, and only if nothing wrong was observed during it."""
     for set_ups in range(1, SET_UPS_MAX + 1):
         with ExitStack() as stack:
-            result = _Trial(stack, cluster, cell, plant).run()._replace(set_ups=set_ups)
+            result = _Trial(stack, cluster, cell, plant, set_ups).run()._replace(set_ups=set_ups)
         if result.verdict is not Verdict.NOT_SET_UP:
             break
     return result
@@ -61,7 +63,7 @@ def run_cell(cluster: Cluster, cell: Cell, plant: str | None = None) -> Result:
 class _Trial:
     """One attempt at a cell. `stack` ends everything that it starts."""
 
-    def __init__(self, stack: ExitStack, cluster: Cluster, cell: Cell, plant: str | None) -> None:
+    def __init__(self, stack: ExitStack, cluster: Cluster, cell: Cell, plant: str | None, set_ups: int) -> None:
         self._stack, self._cell = stack, cell
         self._action, _, self._target = cell.failure.partition(":")
         self._folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lockd-holder-")))
@@ -90,7 +92,7 @@ class _Trial:
             lasting=kind.lock_roles.index(self._target) if self._target in kind.lock_roles else None,
             plant=plant,
             hides_processes=cell.failure == "hidepid",
-            limits_time=cell.failure == "time-limit",
+            time_limit=TIME_LIMIT_S * set_ups if cell.failure == "time-limit" else None,
         )
         self._holder = kind(setting)
 

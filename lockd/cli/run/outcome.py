@@ -116,7 +116,7 @@ class Facts(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """What `lockd run` does at its end. `notes` are printed at once, and `error` last."""
+    """Says what `lockd run` does at its end. `notes` are printed at once, and `error` last."""
 
     release: Release
     code: int
@@ -176,11 +176,21 @@ def _after_exit(facts: Facts) -> Outcome:
         ]
     elif failure and not facts.stopped_by:
         notes.append(f"warning: {why}. To pass that failure on, `wait` for the process.")
-    if code and (facts.stopped_by or code > BY_SIGNAL) and set(facts.launchers).difference(PARALLEL):
+    if _has_abandoned_work(facts, code):
         notes.append(f"warning: {facts.what} was stopped{_what_goes_on(facts)}, without the lock {facts.names}.")
+        if facts.is_being_broken or facts.has_lock_delay:
+            return Outcome(Release.NEVER, code, tuple(notes))
     if not code and facts.submitter:
         notes += _submission_warning(facts)
     return Outcome(Release.AS_SUCCESS if facts.work and not code else _plain_release(facts), code, tuple(notes))
+
+
+def _has_abandoned_work(facts: Facts, code: int) -> bool:
+    """Returns whether a signal from someone else has ended a launcher, but perhaps not the work that it started."""
+    if code == BY_SIGNAL + signal.SIGKILL:
+        return bool(facts.launchers)
+    was_signalled = bool(code and facts.stopped_by) or code > BY_SIGNAL
+    return was_signalled and not set(facts.launchers).issubset(PARALLEL)
 
 
 def _with_answer(facts: Facts, outcome: Outcome) -> Outcome:
