@@ -62,6 +62,14 @@ def test_other_spelling_or_zone_of_a_schedule_is_skipped_without_a_warning(start
     assert not caplog.text
 
 
+def test_job_that_has_moved_west_warns_if_its_key_was_used_in_the_old_zone(lockd_server, lockd_client, caplog):
+    lockd_server.advance(70 - clock.unix_time() % 60)
+    assert lockd_client.run_once("job", cron="* * * * *", timezone="Etc/GMT-1")(lambda: "ran")() == "ran"
+    lockd_server.advance(3600)
+    assert lockd_client.run_once("job", cron="* * * * *", timezone="UTC")(lambda: "ran")() is None
+    assert "'* * * * * UTC' is skipped, because it has succeeded with the schedule '* * * * * Etc/GMT-1'" in caplog.text
+
+
 @pytest.mark.parametrize(
     ("old", "new"),
     [

@@ -105,6 +105,7 @@ def test_variable_is_taken_literally_apart_from_its_quotes(line, variables):
         ("# lockd: a\n0 4 30 2 * true", "2: the schedule is '0 4 30 2 *', which never matches"),
         ("# lockd: a\n0\u00a04 * * * true now", "2: the schedule is not valid; there is a no-break space"),
         ("# lockd: a\n@daily cat%" + "x" * 4096, "2: the input after % has 4097 bytes; the limit is 4096"),
+        ("\ufeffA=b\0", "1: the line has a NUL character"),
         ("export A=b", "1: expected five time fields and a command, or NAME=VALUE"),
         ('A="b" # c', "1: the value of A must end with its closing quote"),
         ("CRON_TZ=Europe/Lundon", "1: CRON_TZ must be UTC or a name in this host's tzdata"),
@@ -146,6 +147,11 @@ def test_check_warns_of_what_may_not_work_and_still_lists_the_jobs(check, line, 
     code, stdout, stderr = check(f"{line}\n# lockd: a\n@yearly ls -l\n")
     assert (code, stderr[: len(warning) or None]) == (0, warning)
     assert re.fullmatch(r"NAME +SCHEDULE +NEXT +THEN +COMMAND\na +@yearly( +\d{4}-01-01T00:00){2} +ls -l\n", stdout)
+
+
+def test_check_warns_of_a_user_column_whose_user_is_also_a_program(check, tmp_path):
+    (tmp_path / "root").touch(0o755)
+    assert "root is run as a program. If it means the user" in check(f"PATH={tmp_path}\n# lockd: a\n@daily root /x")[2]
 
 
 def test_comments_that_check_suggests_make_an_ordinary_crontab_valid(check):

@@ -10,6 +10,7 @@ from lockd.cli.cron.timetable import Due, Timetable
 from lockd_client import PeriodicJob, RunRecord
 from lockd_client._core.cron import checked_cron
 from tests.cron.schedulers import unix
+from tests.support.time_zones import time_zone
 
 
 def at(time):
@@ -30,13 +31,20 @@ def told(decisions):
     return [f"start {each.time.key}" if isinstance(each, Due) else each.text for each in decisions]
 
 
-def known(expression, time, *, succeeded=True):
+def known(expression, time, *, succeeded=True, running=False):
     """Returns the job as the cluster lists it after an attempt at this time."""
     schedule = checked_cron(expression, "UTC")
     period = schedule.period_at(at(time))
-    blank: dict[str, Any] = dict.fromkeys(("token", "began", "ended", "expires_in", "every", "owner", "identity"), 0)
+    blank: dict[str, Any] = dict.fromkeys(("token", "ended", "expires_in", "every", "owner", "identity"), 0)
     run = RunRecord(
-        name="a", key=period.key, succeeded=succeeded, running=False, attempts=1, schedule=schedule.label, **blank
+        name="a",
+        key=period.key,
+        succeeded=succeeded,
+        running=running,
+        began=at(time),
+        attempts=1,
+        schedule=schedule.label,
+        **blank,
     )
     success = run if succeeded else None
     return PeriodicJob(
@@ -74,6 +82,17 @@ def test_job_goes_on_after_a_clock_that_was_far_ahead_is_corrected():
     assert told(timetable.advance(at("01T04:00"))) == ["start 2024-01-01T04:00"]
 
 
+def test_time_that_a_new_system_zone_moves_into_the_past_is_reported():
+    timetable = Timetable(900)
+    with time_zone("UTC"):
+        list(timetable.replace([replace(job("@daily"), schedule=checked_cron("0 4 * * *", None))], at("05T01:00")))
+        list(timetable.catch_up(["a"], [], at("05T01:00")))
+    with time_zone("EET-2"):
+        assert told(timetable.advance(at("05T03:00"), has_new_zone=True)) == []
+        (said,) = told(timetable.catch_up(timetable.undecided, [known("0 4 * * *", "04T04:00")], at("05T03:00")))
+    assert said.startswith("2024-01-05T04:00 is not made up for, because it is 1h")
+
+
 def test_edited_command_keeps_its_place_and_an_edited_schedule_gets_a_new_one():
     timetable = loaded("0 4 * * *", "01T03:00")
     assert told(timetable.replace([job("0 4 * * *", "new")], at("01T04:00:01"))) == []
@@ -93,7 +112,12 @@ def test_edited_command_keeps_its_place_and_an_edited_schedule_gets_a_new_one():
         ("05T04:10", [known("0 4 * * *", "05T04:00", succeeded=False)], ["start 2024-01-05T04:00"]),
         ("05T04:10", [known("0 4 * * *", "03T04:00")], ["no host ran 2024-01-04T04:00", "start 2024-01-05T04:00"]),
         ("05T04:16", [known("0 4 * * *", "04T04:00")], ["2024-01-05T04:00 is not made up for, because it is 16m"]),
-        ("05T04:10", [known("55 3 * * *", "05T03:55")], ["2024-01-05T04:00 is not made up for, because the job last"]),
+        ("05T04:10", [known("55 3 * * *", "05T03:55")], ["2024-01-05T04:00 is not made up for, because the job has"]),
+        ("05T04:10", [known("5 4 * * *", "05T04:05", succeeded=False, running=True)], ["2024-01-05T04:00 is not"]),
+        ("10T04:02", [known("0 6 1 * *", "01T06:00")], ["start 2024-01-10T04:00"]),
+        ("05T04:10", [known("0 6 * * *", "04T06:00")], ["start 2024-01-05T04:00"]),
+        ("05T09:00", [known("0 4 * * *", "05T04:00", succeeded=False, running=True)], ["start 2024-01-05T04:00"]),
+        ("05T09:00", [known("0 4 * * *", "05T04:00", succeeded=False)], ["2024-01-05T04:00 is not made up for"]),
         ("05T04:10", [known("55 3 * * *", "04T03:55")], ["start 2024-01-05T04:00"]),
         ("05T04:10", [replace(known("0 4 * * *", "04T04:00"), name="ab")], ["2024-01-05T04:00 is not made up for"]),
     ],

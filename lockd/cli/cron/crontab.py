@@ -102,7 +102,9 @@ class _Parser:
         self._lines_by_name: dict[str, int] = {}
 
     def read(self, number: int, line: str) -> None:
-        if comment := _COMMENT.fullmatch(line):
+        if "\0" in line:
+            self._report(number, "the line has a NUL character")
+        elif comment := _COMMENT.fullmatch(line):
             if self._comment:
                 self._report(number, f"line {self._comment[0]} also has a `# lockd:` comment, with no job in between")
             self._comment = number, comment[1]
@@ -203,8 +205,6 @@ def _unsupported(expression: str, command: str, text: str) -> str:
         return "the line has no command. It needs five time fields, or a name such as @daily, and then a command"
     if not expression.startswith("@") and _TIME_FIELD.match(command):
         return "the schedule has more than five fields. Seconds and years are not supported"
-    if "\0" in command + text:
-        return "the command has a NUL character"
     if len(text.encode()) > INPUT_BYTES_MAX:
         return f"the input after % has {len(text.encode())} bytes; the limit is {INPUT_BYTES_MAX}"
     return ""

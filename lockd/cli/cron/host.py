@@ -10,7 +10,7 @@ from pathlib import Path
 
 from lockd.cli.cron.crontab import Crontab, Job, Problem, parse
 
-_USER_AND_COMMAND = re.compile(r"([a-z_][a-z0-9_.-]*)[ \t]+\S")
+_USER_AND_COMMAND = re.compile(r"([a-z_][a-z0-9_.-]*)[ \t]+(\S+)")
 _BUILTINS = re.compile(
     r"alias|case|cd|command|declare|echo|eval|exec|exit|export|false|for|function|if|kill|let|printf|pwd|read|set|shopt"
     r"|source|test|time|trap|true|type|ulimit|umask|unset|until|wait|while"
@@ -66,6 +66,8 @@ def _check_first_word(job: Job, *, is_system_file: bool) -> Iterator[Problem]:
         yield Problem(job.line, f"{word} is a user, but {_USER_COLUMN}")
     elif not is_program:
         yield Problem(job.line, f"{word} is not a program on PATH. If it is a user: {_USER_COLUMN}", is_error=False)
+    elif _is_user(word) and (found[2].startswith("/") or _BUILTINS.fullmatch(found[2]) or shutil.which(found[2])):
+        yield Problem(job.line, f"{word} is run as a program. If it means the user: {_USER_COLUMN}", is_error=False)
 
 
 def _is_user(name: str) -> bool:

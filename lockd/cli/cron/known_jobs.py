@@ -22,7 +22,10 @@ def fetch_jobs(lockd: Lockd, names: list[str]) -> list[PeriodicJob]:
         exits.fail(str(error), exits.IO)
     if done.returncode:
         exits.fail(done.stderr.decode(errors="replace").strip().removeprefix("lockd: "), done.returncode)
-    return [_job_of(each) for each in json.loads(done.stdout)["jobs"]]
+    try:
+        return [_job_of(each) for each in json.loads(done.stdout)["jobs"]]
+    except (ValueError, KeyError) as error:
+        exits.fail(f"`lockd runs jobs` printed something unexpected: {error!r}", exits.SOFTWARE)
 
 
 def _job_of(values: dict[str, Any]) -> PeriodicJob:

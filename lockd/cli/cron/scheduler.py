@@ -95,7 +95,7 @@ class Scheduler:
         self._log.say(f"{due.time.key} is due", due.job.name)
         try:
             self._runs.add(JobRun(due, self._lockd, self._log, lambda run: self._news.put(partial(self._end, run))))
-        except OSError as error:
+        except (OSError, ValueError) as error:  # ValueError: the locale cannot encode the command.
             self._log.say(f"did not run {due.time.key} ({error})", due.job.name)
 
     def _end(self, run: JobRun) -> None:

@@ -8,7 +8,7 @@ from lockd.cli.cron.crontab import Job
 from lockd.cli.output.text import duration
 from lockd_client import PeriodicJob
 from lockd_client._core.cron import Occurrence
-from lockd_client._core.other_schedules import differs, label_in, stands_in
+from lockd_client._core.other_schedules import differs, label_in
 
 ON_TIME_S = 60
 """A run that is at most this late is started even if catching up is turned off."""
@@ -79,6 +79,8 @@ class Timetable:
                 yield from self._take(entry, now)
             if entry.next.moment <= now or has_gone_back or has_new_zone:
                 entry.next = entry.job.schedule.next(int(now))
+            if has_new_zone and entry.job.schedule.uses_system_zone:  # A time may have moved into the past.
+                entry.earlier = entry.job.schedule.latest(int(now))
 
     def catch_up(self, names: Iterable[str], known: Iterable[PeriodicJob], now: float) -> Iterator[Due | Note]:
         """Yields the runs from before these jobs were loaded that must be made up for, given the cluster's jobs."""
@@ -106,19 +108,21 @@ class Timetable:
                 yield Note(job, f"{time.key} is not made up for, because the cluster has never seen this job")
             return
         last, success = known.last_attempt, known.last_success
-        if success and success.key == time.key:
+        if success and (success.key == time.key or (success.key > time.key and not differs(job.schedule, success))):
             return
-        if success and stands_in(job.schedule, success, now):
-            yield Note(job, f"{time.key} is not made up for, because the job last ran as {label_in(success)!r}")
+        # After an edit, the last attempt stands for the nearest time of the new schedule.
+        if differs(job.schedule, last) and last.began > (job.schedule.latest(time.moment - 1).moment + time.moment) / 2:
+            yield Note(job, f"{time.key} is not made up for, because the job has just run as {label_in(last)!r}")
             return
         if known.due_at and known.due_at < time.moment and not differs(job.schedule, last):
             yield Note(job, f"no host ran {_span(job, job.schedule.latest(round(known.due_at)), time)}")
-        if is_recent and entry.started is None:
+        is_running = last.key == time.key and last.running  # This host must stand by, in case that attempt fails.
+        if (is_recent or is_running) and (entry.started is None or entry.started.moment < time.moment):
             entry.started = time
             yield Due(job, time)
-        elif last.key != time.key:
-            age = duration(now - time.moment)
-            yield Note(job, f"{time.key} is not made up for, because it is {age} old, and may have been missed")
+        elif entry.started != time:
+            age, what = duration(now - time.moment), "has not succeeded" if last.key == time.key else "was missed"
+            yield Note(job, f"{time.key} is not made up for, because it is {age} old. It {what}")
 
 
 def _span(job: Job, first: Occurrence, end: Occurrence) -> str:

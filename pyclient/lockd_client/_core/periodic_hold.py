@@ -46,7 +46,10 @@ class PeriodicState(ChangeableLockState):
         except AlreadyDone as done:
             if self._starts_after(period, done.record.began + ZONES_APART_S + AHEAD_MAX_S):
                 self._warn(period, "was run more than a day before its start, by a host whose clock may be wrong")
-            if other_schedules.differs(self._schedule, done.record):
+            # After a move to a zone further west, the keys of the next hours belong to runs that are long over.
+            is_early = done.record.began < self._schedule.start_at(began) - PUNCTUAL_S
+            has_moved = is_early and other_schedules.has_other_zone(self._schedule, done.record)
+            if has_moved or other_schedules.differs(self._schedule, done.record):
                 self._warn_of_shared_name(period, done.record)
             raise
         except LockTimeout as error:
