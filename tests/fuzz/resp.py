@@ -14,6 +14,7 @@ from typing import Any
 
 from lockd.redis_port.scripts import DIGESTS
 from tests.fuzz.watching import Findings
+from tests.redis_port.lock_scripts import SCRIPTS, changed
 
 HOST = "127.0.0.1"
 PARALLEL = 4
@@ -45,7 +46,9 @@ FORMS = (
     *("HELLO 3 AUTH value value", "AUTH value", "SELECT number", "PING value", "INFO value", "ROLE", "CLIENT LIST"),
     *("CLIENT SETNAME key", "CLIENT GETNAME", "CLIENT SETINFO LIB-NAME value", "word", "word word key"),
     *("SENTINEL GET-MASTER-ADDR-BY-NAME key", "SENTINEL SENTINELS key", "SENTINEL REPLICAS key"),
-    *("SENTINEL MASTERS", "SENTINEL MASTER key", "PEXPIRE key number"),
+    *("SENTINEL MASTERS", "SENTINEL MASTER key", "PEXPIRE key number", "EXPIRE key number", "SCAN number MATCH key"),
+    *("EVAL script 1 key value number", "EVAL script number key value 2000", "SCRIPT LOAD script", "SCAN 0"),
+    *("EVAL script 1 key 1 2000", "EVAL script 2 key value value number"),
     *("EVALSHA digest 1 key 1", "EVALSHA digest 1 key 1 5000", "EVALSHA digest 1 key 1 number 0"),
 )
 """The commands to send. A word in lower case is replaced by a random one of that kind."""
@@ -55,9 +58,19 @@ KINDS: dict[str, Sequence[bytes]] = {
     "value": VALUES,
     "number": NUMBERS,
     "word": WORDS,
+    "script": (
+        *(script.encode() for script in SCRIPTS),
+        *(b"return " + part * 3_000 for part in (b"(", b"not ", b"1 or ", b"--[=[", b"--[[]]", b"]=", b"'", b"9")),
+        *(b"if 1 then " * 90, b"if nil then " + b"elseif nil then " * 95 + b"end", b"return 1" + b" and 1" * 145),
+    ),
     "digest": (b"0" * 40, *(digest.encode() for digest in DIGESTS)),
 }
-MODES = (*5 * [b""], b"*1\r\n$5\r\nMULTI\r\n", b"*3\r\n$9\r\nSUBSCRIBE\r\n$2\r\n+a\r\n$2\r\n+b\r\n")
+MODES = (
+    *5 * [b""],
+    b"*1\r\n$5\r\nMULTI\r\n",
+    b"*2\r\n$10\r\nPSUBSCRIBE\r\n$1\r\n*\r\n",
+    b"*3\r\n$9\r\nSUBSCRIBE\r\n$2\r\n+a\r\n$2\r\n+b\r\n",
+)
 """These openings change the replies to later commands, so they are sent only where replies are not counted."""
 
 FRAGMENTS = (
@@ -92,7 +105,13 @@ def _command(generator: random.Random) -> bytes:
     if generator.random() < 0.2:
         place = generator.randint(1, len(form))
         form[place : place + generator.randrange(3)] = generator.choices([*KINDS], k=generator.randrange(3))
-    return encode([generator.choice(KINDS[word]) if word in KINDS else word.encode() for word in form])
+    return encode([_word(word, generator) for word in form])
+
+
+def _word(word: str, generator: random.Random) -> bytes:
+    if word == "script" and generator.random() < 0.7:
+        return changed(generator.choice(SCRIPTS), generator)
+    return generator.choice(KINDS[word]) if word in KINDS else word.encode()
 
 
 def _damaged(data: bytes, generator: random.Random) -> bytes:

@@ -29,7 +29,7 @@ from typing import Any
 
 from tests.fuzz import connections, disk, peers, resp, rpc
 from tests.fuzz.watching import GROWTH_MAX, Findings, Memory, Sentinel, Target, check_end
-from tests.redis_clients.nodes import UNCHECKED_WRITES, running_with_redis
+from tests.redis_clients.nodes import running_with_redis
 from tests.support.cluster import Cluster, running
 
 LIMITS = {"records_per_caller_max": 10_000_000, "sessions_per_caller_max": 1_000_000}
@@ -77,8 +77,8 @@ def _target(cluster: Cluster, token: str) -> Target:
 
 
 def run_redis(findings: Findings, seconds: float, folder: Path, steps: list[dict[str, object]] | None = None) -> str:
-    """Fuzzes the Redis port, with every optional command allowed."""
-    settings = {"limits": LIMITS, "compact_entries": 2_000, **UNCHECKED_WRITES}
+    """Fuzzes the Redis port, including its recognition of scripts."""
+    settings = {"limits": LIMITS, "compact_entries": 2_000}
     with running_with_redis(folder, 1, settings=settings) as cluster:
         sentinel = Sentinel(Target(cluster.nodes[1].endpoint), findings)
         memory = Memory(cluster.nodes[1].pid)

@@ -6,13 +6,13 @@ import pytest
 
 from tests.adapters.peers import Peer, redis_server
 from tests.redis_clients.libraries import Missing
-from tests.redis_clients.nodes import UNCHECKED_WRITES, RedisCluster, running_with_redis
+from tests.redis_clients.nodes import RedisCluster, running_with_redis
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisCluster]:
-    """Starts a cluster of one node, which allows Laravel's forced release."""
-    with running_with_redis(tmp_path_factory.mktemp("node"), 1, settings=UNCHECKED_WRITES) as cluster:
+    """Starts a cluster of one node with the default settings."""
+    with running_with_redis(tmp_path_factory.mktemp("node"), 1) as cluster:
         yield cluster
 
 

@@ -3,6 +3,9 @@
 The Redis clients find their node through Sentinel. Each is a process that this one controls and times. It counts as a
 holder from the moment that it reports the lock until it is told to release it, or until its TTL has passed since it was
 told to acquire or extend it. A command of `lockd run` counts as a holder for as long as it is seen to run.
+
+A client that releases with DEL is safe only while its work ends within its TTL, so it keeps to that. The others are
+sometimes late on purpose.
 """
 
 import contextlib
@@ -18,7 +21,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from tests.redis_clients.libraries import LIBRARIES, PREFIX
+from tests.redis_clients.libraries import LIBRARIES, PREFIX, Library
 from tests.redis_clients.nodes import RedisCluster, running_with_redis
 from tests.redis_clients.observer import Hold, overlaps
 from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
@@ -26,15 +29,18 @@ from tests.support.json_process import JsonProcess
 
 KINDS = (
     "redis-py newest",
+    "SET NX with DEL",
     "redlock 5",
     "redis-semaphore",
     "redis-py 5.2.1 asyncio",
     "redlock 4.2",
+    "SET NX with DEL",
     "redis-py 3.5.3",
     "redis-py newest asyncio",
     "redis-py 5.2.1",
 )
 TTLS_MS = (500, 2_000, 3_000)
+UNCHECKED_TTL_MS = 10_000
 POLL_S = 0.1
 
 WORK = """
@@ -64,9 +70,9 @@ class Contender:
 
 
 class RedisClient(Contender):
-    def __init__(self, driver: JsonProcess, names_max: int, *common: Any) -> None:
+    def __init__(self, driver: JsonProcess, library: Library, *common: Any) -> None:
         super().__init__(*common)
-        self._driver, self._names_max = driver, names_max
+        self._driver, self._library = driver, library
 
     def _call(self, do: str, **arguments: object) -> bool:
         answer = self._driver.call(do, client=0, **arguments)
@@ -76,15 +82,24 @@ class RedisClient(Contender):
 
     def _take_turn(self) -> None:
         """Uses one lock object several times, because some libraries then send the same value again."""
-        names = self._random.sample(self._names, self._random.randint(1, min(2, self._names_max)))
-        ttl = self._random.choice(TTLS_MS)
+        names = self._random.sample(self._names, self._random.randint(1, min(2, self._library.names_max)))
+        ttl = self._random.choice(TTLS_MS) if self._library.checks_value else UNCHECKED_TTL_MS
         self._call("new", names=names, ttl=ttl, db=0)
         for _ in range(5):
             asked = time.monotonic()
             if self._call("acquire"):
                 self.asked_for_last_grant = asked
-                self._hold(names, asked + ttl / 1000)
+                hold = self._hold if self._library.checks_value else self._hold_unchecked
+                hold(names, asked + ttl / 1000)
             self._stopping.wait(POLL_S * self._random.uniform(0.5, 1.5))
+
+    def _hold_unchecked(self, names: Sequence[str], until: float) -> None:
+        """Sends its DEL only if that is answered or given up before the lock can expire."""
+        start = time.monotonic()
+        self._stopping.wait(self._random.uniform(0, 0.05))
+        self.holds += [Hold(name, self.title, start, min(until, time.monotonic())) for name in names]
+        if until - time.monotonic() > UNCHECKED_TTL_MS / 2000:
+            self._call("release")
 
     def _hold(self, names: Sequence[str], until: float) -> None:
         start = time.monotonic()
@@ -139,7 +154,7 @@ def trial(folder: Path, seed: int, *, clients: int, loops: int, locks: int, faul
         for number, kind in zip(range(clients), itertools.cycle(KINDS)):
             driver = stack.enter_context(LIBRARIES[kind].start(*ports, sentinel=True))
             common = (f"{kind} #{number}", names, seed, stopping)
-            contenders.append(RedisClient(driver, LIBRARIES[kind].names_max, *common))
+            contenders.append(RedisClient(driver, LIBRARIES[kind], *common))
         for number, environment in enumerate(cluster.client_environments(loops)):
             contenders.append(RunLoop(environment, f"lockd run #{number}", names, seed, stopping))
         threads = stack.enter_context(ThreadPoolExecutor(len(contenders)))
@@ -159,8 +174,10 @@ def trial(folder: Path, seed: int, *, clients: int, loops: int, locks: int, faul
     holds = [hold for contender in contenders for hold in contender.holds]
     assert overlaps(holds) == [], f"two holders: {overlaps(holds)[:5]}"
     by_run = sum(len(contender.holds) for contender in contenders if isinstance(contender, RunLoop))
+    with_del = sum(len(contender.holds) for contender in contenders if "DEL" in contender.title)
     errors = sum((contender.errors for contender in contenders), Counter[str]())
-    return f"{len(holds)} holds, {by_run} of them by lockd run, {faults} faults, no overlap; errors: {dict(errors)}"
+    kinds = f"{by_run} of them by lockd run and {with_del} released with DEL"
+    return f"{len(holds)} holds, {kinds}, {faults} faults, no overlap; errors: {dict(errors)}"
 
 
 def _wait_for_everyone(contenders: Sequence[Contender], running: Sequence[Future[None]]) -> None:

@@ -14,9 +14,26 @@ SENTINEL_TIMEOUT_S = 0.5
 TIMEOUT_S = 1.0
 
 
+class UncheckedLock:
+    """The lock that most programs write for themselves. Its value is always 1."""
+
+    def __init__(self, connection: Any, name: str, ttl_ms: int | None) -> None:
+        self._connection, self._name, self._ttl_ms = connection, name, ttl_ms
+
+    def acquire(self, **_: object) -> bool:
+        return bool(self._connection.set(self._name, "1", nx=True, px=self._ttl_ms))
+
+    def release(self) -> bool:
+        return bool(self._connection.delete(self._name))
+
+    def extend(self, seconds: float, **_: object) -> bool:
+        return bool(self._connection.pexpire(self._name, round(1000 * seconds)))
+
+
 class Driver:
     def __init__(self, variant: str, discovery: str, *ports: str) -> None:
         self._package = "redis.asyncio" if variant == "asyncio" else "redis"
+        self._is_unchecked = variant == "unchecked"
         self._discovery, self._addresses = discovery, [(HOST, int(port)) for port in ports]
         self._connections: dict[tuple[int, int], Any] = {}
         self._locks: dict[int, Any] = {}
@@ -43,7 +60,11 @@ class Driver:
     def new(self, client: int, names: list[str], ttl: int | None, db: int) -> None:
         if (client, db) not in self._connections:
             self._connections[client, db] = self._connect(db)
-        self._locks[client] = self._connections[client, db].lock(names[0], timeout=ttl and ttl / 1000)
+        connection = self._connections[client, db]
+        if self._is_unchecked:
+            self._locks[client] = UncheckedLock(connection, names[0], ttl)
+        else:
+            self._locks[client] = connection.lock(names[0], timeout=ttl and ttl / 1000)
 
     def acquire(self, client: int) -> Any:
         return self._locks[client].acquire(blocking=False)

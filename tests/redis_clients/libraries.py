@@ -26,7 +26,7 @@ from tests.support.json_process import ROOT, JsonProcess
 
 HERE = Path(__file__).parent
 NODE = HERE / "node"
-OLD_REDIS_PY = ROOT / "build" / "redis-py"
+INSTALLED = ROOT / "build" / "redis-clients"
 LARAVEL = Path("/usr/share/php/Illuminate")
 
 
@@ -38,8 +38,8 @@ def _install(target: Path, command: Callable[[Path], Sequence[str | Path]], inne
     """Runs an installer in a new folder, and moves its `inner` folder to `target`. Parallel tests never see a part."""
     if target.exists():
         return
-    OLD_REDIS_PY.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=OLD_REDIS_PY.parent) as folder:
+    INSTALLED.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=INSTALLED) as folder:
         done = subprocess.run(command(Path(folder)), cwd=folder, capture_output=True, text=True)
         assert done.returncode == 0, done.stdout + done.stderr
         try:
@@ -49,13 +49,19 @@ def _install(target: Path, command: Callable[[Path], Sequence[str | Path]], inne
                 raise
 
 
+def python(*requirements: str) -> list[str]:
+    """Returns the command for a Python that has these packages ahead of those of the environment."""
+    if not requirements:
+        return [sys.executable]
+    target = INSTALLED / "+".join(requirements)
+    options = "--quiet", "--no-deps", "--use-pep517", "--target", "site"
+    _install(target, lambda _: [sys.executable, "-m", "pip", "install", *options, *requirements], "site")
+    return ["env", f"PYTHONPATH={target}{os.pathsep}{ROOT}", sys.executable]
+
+
 def redis_py(version: str = "") -> list[str]:
     """Returns the command for a Python with this version of redis-py, by default that of the environment."""
-    if not version:
-        return [sys.executable]
-    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", "site", f"redis=={version}"]
-    _install(OLD_REDIS_PY / version, lambda _: pip, "site")
-    return ["env", f"PYTHONPATH={OLD_REDIS_PY / version}{os.pathsep}{ROOT}", sys.executable]
+    return python(f"redis=={version}") if version else python()
 
 
 def node() -> list[str]:
@@ -73,9 +79,17 @@ def node() -> list[str]:
 
 
 def php() -> list[str]:
-    if not (shutil.which("php") and all((LARAVEL / part).exists() for part in ("Cache", "Config", "Redis"))):
+    if not (
+        shutil.which("php") and all((LARAVEL / part).exists() for part in ("Cache", "Config", "Foundation", "Redis"))
+    ):
         raise Missing("PHP with the Debian packages of Laravel that .ci/run lists")
     return ["php"]
+
+
+def ruby() -> list[str]:
+    if not shutil.which("ruby") or subprocess.run(["ruby", "-rredis", "-e", ""], capture_output=True).returncode:
+        raise Missing("Debian's ruby-redis")
+    return ["ruby"]
 
 
 @dataclass(frozen=True)
@@ -88,6 +102,8 @@ class Library:
     calls: tuple[str, ...]
     names_max: int = 1
     needs_ttl: bool = False
+    checks_value: bool = True
+    """False if a holder that is late ends its successor's lock, in Redis as in lockd."""
 
     def start(self, *ports: int, sentinel: bool = False) -> JsonProcess:
         arguments = [self.variant, "sentinel" if sentinel else "direct", *map(str, ports)]
@@ -107,6 +123,9 @@ LIBRARIES = {
     "redis-py 5.2.1 asyncio": _redis_py("5.2.1", "asyncio"),
     "redis-py newest": _redis_py("", "blocking"),
     "redis-py newest asyncio": _redis_py("", "asyncio"),
+    "SET NX with DEL": Library(
+        redis_py, HERE / "driver.py", "unchecked", ("extend",), needs_ttl=True, checks_value=False
+    ),
     "redlock 4.2": Library(node, NODE / "driver.js", "redlock4", ("extend",), names_max=3, needs_ttl=True),
     "redlock 5": Library(node, NODE / "driver.js", "redlock5", ("extend",), names_max=3, needs_ttl=True),
     "redis-semaphore": Library(node, NODE / "driver.js", "semaphore", ("extend",), needs_ttl=True),

@@ -1,7 +1,9 @@
-"""Checks the Redis port with unchanged lock libraries, at full size. It takes about ten minutes.
+"""Checks the Redis port with unchanged libraries and applications, at full size. It takes about fifteen minutes.
 
-The parts are sequences (random calls, compared with a real Redis), contention (20 Redis clients and five `lockd run`
-loops while leaders fail), pollers (200 of them on a held lock) and connections (2,000 to one node).
+The parts are sequences (random calls of libraries), applications (frameworks with their workers) and scripts (seeded
+changes to lock scripts), which are all compared with a real Redis; failover (each client against each fault of its
+node), contention (20 Redis clients and five `lockd run` loops while leaders fail), pollers (200 of them on a held lock)
+and connections (2,000 to one node).
 """
 
 import argparse
@@ -13,17 +15,22 @@ from pathlib import Path
 
 from tests.adapters.peers import redis_server
 from tests.redis_clients import crowds
+from tests.redis_clients.applications import APPLICATIONS, compare
 from tests.redis_clients.contention import trial
+from tests.redis_clients.failover import CLIENTS, FAULTS, recoveries
 from tests.redis_clients.libraries import LIBRARIES
-from tests.redis_clients.nodes import UNCHECKED_WRITES, running_with_redis
+from tests.redis_clients.nodes import running_with_redis
+from tests.redis_clients.scripts import compare_changed
 from tests.redis_clients.sequences import Comparison
 
 SEQUENCES, STEPS = 5, 200
+CHANGED_SCRIPTS = 50_000
+RECOVERY_S = 10
 
 
 def sequences(folder: Path, seed: int) -> Iterator[str]:
     """Sends the calls to a follower. The short tests use a single node."""
-    with running_with_redis(folder, settings=UNCHECKED_WRITES) as cluster, redis_server() as real:
+    with running_with_redis(folder) as cluster, redis_server() as real:
         port = cluster.redis_ports[cluster.others(cluster.wait_for_leader())[0]]
         for name, library in LIBRARIES.items():
             with cluster.client() as client, Comparison(library, real.port, port, client) as comparison:
@@ -31,6 +38,28 @@ def sequences(folder: Path, seed: int) -> Iterator[str]:
                     comparison.run(seed * SEQUENCES + number, STEPS, with_expiry=number == 0)
             assert comparison.never_succeeded() == set()
             yield f"{name}: the same answers to {comparison.answers.total()} calls"
+
+
+def applications(folder: Path, _seed: int) -> Iterator[str]:
+    with running_with_redis(folder) as cluster, redis_server() as real:
+        port = cluster.redis_ports[cluster.others(cluster.wait_for_leader())[0]]
+        for name, application in APPLICATIONS.items():
+            yield f"{name}: {compare(application, real.port, port)}"
+        assert [line for node in cluster.nodes.values() for line in node.log_events("Redis command refused")] == []
+
+
+def scripts(folder: Path, seed: int) -> Iterator[str]:
+    with running_with_redis(folder, 1) as cluster, redis_server() as real:
+        yield compare_changed(real.port, cluster.redis_ports[1], seed, CHANGED_SCRIPTS)
+
+
+def failover(folder: Path, _seed: int) -> Iterator[str]:
+    slow = []
+    for fault, name, old_s, new_s in recoveries(folder, CLIENTS, FAULTS):
+        yield f"{name}, node {fault}: {old_s:.1f} s for an old process, {new_s:.1f} s for a new one"
+        if max(old_s, new_s) > RECOVERY_S:
+            slow.append((name, fault))
+    assert slow == [], f"these took more than {RECOVERY_S} s: {slow}"
 
 
 def contention(folder: Path, seed: int) -> Iterator[str]:
@@ -50,7 +79,7 @@ def connections(folder: Path, _seed: int) -> Iterator[str]:
 
 
 PARTS: dict[str, Callable[[Path, int], Iterator[str]]] = {
-    part.__name__: part for part in (sequences, contention, pollers, connections)
+    part.__name__: part for part in (sequences, applications, scripts, failover, contention, pollers, connections)
 }
 
 

@@ -17,8 +17,9 @@ pytestmark = pytest.mark.external
 EXAMPLES = {
     f"{language}-{number}": (language, code)
     for language in ("python", "js", "php")
-    for number, code in enumerate(blocks("redis.md", "", language), 1)
+    for number, code in enumerate(blocks("redis.md", "Libraries and frameworks", language), 1)
 }
+"""failover.py runs the examples for failover."""
 
 
 def command(language: str, code: str) -> list[str]:
@@ -46,6 +47,6 @@ def test_example_does_its_work_and_leaves_no_lock(cluster, example):
     code = re.sub(r"\bdb\d\b", HOST, code).replace("6380", str(cluster.redis_ports[1]))
     done = subprocess.run(command(language, code), cwd=NODE, capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert done.stdout.strip() in ("writing the report", "sending the report", "PONG")
+    assert done.stdout.strip() in ("writing the report", "sending the report")
     with cluster.client() as client:
         assert list(client.list()) == []
