@@ -260,7 +260,7 @@ class Locks:
         def build(call: c.CallId, request: c.Request) -> c.Command:
             if kept:
                 return c.Convert(call=call, request=request, token=token, wants=kept)
-            return c.Release(call=call, request=request, token=token)
+            return c.Release(call=call, request=request, token=token, unless_stopping=True)
 
         outcome = await self._proposer.commit_request(build, target.caller)
         return not isinstance(outcome, o.NotHeld)

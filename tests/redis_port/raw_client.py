@@ -8,7 +8,7 @@ from typing import Any
 from lockd.config import RedisSettings
 from lockd.redis_port.listener import RedisListener
 from lockd.redis_port.scripts import DIGESTS
-from tests.support.eventually import TIMEOUT_S
+from tests.support.eventually import TIMEOUT_S, async_eventually
 from tests.support.node import HOST, Node, running
 
 DIGEST_OF: dict[str, str] = {operation: digest for digest, operation in DIGESTS.items()}
@@ -81,5 +81,7 @@ async def connected(port: int, password: str = "", **options: Any) -> AsyncItera
 @asynccontextmanager
 async def serving(redis: RedisSettings | None = None, **options: Any) -> AsyncIterator[tuple[Node, RawClient]]:
     """Runs a node with a Redis port in the test's event loop, and yields it with a connected client."""
-    async with running(redis=redis or RedisSettings(), **options) as node, connected(node.daemon.redis_port) as client:
-        yield node, client
+    async with running(redis=redis or RedisSettings(), **options) as node:
+        await async_eventually(lambda: node.daemon.redis_port)  # A node without a leader may not have opened it yet.
+        async with connected(node.daemon.redis_port) as client:
+            yield node, client

@@ -273,6 +273,22 @@ async def test_expire_gives_the_lock_of_a_setnx_its_ttl_even_if_it_is_delayed(mo
         assert [await redis.read(), await redis("TTL", "k")] == [1, 30]
 
 
+async def test_release_that_a_break_overtakes_leaves_the_lock_held(monkeypatch):
+    async with stopped_clock() as (lockd, redis):
+        await redis("SET", "k", "v", "NX", "EX", 60)
+        held = HeldCommands(monkeypatch, lockd, c.Release)
+        redis.send(*script("release", "k", "v"))
+        await held.wait()
+        token = lockd.holders("k")[0].token
+        breaking = asyncio.create_task(lockd.async_client().break_hold(token, reason="it hangs", stop_within=5))
+        await async_eventually(lambda: lockd.holders("k")[0].stopping)
+        held.deliver()
+        assert [await redis.read(), await redis("SETNX", "k", "w")] == [0, 0]
+        await lockd.advance_async(6)
+        assert await breaking
+        assert await redis("SETNX", "k", "w") == 1
+
+
 async def test_delayed_del_does_not_end_the_next_holders_lock(monkeypatch):
     async with stopped_clock() as (lockd, redis), connected(lockd.redis_port) as other:
         await redis("SET", "k", "old", "NX", "EX", 3)
