@@ -95,11 +95,10 @@ class RedisListener:
         if commands.availability.check():
             for connection in self.connections:
                 connection.abort()
-        elif commands.availability.is_serving():
-            for node in commands.sentinel.newly_failed():
-                for connection in self.connections:
-                    if connection.session.subscriptions:
-                        connection.push(commands.sentinel.failover_events(connection.session, node))
+        for node in commands.sentinel.check(is_serving=commands.availability.is_serving()):
+            for connection in self.connections:
+                if connection.session.subscriptions:
+                    connection.push(commands.sentinel.failover_events(connection.session, node))
 
     def check(self) -> None:
         """Counts one second for each connection, and closes those that have stalled or whose token was revoked."""

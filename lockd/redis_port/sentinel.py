@@ -1,5 +1,6 @@
 """Answers Sentinel's discovery commands. Every node accepts writes, so each names itself as the master."""
 
+from collections import Counter
 from collections.abc import Callable, Sequence, Set
 
 from lockd.config import NodeAddress, RedisSettings
@@ -7,6 +8,9 @@ from lockd.redis_port import subscriptions
 from lockd.redis_port.errors import shown, unsupported
 from lockd.redis_port.resp import Pushes, Reply
 from lockd.redis_port.session import Session
+
+FAILED_CHECKS = 20
+"""A peer has failed once it has not been serving at this many checks in a row. That bridges an election."""
 
 _ANY_HOST = ("0.0.0.0", "::")  # noqa: S104  # compared, not bound
 
@@ -23,7 +27,7 @@ class Sentinel:
     ) -> None:
         """`serving_peers` returns the IDs of the other nodes that seem able to serve locks."""
         self._me, self._settings, self._nodes, self._serving_peers = me, settings, nodes, serving_peers
-        self._serving: dict[int, NodeAddress] = {}
+        self._failed_checks: Counter[int] = Counter()
 
     def sentinel(self, session: Session, arguments: list[bytes]) -> Reply:
         match [arguments[0].upper(), *arguments[1:]]:
@@ -42,11 +46,16 @@ class Sentinel:
                 return []
         raise unsupported(f"this form of SENTINEL {shown(arguments[0])}")
 
-    def newly_failed(self) -> list[NodeAddress]:
-        """Returns the other nodes that have stopped serving since the last call."""
-        before, serving = self._serving, self._serving_peers()
-        self._serving = {node.id: node for node in self._others() if node.id in serving}
-        return [node for id, node in before.items() if id not in serving]
+    def check(self, *, is_serving: bool) -> list[NodeAddress]:
+        """Returns the other nodes that have just failed. Call this every availability.CHECK_S.
+
+        The count starts again while this node has no leader itself, because any peer may have been serving meanwhile.
+        """
+        others, serving = self._others(), self._serving_peers()
+        for node in others:
+            has_failed = is_serving and node.id not in serving
+            self._failed_checks[node.id] = self._failed_checks[node.id] + 1 if has_failed else 0
+        return [node for node in others if self._failed_checks[node.id] == FAILED_CHECKS]
 
     def failover_events(self, session: Session, failed: NodeAddress) -> Pushes:
         """Returns the messages that tell a subscriber to move from a failed node to this one.

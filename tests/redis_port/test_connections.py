@@ -260,7 +260,7 @@ async def test_node_that_loses_its_leader_closes_its_connections_and_serves_agai
             assert await redis("PING") == "+PONG"
 
 
-async def test_subscribers_are_told_to_move_here_when_another_node_fails(monkeypatch):
+async def test_subscribers_are_told_to_move_here_when_another_node_fails_even_before_it_has_reported(monkeypatch):
     async with serving() as (node, named), connected(node.daemon.redis_port) as any_name:
         await named("SENTINEL", "get-master-addr-by-name", "shop")
         await named("SUBSCRIBE", "+switch-master")
@@ -268,9 +268,7 @@ async def test_subscribers_are_told_to_move_here_when_another_node_fails(monkeyp
         assert await any_name("PSUBSCRIBE", "[-+]sdown") == [b"psubscribe", b"[-+]sdown", 1]
         commands = listener_of(node).commands
         commands.nodes = [*commands.nodes, replace(commands.nodes[0], id=2, host="db2", redis_port=6380)]
-        monkeypatch.setattr(commands.sentinel, "_serving_peers", lambda: {2})
-        assert commands.sentinel.newly_failed() == []
-        monkeypatch.setattr(commands.sentinel, "_serving_peers", set)
+        monkeypatch.setattr(availability, "CHECK_S", 0.001)
         switch = b"shop db2 6380 127.0.0.1 %d" % node.daemon.redis_port
         assert await named.read() == [b"message", b"+switch-master", switch]
         assert await any_name.read() == [b"pmessage", b"[-+]sdown", b"+sdown", b"master mymaster db2 6380"]

@@ -21,8 +21,8 @@ from lockd_client.proto import lockd_pb2 as pb
 SILENT_AFTER_S = 10.0
 """A peer whose latest status is older than this counts as unreachable, even if its connection is still open."""
 
-SERVING_FOR_S = 3.0
-"""A peer counts as serving for this long after a status in which it had a leader. That bridges an election."""
+SERVING_FOR_S = 1.5
+"""A peer counts as serving for this long after a status in which it had a leader."""
 
 CLOCK_SAMPLES = 5
 CLOCK_UNCERTAINTY_S = 0.5
@@ -60,13 +60,14 @@ class DiagnosisService:
             self._reports.pop(peer, None)
             return
         report = self._reports.setdefault(peer, _PeerReport())
+        has_returned = time.monotonic() - report.received_at > SERVING_FOR_S  # It may serve before its next status.
         report.status, report.received_at = status, time.monotonic()
         report.ahead_s.append(status.unix_ms / 1000 - time.time())
-        if status.leader_id:
+        if status.leader_id or has_returned:
             report.had_leader_at = report.received_at
 
     def serving_peers(self) -> set[int]:
-        """Returns the IDs of the peers that have recently reported that they have a leader."""
+        """Returns the IDs of the peers that have recently reported a leader, or have just come back."""
         since = time.monotonic() - SERVING_FOR_S
         return {peer for peer, report in self._reports.items() if report.had_leader_at > since}
 
