@@ -67,7 +67,7 @@ class Slurm:
         """Returns the output of a command, which must succeed."""
         variables = self.environment | dict(environment or {})
         done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=PATIENCE_S)
-        assert done.returncode == 0, f"{' '.join(command)} failed: {done.stderr}"
+        assert done.returncode == 0, f"{' '.join(command)} exited with {done.returncode}: {done.stderr}"
         return done.stdout.strip()
 
     def job(self, job: str) -> dict[str, str]:
