@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 import yaml
 
+from lockd.config import RedisSettings
 from tests.conventions.sources import ROOT
 from tests.support.node import running_with_http
 
@@ -40,7 +41,7 @@ def told() -> str:
     """Provides the metrics that a node exports after one HTTP call."""
 
     async def go() -> str:
-        async with running_with_http() as (_, http):
+        async with running_with_http(redis=RedisSettings()) as (_, http):
             await http.post("/v1/lock", json={"name": "a", "ttlMs": 1})
             await http.post("/v1/lock", json={"name": "a"})
             answer = await http.get("/metrics")
