@@ -2,6 +2,7 @@
 
 from itertools import product
 from signal import SIGTERM
+from typing import Any
 
 import pytest
 
@@ -82,8 +83,9 @@ def test_facts_decide_the_release_the_exit_code_and_the_message(facts, release, 
 
 
 def test_no_combination_of_facts_gives_a_false_success_or_confirms_a_doubtful_stop():
-    endings = [{}, EXPIRING, EXPIRED, BROKEN, LIMIT, {"lost_helper": "witness"}, {"lost_helper": "watchdog"}]
-    options = [ONCE, TRUST, CLOSE, MINIMUM, STOPPED, SRUN, {"has_survivors": True}, {"code": 3}]
+    helpers = [{"lost_helper": name} for name in ("witness", "watchdog")]
+    endings: list[Any] = [{}, EXPIRING, EXPIRED, BROKEN, LIMIT, *helpers]
+    options: list[Any] = [ONCE, TRUST, CLOSE, MINIMUM, STOPPED, SRUN, {"has_survivors": True}, {"code": 3}]
     for ending, *chosen in product(endings, *(({}, option) for option in options)):
         facts = PLAIN._replace(**{key: value for each in (ending, *chosen) for key, value in each.items()})
         planned = decide(facts._replace(answer=Answer.OK))
