@@ -17,6 +17,7 @@ from tests.support.cluster import running
 BLOCK = re.compile(r"^```console\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 CHANGING = {
     r"\d\d:\d\d UTC": "TIME",
+    r"\d\d:\d\d:\d\d(?=: )": "TIME",
     r"\b\d+m\d\ds\b|\b\d+(\.\d)?s\b": "SPAN",
     r"127\.0\.0\.1:\d+": "NODE",
     r"cluster [0-9a-f]{16}": "cluster ID",
