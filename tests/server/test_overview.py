@@ -3,6 +3,7 @@
 import hashlib
 
 import pytest
+from msgspec.structs import replace
 
 from lockd.config import Auth, DeclaredToken
 from lockd.server.services import overview
@@ -66,6 +67,20 @@ async def test_sessions_are_listed_in_pages_with_their_hold_counts() -> None:
         assert [(each.session_id, each.holds) for each in first.sessions] == [(ids[0], 0), (ids[1], 1)]
         second = await node.call("ListSessions", after=first.next)
         assert ([each.session_id for each in second.sessions], second.next) == ([ids[2]], 0)
+
+
+async def test_lapsed_session_and_its_locks_are_not_shown(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("lockd.machine.apply.expire_due", lambda *_: None)  # It stands for a backlog of expiries.
+    async with running() as node:
+        lapsed, alive = [(await node.call("OpenSession", ttl_ms=WAIT_MS)).session_id for _ in range(2)]
+        token = (await node.call("Lock", name="lapsed", session_id=lapsed)).token
+        await node.call("Lock", name="alive", session_id=alive)
+        state = node.replica.state
+        state.put_lease(replace(state.leases[lapsed], ending=True))
+        assert [each.session_id for each in (await node.call("ListSessions")).sessions] == [alive]
+        assert [row.name for row in (await node.call("Search")).rows] == ["alive"]
+        assert not (await node.call("CheckToken", name="lapsed", token=token)).is_current
+        assert token in state.holds
 
 
 async def test_restricted_caller_sees_only_its_own_sessions_and_prefixes() -> None:

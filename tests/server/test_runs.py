@@ -120,6 +120,7 @@ BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
     ("Lock", DAILY | {"allowance_ms": 2**64 - 1}, "allowance_ms is 18446744073709551615; the limit is"),
     ("Lock", DAILY | {"keep_ms": 9}, "keep_ms is 9; it must be at least due_in_ms"),
     ("Unlock", {"token": 1, "unused": True, "succeeded": True}, "unused cannot be combined with succeeded"),
+    ("Unlock", {"token": 1, "lost": True, "succeeded": True}, "lost cannot be combined with succeeded"),
     ("Unlock", {"token": 1, "force": True, "succeeded": True}, "succeeded cannot be combined with force"),
     ("Convert", {"token": 1, "wants": [{"name": "held"}]}, "token belongs to a hold with a key"),
     ("ListRuns", {"key": "k"}, "name is empty"),
