@@ -6,7 +6,17 @@ import pytest
 
 from lockd.machine import commands as c
 from lockd.machine.constants import CLEARED_PER_ENTRY, NAMES_PER_ENTRY, NAMES_PER_REQUEST_MAX, SWEPT_PER_ENTRY
-from lockd.machine.outcomes import EventKind, Granted, HeldByOther, Kept, Lost, NotHeld, SessionEnded
+from lockd.machine.outcomes import (
+    EventKind,
+    Granted,
+    HeldByOther,
+    HoldPage,
+    Kept,
+    Lost,
+    NotHeld,
+    SessionEnded,
+    TokenState,
+)
 from lockd.machine.state import State
 from lockd.machine.versions import LAPSES, LATE_RELEASES
 from lockd.raft import codec
@@ -230,12 +240,13 @@ def test_reads_leave_out_a_lapsed_hold_and_report_its_coming_lock_delay(shape):
     alive = farm.hold(slots("x", of=2))
     farm.entry(at=LATE_MS)
     check = farm.run(c.CheckToken(call=call(), name="x", token=token))
+    assert isinstance(check, TokenState)
     assert (check.is_current, [holder.token for holder in check.holders]) == (False, [alive])
     found = farm.lock_state("x")
     assert ([holder.token for holder in found.holders], found.holders_count, found.slots_held) == ([alive], 1, 1)
     assert found.delayed_until_ms == LATE_MS + 500
-    assert [holder.token for holder in farm.run(c.ListHolds(call=call(), prefix="x", limit=9)).holders] == [alive]
-    assert farm.run(c.ListHolds(call=call(), token=token, limit=9)).holders == ()
+    assert farm.run(c.ListHolds(call=call(), prefix="x", limit=9)) == HoldPage(found.holders)
+    assert farm.run(c.ListHolds(call=call(), token=token, limit=9)) == HoldPage(())
     assert token in farm.state.holds
 
 

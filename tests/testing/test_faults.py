@@ -204,15 +204,18 @@ def test_simulated_lock_loss_notifies_the_client_but_the_node_keeps_the_lock_unt
     assert lockd_server.holders("a") == ()
 
 
-def test_losing_a_session_loses_its_locks(lockd_server, lockd_client):
+def test_losing_a_session_loses_its_locks_and_leaves_them_to_expire(lockd_server, lockd_client):
     session = lockd_client.open_session()
     lock = lockd_client.lock("a", session=session)
     lock.acquire()
     lockd_server.lose(session)
     assert lock.lost.is_set()
-    assert lockd_server.holders("a") == ()
     with pytest.raises(SessionLost):
         lockd_client.lock("b", session=session).acquire()
+    session.close()
+    assert lockd_server.holders("a") != ()
+    lockd_server.advance(31)
+    assert lockd_server.holders("a") == ()
 
 
 def test_simulating_the_loss_of_an_unheld_lock_raises_not_owned(lockd_server, lockd_client):
