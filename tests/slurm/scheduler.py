@@ -66,7 +66,10 @@ class Slurm:
     def run(self, *command: str, environment: Mapping[str, str] | None = None) -> str:
         """Returns the output of a command, which must succeed."""
         variables = self.environment | dict(environment or {})
-        done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=PATIENCE_S)
+        # munged hangs up on a client that a busy machine has stalled. With SIGPIPE still ignored, the client retries.
+        done = subprocess.run(
+            command, env=variables, capture_output=True, text=True, timeout=PATIENCE_S, restore_signals=False
+        )
         assert done.returncode == 0, f"{' '.join(command)} exited with {done.returncode}: {done.stderr}"
         return done.stdout.strip()
 
