@@ -50,7 +50,7 @@ def run(
 ) -> CommandResult:
     """Runs a command to completion, with `environment` added to this process's own. Raises Failed if it cannot start.
 
-    A variable whose value is None is removed.
+    A variable whose value is None is removed, also from the environment of the supervising processes.
 
     `pause` is called to sleep between polls. If it raises, the command is terminated and the exception propagates.
 
@@ -63,10 +63,16 @@ def run(
         return clock() + lease_remaining()  # In this order, a pause only makes it earlier.
 
     request = {"command": [*command], "environment": {**environment}, "input": input, "deadline": deadline()}
+    inherited = {name: value for name, value in os.environ.items() if environment.get(name, value) is not None}
     with tempfile.TemporaryFile() as result:
         program = [sys.executable, "-I", "-S", "-c", _SUPERVISOR, os.path.dirname(lockd.__path__[0])]
         process = subprocess.Popen(
-            program, stdin=subprocess.PIPE, stdout=result, stderr=subprocess.STDOUT, start_new_session=True
+            program,
+            stdin=subprocess.PIPE,
+            stdout=result,
+            stderr=subprocess.STDOUT,
+            env=inherited,
+            start_new_session=True,
         )
         try:
             _send(process, json.dumps(request).encode() + b"\n")

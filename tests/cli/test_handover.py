@@ -2,6 +2,7 @@
 
 import json
 import re
+import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from lockd.cli import exits, main
+from lockd.workflows import handover
 from lockd.workflows.jobs import Level
 from tests.cli.command import NOWHERE, Process
 from tests.cli.handovers import WHO, environment, run
@@ -60,6 +62,33 @@ def test_password_is_rejected_in_the_uri_and_read_from_a_prompt(service: Service
     assert result.exit_code == exits.DATA  # The service tried the URI, and found no server.
     assert "127.0.0.1:1" in result.stderr
     assert "s3cret" not in result.output
+
+
+def test_password_in_the_target_is_rejected_with_advice_that_works(service: Service, tmp_path: Path, monkeypatch):
+    source = f"mysql://ann@127.0.0.1:1/{MOUSE}"
+    result = run(service, "submit", source, "--target", "mysql://bob:s3cret@127.0.0.1:1/", *WHO)
+    assert result.exit_code == exits.DATA
+    assert "pass --target-password" in result.stderr
+    received: dict[str, str] = {}
+
+    def check(_settings: object, given: dict[str, str], _prefixes: object) -> None:
+        received.update(given)
+        raise handover.Rejected("src_uri", "is only a test")
+
+    monkeypatch.setattr(handover, "check", check)
+    options = ("-p", "--target", "mysql://bob@127.0.0.1:1/", "--target-password")
+    run(service, "submit", source, *options, *WHO, input="first\nsec@nd\n")
+    assert received["src_uri"] == f"mysql://ann:first@127.0.0.1:1/{MOUSE}"
+    assert received["tgt_uri"] == "mysql://bob:sec%40nd@127.0.0.1:1/"
+
+
+def test_spreadsheet_given_as_a_bulk_file_is_named_as_such(service: Service, tmp_path: Path) -> None:
+    with zipfile.ZipFile(tmp_path / "friday.xlsx", "w") as workbook:
+        workbook.writestr("[Content_Types].xml", "<Types/>")
+    result = run(service, "bulk", str(tmp_path / "friday.xlsx"), *WHO)
+    assert result.exit_code == exits.DATA
+    assert "friday.xlsx is a spreadsheet" in result.stderr
+    assert "save the sheet as CSV" in result.stderr
 
 
 def test_repeating_a_bulk_submit_creates_no_duplicates(service: Service, tmp_path: Path) -> None:

@@ -197,3 +197,11 @@ def test_job_subprocess_that_is_being_terminated_is_killed_when_its_lease_is_cut
     with pytest.raises(Stopped):
         subprocesses.run(["sh", "-c", script], "", {}, pause, lease_remaining)
     assert cut_short[-1]
+
+
+@pytest.mark.linux
+def test_variable_that_is_withheld_from_a_command_is_withheld_from_its_supervisor(monkeypatch):
+    monkeypatch.setenv("HIVE_PASSWORD", "hunter2")
+    seen = run("cat /proc/$PPID/environ", HIVE_PASSWORD=None).stdout
+    assert "PATH=" in seen
+    assert "hunter2" not in seen

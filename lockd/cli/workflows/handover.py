@@ -37,7 +37,7 @@ STATES = ("queued", "running", "waiting", "retrying", "succeeded", "failed", "ca
 _HEADINGS = ("DATABASE", "STATE", "PROGRESS", "AGE", "CONTACT", "MESSAGE", "ID")
 _FLEXIBLE = ("DATABASE", "MESSAGE", "CONTACT")
 _SPARE = ("ID", "CONTACT")
-_USE_THE_PROMPT = "Remove it and pass -p to be prompted for it, or put the URI in a file for `lockd handover bulk`"
+_USE_THE_PROMPT = "Remove it and pass {} to be prompted for it, or put the URI in a file for `lockd handover bulk`"
 _FINAL_STATES = ("SUCCEEDED", "FAILED", "CANCELLED")
 
 
@@ -94,6 +94,7 @@ def worker_command(**given: Any) -> None:
 @click.option("--contact", type=TEXT, required=True, metavar="EMAIL", help="Who to notify if it fails.")
 @click.option("--comment", type=TEXT, required=True, help="What has changed in the database.")
 @click.option("-p", "--password", is_flag=True, help="Prompt for the password of URI, or read it from a pipe.")
+@click.option("--target-password", is_flag=True, help="Prompt for the password of --target, or read it from a pipe.")
 @follow_option
 @click.option("--dry-run", is_flag=True, help="Run all checks and show what would change, without changing anything.")
 @drop_unreadable_option
@@ -105,6 +106,7 @@ def submit_command(
     contact: str,
     comment: str,
     password: bool,
+    target_password: bool,
     follow: bool,
     dry_run: bool,
     drop_unreadable: bool,
@@ -115,7 +117,8 @@ def submit_command(
 
     URI is mysql://USER@HOST:PORT/DATABASE, or sqlite:////PATH for a file. The service validates the database
     immediately. If it rejects the database, the reason is printed and the exit code is 65. Otherwise the handover
-    continues in the background.
+    continues in the background. With both -p and --target-password, a pipe must have the source's password on its
+    first line, and the target's on the second.
 
     --dry-run also runs the datachecks and the checks before the copy, and lists what would be created, replaced and
     dropped. It waits up to an hour unless you pass --timeout. The exit code is 1 if the handover would fail.
@@ -126,10 +129,16 @@ def submit_command(
       lockd handover submit mysql://ann@db1/mus_musculus_core_100_39 -p --follow \\
         --contact ann@example.org --comment "new assembly"
     """
-    for name, each in (("URI", uri), ("--target", target)):
-        refuse_password(name, each, _USE_THE_PROMPT)
+    refuse_password("URI", uri, _USE_THE_PROMPT.format("-p"))
+    refuse_password("--target", target, _USE_THE_PROMPT.format("--target-password"))
+    if password and "@" not in uri:
+        exits.fail("-p requires a user in the URI: mysql://USER@HOST/DATABASE", exits.DATA)
+    if target_password and "@" not in target:
+        exits.fail("--target-password requires a user in --target: mysql://USER@HOST/", exits.DATA)
     if password:
-        uri = _with_password(uri)
+        uri = _with_password(uri, "Password")
+    if target_password:
+        target = _with_password(target, "Target's password")
     fields: dict[str, Any] = {"src_uri": uri, "tgt_uri": target, "contact": contact, "comment": comment}
     fields |= {"token": new_request_id(), "drop_unreadable": drop_unreadable}
     if dry_run:
@@ -170,18 +179,16 @@ def _dry_run(fields: dict[str, Any], output: str, access: Access) -> None:
         exits.fail("the handover would fail; nothing was changed", exits.ANSWER_IS_NO)
 
 
-def _with_password(uri: str) -> str:
+def _with_password(uri: str, prompt: str) -> str:
     """Returns the URI with a password inserted, which it prompts for or reads from stdin."""
     from urllib.parse import quote
 
     if terminal.is_terminal(sys.stdin):
-        secret = click.prompt("Password", hide_input=True, err=True)
+        secret = click.prompt(prompt, hide_input=True, err=True)
     else:
         secret = sys.stdin.readline().rstrip("\r\n")
     scheme, _, rest = uri.partition("://")
-    user, at, location = rest.rpartition("@")
-    if not at:
-        exits.fail("-p requires a user in the URI: mysql://USER@HOST/DATABASE", exits.DATA)
+    user, _, location = rest.rpartition("@")
     return f"{scheme}://{user}:{quote(secret, safe='')}@{location}"
 
 

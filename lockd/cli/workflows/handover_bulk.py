@@ -29,6 +29,9 @@ SUBMIT_TIMEOUT_S = 120.0
 _NAMESPACE = uuid.UUID("0f6d2f4c-8f0b-4f2e-9a57-0a9a5a3c2f10")
 """The UUID namespace of the handover IDs that are derived from a file's lines."""
 
+_WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
+"""The first bytes of a ZIP archive, such as an .xlsx or .ods file, and those of an .xls file."""
+
 drop_unreadable_option = click.option(
     "--drop-unreadable",
     is_flag=True,
@@ -120,6 +123,9 @@ def _read(file: Path, defaults: Mapping[str, str]) -> Iterator[Line]:
 
     try:
         content = sys.stdin.buffer.read() if str(file) == "-" else file.read_bytes()
+        if content.startswith(_WORKBOOKS):
+            what = "is a spreadsheet (.xlsx, .xls or .ods) or a ZIP archive, not a text file"
+            exits.fail(f"{escaped(str(file))} {what}: save the sheet as CSV (UTF-8), and submit that", exits.DATA)
         text = files.text(content)
     except OSError as error:
         exits.fail(f"{escaped(str(file))}: {error.strerror}", exits.IO)

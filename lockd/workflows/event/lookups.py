@@ -9,7 +9,8 @@ process_lookup.json defines each process as an analysis of an eHive pipeline or 
     {"dump_dna": {"analysis": "event_dump_dna", "hive_uri": "mysql://USER:PASSWORD@HOST:PORT/HIVE"},
      "dump_peptide": {"command": "/usr/local/bin/dump --peptides", "events": ["new_dump"]}}
 
-`events` lists the types of the follow-up events that are submitted when the process succeeds.
+`events` lists the types of the follow-up events that are submitted when the process succeeds. `secrets` lists the
+environment variables with passwords or tokens that a command needs. Without that field, it inherits all of them.
 """
 
 import difflib
@@ -23,6 +24,7 @@ from typing import Any, Final
 
 from lockd.config.values import ConfigError
 from lockd.workflows.databases import Address, BadAddress
+from lockd.workflows.passwords import secret_variables
 from lockd_client._config import files
 from lockd_client._config.files import BadFile
 from lockd_client._config.strict_yaml import check_unique_keys
@@ -32,7 +34,7 @@ TYPE_MAX: Final = 200
 
 _PROCESS: Final = re.compile(rf"[A-Za-z0-9_][A-Za-z0-9_.+-]{{0,{PROCESS_MAX - 1}}}")
 _HIVE_FIELDS: Final = ("analysis", "hive_uri")
-_FIELDS: Final = (*_HIVE_FIELDS, "command", "events")
+_FIELDS: Final = (*_HIVE_FIELDS, "command", "events", "secrets")
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +46,8 @@ class Process:
     analysis: str = ""
     command: tuple[str, ...] = field(default=(), repr=False)  # may hold passwords
     events: tuple[str, ...] = ()
+    secrets: tuple[str, ...] | None = None
+    """The names of the secret environment variables that the command inherits, or None for all of them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +72,22 @@ def load(event_lookup: Path, process_lookup: Path) -> Lookups:
     _refuse_cycles(types, processes, process_lookup.name)
     warnings = _warnings(types, processes, event_lookup.name, process_lookup.name)
     return Lookups(types, processes, (*warnings, *_unknown_fields(entries, process_lookup.name)))
+
+
+def secret_warnings(lookups: Lookups, environment: Mapping[str, str]) -> Iterator[str]:
+    """Yields a warning if commands inherit secrets that they have not asked for, or ask for ones that are not set."""
+    commands = [process for process in lookups.processes.values() if process.command]
+    inheriting = [process.name for process in commands if process.secrets is None]
+    if inheriting and (secrets := secret_variables(environment)):
+        yield (
+            f"the commands of {', '.join(inheriting)} inherit the secrets in {', '.join(sorted(secrets))}; in the "
+            'process lookup file, list those that each one needs, such as "secrets": [] for none'
+        )
+    for process in commands:
+        for name in process.secrets or ():
+            if name not in environment:
+                shown = name if name.isidentifier() else "a variable"  # It may have been written as NAME=PASSWORD.
+                yield f"{process.name}.secrets has {shown}, which is not set in the service's environment"
 
 
 def _unknown_fields(entries: Mapping[str, Any], source: str) -> Iterator[str]:
@@ -137,7 +157,9 @@ def _process(name: str, entry: Mapping[str, Any], source: str) -> Process:
     if "command" in entry:
         if both := [other for other in _HIVE_FIELDS if other in entry]:
             raise ConfigError(name, f"has a command and {both[0]}; use one or the other", source)
-        return Process(name, command=_command(entry["command"], f"{name}.command", source), events=events)
+        command = _command(entry["command"], f"{name}.command", source)
+        secrets = _names(entry["secrets"], f"{name}.secrets", "variable names", source) if "secrets" in entry else None
+        return Process(name, command=command, events=events, secrets=secrets)
     for wanted in _HIVE_FIELDS:
         if not isinstance(entry.get(wanted), str) or not entry[wanted].strip():
             what = "is missing" if wanted not in entry else "must be a non-empty string"

@@ -5,6 +5,7 @@ has started therefore records that in the job database, and the next job waits u
 """
 
 import json
+import os
 import threading
 import time
 import uuid
@@ -23,7 +24,7 @@ from lockd.workflows.event.submit import hive_of
 from lockd.workflows.event.values import KIND, STEP_NAMES, State, lock_of, name_of
 from lockd.workflows.jobs import IdConflict
 from lockd.workflows.jobs.values import Rejected
-from lockd.workflows.passwords import mask_passwords
+from lockd.workflows.passwords import mask_passwords, secret_variables
 from lockd.workflows.steps import Failed, Run, Step, Workflow
 
 AT_ONCE: Final = 1000  # jobs per process; nearly all of them only wait for eHive or for locks
@@ -98,7 +99,10 @@ def _running_job(events: Events, run: Run, process: str, genome: str) -> str | N
 
 def _run_command(process: Process, run: Run) -> None:
     event = json.dumps(run.spec["event"])
-    environment = {
+    environment: dict[str, str | None] = {}
+    if process.secrets is not None:
+        environment = {name: None for name in secret_variables(os.environ) if name not in process.secrets}
+    environment |= {
         "EVENT": event,
         "EVENT_TYPE": run.spec["event"]["type"],
         "EVENT_GENOME": run.spec["event"]["genome"],

@@ -2,11 +2,13 @@
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from sqlalchemy import text
 
 from lockd.workflows.databases import Address, connected, exists, meta, tables
+from lockd.workflows.databases.connections import quoted
 from lockd.workflows.handover.access import SOURCE, TARGET, check_allowed, check_not_own, check_prefixes, is_covered
 from lockd.workflows.handover.errors import rejecting
 from lockd.workflows.handover.names import BadName, DatabaseName
@@ -16,7 +18,7 @@ from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.targets import check_target, requested_target, staging_target
 from lockd.workflows.jobs.tables import ID_MAX
 from lockd.workflows.jobs.values import Rejected
-from lockd.workflows.steps import Failed
+from lockd.workflows.steps import Failed, TryAgain
 
 TEXT_MAX = 2000  # characters of a field
 MAIL_MAX = 320
@@ -73,6 +75,8 @@ def build_spec(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[
     staging = settings.secondary_staging if grch37 or name.is_bacteria else settings.staging
     target = authorized(TARGET, with_known_host(settings, requested) if requested else staging_target(source, staging))
     check_target(settings, source, target)
+    with rejecting(SOURCE), suppress(TryAgain):  # A target that is busy now is checked again before the copy.
+        check_replacement(source, target)
     _check_services(settings, source)
     spec = {
         "src_uri": source.uri,
@@ -137,18 +141,47 @@ def _name(settings: Settings, source: Address) -> DatabaseName:
 
 
 def check_source(settings: Settings, source: Address, name: DatabaseName) -> None:
-    """Raises Failed unless the source's schema_version is the release that is being handed over.
+    """Raises Failed if the source is empty, or if its schema_version is not the release that is being handed over.
 
     That is the setting ens_release or, if it is not set, the release in the database's name. Only in the latter case
     may the database lack a schema_version. Raises TryAgain if the source is unreachable.
     """
-    values = meta(source, "schema_version")[:1] if "meta" in tables(source) else []
+    values = _schema_version(source)
+    if not values:
+        _check_not_empty(source)
     wanted = settings.release or name.release
     if not values and settings.release is None:
         return
     if values != [str(wanted)]:
         has = f"schema_version {values[0]}" if values else "no schema_version"
         raise Failed(f"{source} has {has} in its table meta; the release being handed over is {wanted}")
+
+
+def check_replacement(source: Address, target: Address) -> None:
+    """Raises Failed if a source without a schema_version would replace a database that has one. Raises TryAgain.
+
+    A dump is loaded in alphabetical order, so one that was cut short usually lacks the table meta.
+    """
+    if not _schema_version(source) and exists(target) and _schema_version(target):
+        raise Failed(
+            f"{source} has no schema_version in its table meta, so it may be incomplete, and must not replace {target},"
+            " which has one. Finish loading the source, or add its schema_version"
+        )
+
+
+def _schema_version(database: Address) -> list[str]:
+    return meta(database, "schema_version")[:1] if "meta" in tables(database) else []
+
+
+def _check_not_empty(source: Address) -> None:
+    names = tables(source)
+    with connected(source) as connection:
+        connection.execution_options(no_parameters=True)  # A % in a name is not a placeholder.
+        queries = (f"SELECT 1 FROM {quoted(name)} LIMIT 1" for name in names)  # noqa: S608 - a quoted name
+        if any(connection.exec_driver_sql(query).first() for query in queries):
+            return
+    what = "none of its tables has a row" if names else "it has no tables that its user may read"
+    raise Failed(f"{source} is empty: {what}. Submit it once it has been loaded")
 
 
 def _compares_grch37(source: Address) -> bool:

@@ -23,6 +23,7 @@ from lockd.machine.commands import Role
 from lockd.metrics.calls import CallMetrics
 from lockd.workflows import event, handover, settings
 from lockd.workflows.databases import BadAddress
+from lockd.workflows.event.lookups import secret_warnings
 from lockd.workflows.jobs import Database, DatabaseDown, Jobs, WrongDatabase
 from lockd.workflows.jobs.erasure import Eraser
 from lockd.workflows.reports import Reports
@@ -140,6 +141,7 @@ def _build(kind: Kind, values: Mapping[str, Any], folder: Path) -> _Components:
         return _Components(common, Jobs(Database(common.jobs_uri)), handover.build_workflow(own), handover_service(own))
     lookups = event.Settings.of(values)
     _warn(lookups.warnings)
+    _warn(secret_warnings(lookups.lookups, os.environ))
     jobs = Jobs(Database(common.jobs_uri))
     events = event.Events(lookups, jobs, common.lockd.client())
     return _Components(common, jobs, event.build_workflow(events), event_service(events))

@@ -134,6 +134,22 @@ def test_database_copy_refuses_a_table_row_too_large_for_max_allowed_packet(sour
     restore(target, TOKEN)
 
 
+@pytest.mark.parametrize("kind", ["mariadb", "mysql57", "mysql8"])
+@pytest.mark.parametrize("type", ["LONGTEXT", "LONGBLOB", "JSON"])
+def test_value_above_the_sources_max_allowed_packet_is_reported_as_such(request, kind, type, new_name) -> None:
+    server = request.getfixturevalue(kind)
+    script = f"CREATE TABLE dna (a {type}); INSERT INTO dna VALUES (NULL), (JSON_QUOTE(REPEAT('ACGT', 500000)));"
+    source, target = create(server.with_name(new_name()), script), server.with_name(new_name())
+    with open_session(server) as execute:
+        execute("SET GLOBAL max_allowed_packet = 1048576")
+        try:
+            with pytest.raises(Failed, match=f"table dna has a row too large for max_allowed_packet on {server}"):
+                copy(source, target, TOKEN)
+        finally:
+            execute("SET GLOBAL max_allowed_packet = DEFAULT")
+    restore(target, TOKEN)
+
+
 def test_stopping_a_parallel_table_copy_ends_all_of_its_threads(mariadb, source: Address, target: Address) -> None:
     with open_session(source) as execute:
         execute("CREATE TABLE other ENGINE=MyISAM SELECT * FROM gene")

@@ -65,3 +65,17 @@ def test_mysql_set_column_value_is_verified_from_existing_rows_if_temporary_tabl
     execute = Mock(side_effect=[pymysql.err.OperationalError(1044, "Access denied"), rows])
     assert literals.Reader(execute, "t", is_mariadb=False).label(label) == data
     assert "WHERE `a` + 0 & 4" in execute.call_args.args[0]
+
+
+@pytest.mark.external
+def test_mysql_client_program_inherits_no_secrets(monkeypatch, tmp_path):
+    client = tmp_path / "mariadb"
+    client.write_text(f"#!/bin/sh\nexport -p > {tmp_path}/environment\n")
+    client.chmod(0o700)
+    for name in ("LOCKD_TOKEN", "MYSQL_PWD", "HIVE_PASSWORD", "AWS_SECRET_ACCESS_KEY"):
+        monkeypatch.setenv(name, "hunter2")
+    monkeypatch.setenv("STAGING_URI", ADDRESS.uri)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    tools.run(ADDRESS, b"SELECT 1")
+    assert "PATH=" in (tmp_path / "environment").read_text()
+    assert "hunter2" not in (tmp_path / "environment").read_text()

@@ -140,3 +140,13 @@ def test_event_service_config_rejects_misspelled_fields_and_warns_of_other_unkno
         load({"new": ["dump"]}, {"dump": {**HIVE, "event": ["dumped"]}})
     [warning] = load({"new": ["dump"]}, {"dump": {**HIVE, "comment": "Dumps DNA"}}).warnings
     assert "dump.comment is ignored" in warning
+
+
+def test_commands_that_inherit_secrets_without_listing_them_cause_one_warning(load):
+    careful = {"command": "dump", "secrets": ["HIVE_PASSWORD", "FTP_PASSWORD"]}
+    found = load({}, {"old": {"command": "dump"}, "older": {"command": "dump"}, "careful": careful, "hive": HIVE})
+    inherits, unset = lookups.secret_warnings(found, {"HIVE_PASSWORD": "S3cret", "JOBS_URI": HIVE["hive_uri"]})
+    assert inherits.startswith("the commands of old, older inherit the secrets in HIVE_PASSWORD, JOBS_URI; ")
+    assert '"secrets": []' in inherits
+    assert unset == "careful.secrets has FTP_PASSWORD, which is not set in the service's environment"
+    assert list(lookups.secret_warnings(load({}, {"old": {"command": "dump"}}), {"HOME": "/home/ada"})) == []

@@ -238,6 +238,19 @@ def test_a_command_that_fails_is_a_failed_job(events, serve):
     assert done.output["exit_status"] == 3
 
 
+@pytest.mark.parametrize(("secrets", "seen"), [(None, "a,b,c"), ((), ",,c"), (("HIVE_PASSWORD",), "a,,c")])
+def test_command_inherits_only_the_secrets_that_its_process_lists(events, serve, monkeypatch, secrets, seen):
+    for name, value in (("HIVE_PASSWORD", "a"), ("LOCKD_TOKEN2", "b"), ("DUMP_FOLDER", "c")):
+        monkeypatch.setenv(name, value)
+    lookups = events.settings.lookups
+    command = ("sh", "-c", "echo $HIVE_PASSWORD,$LOCKD_TOKEN2,$DUMP_FOLDER")
+    process = replace(lookups.processes["list"], command=command, secrets=secrets)
+    events.settings = replace(events.settings, lookups=replace(lookups, processes={"list": process}))
+    serve(events)
+    (job,) = events.submit(EVENT | {"type": "dumped"})
+    assert is_now(events, job, State.COMPLETE).output == {"exit_status": 0, "stdout": f"{seen}\n", "stderr": ""}
+
+
 def test_event_service_runs_no_more_subprocesses_at_once_than_configured(events, serve, tmp_path):
     events.settings = replace(events.settings, commands_at_once=2)
     serve(events)

@@ -207,3 +207,25 @@ def test_second_copy_destination_adds_one_progress_stage_and_one_lock_to_a_hando
     assert locks(settings, check(settings, given).spec)[2:] == (f"sqlite:///{tmp_path}/web/{CORE}.db",)
     others = settings_of(staging, dispatch_targets=f"core=sqlite:///{tmp_path}/web/", dispatch_species="mus_musculus")
     assert check(others, given).progress_total == 3
+
+
+@pytest.mark.parametrize("settings", [{}, {"ens_release": "100"}])
+@pytest.mark.parametrize(
+    ("statement", "reason"),
+    [
+        ("CREATE VIEW genes AS SELECT 1", "it has no tables"),
+        ('CREATE TABLE "100% :genes" (id)', "none of its tables has a row"),
+    ],
+)
+def test_empty_source_is_rejected(tmp_path, staging, settings, statement, reason):
+    samples.execute(tmp_path / f"{CORE}.db", statement)
+    source = Address.of(f"sqlite:///{tmp_path}/{CORE}.db")
+    assert refusal(staging, source, settings).startswith(f"src_uri: {source} is empty: {reason}")
+
+
+def test_source_without_a_schema_version_does_not_replace_a_database_that_has_one(tmp_path, staging):
+    source = samples.sqlite(tmp_path / f"{CORE}.db", schema_version="")
+    samples.sqlite(staging / f"{CORE}.db", schema_version="")
+    assert ask(staging, source)
+    target = samples.sqlite(staging / f"{CORE}.db")
+    assert f"may be incomplete, and must not replace {target}" in refusal(staging, source)

@@ -86,7 +86,9 @@ class RowCopier:
     def _write(self, execute: Execute, table: str, insert: bytes, rows: bytes, packet: int) -> None:
         if _TOO_LARGE in rows or len(insert) + len(rows) > packet:
             server = self._source if _TOO_LARGE in rows else self._copy
-            raise Failed(f"table {table} has a row too large for max_allowed_packet on {server.location}")
+            raise Failed(
+                f"table {table} has a row too large for max_allowed_packet on {server.location}: raise that setting"
+            )
         with labelling_errors(self._copy, f"table {table}"):
             execute(insert + rows[: -len(_END)].replace(_END, b","))
         self.rows_copied[table] = self.rows_copied.get(table, 0) + rows.count(_END)
@@ -144,17 +146,20 @@ def _literal(column: Column, version: Version) -> str:
         is_cut = not version.is_mariadb and version.series >= (5, 7)
         return f"QUOTE(CAST({name} * 1e0 AS JSON))" if is_cut else f"QUOTE({name} * 1e0)"
     if column.type in _PARSED:
-        return f"'CONVERT(', {_binary_literal(f'CONCAT({name})')}, ' USING utf8mb4)'"
-    return _quoted_bytes(name) if column.type in _TIMES else _binary_literal(name)
+        return f"'CONVERT(', {_binary_literal(name, f'CONCAT({name})')}, ' USING utf8mb4)'"
+    return _quoted_bytes(name) if column.type in _TIMES else _binary_literal(name, name)
 
 
-def _binary_literal(value: str) -> str:
-    """Returns an expression for a literal that is stored without conversion.
+def _binary_literal(column: str, value: str) -> str:
+    """Returns an expression for a literal that stores a column's value without conversion.
+
+    The expression is NULL if the value exceeds max_allowed_packet. QUOTE() would turn it into the word NULL instead.
 
     A connection with the character set `binary` would need no introducer, but MySQL parses the text in a table's
     partition values and generated columns in the character set of the connection that opens the table.
     """
-    return f"IF({value} IS NULL, '', '_binary'), {_quoted_bytes(value)}"
+    introducer = f"IF(LENGTH({value}) < @@max_allowed_packet, '_binary', NULL)"
+    return f"IF({column} IS NULL, '', {introducer}), {_quoted_bytes(value)}"
 
 
 def _encoded(column: Column) -> str:

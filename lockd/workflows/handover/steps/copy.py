@@ -11,6 +11,7 @@ from lockd.workflows import databases
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.fingerprint import SourceChanged, digest
 from lockd.workflows.databases.preflight import check_copy, check_losses
+from lockd.workflows.handover.checks import check_replacement
 from lockd.workflows.handover.copy_progress import CopyProgress
 from lockd.workflows.handover.copy_slots import copy_slots
 from lockd.workflows.handover.ensembl_services import Service, clean_message, reset_jobs, run_remote_job
@@ -83,6 +84,7 @@ def _copy_and_swap(settings: Settings, run: Run, key: str, source: Address, targ
     if run.recall(_begun(key), False) and run.recall(_content(key)) != digest(state):
         _discard(settings, run, key, source, target)
     if not databases.is_swapped_in(target, token):
+        check_replacement(source, target)
         may_drop = Plan.of(settings, run.spec).drop_unreadable
         # lockd's own copy needs no rehearsal, because it creates the whole schema before it copies a row.
         found = check_copy(
