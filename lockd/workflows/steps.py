@@ -29,6 +29,13 @@ class Stopped(Exception):
     """
 
 
+def duration(seconds: float) -> str:
+    """Formats a length of time for a job's message, such as `45 s` or `3 min`."""
+    if seconds < 120:
+        return f"{max(seconds, 1):.0f} s"
+    return f"{seconds / 60:.0f} min" if seconds < 7200 else f"{seconds / 3600:.1f} h"
+
+
 class Run(Protocol):
     """The context that a step receives: the job's input, its stored values, its reports and its locks."""
 
@@ -54,6 +61,13 @@ class Run(Protocol):
 
     def status(self, message: str) -> None:
         """Replaces the job's message without adding a report. Use it for a status that changes every few seconds."""
+        ...
+
+    def notify(self, message: str, level: str | None) -> None:
+        """Replaces the job's message from another thread, and with a `level` also adds a report.
+
+        This works while a cancellation is pending too. It never raises, and drops a message that cannot be stored.
+        """
         ...
 
     def progress(self, complete: int, total: int) -> None:

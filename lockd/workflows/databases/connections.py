@@ -6,6 +6,7 @@ A connection that a job opens with `write` makes no change after the job's lease
 """
 
 import os
+import re
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, nullcontext
@@ -21,6 +22,8 @@ from sqlalchemy.pool import NullPool
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.interruption import current_scope, interrupting, shut_down
+from lockd.workflows.databases.processlist import Process, processes
+from lockd.workflows.databases.waits import Wait, waiting
 from lockd.workflows.databases.watchdog import Watchdog
 from lockd.workflows.steps import Failed, TryAgain, current_run
 
@@ -28,6 +31,7 @@ CONNECT_S = 10
 BUSY_S = 30.0  # A write waits this long for other writers of the same SQLite file.
 INTERRUPTIBLE_BUSY_S = 5.0  # Nothing can interrupt that wait, so a job waits less, and then retries its step.
 INTERRUPT_TIMEOUT_S = 3
+INTERRUPTIBLE_AFTER_S = 2  # Shorter statements are left to finish.
 INSTRUCTIONS_PER_CHECK = 100_000  # SQLite asks this often whether it should stop.
 SQLITE_JOURNALS = ("-wal", "-shm", "-journal")  # These files exist beside a SQLite file while it is in use.
 
@@ -41,16 +45,15 @@ _EXPLANATIONS = {  # These explain the error codes whose own messages are unclea
     1698: "user or password is wrong",
 }
 _DISCONNECTED = (0, 1040, 1053, 1080, 1152, 1158, 1159, 1160, 1161, 1203, 1226, 1317, 1927, 4031)
-_FULL = (1021, 1041, 1114)
+_OUT_OF_MEMORY = 1041
+_FULL = (1021, 1114, 3675)
+# Many other errors can quote the operating system's ENOSPC or EDQUOT.
+_NO_SPACE = re.compile(r"(?i)\b(?:errno|errcode|error):? (?:28|122)\b|no space left on device|disk is full")
+_MAKE_ROOM = "Its disk is probably full: free some space there"
 _LOCKED = (1205, 1213, 1290, 1836)  # The last two mean that the server is read-only.
 _ALREADY_EXISTS = (1007, 1050, 1304, 1359, 1537)  # An earlier attempt may still be creating the same thing.
-_TRANSIENT = frozenset({*_DISCONNECTED, *_FULL, *_LOCKED, *_ALREADY_EXISTS})
-_CLIENT_CODES = range(2000, 3000)
-# Short statements are left to finish. So is a DROP or RENAME that has got its locks, and could otherwise stop halfway.
-_IS_INTERRUPTIBLE = (
-    "SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = %s AND COMMAND = 'Query' AND TIME >= 2"
-    " AND (LEFT(INFO, 4) NOT IN ('DROP', 'RENA') OR STATE LIKE 'Waiting for%%lock')"
-)
+_TRANSIENT = frozenset({*_DISCONNECTED, _OUT_OF_MEMORY, *_LOCKED, *_ALREADY_EXISTS})
+CLIENT_CODES = range(2000, 3000)
 
 
 class _MySQLConnection(pymysql.connections.Connection):  # type: ignore[misc]  # PyMySQL has no type annotations
@@ -60,12 +63,23 @@ class _MySQLConnection(pymysql.connections.Connection):  # type: ignore[misc]  #
     """
 
     _default_context: ClassVar[Any] = None
+    address: Address
     watchdog: Watchdog | None = None
+
+    @property
+    def id(self) -> int:
+        """The server's number for this connection, or 0 before the server's greeting."""
+        return int(getattr(self, "server_thread_id", [0])[0])
 
     def query(self, sql: str | bytes, unbuffered: bool = False) -> Any:
         if self.watchdog:
             _check_lease()
-        return super().query(sql, unbuffered)
+        with waiting(Wait(self.address, self.id, sql)):
+            return super().query(sql, unbuffered)
+
+    def commit(self) -> None:
+        with waiting(Wait(self.address, self.id, "COMMIT")):
+            super().commit()
 
     def close(self) -> None:
         watchdog, self.watchdog = self.watchdog, None
@@ -82,18 +96,41 @@ class _MySQLConnection(pymysql.connections.Connection):  # type: ignore[misc]  #
             _MySQLConnection._default_context = super()._create_ssl_ctx(options)
         return _MySQLConnection._default_context
 
-    def interrupt(self, server: Address) -> None:
-        """Kills a long statement, from another thread. If the server cannot be asked to, the socket is shut down."""
+    def interrupt(self) -> None:
+        """Kills a long statement, from another thread. If that is impossible or unsafe, the socket is shut down."""
         if (own_socket := self._sock) is None:
             return
+        id = self.id
         timeouts: dict[str, Any] = dict.fromkeys(("connect_timeout", "read_timeout"), INTERRUPT_TIMEOUT_S)
         try:
-            with closing(raw_connection(server, **timeouts)) as other, other.cursor() as cursor:
-                connection_id = getattr(self, "server_thread_id", [0])[0]  # It has none before the server's greeting.
-                if cursor.execute(_IS_INTERRUPTIBLE, [connection_id]):
-                    cursor.execute("KILL QUERY %s", [connection_id])
+            with closing(raw_connection(self.address.location, use_unicode=False, **timeouts)) as other:
+                process = processes(partial(_rows, other)).get(id)
+                if id and not process:  # The server has lost the connection, and so it will never answer.
+                    shut_down(own_socket)
+                elif not process or not process.statement or process.seconds < INTERRUPTIBLE_AFTER_S:
+                    return
+                elif process.statement.startswith(("DROP", "RENAME")) and not process.needs_lock:
+                    return  # It could stop halfway.
+                elif process.is_safe_to_kill:
+                    _rows(other, f"KILL QUERY {id}")
+                else:
+                    shut_down(own_socket)
         except (pymysql.err.Error, OSError):
             shut_down(own_socket)
+
+
+def list_processes(server: Address, timeout: float) -> dict[int, Process]:
+    """Returns what a MySQL or MariaDB server's connections are doing. Raises the driver's errors."""
+    with closing(
+        raw_connection(server, use_unicode=False, connect_timeout=timeout, read_timeout=timeout)
+    ) as connection:
+        return processes(partial(_rows, connection))
+
+
+def _rows(connection: Any, statement: str) -> list[Any]:
+    with connection.cursor() as cursor:
+        cursor.execute(statement)
+        return list(cursor.fetchall())
 
 
 def exists(address: Address) -> bool:
@@ -215,9 +252,11 @@ def raw_connection(address: Address, *, write: bool = False, is_interruptible: b
             **options,
         },
     )
+    connection.address = address
     if scope:
-        scope.interrupts[connection] = partial(connection.interrupt, address.location)
-    connection.connect()
+        scope.interrupts[connection] = connection.interrupt
+    with waiting(Wait(address)):
+        connection.connect()
     if write and (run := current_run.get()):
         connect = partial(raw_connection, address.location, is_interruptible=False)
         try:
@@ -251,8 +290,14 @@ def translate_error(address: Address, error: BaseException) -> Failed | TryAgain
     message = str(error.args[-1]) if error.args else type(error).__name__
     if address.engine == "sqlite":
         is_transient = any(word in message for word in ("locked", "busy", "disk", "unable to open"))
+        if "is locked" in message:
+            message += ". Another program is using it, and has to end its transaction"
+        elif "disk is full" in message:
+            message += ". Free some space on its disk"
         return (TryAgain if is_transient else Failed)(f"{address}: {message}")
     code = error.args[0] if isinstance(error.args[0], int) else 0
+    if code in _FULL or _NO_SPACE.search(message):
+        return TryAgain(f'{address}: the server says "{message}". {_MAKE_ROOM}')
     if code in _EXPLANATIONS:
         message = f"{_EXPLANATIONS[code]} ({message})"
-    return (TryAgain if code in _TRANSIENT or code in _CLIENT_CODES else Failed)(f"{address}: {message}")
+    return (TryAgain if code in _TRANSIENT or code in CLIENT_CODES else Failed)(f"{address}: {message}")

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from lockd.workflows import subprocesses
 from lockd.workflows.databases import Address
+from lockd.workflows.databases.stalls import reporting_stalls
 from lockd.workflows.event import ehive
 from lockd.workflows.event.checks import check_for_ehive
 from lockd.workflows.event.client import post
@@ -128,10 +129,12 @@ def _run_in_ehive(events: Events, run: Run) -> ehive.JobState:
     hive, id = hive_of(run.spec, events.settings.lookups), int(run.spec["job"])
     assert hive
     try:
-        _start_in_ehive(hive, id, run)
+        with reporting_stalls(run):
+            _start_in_ehive(hive, id, run)
         last, changed, wait = None, time.monotonic(), POLL_MIN_S
         while True:
-            remote = ehive.read_state(hive, id)
+            with reporting_stalls(run):  # Its thread ends with each poll, because a process runs many of these jobs.
+                remote = ehive.read_state(hive, id)
             if remote != last:
                 _report_state(run, remote, last)
                 last, changed, wait = remote, time.monotonic(), POLL_MIN_S

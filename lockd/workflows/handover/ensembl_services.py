@@ -18,6 +18,7 @@ import httpx
 from lockd.workflows.credentials import ServiceCredentials, is_local
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.interruption import current_scope, shut_down
+from lockd.workflows.databases.waits import Wait, waiting
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, Run, TryAgain
@@ -205,6 +206,7 @@ def _send(
     extensions = {"trace": _make_interruptible} if method == "GET" else {}
     try:
         with (
+            waiting(Wait(f"{service.name} at {mask_passwords(url)}")),
             httpx.Client(
                 timeout=httpx.Timeout(RESPONSE_S, connect=CONNECT_S),
                 follow_redirects=method == "GET" and not authorization,

@@ -6,6 +6,7 @@ from functools import partial
 
 from lockd.workflows.databases.interruption import interrupting
 from lockd.workflows.databases.preflight import check_copy
+from lockd.workflows.databases.stalls import reporting_stalls
 from lockd.workflows.handover.checks import check_access
 from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.settings import Settings
@@ -79,8 +80,8 @@ def build_workflow(settings: Settings) -> Workflow:
 
 
 def _run_step(action: Callable[[Settings, Run], None], settings: Settings, run: Run) -> None:
-    """Runs a step, and interrupts whichever statement it is waiting for if the run is halted."""
-    with interrupting(run.is_halted):
+    """Runs a step, reports its stalls, and interrupts whichever statement it is waiting for if the run is halted."""
+    with interrupting(run.is_halted), reporting_stalls(run):
         action(settings, run)
 
 

@@ -4,6 +4,7 @@ A worker holds the job's lock and writes with that lock's fencing token. The row
 and every update requires that token, so a worker that has lost the job cannot change it.
 """
 
+import threading
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
@@ -106,13 +107,14 @@ def _must_stop(row: Any) -> bool:
 
 
 class Claim:
-    """One worker's fenced write access to one job. Only one thread may use it at a time."""
+    """One worker's fenced write access to one job. It is thread-safe."""
 
     def __init__(self, database: Database, number: int, token: int) -> None:
         self.number, self.token = number, token
         self._database = database
         self._revision = 0
         self._in_doubt: object = None  # the last write, if the database failed before confirming it
+        self._writing = threading.Lock()
 
     def take(self, highest: int) -> tuple[Job, str | None]:
         """Stores this worker's fencing token with the job. Returns the job, and its failure reason if it has one.
@@ -138,6 +140,10 @@ class Claim:
 
         Raises ClaimLost, Cancelled or DatabaseDown.
         """
+        with self._writing:
+            return self._write(values, reports, also_cancelled)
+
+    def _write(self, values: Mapping[str, Any], reports: Sequence[NewReport], also_cancelled: bool) -> bool:
         wanted = (dict(values), tuple(reports))
         in_doubt, self._in_doubt = self._in_doubt, wanted
         if reports:

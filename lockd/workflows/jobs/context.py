@@ -51,8 +51,8 @@ def storable(message: str) -> str:
 class JobRun:
     """One worker's run of one job. It implements steps.Run, which documents the methods that steps use.
 
-    Any thread may use halt(), is_halted(), interrupt(), lease_remaining(), refresh_waits() and is_waiting. Only the
-    job's own thread may use the rest.
+    Any thread may use halt(), is_halted(), interrupt(), lease_remaining(), notify(), refresh_waits() and is_waiting.
+    Only the job's own thread may use the rest.
     """
 
     def __init__(
@@ -255,6 +255,11 @@ class JobRun:
     def is_waiting(self) -> bool:
         """True while the job needs no slot: it waits for locks, or for its next attempt."""
         return bool(self._wanted) or self.phase is Phase.BACKING_OFF
+
+    def notify(self, message: str, level: str | None) -> None:
+        reports = [self.new_report(message, Level(level))] if level else []
+        with suppress(ClaimLost, DatabaseDown):  # the job's own thread deals with these
+            self._claim.write({"message": storable(message)}, reports, also_cancelled=True)
 
     def lease_remaining(self) -> float:
         return self._locks.lease_remaining()

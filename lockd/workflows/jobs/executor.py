@@ -12,7 +12,7 @@ from lockd.workflows.jobs.retry import backoff_delay, describe_error, error_loca
 from lockd.workflows.jobs.rows import CANCEL_REQUESTED
 from lockd.workflows.jobs.store import now_ms
 from lockd.workflows.jobs.values import Job, Level, State
-from lockd.workflows.steps import Failed, Run, Stopped, Workflow, current_run
+from lockd.workflows.steps import Failed, Run, Stopped, Workflow, current_run, duration
 
 log = structlog.get_logger("lockd.workflows")
 
@@ -144,6 +144,7 @@ def _run_with_retries(run: JobRun, name: str, action: Callable[[Run], None], out
         tries += 1
         report = [run.new_report(f"Retrying {name}: {reason}", Level.WARN)] if reason != last else []
         last = reason
-        run.write({"state": State.RETRYING, "waits_for": []}, report)
+        message = storable(f"Retrying {name} for {duration(now - since)}: {reason}")  # a new report takes its place
+        run.write({"state": State.RETRYING, "waits_for": [], "message": message}, report)
         run.back_off(min(backoff_delay(tries), max(0.0, since + outage_max - now)))
         run.write({"state": State.RUNNING})

@@ -20,14 +20,14 @@ from tests.workflows.handover.samples import CORE
 class Service:
     """A job store with the workers that run its handovers."""
 
-    def __init__(self, folder: Path, client: LockdClient, **settings: str) -> None:
+    def __init__(self, folder: Path, client: LockdClient, outage_max: float = 0, **settings: str) -> None:
         self.folder = folder
         self.client = client
         (folder / "staging").mkdir()
         self.target = Address.of(f"sqlite:///{folder}/staging/{CORE}.db")
         self.settings = Settings.of({"staging_uri": f"sqlite:///{folder}/staging/", **settings}, folder)
         self.jobs = Jobs(Database(f"sqlite:///{folder}/jobs.db"))
-        common = CommonSettings(jobs_uri="", outage_max=0)
+        common = CommonSettings(jobs_uri="", outage_max=outage_max)
         self.workers = WorkerPool(
             self.jobs, [build_workflow(self.settings)], common, prepare_report=lambda _job, report: report
         )

@@ -49,6 +49,11 @@ class SmallRun:
     def status(self, message: str) -> None:
         self.statuses.append(message)
 
+    def notify(self, message: str, level: str | None) -> None:
+        self.statuses.append(message)
+        if level:
+            self.reports.append((level, message))
+
     def progress(self, complete: int, total: int) -> None:
         self.progressed.append((complete, total))
 

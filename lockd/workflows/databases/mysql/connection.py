@@ -1,8 +1,8 @@
 """Autocommit connections to a MySQL or MariaDB server."""
 
 import re
-from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from typing import Any, NamedTuple, Protocol
 
 import pymysql
@@ -10,6 +10,7 @@ from pymysql.converters import encoders
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import raw_connection, translate_error
+from lockd.workflows.databases.processlist import Process, processes
 from lockd.workflows.steps import TryAgain
 
 SQL_MODE = "NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION"
@@ -101,6 +102,16 @@ def noting_refusal(server: Address, what: str, problems: list[str]) -> Iterator[
             raise
         message = " ".join(str(error.args[-1]).split())
         problems.append(f"the target server refuses {what}: {message} (error {error.args[0]})")
+
+
+def kill_safely(execute: Execute, is_wanted: Callable[[Process], bool]) -> list[Process]:
+    """Kills the wanted connections, and returns those that had to be spared because they are writing."""
+    wanted = [process for process in processes(execute).values() if is_wanted(process)]
+    for process in wanted:
+        if process.is_safe_to_kill:
+            with suppress(pymysql.err.Error):  # It may have ended by itself, or belong to another user.
+                execute(f"KILL {process.id}")
+    return [process for process in wanted if not process.is_safe_to_kill]
 
 
 def default_collations(execute: Execute) -> dict[str, str]:

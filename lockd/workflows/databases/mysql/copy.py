@@ -23,6 +23,7 @@ from lockd.workflows.databases.mysql import json_values, partitions, rehearsal, 
 from lockd.workflows.databases.mysql.connection import Execute, copy_session, labelling_errors, open_session, version_of
 from lockd.workflows.databases.mysql.objects import StoredObject
 from lockd.workflows.databases.mysql.parallel import in_parallel
+from lockd.workflows.databases.mysql.room import room_for, wait_for_room
 from lockd.workflows.databases.mysql.rows import RowCopier, content_of
 from lockd.workflows.databases.mysql.schema import Schema, contents, largest_first, read_schema
 from lockd.workflows.databases.mysql.tables import Column, Table
@@ -80,6 +81,7 @@ class Copy:
     def _copy_rows(self) -> None:
         rows = {name: content.rows for name, content in self.expected.tables.items()}
         tables = [table for table in largest_first(self.schema.tables.values()) if rows[table.name]]
+        wait_for_room(self.scratch, room_for(tables, rows), self.heartbeat)
         copier = RowCopier(self.source, self.schema.version, self.scratch, rows)
 
         def share() -> float:

@@ -5,13 +5,12 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import FIRST_EXCEPTION, Future, wait
 from contextlib import ExitStack, suppress
-from typing import Generic, TypeVar
-
-import pymysql
+from contextvars import copy_context
+from typing import Any, Generic, TypeVar
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.heartbeat import Heartbeat
-from lockd.workflows.databases.mysql.connection import Execute, copy_session, open_session
+from lockd.workflows.databases.mysql.connection import Execute, copy_session, kill_safely, open_session
 from lockd.workflows.steps import Failed, TryAgain
 
 POLL_S = 0.2
@@ -34,8 +33,8 @@ def in_parallel(
     """Calls `work` with a connection to the database for each item, and returns the results in order.
 
     The calling thread keeps the heartbeat going, and reports `share()` as the progress. If the heartbeat or any call
-    raises, the running statements are killed, `interrupt` is called to end whatever else the threads wait for, and the
-    exception is raised again.
+    raises, the running statements are killed if that is safe, `interrupt` is called to end whatever else the threads
+    wait for, and the exception is raised again.
     """
     pool = _Pool(database, work, items)
     try:
@@ -69,6 +68,7 @@ class _Pool(Generic[Item, Result]):
         self._queue = deque(enumerate(items))
         self._unused: list[tuple[ExitStack, Execute]] = []
         self._connection_ids: list[int] = []
+        self._is_cancelled = False
 
     def connect(self, count: int) -> None:
         """Opens up to `count` connections. One is enough if the server refuses more."""
@@ -87,22 +87,30 @@ class _Pool(Generic[Item, Result]):
         while self._unused:
             future: Future[None] = Future()
             self.futures.append(future)
-            threading.Thread(target=self._run, args=(*self._unused.pop(), future), name="copy", daemon=True).start()
+            arguments = (self._run, *self._unused.pop(), future)
+            threading.Thread(target=copy_context().run, args=arguments, name="copy", daemon=True).start()
 
     def cancel(self, interrupt: Callable[[], None]) -> None:
+        self._is_cancelled = True
         self._queue.clear()
         interrupt()
         for stack, _ in self._unused:
             stack.close()
         if all(future.done() for future in self.futures):
             return
-        with suppress(Failed, TryAgain), open_session(self._database.location, read_timeout=STOP_TIMEOUT_S) as execute:
-            for connection_id in self._connection_ids:
-                with suppress(pymysql.err.Error):  # It may have ended by itself.
-                    execute(f"KILL {connection_id}")
+        session = open_session(self._database.location, read_timeout=STOP_TIMEOUT_S, use_unicode=False)
+        with suppress(Failed, TryAgain), session as execute:
+            kill_safely(execute, lambda process: process.id in self._connection_ids)
         wait(self.futures, STOP_TIMEOUT_S)
 
     def _run(self, connection: ExitStack, execute: Execute, future: Future[None]) -> None:
+        def execute_unless_cancelled(
+            statement: str | bytes, *values: object, header: bool = False
+        ) -> Sequence[tuple[Any, ...]]:
+            if self._is_cancelled:  # A write must not start on a connection that is about to be killed.
+                raise TryAgain("the work on the other tables has stopped")
+            return execute(statement, *values, header=header)
+
         try:
             with connection:
                 while True:
@@ -110,7 +118,7 @@ class _Pool(Generic[Item, Result]):
                         index, item = self._queue.popleft()
                     except IndexError:
                         break
-                    self.results[index] = self._work(execute, item)
+                    self.results[index] = self._work(execute_unless_cancelled, item)
         except BaseException as error:  # noqa: BLE001 - the calling thread raises it
             future.set_exception(error)
         else:

@@ -19,6 +19,7 @@ Each operation makes all its changes on one connection, which the server ends be
 import hashlib
 import json
 import re
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
@@ -36,6 +37,7 @@ from lockd.workflows.databases.mysql.connection import (
     copy_session,
     default_collations,
     first_column,
+    kill_safely,
     open_session,
 )
 from lockd.workflows.databases.mysql.definers import Adoption, Origin, adopt
@@ -57,6 +59,8 @@ NOTES = "_lockd_copy"
 IDLE_S = 300  # The server ends an idle swap after this long, if the end of its lease has not ended it.
 SWAP_LOCK_S = 90
 IN_USE_S = 30  # A swap waits this long for programs that are using the target's tables.
+WRITE_S = 5.0  # A drop waits this long for the last writes of a stopped copy, and is then retried.
+WRITE_POLL_S = 0.1
 OWNER_LENGTH = 8
 
 _MARK = "_lockd_"
@@ -116,7 +120,7 @@ def finalize(target: Address, owner: str, check: Callable[[], None]) -> None:
             return
         _complete(execute, target, beside.old, "after")
         check()
-        _drop(execute, beside)
+        _drop(execute, target, beside)
 
 
 def restore(target: Address, owner: str, check: Callable[[], None]) -> None:
@@ -133,7 +137,7 @@ def restore(target: Address, owner: str, check: Callable[[], None]) -> None:
             _complete(execute, target, beside.new, "before")
         elif _exists(execute, target.name) and not table_names(execute, target.name):
             execute(f"DROP DATABASE {quoted(target.name)}")
-        _drop(execute, beside)
+        _drop(execute, target, beside)
 
 
 def mark_unverified(copy: Address) -> None:
@@ -275,16 +279,27 @@ def _check_objects(execute: Execute, target: Address, expected: Sequence[StoredO
         raise Failed(f"{target}: {listed(differences)}")
 
 
-def _drop(execute: Execute, beside: WorkingNames) -> None:
+def _drop(execute: Execute, target: Address, beside: WorkingNames) -> None:
     """Drops both databases. The notes go first, so that a half-dropped database is never taken for a complete one."""
-    query = "SELECT ID FROM information_schema.PROCESSLIST WHERE DB IN (%s, %s) AND ID <> CONNECTION_ID()"
-    for (connection,) in execute(query, *beside):  # They belong to a worker that was killed or paused.
-        with suppress(pymysql.err.Error):
-            execute(f"KILL {int(connection)}")
+    _end_connections(execute, target, beside)
     for database in beside:
         execute(f"DROP TABLE IF EXISTS {quoted(database)}.{quoted(NOTES)}")
     for database in beside:
         execute(f"DROP DATABASE IF EXISTS {quoted(database)}")
+
+
+def _end_connections(execute: Execute, target: Address, beside: WorkingNames) -> None:
+    """Kills the connections that a stopped or paused copy has left. Raises TryAgain if one of them is still writing."""
+    own = int(first_column(execute, "SELECT CONNECTION_ID()")[0])
+    end = time.monotonic() + WRITE_S
+    while writing := kill_safely(execute, lambda process: process.database in beside and process.id != own):
+        if time.monotonic() > end:
+            raise TryAgain(
+                f"the unfinished copy beside {target} cannot be dropped until its last write has ended, and the server"
+                f' says "{writing[0].state}". If its disk is full, free some space there, and the job continues by'
+                " itself. Do not kill that write, because the server may then crash"
+            )
+        time.sleep(WRITE_POLL_S)
 
 
 def _note(execute: Execute, database: str, **parts: bytes) -> None:

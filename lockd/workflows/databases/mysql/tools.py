@@ -15,6 +15,7 @@ from typing import IO
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import CONNECT_S, INTERRUPT_TIMEOUT_S, translate_error
 from lockd.workflows.databases.mysql.connection import COPY_SETTINGS, open_session
+from lockd.workflows.databases.waits import Wait, waiting
 from lockd.workflows.passwords import secret_variables
 from lockd.workflows.steps import Failed, TryAgain
 
@@ -33,25 +34,30 @@ _PLUGIN_ERRORS = ("Authentication plugin", "Plugin ", "Authentication requires s
 class Client:
     """A running process of the MySQL or MariaDB command-line client."""
 
-    def __init__(self, address: Address, process: "subprocess.Popen[bytes]", errors: IO[bytes]) -> None:
-        self._address, self._process, self._errors = address, process, errors
-        self._connection_id: bytes | None = None
+    def __init__(
+        self, address: Address, process: "subprocess.Popen[bytes]", errors: IO[bytes], script: bytes = b""
+    ) -> None:
+        self._address, self._process, self._errors, self._script = address, process, errors, script
+        self._connection_id: int | None = None
 
     def read(self, size: int = -1) -> bytes:
         """Returns the next `size` bytes of the result of querying(), or fewer at its end."""
         assert self._process.stdout is not None
         if self._connection_id is None:
-            self._connection_id = self._process.stdout.readline().strip()
-        return self._process.stdout.read(size)
+            with waiting(Wait(self._address)):
+                line = self._process.stdout.readline().strip()
+            self._connection_id = int(line) if line.isdigit() else 0
+        with waiting(Wait(self._address, self._connection_id, self._script)):
+            return self._process.stdout.read(size)
 
     def kill(self) -> None:
         """Ends the client and its query. A server does not notice a lost client while the query waits for a table."""
         was_running = self._process.poll() is None
         self._process.kill()
-        if was_running and self._connection_id and self._connection_id.isdigit():
+        if was_running and self._connection_id:
             server = open_session(self._address.location, read_timeout=INTERRUPT_TIMEOUT_S)
             with suppress(Failed, TryAgain), server as execute:
-                execute(f"KILL {int(self._connection_id)}")
+                execute(f"KILL {self._connection_id}")
 
     def finish(self) -> None:
         """Waits for the client to exit, and raises Failed or TryAgain unless it succeeded."""
@@ -104,7 +110,7 @@ def _started(database: Address, script: bytes, arguments: Sequence[str] = ()) ->
             start_new_session=True,  # Ctrl-C goes to the service, which stops the client itself.
         ) as process:
             try:
-                yield Client(database, process, errors)
+                yield Client(database, process, errors, script)
             finally:
                 process.kill()
 

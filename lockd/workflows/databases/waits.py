@@ -1,0 +1,48 @@
+"""Keeps track of the requests to servers that a job is waiting for, so that `stalls` can look into the slow ones."""
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+
+from lockd.workflows.databases.address import Address
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Wait:
+    """One request that has not been answered yet. `server` is a database, or the description of a web service."""
+
+    server: Address | str
+    connection_id: int = 0
+    """The server's number for the connection, or 0 while it is being opened."""
+    statement: str | bytes = field(default="", repr=False)
+    since: float = field(default_factory=time.monotonic)
+
+
+@dataclass(slots=True)
+class Waits:
+    """The unanswered requests of one step, from all of its threads."""
+
+    pending: set[Wait] = field(default_factory=set)
+    is_stalled: bool = False
+
+
+current_waits: ContextVar[Waits | None] = ContextVar("waits", default=None)
+
+
+@contextmanager
+def waiting(wait: Wait) -> Iterator[None]:
+    """Lists a request as unanswered during the `with` block. Outside of a step, it does nothing."""
+    waits = current_waits.get() or Waits()
+    waits.pending.add(wait)
+    try:
+        yield
+    finally:
+        waits.pending.discard(wait)
+
+
+def is_stalled() -> bool:
+    """Returns whether the step that this thread works for has been reported as stalled."""
+    waits = current_waits.get()
+    return waits is not None and waits.is_stalled
