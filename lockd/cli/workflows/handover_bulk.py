@@ -70,9 +70,9 @@ def bulk_command(file: Path, contact: str, comment: str, drop_unreadable: bool, 
     FILE may instead contain JSON objects, a JSON array, or a CSV table with a header row. Their fields are src_uri, and
     optionally tgt_uri, contact and comment. Empty lines and lines that begin with # are skipped.
 
-    It is safe to run the command again after an interruption: it resubmits only handovers that have since failed or
-    been cancelled or deleted. To repeat any other handover, change its comment. If a line is refused, the others are
-    still submitted, and the exit code is 65.
+    It is safe to run the command again. A line is skipped if a handover with the same source, target, contact and
+    comment is under way or has succeeded, even if that one has been deleted. To repeat it, change its comment. If a
+    line is refused, the others are still submitted, and the exit code is 65.
 
     \b
     Example:
@@ -111,7 +111,8 @@ def _submit(service: Connection, line: Line, drop_unreadable: bool) -> tuple[Any
     from lockd_client.proto import handover_pb2 as pb
 
     for attempt in itertools.count(1):
-        found = service.call("Submit", token=line.token(attempt), drop_unreadable=drop_unreadable, **line.fields)
+        options = {"token": line.token(attempt), "drop_unreadable": drop_unreadable, "unless_submitted": True}
+        found = service.call("Submit", **options, **line.fields)
         if not (found.existed and found.handover.state in (pb.FAILED, pb.CANCELLED)):
             break
     return found.handover, not found.existed

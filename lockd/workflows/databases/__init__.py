@@ -4,11 +4,15 @@ address           parses database URIs
 connections       connects to, queries and drops databases
 identity          tells whether different addresses lead to one database
 watchdog          ends a statement before the lease of its job expires
+waits, stalls     report a server that keeps a job waiting
+processlist       tells what a server's connections are doing
 preflight         checks that a copy can be made
 swap              copies a database and swaps the copy in for its target
 mysql/, sqlite/   implement copying and swapping for each engine
 datachecks        runs lockd's own datachecks
 metadata          records what was handed over
+announcements     keeps each handover's events until they are sent
+metadata_store    defines the tables of those two
 """
 
 from lockd.workflows.databases.address import Address, BadAddress

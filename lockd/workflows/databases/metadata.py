@@ -1,69 +1,18 @@
-"""Records each handed-over database with its release, species and assembly, and works out what is new in it.
+"""Records each handed-over database with its release, species and assembly, and works out what is new in it."""
 
-The store is a separate SQLite or MySQL database with two tables: `lockd_loads` has a row for each handover, and
-`lockd_genomes` has one for each species in it. Users may read them, but only the service writes to them.
-"""
-
-import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from sqlalchemy import (
-    Column,
-    Connection,
-    DateTime,
-    Integer,
-    MetaData,
-    String,
-    Table,
-    Text,
-    UniqueConstraint,
-    delete,
-    insert,
-    select,
-    text,
-    update,
-)
-from sqlalchemy.schema import CreateTable
+from sqlalchemy import Connection, insert, select, text, update
 
+from lockd.workflows.databases import announcements
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import connected, exists, tables, translate_error
-
-_TABLES = MetaData()
-_WIDE: Any = {"mysql_charset": "utf8mb4", "mysql_engine": "InnoDB"}
-_LOADS = Table(
-    "lockd_loads",
-    _TABLES,
-    Column("load_id", Integer, primary_key=True),  # increases with each handover
-    Column("token", String(190), nullable=False, unique=True),
-    Column("loaded", DateTime, nullable=False),  # UTC
-    Column("place", String(500), nullable=False),
-    Column("name", String(255), nullable=False),
-    Column("family", String(255), nullable=False),
-    Column("type", String(64), nullable=False),
-    Column("release", Integer, nullable=False),
-    Column("division", String(64), nullable=False),
-    Column("source", String(1000), nullable=False),
-    Column("contact", String(500), nullable=False),
-    Column("comment", Text, nullable=False),
-    Column("dropped", DateTime),  # when the database was dropped or replaced
-    sqlite_autoincrement=True,
-    **_WIDE,
-)
-_GENOMES = Table(
-    "lockd_genomes",
-    _TABLES,
-    Column("load_id", Integer, primary_key=True, autoincrement=False),
-    Column("species", String(190), primary_key=True),
-    Column("assembly", String(190), nullable=False),
-    Column("genebuild", String(190), nullable=False),
-    UniqueConstraint("species", "load_id"),  # also an index for searching by species
-    **_WIDE,
-)
+from lockd.workflows.databases.announcements import Announcement
+from lockd.workflows.databases.connections import connected, exists, tables
+from lockd.workflows.databases.metadata_store import GENOMES, LOADS, remove_load, writing
 
 _SPECIES, _DIVISION = "species.production_name", "species.division"
 _ASSEMBLY = ("assembly.accession", "assembly.default", "assembly.name")  # the first key that exists is used
@@ -96,6 +45,7 @@ def load(
     contact: str = "",
     comment: str = "",
     source: Address | None = None,
+    content: str | None = None,
 ) -> Loaded:
     """Records a handover of `database`, and returns its events. Repeating it with the same `token` replaces the record.
 
@@ -103,13 +53,19 @@ def load(
     produces `new_genome` and `new_assembly` if the species is new, `new_assembly` or `new_genebuild` if that has
     changed, and `other` if neither has. Other types always produce `other`.
 
+    With `content`, a hash of the database, the events are also stored as an announcement, in the same transaction.
+
     Raises Failed or TryAgain.
     """
     called = (source or database).name
     found, division = _read(database, called)
     family, type_ = family_of(database.name)[0], family_of(called)[1]
-    with _writing(store) as connection:
-        _remove(connection, token)
+    with writing(store) as connection:
+        is_reused = announcements.is_abandoned(connection, token)
+        if is_reused:  # A deleted job had this ID. Its record stays until this handover has taken over its events.
+            renamed = f"{token}/{connection.scalar(select(LOADS.c.load_id).where(LOADS.c.token == token))}"
+            connection.execute(update(LOADS).where(LOADS.c.token == token).values(token=renamed))
+        remove_load(connection, token)
         before = {genome.species: _before(connection, genome.species, type_) for genome in found}
         values = {
             "token": token,
@@ -124,13 +80,17 @@ def load(
             "contact": contact,
             "comment": comment,
         }
-        id = connection.execute(insert(_LOADS).values(values)).inserted_primary_key
+        id = connection.execute(insert(LOADS).values(values)).inserted_primary_key
         assert id is not None
-        connection.execute(insert(_GENOMES), [{"load_id": id[0], **genome._asdict()} for genome in found])
+        connection.execute(insert(GENOMES), [{"load_id": id[0], **genome._asdict()} for genome in found])
         supersedes = _superseded(connection, database)
-    kinds = ((genome.species, kind) for genome in found for kind in _kinds(type_, genome, before[genome.species]))
-    about = {"database": database.name, "release": release}
-    return Loaded([{"type": kind, "genome": species, **about} for species, kind in kinds], supersedes)
+        kinds = ((genome.species, kind) for genome in found for kind in _kinds(type_, genome, before[genome.species]))
+        about = {"database": database.name, "release": release}
+        events = [{"type": kind, "genome": species, **about} for species, kind in kinds]
+        if content is not None:
+            numbered = announcements.numbered(events, f"{token}.{id[0]}" if is_reused else token, database)
+            announcements.add(connection, id[0], Announcement(content, numbered, supersedes))
+    return Loaded(events, supersedes)
 
 
 def superseded(store: Address, database: Address, *, token: str | None = None) -> list[str]:
@@ -142,13 +102,13 @@ def superseded(store: Address, database: Address, *, token: str | None = None) -
 
     Raises Failed or TryAgain.
     """
-    with _writing(store) as connection:
+    with writing(store) as connection:
         return _superseded(connection, database, token)
 
 
 def would_supersede(store: Address, target: Address, source: Address, release: int) -> list[str]:
     """Returns what superseded() would return after a handover of source to target. Raises Failed, TryAgain."""
-    if target.name != source.name or not exists(store) or _LOADS.name not in tables(store):
+    if target.name != source.name or not exists(store) or LOADS.name not in tables(store):
         return []
     species = {genome.species for genome in _read(source, source.name)[0]}
     with connected(store) as connection:
@@ -160,8 +120,8 @@ def place_since(store: Address, name: str, token: str) -> str | None:
 
     Raises Failed or TryAgain.
     """
-    own = select(_LOADS.c.load_id).where(_LOADS.c.token == token).scalar_subquery()
-    query = select(_LOADS.c.place).where(_LOADS.c.name == name, _LOADS.c.load_id > own, _LOADS.c.dropped.is_(None))
+    own = select(LOADS.c.load_id).where(LOADS.c.token == token).scalar_subquery()
+    query = select(LOADS.c.place).where(LOADS.c.name == name, LOADS.c.load_id > own, LOADS.c.dropped.is_(None))
     with connected(store) as connection:
         place: str | None = connection.scalar(query)
     return place
@@ -180,15 +140,16 @@ def forget(store: Address, database: Address) -> None:
 
     Raises Failed or TryAgain.
     """
-    with _writing(store) as connection:
+    with writing(store) as connection:
         gone = datetime.now(UTC).replace(tzinfo=None, microsecond=0)
-        connection.execute(update(_LOADS).where(_is_of(database), _LOADS.c.dropped.is_(None)).values(dropped=gone))
+        connection.execute(update(LOADS).where(_is_of(database), LOADS.c.dropped.is_(None)).values(dropped=gone))
 
 
 def withdraw(store: Address, token: str) -> None:
     """Removes the record of a handover that was rolled back, if there is one. Raises Failed or TryAgain."""
-    with _writing(store) as connection:
-        _remove(connection, token)
+    with writing(store) as connection:
+        if not announcements.is_abandoned(connection, token):  # That is the record of a deleted job with the same ID.
+            remove_load(connection, token)
 
 
 def family_of(name: str) -> tuple[str, str]:
@@ -246,10 +207,10 @@ def _first(values: Mapping[str, str], keys: Sequence[str]) -> str:
 def _before(connection: Connection, species: str, type_: str) -> Genome | None:
     """Returns a species' genome as of its latest handover of this type to any target, or None if there was none."""
     query = (
-        select(_GENOMES.c.species, _GENOMES.c.assembly, _GENOMES.c.genebuild)
-        .join(_LOADS, _LOADS.c.load_id == _GENOMES.c.load_id)
-        .where(_GENOMES.c.species == species, _LOADS.c.type == type_)
-        .order_by(_GENOMES.c.load_id.desc())
+        select(GENOMES.c.species, GENOMES.c.assembly, GENOMES.c.genebuild)
+        .join(LOADS, LOADS.c.load_id == GENOMES.c.load_id)
+        .where(GENOMES.c.species == species, LOADS.c.type == type_)
+        .order_by(GENOMES.c.load_id.desc())
         .limit(1)
     )
     row = connection.execute(query).first()
@@ -279,7 +240,7 @@ def _related(connection: Connection, database: Address, release: int, species: s
 def _latest(connection: Connection, database: Address) -> dict[str, Any]:
     """Returns the latest record for each name of the database's family on its server or in its folder."""
     place, family = database.location.resource, family_of(database.name)[0]
-    query = select(_LOADS).where(_LOADS.c.place == place, _LOADS.c.family == family).order_by(_LOADS.c.load_id)
+    query = select(LOADS).where(LOADS.c.place == place, LOADS.c.family == family).order_by(LOADS.c.load_id)
     return {row.name: row for row in connection.execute(query) if row.place == place}  # MySQL's = ignores case
 
 
@@ -295,28 +256,9 @@ def _is_in_place(row: Any, sibling: Address) -> bool:
 
 
 def _genomes(connection: Connection, load_id: int) -> list[Genome]:
-    query = select(_GENOMES.c.species, _GENOMES.c.assembly, _GENOMES.c.genebuild).where(_GENOMES.c.load_id == load_id)
+    query = select(GENOMES.c.species, GENOMES.c.assembly, GENOMES.c.genebuild).where(GENOMES.c.load_id == load_id)
     return sorted(Genome(*row) for row in connection.execute(query))
 
 
 def _is_of(database: Address) -> Any:
-    return (_LOADS.c.place == database.location.resource) & (_LOADS.c.name == database.name)
-
-
-def _remove(connection: Connection, token: str) -> None:
-    former = connection.scalar(select(_LOADS.c.load_id).where(_LOADS.c.token == token))
-    for table in (_GENOMES, _LOADS):
-        connection.execute(delete(table).where(table.c.load_id == former))
-
-
-@contextmanager
-def _writing(store: Address) -> Iterator[Connection]:
-    if store.engine == "sqlite":
-        try:
-            os.close(os.open(store.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666))
-        except OSError as error:
-            raise translate_error(store, error) from None
-    with connected(store, write=True) as connection:
-        for table in (_LOADS, _GENOMES):
-            connection.execute(CreateTable(table, if_not_exists=True))
-        yield connection
+    return (LOADS.c.place == database.location.resource) & (LOADS.c.name == database.name)

@@ -6,6 +6,7 @@ checks, targets     validate the source and the target of a request
 access, servers     decide which databases may be used, under any of their names
 spec, names         interpret a stored request and the name of an Ensembl database
 resume, dry_run     resume a failed handover, and predict what a new one would do
+upgrade             keeps the events that handovers of earlier releases have not sent
 ensembl_services    calls Ensembl's services, which may perform some of the steps
 """
 
@@ -13,7 +14,8 @@ from lockd.workflows.handover.dry_run import Forecast, dry_run
 from lockd.workflows.handover.errors import Forbidden
 from lockd.workflows.handover.resume import rewind
 from lockd.workflows.handover.settings import NAMES, Settings
-from lockd.workflows.handover.submission import check, is_repeat, locks
+from lockd.workflows.handover.submission import check, earlier_attempt, is_repeat, locks
+from lockd.workflows.handover.upgrade import record_unsent_events
 from lockd.workflows.handover.workflow import build_workflow
 from lockd.workflows.jobs.values import Rejected
 
@@ -26,7 +28,9 @@ __all__ = [
     "build_workflow",
     "check",
     "dry_run",
+    "earlier_attempt",
     "is_repeat",
     "locks",
+    "record_unsent_events",
     "rewind",
 ]

@@ -11,7 +11,8 @@ from lockd.workflows.handover.errors import rejecting
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.targets import requested_target
-from lockd.workflows.jobs import Job, Submission
+from lockd.workflows.jobs import Job, Jobs, State, Submission
+from lockd.workflows.jobs.receipts import REQUEST
 from lockd.workflows.passwords import mask_passwords
 
 
@@ -28,7 +29,7 @@ def check(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[str] 
         "contact": spec["contact"],
         "release": str(plan.name.release),
         "database": plan.name.text,
-        "request": _fingerprint(fields),
+        REQUEST: _fingerprint(fields),
     }
     return Submission(spec, labels=labels, progress_total=plan.total, id=fields["token"])
 
@@ -40,7 +41,7 @@ def is_repeat(settings: Settings, given: Mapping[str, Any], job: Job) -> bool:
     Rejected.
     """
     fields = fields_of(given)
-    if job.labels.get("request") == _fingerprint(fields):
+    if job.labels.get(REQUEST) == _fingerprint(fields):
         return True
     if job.damage or any(
         mask_passwords(job.spec[name]) != mask_passwords(fields[name]) for name in ("contact", "comment")
@@ -55,6 +56,17 @@ def is_repeat(settings: Settings, given: Mapping[str, Any], job: Job) -> bool:
         locations = (settings.staging, settings.secondary_staging)
         targets = [location.with_name(source.name, like=source) for location in locations if location]
     return any(target.resource == plan.target.resource for target in targets)
+
+
+def earlier_attempt(given: Mapping[str, Any], jobs: Jobs, kind: str) -> Job | str | None:
+    """Returns a handover of the same request that has neither failed nor been cancelled, whatever its ID.
+
+    Of a successful one that has been deleted, only the ID is left, and that is returned. Raises Rejected.
+    """
+    request = _fingerprint(fields_of(given))
+    states = set(State) - {State.FAILED, State.CANCELLED}
+    found = jobs.list(kind=kind, states=states, labels={REQUEST: request}, limit=1).jobs
+    return found[0] if found else jobs.deleted_success(kind, request)
 
 
 def locks(settings: Settings, spec: Mapping[str, Any]) -> tuple[str, ...]:

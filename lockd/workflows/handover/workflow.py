@@ -15,7 +15,7 @@ from lockd.workflows.handover.steps.announce import send_events
 from lockd.workflows.handover.steps.copy import DISPATCH, copy_to_target, dispatch, roll_back
 from lockd.workflows.handover.steps.datachecks import check_data
 from lockd.workflows.handover.steps.drop_superseded import drop_superseded
-from lockd.workflows.handover.steps.metadata import LOADED, keep_if_loaded, load_metadata, roll_back_target
+from lockd.workflows.handover.steps.metadata import LOADED, abandon, keep_if_loaded, load_metadata, roll_back_target
 from lockd.workflows.handover.steps.verify_legacy import verify_earlier_copies
 from lockd.workflows.steps import Run, Step, TryAgain, Workflow
 
@@ -90,6 +90,7 @@ def _roll_back(settings: Settings, run: Run) -> None:
     plan = Plan.of(settings, run.spec)
     keep_if_loaded(settings, run, plan)
     roll_back_target(settings, run, plan)
+    abandon(settings, run, plan)
     if plan.dispatch:
         roll_back(settings, run, DISPATCH, plan.source, plan.dispatch)
     if run.recall(LOADED, False):

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import Connection, Select, delete, func, insert, select, update
 from sqlalchemy.exc import IntegrityError
 
-from lockd.workflows.jobs import erasure, tables, trace
+from lockd.workflows.jobs import erasure, receipts, tables, trace
 from lockd.workflows.jobs.database import Database
 from lockd.workflows.jobs.rows import CANCEL_REQUESTED, COLUMNS, HAS_ENDED, job_of
 from lockd.workflows.jobs.tables import ID_MAX, LABEL_MAX
@@ -115,6 +115,11 @@ class Jobs:
         page = newest[:limit]
         return Page(tuple(found[number] for number in page), before=page[-1] if len(newest) > limit else 0)
 
+    def deleted_success(self, kind: str, request: str) -> str | None:
+        """Returns the id of a job with this label `request` that succeeded and was then deleted, if there is one."""
+        with self.database.reading() as connection:
+            return receipts.find(connection, kind, request)
+
     def counts(self, kind: str) -> Mapping[State, int]:
         """Returns the number of jobs of a kind in each state."""
         query = select(_jobs.c.state, func.count()).where(_jobs.c.kind == kind).group_by(_jobs.c.state)
@@ -139,6 +144,8 @@ class Jobs:
         """
         with self.database.writing() as connection:
             row = _locked(connection, kind, id)
+            if row.state == State.SUCCEEDED:
+                receipts.add(connection, _get(connection, kind, id))
             if row.fence == 0 or row.has_ended or row.state not in State.__members__:
                 remove(connection, row.number)
             elif row.state != State.CANCELLED:

@@ -46,6 +46,8 @@ class HandoverService:
 
     async def Submit(self, message: pb.SubmitRequest, caller: Caller) -> pb.SubmitResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.LOCK)
+        if message.unless_submitted and (earlier := await self._api.run(lambda: self._earlier(message, caller))):
+            return pb.SubmitResponse(handover=earlier, existed=True)
         job, existed = await self._api.run_slow(lambda: self._submit(_fields(message), caller))
         if not existed:
             log.info("handover submitted", handover=job.id, identity=caller.identity, peer=caller.peer)
@@ -167,6 +169,27 @@ class HandoverService:
             submission = replace(submission, labels={**submission.labels, "submitted_by": caller.identity})
         return self._api.jobs.submit(KIND, submission), False
 
+    def _earlier(self, message: pb.SubmitRequest, caller: Caller) -> pb.Handover | None:
+        """Returns the handover that makes this request unnecessary, if there is one that the caller may see."""
+        try:
+            found = handover.earlier_attempt(_fields(message), self._api.jobs, KIND)
+        except handover.Rejected:
+            return None  # The submission reports it.
+        if isinstance(found, Job):
+            return handover_message(found) if self._is_visible(found, caller) else None
+        source = Address.parse(message.src_uri.strip())
+        if found is None or not self._callers.covers(caller, [source.resource]):
+            return None
+        return pb.Handover(
+            token=found,
+            src_uri=source.safe_uri,
+            contact=message.contact,
+            comment=mask_passwords(message.comment),
+            state=pb.SUCCEEDED,
+            message="Handover successful; its record has been deleted",
+            database=source.name,
+        )
+
     def _dry_run(self, given: Mapping[str, str], caller: Caller, abort: threading.Event) -> handover.Forecast:
         return handover.dry_run(self._settings, self._validate(given, caller).spec, abort)
 
@@ -226,7 +249,7 @@ class HandoverService:
 
 
 def _fields(message: pb.SubmitRequest) -> dict[str, Any]:
-    return {field.name: value for field, value in message.ListFields()}
+    return {field.name: value for field, value in message.ListFields() if field.name != "unless_submitted"}
 
 
 def reportable(given: Mapping[str, str]) -> dict[str, str]:

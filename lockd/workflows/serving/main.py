@@ -138,7 +138,9 @@ def _build(kind: Kind, values: Mapping[str, Any], folder: Path) -> _Components:
     if kind == "handover":
         own = handover.Settings.of(values, folder)
         _warn(own.warnings)
-        return _Components(common, Jobs(Database(common.jobs_uri)), handover.build_workflow(own), handover_service(own))
+        jobs = Jobs(Database(common.jobs_uri))
+        _warn(handover.record_unsent_events(own, jobs))
+        return _Components(common, jobs, handover.build_workflow(own), handover_service(own))
     lookups = event.Settings.of(values)
     _warn(lookups.warnings)
     _warn(secret_warnings(lookups.lookups, os.environ))

@@ -92,20 +92,22 @@ class Report(_message.Message):
     def __init__(self, id: _Optional[int] = ..., level: _Optional[str] = ..., message: _Optional[str] = ..., time_ms: _Optional[int] = ...) -> None: ...
 
 class SubmitRequest(_message.Message):
-    __slots__ = ("src_uri", "tgt_uri", "contact", "comment", "token", "drop_unreadable")
+    __slots__ = ("src_uri", "tgt_uri", "contact", "comment", "token", "drop_unreadable", "unless_submitted")
     SRC_URI_FIELD_NUMBER: _ClassVar[int]
     TGT_URI_FIELD_NUMBER: _ClassVar[int]
     CONTACT_FIELD_NUMBER: _ClassVar[int]
     COMMENT_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     DROP_UNREADABLE_FIELD_NUMBER: _ClassVar[int]
+    UNLESS_SUBMITTED_FIELD_NUMBER: _ClassVar[int]
     src_uri: str
     tgt_uri: str
     contact: str
     comment: str
     token: str
     drop_unreadable: bool
-    def __init__(self, src_uri: _Optional[str] = ..., tgt_uri: _Optional[str] = ..., contact: _Optional[str] = ..., comment: _Optional[str] = ..., token: _Optional[str] = ..., drop_unreadable: bool = ...) -> None: ...
+    unless_submitted: bool
+    def __init__(self, src_uri: _Optional[str] = ..., tgt_uri: _Optional[str] = ..., contact: _Optional[str] = ..., comment: _Optional[str] = ..., token: _Optional[str] = ..., drop_unreadable: bool = ..., unless_submitted: bool = ...) -> None: ...
 
 class SubmitResponse(_message.Message):
     __slots__ = ("handover", "existed")

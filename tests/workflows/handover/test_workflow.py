@@ -75,6 +75,7 @@ def test_handover_resumes_after_a_kill_at_any_point(site, with_another):
             assert genes(site.target()) in (1, 3)
         run.die()
         was_loaded = run.recall("loaded", False)
+        was_checked = "datachecks" in run.done
         if with_another:
             site.work(site.run(other, f"other-{moment}"))
             assert genes(site.target()) == 5
@@ -82,6 +83,8 @@ def test_handover_resumes_after_a_kill_at_any_point(site, with_another):
         assert genes(site.target()) == (5 if with_another and was_loaded else 3)
         assert site.left() == {f"{CORE}.db"}
         assert run.messages[-1].startswith("Handover successful")
+        if was_checked:
+            assert run.progressed.count((1, 4)) == 1, "the datachecks were repeated, although the source is unchanged"
     assert moment > 12
 
 
@@ -153,9 +156,7 @@ def test_resumed_handover_copies_again_if_another_replaced_its_target(site):
     assert genes(site.target()) == 5
     site.work(first)
     assert genes(site.target()) == 3
-    assert (
-        f"The lock on {site.target()} was lost in the meantime: repeating the datachecks and the copy" in first.messages
-    )
+    assert f"The lock on {site.target()} was lost in the meantime: repeating the copy" in first.messages
     assert site.left() == {f"{CORE}.db"}
 
 
@@ -206,3 +207,16 @@ def test_handover_resumed_after_a_crash_repeats_its_datachecks_if_the_source_dat
     run.die()
     assert f"{source} has changed since it was checked: repeating the datachecks" in run.messages
     assert not databases.exists(site.target())
+
+
+@pytest.mark.parametrize(("tables", "reason"), [(["meta", "gene"], "is empty"), (["meta"], "may be incomplete")])
+def test_source_that_loses_its_tables_after_submission_does_not_replace_the_target(site, tables, reason):
+    samples.sqlite(Path(site.target().path), genes=1)
+    source = site.source(3)
+    run = site.run(source)
+    for table in tables:
+        samples.execute(Path(source.path), f"DROP TABLE {table}")
+    with pytest.raises(Failed, match=reason):
+        site.work(run)
+    run.die()
+    assert genes(site.target()) == 1

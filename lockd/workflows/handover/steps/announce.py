@@ -1,49 +1,49 @@
 """The last step of a handover, which sends its events to the event service and reports success."""
 
-from collections.abc import Collection, Mapping
-from typing import Any
+from collections.abc import Collection
 
+from lockd.workflows.databases import announcements
+from lockd.workflows.databases.announcements import Event
 from lockd.workflows.handover.ensembl_services import Service, call
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
+from lockd.workflows.handover.steps.metadata import remaining_work
 from lockd.workflows.steps import Failed, Run
 
 
 def send_events(settings: Settings, run: Run) -> None:
     plan = Plan.of(settings, run.spec)
-    events: list[Mapping[str, Any]] = run.recall("events", [])
+    events = remaining_work(settings, run, plan).events
     if not settings.events:
         outcome = "no events were sent, since event_uri is not set"
     elif not events:
         outcome = "there were no events to send"
     else:
         outcome = _send(settings, run, plan, events)
+    if plan.has_metadata:
+        announcements.finish(settings.metadata_store, run.job_id)
     run.report(f"Handover successful: {plan.target} has the new content; {outcome}")
 
 
-def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Mapping[str, Any]]) -> str:
+def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Event]) -> str:
     """Sends the events, and describes the outcome for the final report.
 
-    No event runs twice: those that were sent are remembered, and the event service deduplicates by `event_id`.
+    No event runs twice: those that were sent are recorded, and the event service deduplicates by `event_id`.
     """
     service = Service("the event service", f"{settings.events}/jobs", settings.credentials, takes_token=True)
     known = _known_types(settings, service)
-    sent: list[str] = run.recall("sent", [])
-    for index, event in enumerate(events):
-        id = f"{run.job_id}-{index}"
-        if id in sent or (known is not None and event["type"] not in known):
+    skipped = sorted({event.type for event in events if known is not None and event.type not in known})
+    for event in events:
+        if event.is_sent or event.type in skipped:
             continue
         run.check()
-        body = {"type": event["type"], "genome": event["genome"], "event_id": id, "database_uri": plan.target.safe_uri}
         try:
-            call(service, "POST", service.jobs, body)
+            call(service, "POST", service.jobs, event.body)
         except Failed as error:
-            # Resubmitting would not help, because another handover would find nothing new in the same content.
-            name = f"{event['type']} of {event['genome']}"
+            name = f"{event.type} of {event.genome}"
             raise Failed(f"{plan.target} has the new content, but its event {name} was not sent: {error}") from None
-        sent = [*sent, id]
-        run.remember(sent=sent)
-    skipped = sorted({event["type"] for event in events if known is not None and event["type"] not in known})
+        announcements.mark_sent(settings.metadata_store, plan.target, event)
+    sent = [event for event in events if event.is_sent or event.type not in skipped]
     if not sent:
         return f"no process is configured for its events ({', '.join(skipped)})"
     note = f"; no process is configured for {', '.join(skipped)}" if skipped else ""

@@ -162,6 +162,11 @@ def mark_verified(run: Run, key: str) -> None:
     run.remember(**{_content(key): digest(run.recall(CHECKED))})
 
 
+def content_of(recall: Callable[[str, Any], Any]) -> str:
+    """Returns a hash of the content that a handover has copied to its target, or "" if the copy was not verified."""
+    return str(recall(_content(COPY), "") or "")
+
+
 def _begun(key: str) -> str:
     return f"{key}_begun"
 

@@ -12,6 +12,7 @@ from lockd.workflows.handover.access import check_not_own, is_covered
 from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
+from lockd.workflows.handover.steps.metadata import remaining_work
 from lockd.workflows.steps import Failed, Run
 
 RETRY_PREFIXES = "retry_prefixes"  # the key in a job's memory for the prefixes of the caller who retried it
@@ -20,7 +21,7 @@ RETRY_PREFIXES = "retry_prefixes"  # the key in a job's memory for the prefixes 
 def drop_superseded(settings: Settings, run: Run) -> None:
     """Drops each database that the metadata step found, if it is still provably superseded."""
     plan = Plan.of(settings, run.spec)
-    for name in run.recall("superseded", []):
+    for name in remaining_work(settings, run, plan).superseded:
         old = plan.target.with_name(name)
         if not (is_covered(plan.prefixes, old) and is_covered(run.recall(RETRY_PREFIXES, ()), old)):
             run.report("A superseded database was kept, because it is outside of the caller's prefixes", "WARN")

@@ -5,13 +5,15 @@ the former content.
 """
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from lockd.workflows import databases
-from lockd.workflows.databases import metadata
+from lockd.workflows.databases import announcements, metadata
+from lockd.workflows.databases.announcements import Announcement
 from lockd.workflows.handover.ensembl_services import (
     IN_PROGRESS,
     Service,
@@ -26,7 +28,7 @@ from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.names import BadName, DatabaseName
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
-from lockd.workflows.handover.steps import copy, datachecks
+from lockd.workflows.handover.steps import copy
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, Run
 
@@ -37,7 +39,7 @@ LOADED = "loaded"  # set once the target keeps its new content, whatever happens
 def load_metadata(settings: Settings, run: Run) -> None:
     """Loads the metadata and drops the target's former content.
 
-    After a crash before that drop, the step starts over.
+    After a crash before that drop has been recorded, the step starts over.
     """
     plan = Plan.of(settings, run.spec)
     if not run.recall(LOADED, False):
@@ -62,12 +64,33 @@ def roll_back_target(settings: Settings, run: Run, plan: Plan) -> None:
     copy.roll_back(settings, run, copy.COPY, plan.source, plan.target, withdraw)
 
 
+def announcement_of(job_id: str, plan: Plan, recall: Callable[[str, Any], Any]) -> Announcement:
+    """Returns a handover's announcement as its job remembers it. Earlier releases stored it nowhere else."""
+    events = announcements.numbered(recall("events", []), job_id, plan.target)
+    sent = set(recall("sent", []))
+    events = [replace(event, is_sent=event.event_id in sent) for event in events]
+    return Announcement(copy.content_of(recall), events, recall("superseded", []))
+
+
+def remaining_work(settings: Settings, run: Run, plan: Plan) -> Announcement:
+    """Returns the events to send and the databases to drop, including those that earlier attempts have left."""
+    own = announcement_of(run.job_id, plan, run.recall)
+    if not plan.has_metadata:
+        return own
+    return announcements.take_over(settings.metadata_store, run.job_id, own, plan.source, plan.target)
+
+
+def abandon(settings: Settings, run: Run, plan: Plan) -> None:
+    """Leaves the remaining work of a handover that has loaded its metadata to whoever tries again."""
+    if plan.has_metadata and run.recall("events") is not None:
+        announcements.abandon(settings.metadata_store, run.job_id, announcement_of(run.job_id, plan, run.recall))
+
+
 def _start_over(settings: Settings, run: Run, plan: Plan, reason: str) -> None:
-    """Repeats the datachecks and the copy, because the source may have changed while this handover was stalled."""
-    run.report(f"{reason}: repeating the datachecks and the copy", "WARN")
+    """Repeats the copy, which first repeats the datachecks if the source has changed since they passed."""
+    run.report(f"{reason}: repeating the copy", "WARN")
     run.unlock(plan.target.resource)
-    run.remember(**reset_jobs(datachecks.KEY, copy.COPY, KEY))
-    datachecks.check_data(settings, run)
+    run.remember(**reset_jobs(copy.COPY, KEY))
     copy.copy_to_target(settings, run)
 
 
@@ -87,6 +110,8 @@ def keep_if_loaded(settings: Settings, run: Run, plan: Plan) -> None:
 
 def _load_and_keep(settings: Settings, run: Run, plan: Plan) -> None:
     run.remember(**_load(settings, run, plan))
+    if settings.metadata and plan.has_metadata:
+        announcements.record(settings.metadata_store, run.job_id, announcement_of(run.job_id, plan, run.recall))
     copy.make_final(run, copy.COPY, plan.target)
     run.remember(**{LOADED: True})
 
@@ -108,6 +133,7 @@ def _load(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
         contact=run.spec["contact"],
         comment=mask_passwords(run.spec["comment"]),
         source=plan.source,
+        content=None if settings.metadata else copy.content_of(run.recall),
     )
     if settings.metadata:
         return _load_with_service(settings, run, plan)

@@ -36,8 +36,7 @@ def verify_earlier_copies(settings: Settings, run: Run, *, has_dispatched: bool)
         except Failed as error:
             raise Failed(
                 f"an earlier version of lockd copied {plan.source} to {target} without verifying the copy, and it "
-                f"cannot be verified now: {error}. Submit the database again. Then retry this handover, which sends "
-                "its remaining events"
+                f"cannot be verified now: {error}. Submit the database again, which also sends the remaining events"
             ) from None
         run.report(
             f"An earlier version of lockd made the copy in {target}. Its rows match the source, but its definitions, "

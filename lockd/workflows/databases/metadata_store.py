@@ -1,0 +1,94 @@
+"""Defines the tables of the metadata database, which is a separate SQLite or MySQL database.
+
+`lockd_loads` has a row for each handover, `lockd_genomes` one for each species in it, and `lockd_announcements` one
+with its events. Users may read them, but only the service writes to them. Each write creates the tables that are
+missing, and earlier releases ignore those that they do not know.
+"""
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from sqlalchemy import (
+    Column,
+    Connection,
+    DateTime,
+    Integer,
+    MetaData,
+    String,
+    Table,
+    Text,
+    UniqueConstraint,
+    delete,
+    select,
+)
+from sqlalchemy.dialects.mysql import MEDIUMTEXT
+from sqlalchemy.schema import CreateTable
+
+from lockd.workflows.databases.address import Address
+from lockd.workflows.databases.connections import connected, translate_error
+
+_TABLES = MetaData()
+_WIDE: Any = {"mysql_charset": "utf8mb4", "mysql_engine": "InnoDB"}
+LOADS = Table(
+    "lockd_loads",
+    _TABLES,
+    Column("load_id", Integer, primary_key=True),  # increases with each handover
+    Column("token", String(190), nullable=False, unique=True),
+    Column("loaded", DateTime, nullable=False),  # UTC
+    Column("place", String(500), nullable=False),
+    Column("name", String(255), nullable=False),
+    Column("family", String(255), nullable=False),
+    Column("type", String(64), nullable=False),
+    Column("release", Integer, nullable=False),
+    Column("division", String(64), nullable=False),
+    Column("source", String(1000), nullable=False),
+    Column("contact", String(500), nullable=False),
+    Column("comment", Text, nullable=False),
+    Column("dropped", DateTime),  # when the database was dropped or replaced
+    sqlite_autoincrement=True,
+    **_WIDE,
+)
+GENOMES = Table(
+    "lockd_genomes",
+    _TABLES,
+    Column("load_id", Integer, primary_key=True, autoincrement=False),
+    Column("species", String(190), primary_key=True),
+    Column("assembly", String(190), nullable=False),
+    Column("genebuild", String(190), nullable=False),
+    UniqueConstraint("species", "load_id"),  # also an index for searching by species
+    **_WIDE,
+)
+ANNOUNCEMENTS = Table(
+    "lockd_announcements",
+    _TABLES,
+    Column("load_id", Integer, primary_key=True, autoincrement=False),
+    Column("state", String(16), nullable=False),
+    Column("content", String(64), nullable=False),  # a hash of the database's fingerprint
+    Column("events", Text().with_variant(MEDIUMTEXT, "mysql"), nullable=False),  # JSON
+    Column("superseded", Text, nullable=False),  # JSON
+    UniqueConstraint("state", "load_id"),  # also an index for finding the unfinished ones
+    **_WIDE,
+)
+
+
+def remove_load(connection: Connection, token: str) -> None:
+    """Removes all rows of the handover with this ID."""
+    former = connection.scalar(select(LOADS.c.load_id).where(LOADS.c.token == token))
+    for table in (ANNOUNCEMENTS, GENOMES, LOADS):
+        connection.execute(delete(table).where(table.c.load_id == former))
+
+
+@contextmanager
+def writing(store: Address) -> Iterator[Connection]:
+    """Opens a transaction, and creates the file and the tables if necessary. Raises Failed or TryAgain."""
+    if store.engine == "sqlite":
+        try:
+            os.close(os.open(store.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666))
+        except OSError as error:
+            raise translate_error(store, error) from None
+    with connected(store, write=True) as connection:
+        for table in (LOADS, GENOMES, ANNOUNCEMENTS):
+            connection.execute(CreateTable(table, if_not_exists=True))
+        yield connection
