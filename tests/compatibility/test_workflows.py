@@ -18,12 +18,23 @@ from tests.compatibility.workflows import JOB_DATABASES, METADATA, Recorded, Sit
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 from tests.support.ports import free_port
+from tests.workflows.handover.ensembl import Ensembl, serving
 from tests.workflows.reports.mailbox import Mailbox
 
 COMMITS = [commit for commit in stored_releases() if Recorded(commit).archive.exists()]
 
 STAGED_GENES = {"homo_sapiens": 5, "mus_musculus": 4, "bos_taurus": 6}
 """How many genes each staged SQLite database has once all handovers are done. The number identifies the source."""
+
+ANNOUNCED = [
+    ("copied-0", "new_assembly"),
+    *(
+        (f"{id}-{n}", type)
+        for id in ("queued", "waiting", "with-passwords")
+        for n, type in enumerate(("new_genome", "new_assembly"))
+    ),
+]
+"""The events of the handovers that the release left unfinished. The one that had succeeded is not announced again."""
 
 
 @pytest.mark.parametrize("kind", JOB_DATABASES)
@@ -68,9 +79,13 @@ def test_upgraded_workflow_services_complete_unfinished_jobs_and_keep_finished_o
         (site.folder / workflows.GATE).touch()
         cluster.start()
         cluster.wait_until_healthy()
-        with workflows.services(site, cluster, smtp_port) as (handovers, events):
+        with (
+            serving(Ensembl()) as announced,
+            workflows.services(site, cluster, smtp_port, event_uri=announced.url) as (handovers, events),
+        ):
             _finish_ehive_job(site)
             _check_handovers(site, handovers)
+            assert sorted((event["event_id"], event["type"]) for event in announced.posted) == ANNOUNCED
             _check_events(site, events)
             for name, answer in workflows.answers(handovers, events).items():
                 assert answer.items() >= answered[name].items()

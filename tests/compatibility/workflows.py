@@ -116,9 +116,12 @@ def new_site(folder: Path) -> Iterator[Site]:
 
 @contextmanager
 def services(
-    site: Site, cluster: Cluster, smtp_port: int, under: Sequence[str] = ()
+    site: Site, cluster: Cluster, smtp_port: int, under: Sequence[str] = (), event_uri: str = ""
 ) -> Iterator[tuple[HandoverClient, EventClient]]:
-    """Run both services on the site's files, and kill them at the end. `under` selects a release's code."""
+    """Run both services on the site's files, and kill them at the end. `under` selects a release's code.
+
+    `event_uri` is the service that gets the handovers' events.
+    """
     processes = {
         "list": {"command": ["sh", "-c", "echo listed $EVENT_GENOME"]},
         "fail": {"command": ["sh", "-c", "echo no space left >&2; exit 3"]},
@@ -139,6 +142,7 @@ def services(
         for kind, port in ports.items():
             command = [*under, sys.executable, "-m", "lockd", kind, "serve", "--listen", f"127.0.0.1:{port}"]
             command += ["--data-dir", str(site.folder / kind), *(["--set", "at_once=1"] if kind == "handover" else [])]
+            command += ["--set", f"event_uri={event_uri}"] if event_uri and kind == "handover" else []
             log = stack.enter_context((site.folder / f"{kind}.log").open("ab"))
             process = subprocess.Popen(command, cwd=site.folder, env=environment, stdout=log, stderr=log)
             started[kind] = stack.enter_context(process)

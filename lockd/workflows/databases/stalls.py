@@ -52,31 +52,49 @@ class Stall(NamedTuple):
 @contextmanager
 def reporting_stalls(run: Run) -> Iterator[None]:
     """Watches the requests that are made inside the `with` block, and keeps the job's message up to date in a stall."""
-    waits, ended, reporting = Waits(), threading.Event(), threading.Lock()
-
-    def watch() -> None:
-        last: Stall | None = None
-        while not ended.wait(POLL_S):
-            stall = _find_stall(waits)
-            with reporting:
-                if ended.is_set():
-                    return
-                waits.is_stalled = stall is not None
-                if stall:
-                    is_new = last is None or last.explanation != stall.explanation
-                    run.notify(str(stall), "WARN" if is_new else None)
-                elif last:
-                    run.notify(f"The stall on {_subject(last.wait)} has ended", "INFO")
-            last = stall
-
-    threading.Thread(target=watch, name="stalls", daemon=True).start()
-    previous = current_waits.set(waits)
+    reporter = _Reporter(run)
+    threading.Thread(target=reporter.watch, name="stalls", daemon=True).start()
+    previous = current_waits.set(reporter.waits)
     try:
         yield
     finally:
         current_waits.reset(previous)
-        with reporting:
-            ended.set()
+        reporter.stop()
+
+
+class _Reporter:
+    """Tells a job of its stalls and their ends. Its lock keeps those messages in order with the step's own."""
+
+    def __init__(self, run: Run) -> None:
+        self.waits = Waits(on_answer=lambda: self._report(None))
+        self._run = run
+        self._last: Stall | None = None
+        self._stopped = threading.Event()
+        self._lock = threading.Lock()
+
+    def watch(self) -> None:
+        while not self._stopped.wait(POLL_S):
+            self._report(_find_stall(self.waits))
+
+    def stop(self) -> None:
+        with self._lock:
+            self._stopped.set()
+
+    def _report(self, stall: Stall | None) -> None:
+        with self._lock:
+            if self._stopped.is_set():
+                return
+            if stall:
+                self.waits.stalled = stall.wait  # From now on, its answer calls this method again.
+            if stall and stall.wait in self.waits.pending:
+                is_new = self._last is None or self._last.explanation != stall.explanation
+                self._run.notify(str(stall), "WARN" if is_new else None)
+                self._last = stall
+                return
+            if self._last:
+                self._run.notify(f"The stall on {_subject(self._last.wait)} has ended", "INFO")
+            self._last = None
+            self.waits.stalled = None
 
 
 def _find_stall(waits: Waits) -> Stall | None:

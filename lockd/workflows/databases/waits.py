@@ -1,7 +1,7 @@
 """Keeps track of the requests to servers that a job is waiting for, so that `stalls` can look into the slow ones."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -25,7 +25,10 @@ class Waits:
     """The unanswered requests of one step, from all of its threads."""
 
     pending: set[Wait] = field(default_factory=set)
-    is_stalled: bool = False
+    stalled: Wait | None = None
+    """The request that has been reported as stalled."""
+    on_answer: Callable[[], None] = lambda: None
+    """Is called when that request is answered, before its thread goes on."""
 
 
 current_waits: ContextVar[Waits | None] = ContextVar("waits", default=None)
@@ -40,9 +43,11 @@ def waiting(wait: Wait) -> Iterator[None]:
         yield
     finally:
         waits.pending.discard(wait)
+    if wait is waits.stalled:
+        waits.on_answer()
 
 
 def is_stalled() -> bool:
     """Returns whether the step that this thread works for has been reported as stalled."""
     waits = current_waits.get()
-    return waits is not None and waits.is_stalled
+    return waits is not None and waits.stalled is not None

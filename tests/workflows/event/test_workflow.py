@@ -13,6 +13,8 @@ import psutil
 import pytest
 
 from lockd.workflows import event
+from lockd.workflows.databases import stalls
+from lockd.workflows.databases.mysql.connection import open_session
 from lockd.workflows.event import EventJob, Events, Settings, State, submit, workflow
 from lockd.workflows.event.values import AlreadyRunning
 from lockd.workflows.jobs import Jobs, WorkerPool, WrongState
@@ -20,6 +22,7 @@ from lockd.workflows.settings import CommonSettings, LockdSettings
 from lockd_client import LockdClient
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually
+from tests.workflows.databases.making import make_empty
 from tests.workflows.event import worker
 from tests.workflows.event.hives import Hive, write_lookups
 
@@ -249,6 +252,21 @@ def test_command_inherits_only_the_secrets_that_its_process_lists(events, serve,
     serve(events)
     (job,) = events.submit(EVENT | {"type": "dumped"})
     assert is_now(events, job, State.COMPLETE).output == {"exit_status": 0, "stdout": f"{seen}\n", "stderr": ""}
+
+
+def test_blocked_ehive_database_is_reported_as_a_stall(
+    mariadb, new_name, tmp_path, jobs, lockd_client, serve, monkeypatch
+):
+    monkeypatch.setattr(stalls, "STALLED_AFTER_S", 0.3)
+    monkeypatch.setattr(stalls, "POLL_S", 0.1)
+    hive = Hive(make_empty(mariadb.with_name(new_name())))
+    events = Events(write_lookups(tmp_path, hive), jobs, lockd_client)
+    (job,) = events.submit(EVENT)
+    with open_session(hive.address) as other:
+        other("LOCK TABLES job WRITE")
+        serve(events)
+        eventually(lambda: "Another connection is blocking it" in jobs.get("event", job.task).message)
+    eventually(lambda: any(message.endswith(" has ended") for message in messages(jobs, job)))
 
 
 def test_event_service_runs_no_more_subprocesses_at_once_than_configured(events, serve, tmp_path):

@@ -94,6 +94,7 @@ def test_blocked_table_is_reported_until_it_is_released(request, kind, blocked, 
         reported(service, BLOCKED)
     assert outcome(service) is State.SUCCEEDED
     assert service.job("h").message.startswith("Handover successful")
+    assert any(re.fullmatch("The stall on .* has ended", message) for message in service.messages("h"))
 
 
 def test_source_table_that_is_blocked_during_the_copy_is_reported(mariadb, new_name, start, monkeypatch):
@@ -167,7 +168,7 @@ def test_copy_has_no_estimate_while_nothing_moves_and_does_not_count_a_stall(loc
     run, now, waits = SmallRun(lockd_client, {}), [0], Waits()
     progress = CopyProgress(run, Address.of("mysql://db.invalid/x"), 2**30, lambda: now[0])
     previous = current_waits.set(waits)
-    for now[0], share, waits.is_stalled in ((1, 0.1, False), (2, 0.1, False), (900, 0.1, True), (901, 0.5, False)):
+    for now[0], share, waits.stalled in ((1, 0.1, None), (2, 0.1, None), (900, 0.1, Wait("db")), (901, 0.5, None)):
         progress(share)
     current_waits.reset(previous)
     assert [each.partition("(")[2] for each in run.statuses] == ["10%), about 9 s left", "10%)", "50%), about 3 s left"]

@@ -291,8 +291,9 @@ def _drop(execute: Execute, target: Address, beside: WorkingNames) -> None:
 def _end_connections(execute: Execute, target: Address, beside: WorkingNames) -> None:
     """Kills the connections that a stopped or paused copy has left. Raises TryAgain if one of them is still writing."""
     own = int(first_column(execute, "SELECT CONNECTION_ID()")[0])
+    names = {name.lower() for name in beside}
     end = time.monotonic() + WRITE_S
-    while writing := kill_safely(execute, lambda process: process.database in beside and process.id != own):
+    while writing := kill_safely(execute, lambda process: process.database.lower() in names and process.id != own):
         if time.monotonic() > end:
             raise TryAgain(
                 f"the unfinished copy beside {target} cannot be dropped until its last write has ended, and the server"
