@@ -57,9 +57,13 @@ class RabbitMQ:
 
     def __enter__(self) -> Self:
         self._names = self._start("epmd", "-port", f"{self._epmd_port}", "-address", "127.0.0.1")
-        eventually(lambda: _listens(self._epmd_port))
-        self.start()
-        self.wait_until_ready()
+        try:
+            eventually(lambda: _listens(self._epmd_port))
+            self.start()
+            self.wait_until_ready()
+        except BaseException:
+            self.__exit__(None, None, None)
+            raise
         return self
 
     def __exit__(
