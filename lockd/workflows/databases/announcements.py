@@ -177,7 +177,10 @@ def _merge(connection: Connection, first: _Record, second: _Record) -> None:
     is_next = not _has_loads_between(connection, first.load, second.load)
     if is_next and old.content and old.content == new.content:
         announced = {(event.genome, kind) for event in old.events for kind in (event.type, _OTHER)}
-        events = [*old.events, *(event for event in new.events if (event.genome, event.type) not in announced)]
+        events: Sequence[Event] = [
+            *old.events,
+            *(event for event in new.events if (event.genome, event.type) not in announced),
+        ]
     else:
         gone = _species(connection, first) - _species(connection, second)
         unsent = [event for event in old.events if not event.is_sent and event.genome not in gone]
