@@ -44,7 +44,7 @@ class Event:
 
 @dataclass(frozen=True, slots=True)
 class Announcement:
-    """What a handover has to do after its metadata are loaded. `content` is a hash of its database, if it is known."""
+    """Lists what a handover has to do after its metadata step. `content` is a hash of its database, if it is known."""
 
     content: str
     events: Sequence[Event]
