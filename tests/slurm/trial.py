@@ -149,6 +149,7 @@ class Trial:
     def _break(self) -> None:
         (holder,) = self._client.holders(self._recipe.lock)
         command = ["lockd", "break", self._recipe.lock, "--token", str(holder.token), "--reason", "a test", "--yes"]
+        command.append(f"--timeout={PATIENCE_S:g}")
         with (self._folder / "break.out").open("w") as log:
             done = subprocess.run(command, env=self._environment, stdout=log, stderr=log, timeout=PATIENCE_S)
         assert done.returncode == 0, f"lockd break exited with {done.returncode}"
@@ -169,7 +170,8 @@ class Trial:
         sleep_in_real_time(CLEAN_UP_S)
         assert not self._journal.overlap(), "overlap: the program works while its job is suspended"
         self._slurm.run("scontrol", "resume", self._job)
-        self._expect_end("FAILED", LOST)
+        # The lock of a rule can expire before that of the workflow, and the exit code is then Snakemake's.
+        self._expect_end("FAILED", *((LOST, 1) if self._recipe.name == "snakemake" else (LOST,)))
         self._expect("SIGTERM", 0, 1)
 
     # ---- steps
@@ -240,14 +242,14 @@ class Trial:
                 verb = "got" if event.startswith("SIG") else "noted"
                 self._result.faults.append(f"the program {verb} {event} {count} times instead of {counts[0]}")
 
-    def _expect_end(self, state: str, code: int | None = None) -> None:
+    def _expect_end(self, state: str, *codes: int) -> None:
         def has_ended() -> bool:
             return self._slurm.job(self._job)["JobState"] not in ("RUNNING", "SUSPENDED", "COMPLETING")
 
         self._wait(has_ended, every_s=1)
         job = self._slurm.job(self._job)
-        if job["JobState"] != state or (code is not None and job["ExitCode"] != f"{code}:0"):
-            self._result.faults.append(f"the job is {job['JobState']} with {job['ExitCode']}, not {state} with {code}")
+        if job["JobState"] != state or (codes and job["ExitCode"] not in [f"{code}:0" for code in codes]):
+            self._result.faults.append(f"the job is {job['JobState']} with {job['ExitCode']}, not {state} with {codes}")
 
     def _expect_clean_up(self, state: str, sigterms: tuple[int, ...] = (1,)) -> None:
         self._let_program_clean_up("SIGTERM")
