@@ -117,6 +117,21 @@ def test_failed_job_is_logged_and_taken_over_by_the_other_host(hosts):
 
 
 @slow
+def test_scheduler_that_starts_during_a_long_job_takes_it_over_if_its_host_fails(hosts, lockd_server):
+    hosts.write(a=f'[ "$LOCKD_ATTEMPT" = 2 ] || {UNTIL_GO}')
+    first = hosts.start()
+    hosts.reach()
+    first.wait_for("a: started")
+    hosts.reach("2024-01-01T06:00")
+    second = hosts.start()
+    lockd_server.until_waiting("a")
+    first.kill_all()
+    lockd_server.advance(301)
+    second.wait_for(f"a: finished {KEY}")
+    assert f"a: started {KEY} (attempt 2)" in second.lines
+
+
+@slow
 def test_sigterm_ends_the_waits_and_lets_a_running_job_finish(hosts, lockd_server, lockd_client):
     hosts.write(running=UNTIL_GO, waiting="touch wrong")
     scheduler = hosts.start()

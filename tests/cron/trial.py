@@ -17,6 +17,8 @@ from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 
+import psutil
+
 from tests.cron.schedulers import FakeClock, Scheduler, replace_file, unix
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually, sleep_in_real_time
@@ -33,6 +35,13 @@ echo "done $1 $LOCKD_RUN_KEY" >> ledger
 
 def key_of(moment: float) -> str:
     return datetime.fromtimestamp(moment, UTC).strftime("%Y-%m-%dT%H:%M")
+
+
+def is_sleep(process: psutil.Process) -> bool:
+    try:
+        return process.name() == "sleep"
+    except psutil.NoSuchProcess:
+        return False
 
 
 class Trial:
@@ -63,7 +72,7 @@ class Trial:
         lines = [extra]
         for name, step in self.steps.items():
             schedule = f"0 */{step}" if self.clock else f"*/{step} *"
-            seconds = 0 if self.clock else self.random.randint(1, 12)
+            seconds = 0 if self.clock else self.random.randint(1, 20)
             lines += [f"# lockd: {name}", f"{schedule} * * * sh work {name} {seconds} && echo ok > {name}.out"]
         replace_file(self.folder / "crontab", "\n".join(lines))
 
@@ -84,6 +93,9 @@ class Trial:
         return lambda: self.restart(host)
 
     def crash_host(self, host: int) -> Callable[[], None]:
+        """Kills all processes of a host, preferably of one that is running a job."""
+        is_working = [any(map(is_sleep, each.descendants())) for each in self.hosts]
+        host = is_working.index(True) if any(is_working) else host
         self.hosts[host].kill_all()
         self.crashed_at.add(key_of(time.time()))
         return lambda: self.restart(host)
@@ -135,7 +147,7 @@ class Trial:
         for left in reversed(range(rounds)):
             self.begin_round()
             if not self.clock:
-                sleep_in_real_time(self.random.uniform(0.5, 12))
+                sleep_in_real_time(self.random.uniform(0.5, 8))
             if heal:
                 heal()
             if left:
