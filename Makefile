@@ -116,12 +116,20 @@ blocked-logs: $(STAMP)  ## check a failover and the memory of three nodes whose 
 holders: $(STAMP)  ## check each kind of holder under each failure for overlap and false success; ARGS: --holder NAME --failure GLOB --seed N
 	@$(BIN)/python -m tests.holders.run $(ARGS)
 
+$(VENV)/snakemake/bin/snakemake: | $(STAMP)
+	$(BIN)/python -m venv $(VENV)/snakemake
+	$(VENV)/snakemake/bin/python -m pip install --quiet 'snakemake>=9,<10'
+
+.PHONY: slurm
+slurm: $(STAMP) $(VENV)/snakemake/bin/snakemake  ## cancel, requeue, suspend, break and time out the batch recipes on Slurm; as root; ARGS: --cell GLOB
+	@$(BIN)/python -m tests.slurm.run $(ARGS)
+
 .PHONY: one-build
 one-build: $(STAMP)  ## check that 2,000 callers get one build while builders and the leader die; ARGS: --callers N
 	@$(BIN)/python -m tests.integration.one_build $(ARGS)
 
 .PHONY: redis-clients
-redis-clients: $(STAMP)  ## check Redis lock libraries against Redis, in failovers and in crowds; ARGS: --part NAME --seed N
+redis-clients: $(STAMP)  ## check Redis libraries, applications and scripts against Redis, in failovers and in crowds; ARGS: --part NAME --seed N
 	@$(BIN)/python -m tests.redis_clients.run $(ARGS)
 
 .PHONY: kills
@@ -145,12 +153,20 @@ copies: $(STAMP) mysql57 mysql8  ## copy and verify random rows and definitions 
 pauses: $(STAMP) mysql57 mysql8  ## pause a job at each statement of a swap, a rollback and a drop, until its lease ends
 	@PAUSE_EVERY=1 $(BIN)/python -m pytest --timeout 0 tests/workflows/databases/test_leases.py -k any_statement $(ARGS)
 
+.PHONY: retries
+retries: $(STAMP)  ## fail or cancel a handover at each step, and try again in each way, with and without deleting its job
+	@ALL_RETRIES=1 $(BIN)/python -m pytest tests/workflows/handover/test_trying_again.py $(ARGS)
+
+.PHONY: stalls
+stalls: $(STAMP) mysql57 mysql8  ## fill the disk and block the tables of MariaDB, MySQL 5.7 and MySQL 8, about 20 minutes; needs `unshare -rm`
+	@ALL_STALLS=1 $(BIN)/python -m pytest -rP tests/workflows/handover/test_stalls.py $(ARGS)
+
 .PHONY: trial
 trial: $(STAMP)  ## perform operators' tasks in random order while callers take 500 locks a second; ARGS: --minutes N --seed N
 	@$(BIN)/python -m tests.soak.run $(ARGS)
 
 .PHONY: drill
-drill: $(STAMP)  ## upgrade, roll back, replace the peer secret, repair a node and restore while locks are held, about four minutes
+drill: $(STAMP)  ## upgrade, roll back, replace the peer secret, repair a node, restore and remove a lost leader while locks are held, about four minutes
 	@$(BIN)/python -m tests.drill.run
 
 .PHONY: simulate
