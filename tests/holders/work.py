@@ -36,8 +36,7 @@ def main(folder: str, tidy_s: str, *options: str) -> None:
     note("started")
     give_up_at = math.inf
     while is_first and not os.path.exists("finish"):
-        time.sleep(BEAT_S)
-        if signal.sigtimedwait(STOPPING, 0):
+        if signal.sigtimedwait(STOPPING, BEAT_S):
             give_up_at = min(give_up_at, time.monotonic() + float(tidy_s))
             note("signalled")
         if time.monotonic() >= give_up_at or not os.path.exists("journal"):
