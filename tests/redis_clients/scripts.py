@@ -30,16 +30,20 @@ def _states(value: bytes) -> Iterator[tuple[bytes | None, int | None]]:
 
 
 def _run(server: Any, text: bytes, keys: list[str], arguments: list[object], start: tuple[Any, Any]) -> list[Any]:
-    """Returns a script's reply, and the value and rough TTL of each key afterwards. All keys start the same."""
+    """Returns a script's reply, and the value and rough TTL of each key afterwards. All keys start the same.
+
+    The three steps are sent apart, because a stalled node refuses a write that is older than the lock it finds.
+    """
     pipeline = server.pipeline(transaction=False)
-    for key in keys if start[0] is not None else ():
+    for key in dict.fromkeys(keys) if start[0] is not None else ():
         pipeline.set(key, start[0], nx=True, ex=start[1])
-    place = len(pipeline)
+    assert all(pipeline.execute())
     pipeline.eval(text, 2, *keys[:2], *arguments)
     for key in keys:
-        pipeline.get(key).ttl(key).delete(key)
-    reply, *after = pipeline.execute(raise_on_error=False)[place:]
-    return [reply, after[::3], [ttl if ttl < 0 else round(ttl / ROUNDING_S) for ttl in after[1::3]]]
+        pipeline.get(key).ttl(key)
+    reply, *after = pipeline.execute(raise_on_error=False)
+    server.delete(*keys)
+    return [reply, after[::2], [ttl if ttl < 0 else round(ttl / ROUNDING_S) for ttl in after[1::2]]]
 
 
 def _compare(real: Any, ours: Any, text: bytes) -> bool:
