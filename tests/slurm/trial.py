@@ -31,6 +31,8 @@ SURVIVAL_S = 20.0
 """A program that lives this long after both its job and its lock have ended has been left behind."""
 RESUMPTION_S = 10.0
 """The page allows a moment of overlap when a job resumes. Even on a busy machine, anything longer is not a moment."""
+RUNNING = ("RUNNING", "SIGNALING")
+"""The states of a running job. It has the second while Slurm delivers a checkpoint signal."""
 LOST = 75
 MAY_OVERLAP = re.compile(r"may (still be running|go on)")
 
@@ -124,9 +126,9 @@ class Trial:
         self._expect_clean_up("PENDING")
 
     def _timeout(self) -> None:
-        """Lets the time run out. A warning comes in the same instant, and the program does not exit for it."""
+        """Lets the time run out. A warning comes first, and the program does not exit for it."""
         self._slurm.run("scontrol", "update", f"JobId={self._job}", "EndTime=now+2")
-        self._wait(lambda: self._slurm.job(self._job)["JobState"] != "RUNNING", every_s=2)
+        self._wait(lambda: self._slurm.job(self._job)["JobState"] not in RUNNING, every_s=2)
         # lockd cannot intercept what Slurm sends to the program itself. That is two signals for a task of srun, and
         # under linuxproc it is one even after a warning. The kernel may merge the two.
         is_warned_too = self._recipe.warning == "SIGTERM" and self._cell.mode == "linuxproc"
@@ -244,7 +246,7 @@ class Trial:
 
     def _expect_end(self, state: str, *codes: int) -> None:
         def has_ended() -> bool:
-            return self._slurm.job(self._job)["JobState"] not in ("RUNNING", "SUSPENDED", "COMPLETING")
+            return self._slurm.job(self._job)["JobState"] not in (*RUNNING, "SUSPENDED", "COMPLETING")
 
         self._wait(has_ended, every_s=1)
         job = self._slurm.job(self._job)
