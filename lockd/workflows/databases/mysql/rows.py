@@ -146,7 +146,8 @@ def _literal(column: Column, version: Version) -> str:
         is_cut = not version.is_mariadb and version.series >= (5, 7)
         return f"QUOTE(CAST({name} * 1e0 AS JSON))" if is_cut else f"QUOTE({name} * 1e0)"
     if column.type in _PARSED:
-        return f"'CONVERT(', {_binary_literal(name, f'CONCAT({name})')}, ' USING utf8mb4)'"
+        text = f"NULLIF(CONCAT({name}), '')"  # MySQL 8 prints nothing for a document above max_allowed_packet.
+        return f"'CONVERT(', {_binary_literal(name, text)}, ' USING utf8mb4)'"
     return _quoted_bytes(name) if column.type in _TIMES else _binary_literal(name, name)
 
 
