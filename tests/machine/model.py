@@ -7,7 +7,6 @@ The model has no gates and counts no steps. If the state machine ran out of step
 answers, and grants only those waiters that both the state machine granted and the rules allow.
 """
 
-from collections.abc import Iterable
 from typing import Any
 
 from msgspec.structs import replace
@@ -18,10 +17,8 @@ from lockd.machine import tables as t
 from lockd.machine.tables import Link
 from tests.machine.model_leases import ModelLeases
 from tests.machine.model_rules import (
-    SLOTS,
     TREES,
     Knot,
-    S,
     World,
     X,
     clash,
@@ -158,37 +155,6 @@ class Model(ModelLeases):
         self.leases.pop(id, None)
         if closer:
             self.answer(closer, o.Closed())
-
-    def sweep(self) -> None:
-        """Takes up the awaited locks in turn, and ends the lapsed waiters and holds that are in their waiters' way."""
-        names = sorted({want.name for waiter in self.waiters for want in waiter.wants})
-        names = [name for name in names if name >= self.scalars.sweep_from]
-        for _ in range(self.limits.swept):
-            if names and self.names_left and self.waiters_left:
-                name = names.pop(0)
-                for modes in (X, S, SLOTS), TREES:
-                    wants = [c.Want(name, mode) for mode in modes]
-                    self.remove_lapsed_waiters(wants)
-                    self.end_blocking_holds([want for want in wants if self.queue_for(want)])
-        self.set(sweep_from=names[0] if names else "")
-
-    def remove_lapsed_waiters(self, wants: list[c.Want]) -> None:
-        for waiter in self.lapsed_waiters(wants)[: self.waiters_left]:
-            self.waiters_left -= 1
-            self.leases[waiter.session] = replace(self.leases[waiter.session], ending=True)
-            self.leave(waiter, o.SessionEnded, "session ended")
-
-    def end_blocking_holds(self, wants: Iterable[c.Want], own: t.Hold | None = None) -> None:
-        for want in wants if self.is_v9 else ():
-            for hold in self.lapsed_blockers(want, own):
-                self.end_lapsed(hold)
-                self.names_left = max(0, self.names_left - len(hold.wants))
-                if not self.names_left:
-                    break
-
-    def end_lapsed(self, hold: t.Hold) -> None:
-        lease = self.leases[hold.lease] = replace(self.leases[hold.lease], ending=True)
-        self.free(hold, o.EventKind.RELEASED if lease.closed or hold.is_finished else o.EventKind.EXPIRED)
 
     def end_node(self, key: t.NodeKey) -> None:
         self.nodes[key] = replace(self.nodes[key], ending=True)

@@ -142,7 +142,7 @@ class Rest:
 
     async def _submit(self, request: CompatRequest) -> Response:
         """Submits a handover. Unknown fields are ignored, because older clients send some."""
-        fields: dict[str, str] = {}
+        fields: dict[str, Any] = {}
         try:
             body = request.json()
             _read_fields(body, fields)

@@ -8,7 +8,6 @@ import os
 import re
 import socket
 import time
-from collections.abc import Iterator
 from dataclasses import replace
 
 import pymysql
@@ -51,7 +50,7 @@ def quick_reports(monkeypatch):
 
 
 @pytest.fixture
-def start(tmp_path, lockd_client) -> Iterator:
+def start(tmp_path, lockd_client):
     """Returns a function that starts a service, and submits the handover `h` to it."""
     started: list[Service] = []
 
@@ -141,7 +140,12 @@ def test_web_service_that_does_not_answer_is_reported(lockd_client, monkeypatch)
     run = SmallRun(lockd_client, {})
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}/jobs"
-        monkeypatch.setattr(run, "notify", lambda message, _level: (run.statuses.append(message), silent.close()))
+
+        def notify(message, _level):
+            run.statuses.append(message)
+            silent.close()
+
+        monkeypatch.setattr(run, "notify", notify)
         with stalls.reporting_stalls(run), pytest.raises(TryAgain):
             ensembl_services.call(ensembl_services.Service("the event service", url), "GET", url)
     assert f"on the event service at {url}: the server does not answer" in run.statuses[0]

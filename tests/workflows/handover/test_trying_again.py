@@ -175,7 +175,9 @@ def clean_results() -> dict[str, dict[str, Any]]:
 
 
 @pytest.fixture
-def undisturbed(tmp_path: Path, lockd_client: LockdClient, clean_results) -> Callable[..., dict[str, Any]]:
+def undisturbed(
+    tmp_path: Path, lockd_client: LockdClient, clean_results: dict[str, dict[str, Any]]
+) -> Callable[..., dict[str, Any]]:
     """Returns a function that gives the result of one clean handover, after a statement that changes its source."""
 
     def result(change: str = "") -> dict[str, Any]:
