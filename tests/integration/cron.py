@@ -77,7 +77,7 @@ def add_users(root: Path, folder: Path) -> None:
     for user in (*USERS, FAILING_USER):
         (root / "crontab").write_text(crontab if user in USERS else crontab.replace("cron/backup", "cron/other"))
         inside(root, f"useradd --create-home {user}\n{job_host_script(user)}\ncrontab -u {user} /crontab")
-        (root / f"etc/lockd/{user}.crontab").write_text(own.replace("cron/backup", "cron/own"))
+        (root / f"etc/lockd/{user}.crontab").write_text(own.replace("cron/backup", "cron/own").replace("shop.", "own."))
 
 
 def start_scheduler(root: Path, user: str) -> "subprocess.Popen[str]":
