@@ -432,18 +432,17 @@ def test_scheduled_django_command_runs_until_it_returns_once(caplog: pytest.LogC
 
 @pytest.mark.parametrize(("attributes", "ttl"), [({}, 300), ({"lock_ttl": 30}, 30)])
 def test_scheduled_django_command_has_the_default_ttl_of_its_schedule(other: LockdClient, attributes, ttl) -> None:
-    seen = []
-    scheduled = command(
-        lambda _: seen.append(other.get(COMMAND_LOCK).holders[0].ttl), lock_cron="@yearly", **attributes
-    )
-    call_command(scheduled)
+    name, seen = f"ttl-{ttl}", []
+    attributes = {"lock_name": name, "lock_cron": "@yearly", **attributes}
+    call_command(command(lambda _: seen.append(other.get(name).holders[0].ttl), **attributes))
     assert seen == [ttl]
 
 
 @pytest.mark.parametrize("schedule", ["0 0 1 * *", "0 1 1 1 *"], ids=["shared name", "edited"])
 def test_scheduled_django_command_warns_if_another_schedule_has_done_its_run(caplog, monkeypatch, schedule) -> None:
     monkeypatch.setattr(clock, "_unix_offset", 1_704_110_400 - clock.now())  # noon on 1 January 2024
-    ran = [call_command(command(lock_cron=each, lock_timezone="UTC")) for each in ("@yearly", schedule)]
+    attributes = {"lock_name": f"job {schedule}", "lock_timezone": "UTC"}
+    ran = [call_command(command(lock_cron=each, **attributes)) for each in ("@yearly", schedule)]
     assert ran == ["ran", None]
     assert f"'{schedule} UTC'" in caplog.text
     assert "'@yearly UTC'" in caplog.text
