@@ -97,7 +97,7 @@ def test_garbage_collected_reentrant_lock_is_released_after_its_ttl_while_other_
 
 
 @pytest.mark.slow
-def test_implicit_lock_sessions_close_once_the_client_and_its_locks_are_garbage_collected(
+def test_implicit_lock_sessions_expire_once_the_client_and_its_locks_are_garbage_collected(
     node: FakeNode, client_clock: ClientClock
 ) -> None:
     with LockdClient(port=node.port) as another:
@@ -105,6 +105,8 @@ def test_implicit_lock_sessions_close_once_the_client_and_its_locks_are_garbage_
         transport, sessions = client._transport, weakref.ref(client._sessions)
         lock = client.lock("a", ttl=1.5, reentrant=True)
         lock.acquire()
+        lease = lock._holding.lease
+        assert lease is not None
         del client
         gc.collect()
         before = kept_alive(node)
@@ -112,7 +114,7 @@ def test_implicit_lock_sessions_close_once_the_client_and_its_locks_are_garbage_
         lock.release()
         del lock
         eventually(lambda: gc.collect() >= 0 and sessions() is None)  # Collecting at every step below is too slow.
-        client_clock.advance_until(lambda: node.calls(lockd_pb2.CloseSessionRequest))
+        client_clock.advance_until(lambda: lease.is_lost)
         assert not another.is_locked("a")
         transport.close()
 
