@@ -199,7 +199,7 @@ class Datacheck(Service):
         source, checks = folder / f"{self.setting.name}_core_110_1.db", folder / "checks.yml"
         self.locks = [f"sqlite:///{source}"]
         with closing(sqlite3.connect(source)) as database:
-            database.execute("CREATE TABLE gene (id INT)")
+            database.execute("CREATE TABLE gene AS SELECT 1 AS id")
         checks.write_text(json.dumps([{"name": "Work", "expects": "it finishes", "command": self.command}]))
         submission = {"srcUri": self.locks[0], "contact": "ada@example.org", "comment": "a test"}
         (folder / "staging").mkdir()
