@@ -12,7 +12,7 @@ from lockd.workflows.steps import Failed
 from tests.workflows.databases.rich import create, described, rows
 from tests.workflows.handover.small_run import SmallRun
 
-TABLES = "CREATE TABLE gene (id INT);"
+TABLES = "CREATE TABLE gene (id INT); INSERT INTO gene VALUES (1);"
 OBJECTS = {
     "view genes": "CREATE VIEW genes AS SELECT id FROM gene;",
     "trigger added": "CREATE TRIGGER added BEFORE INSERT ON gene FOR EACH ROW SET NEW.id = 1;",
