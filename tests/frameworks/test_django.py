@@ -441,7 +441,7 @@ def test_scheduled_django_command_has_the_default_ttl_of_its_schedule(other: Loc
 @pytest.mark.parametrize("schedule", ["0 0 1 * *", "0 1 1 1 *"], ids=["shared name", "edited"])
 def test_scheduled_django_command_warns_if_another_schedule_has_done_its_run(caplog, monkeypatch, schedule) -> None:
     monkeypatch.setattr(clock, "_unix_offset", 1_704_110_400 - clock.now())  # noon on 1 January 2024
-    attributes = {"lock_name": f"job {schedule}", "lock_timezone": "UTC"}
+    attributes: dict[str, Any] = {"lock_name": f"job {schedule}", "lock_timezone": "UTC"}
     ran = [call_command(command(lock_cron=each, **attributes)) for each in ("@yearly", schedule)]
     assert ran == ["ran", None]
     assert f"'{schedule} UTC'" in caplog.text

@@ -208,7 +208,10 @@ class Memory:
         """
         seconds = self.samples[-1][0]
         warm_up = max(seconds / 3, min(RECORD_KEEP_S, 0.6 * seconds))
-        return self.samples[-1][1] - max(rss for at, rss in self.samples if at <= warm_up)
+        early = [rss for at, rss in self.samples if at <= warm_up] or [
+            self.samples[0][1]
+        ]  # A replay can be very short.
+        return self.samples[-1][1] - max(early)
 
     def __str__(self) -> str:
         sizes = [rss >> 20 for _, rss in self.samples]
