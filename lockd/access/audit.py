@@ -12,11 +12,11 @@ import structlog
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.access.rules import rule_of
-from lockd.logs import AUDIT_LOGGER
+from lockd.logs.rate_limit import RateLimitedLog
+from lockd.logs.setup import AUDIT_LOGGER
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.raft.errors import RaftError
-from lockd.rate_limited_log import RateLimitedLog
 
 log = structlog.get_logger(AUDIT_LOGGER)
 

@@ -16,7 +16,7 @@ from lockd.cli.workflows.services import EVENT, HANDOVER, Access, Service
 Command = Callable[..., Any]
 Decorator = Callable[[Command], Command]
 
-FORMATS = ("auto", "json", "text")  # A copy of logs.FORMATS. Importing that would load structlog for every command.
+FORMATS = ("auto", "json", "text")  # A copy from lockd.logs.setup, which would load structlog for every command.
 LEVELS = ("debug", "info", "warning", "error")
 
 

@@ -12,10 +12,11 @@ from prometheus_client.core import InfoMetricFamily as Info
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector, CollectorRegistry
 
-from lockd import __version__, logs
+from lockd import __version__
 from lockd.access.audit import Refusals
 from lockd.access.authorization import AccessPolicy
 from lockd.access.redis_refusals import Cause
+from lockd.logs.setup import dropped_lines
 from lockd.machine.apply import VERSION
 from lockd.machine.state import State
 from lockd.metrics import modes, runs
@@ -287,7 +288,7 @@ def dropped_log_lines() -> Metric:
         "lockd_log_lines_dropped",
         "Log lines that were dropped because the log was blocked, by kind: audit or other.",
         ("kind",),
-        (((kind,), count) for kind, count in logs.dropped_lines().items()),
+        (((kind,), count) for kind, count in dropped_lines().items()),
     )
 
 

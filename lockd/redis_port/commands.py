@@ -16,8 +16,8 @@ from lockd.access.limits.shared import SharedLimits
 from lockd.access.redis_refusals import Cause
 from lockd.clock import Clock
 from lockd.config import Config, NodeAddress, RedisSettings
+from lockd.logs.rate_limit import RateLimitedLog
 from lockd.metrics.calls import LEFT, NOT_DONE, OK, CallMetrics
-from lockd.rate_limited_log import RateLimitedLog
 from lockd.redis_port import session_commands, subscriptions
 from lockd.redis_port.arrivals import ArrivalClock
 from lockd.redis_port.availability import Availability

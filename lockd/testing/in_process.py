@@ -13,8 +13,8 @@ from typing import Self
 
 import structlog
 
-from lockd import logs
 from lockd.config import RedisSettings
+from lockd.logs.setup import GRPC_LOGGER, drop_disconnect_errors
 from lockd.testing.capture import Capture
 from lockd.testing.clients import Clients, running_loop
 from lockd.testing.manual_clock import ManualClock
@@ -408,8 +408,8 @@ def _logs_go_to_logging() -> Iterator[None]:
     """Sends structlog's output to the logging module, where pytest captures it, unless structlog is already
     configured.
     """
-    grpc_log = logging.getLogger(logs.GRPC_LOGGER)
-    grpc_log.addFilter(logs.drop_disconnect_errors)
+    grpc_log = logging.getLogger(GRPC_LOGGER)
+    grpc_log.addFilter(drop_disconnect_errors)
     factory = structlog.stdlib.LoggerFactory()
     if not structlog.is_configured():
         structlog.configure(
@@ -424,6 +424,6 @@ def _logs_go_to_logging() -> Iterator[None]:
     try:
         yield
     finally:
-        grpc_log.removeFilter(logs.drop_disconnect_errors)
+        grpc_log.removeFilter(drop_disconnect_errors)
         if structlog.get_config()["logger_factory"] is factory:
             structlog.reset_defaults()

@@ -10,8 +10,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from lockd import log_queue
-from lockd.log_queue import LINE_OVERHEAD, LogQueue, Rank
+from lockd.logs import writer
+from lockd.logs.writer import LINE_OVERHEAD, LogQueue, Rank
 from tests.support.eventually import TIMEOUT_S, eventually
 
 LINE_BYTES = 50
@@ -59,9 +59,9 @@ class Log:
 def log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Log]:
     with (tmp_path / "log").open("ab") as file:
         log = Log(tmp_path / "log", file.fileno())
-        monkeypatch.setattr(log_queue, "os", SimpleNamespace(**vars(os) | {"write": log.write}))
-        monkeypatch.setattr(log_queue, "BYTES_MAX", ROOM * (LINE_BYTES + LINE_OVERHEAD))
-        monkeypatch.setattr(log_queue, "RESERVED_BYTES", LINE_BYTES + LINE_OVERHEAD)
+        monkeypatch.setattr(writer, "os", SimpleNamespace(**vars(os) | {"write": log.write}))
+        monkeypatch.setattr(writer, "BYTES_MAX", ROOM * (LINE_BYTES + LINE_OVERHEAD))
+        monkeypatch.setattr(writer, "RESERVED_BYTES", LINE_BYTES + LINE_OVERHEAD)
         yield log
 
 
@@ -95,7 +95,7 @@ def test_last_error_is_kept_even_if_audit_lines_fill_the_queue(log: Log):
 
 
 def test_flush_gives_up_on_a_blocked_log(log: Log, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(log_queue, "STALLED_S", 0.1)
+    monkeypatch.setattr(writer, "STALLED_S", 0.1)
     queue = log.blocked_queue()
     assert not queue.flush()
     assert log.lines_after(queue) == ["first"]

@@ -8,10 +8,10 @@ import warnings
 import pytest
 import structlog
 
-from lockd import logs
 from lockd.access import audit
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
+from lockd.logs.setup import LEVELS, Format, Level, configure_logging
 
 
 class Terminal(io.StringIO):
@@ -25,7 +25,7 @@ def json_lines(stream: io.StringIO) -> list[dict[str, object]]:
 
 def test_logs_are_json_lines_if_the_output_is_not_a_terminal() -> None:
     stream = io.StringIO()
-    logs.configure(stream=stream)
+    configure_logging(stream=stream)
     structlog.get_logger("lockd.x").info("it leads", term=3)
     (line,) = json_lines(stream)
     assert (line["event"], line["term"], line["level"], line["logger"]) == ("it leads", 3, "info", "lockd.x")
@@ -35,7 +35,7 @@ def test_logs_are_json_lines_if_the_output_is_not_a_terminal() -> None:
 
 def test_standard_library_logs_use_the_same_format() -> None:
     stream = io.StringIO()
-    logs.configure(stream=stream)
+    configure_logging(stream=stream)
     logging.getLogger("pysyncobj").warning("lost %s", "a peer", extra={"peer": 2})
     with warnings.catch_warnings():
         warnings.simplefilter("always")
@@ -49,7 +49,7 @@ def test_standard_library_logs_use_the_same_format() -> None:
 def test_logs_are_key_value_pairs_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NO_COLOR", "1")
     stream = Terminal()
-    logs.configure(stream=stream)
+    configure_logging(stream=stream)
     structlog.get_logger("lockd").warning("slow", took_ms=7)
     assert "slow" in stream.getvalue()
     assert "took_ms=7" in stream.getvalue()
@@ -57,9 +57,9 @@ def test_logs_are_key_value_pairs_on_a_terminal(monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize("format", ["json", "text"])
-def test_newline_in_a_logged_value_cannot_forge_a_log_line(format: logs.Format) -> None:
+def test_newline_in_a_logged_value_cannot_forge_a_log_line(format: Format) -> None:
     stream = io.StringIO()
-    logs.configure("info", format, stream)
+    configure_logging("info", format, stream)
     structlog.get_logger().info("event\nforged", name="a\nforged\x1b[2J", names=["b\nforged"])
     logging.getLogger("grpc").warning("c\nforged %s", "d\r\nforged")
     assert len(stream.getvalue().splitlines()) == 2
@@ -67,9 +67,9 @@ def test_newline_in_a_logged_value_cannot_forge_a_log_line(format: logs.Format) 
 
 
 @pytest.mark.parametrize("format", ["json", "text"])
-def test_tracebacks_are_logged_with_control_characters_escaped(format: logs.Format) -> None:
+def test_tracebacks_are_logged_with_control_characters_escaped(format: Format) -> None:
     stream = io.StringIO()
-    logs.configure("info", format, stream)
+    configure_logging("info", format, stream)
     try:
         raise ValueError("bad \x1b[2J")
     except ValueError:
@@ -84,20 +84,20 @@ def test_tracebacks_are_logged_with_control_characters_escaped(format: logs.Form
 
 def test_messages_below_the_log_level_are_dropped() -> None:
     stream = io.StringIO()
-    logs.configure("warning", "json", stream)
+    configure_logging("warning", "json", stream)
     structlog.get_logger().info("no")
     structlog.get_logger().warning("yes")
     logging.getLogger("grpc").info("no")
-    logs.configure("debug", "json", stream)
+    configure_logging("debug", "json", stream)
     structlog.get_logger().debug("now")
     logging.getLogger("pysyncobj").debug("it speaks always")
     assert [line["event"] for line in json_lines(stream)] == ["yes", "now"]
 
 
-@pytest.mark.parametrize("level", logs.LEVELS)
-def test_audit_log_is_written_at_every_level(level: logs.Level) -> None:
+@pytest.mark.parametrize("level", LEVELS)
+def test_audit_log_is_written_at_every_level(level: Level) -> None:
     stream = io.StringIO()
-    logs.configure(level, "json", stream)
+    configure_logging(level, "json", stream)
     audit.log_action("backup taken", "done", Caller("ann"))
     audit.Refusals().record(Refused(Reason.PERMISSION_DENIED), "ipv4:127.0.0.1:4711")
     assert [line["event"] for line in json_lines(stream)] == ["backup taken", "access denied"]

@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from lockd import logs
 from lockd.cli import main
 from lockd.cli.options import FORMATS, LEVELS
+from lockd.logs import setup
 
 
 def run(folder: Path, *arguments: str) -> Result:
@@ -38,4 +38,4 @@ def test_invalid_configuration_exits_78_without_a_traceback(
 
 
 def test_log_option_choices_match_the_logs_module() -> None:
-    assert (FORMATS, LEVELS) == (logs.FORMATS, logs.LEVELS)
+    assert (FORMATS, LEVELS) == (setup.FORMATS, setup.LEVELS)

@@ -14,9 +14,10 @@ from tests.support.eventually import TIMEOUT_S
 
 SET_UP = """
 import ctypes, logging, os, resource, sys, threading, warnings
-from lockd import log_queue, logs
+from lockd.logs import writer
+from lockd.logs.setup import configure_logging, release_streams
 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-logs.configure("warning", "json", redact=lambda event: {k: str(v).replace("s3cret", "*") for k, v in event.items()})
+configure_logging("warning", "json", redact=lambda event: {k: str(v).replace("s3cret", "*") for k, v in event.items()})
 """
 
 EVERY_WAY = """
@@ -62,7 +63,7 @@ def test_process_runs_to_its_end_while_its_log_is_blocked(kind: str):
         os.close(reader)
     flood = "for _ in range(40): ctypes.PyDLL(None).write(2, b'x' * 99_999, 99_999); print('x' * 99_999)\n"
     try:
-        assert run(f"log_queue.STALLED_S = 0.1\n{EVERY_WAY}{flood}sys.exit(7)", output=writer).returncode == 7
+        assert run(f"writer.STALLED_S = 0.1\n{EVERY_WAY}{flood}sys.exit(7)", output=writer).returncode == 7
     finally:
         os.close(writer)
         if kind != "pipe without a reader":
@@ -89,5 +90,5 @@ def test_crash_in_c_code_is_reported():
 
 
 def test_program_that_replaces_the_process_gets_the_original_streams():
-    done = run("print('before'); logs.release_streams(); os.execvp('echo', ['echo', 'after'])")
+    done = run("print('before'); release_streams(); os.execvp('echo', ['echo', 'after'])")
     assert (done.stderr, done.stdout) == ("before\n", "after\n")

@@ -3,7 +3,7 @@
 import structlog
 from structlog.testing import capture_logs
 
-from lockd.rate_limited_log import RateLimitedLog
+from lockd.logs.rate_limit import RateLimitedLog
 
 
 def test_repeated_warning_is_logged_once_even_if_its_detail_differs():

@@ -16,7 +16,7 @@ from pathlib import Path
 import httpx
 import psutil
 
-from lockd.log_queue import BYTES_MAX
+from lockd.logs.writer import BYTES_MAX
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
 from tests.support.load import Load, LoadProcesses
@@ -44,7 +44,9 @@ class BlockedCluster(Cluster):
         self._http = {id: f"127.0.0.1:{free_port()}" for id in self.nodes}
 
     def command(self, id: int) -> list[str]:
-        program = f"from lockd import cli, log_queue; log_queue.BYTES_MAX = {self._queue_bytes}; cli.main()"
+        program = (
+            f"from lockd import cli; from lockd.logs import writer; writer.BYTES_MAX = {self._queue_bytes}; cli.main()"
+        )
         return [sys.executable, "-c", program, *super().command(id)[3:], "--http", self._http[id]]
 
     def http_client(self, id: int) -> httpx.Client:

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from sqlalchemy import make_url
 
-from lockd import logs
+from lockd.logs.setup import configure_logging
 from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.jobs import Database, DatabaseDown
 from lockd.workflows.passwords import encode_credentials, has_password, mask_passwords
@@ -92,7 +92,7 @@ def test_database_url_error_does_not_leak_a_query_string_password_that_contains_
 def test_passwords_in_library_logs_are_masked() -> None:
     stream, config = io.StringIO(), structlog.get_config()
     try:
-        logs.configure("info", "json", stream, redact=mask_passwords)
+        configure_logging("info", "json", stream, redact=mask_passwords)
         logging.getLogger("celery").error("no amqp://ann:Sesame@mq/", exc_info=OSError("at amqp://ann:Sesame@mq/"))
     finally:
         structlog.configure(**config)

@@ -9,9 +9,9 @@ import structlog
 
 from lockd.access.errors import Reason, Refused
 from lockd.access.rules import rule_of
+from lockd.logs.rate_limit import RateLimitedLog
 from lockd.machine import commands as c
 from lockd.machine.state import State
-from lockd.rate_limited_log import RateLimitedLog
 
 log = structlog.get_logger("lockd")
 

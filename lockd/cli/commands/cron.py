@@ -53,7 +53,7 @@ def cron_command(file: Path, check: bool, catch_up: float, cluster: Cluster) -> 
     """
     from lockd.cli.cron import host, init, scheduler, watching
     from lockd.cli.cron.commands import Lockd
-    from lockd.standard_streams import open_closed_streams
+    from lockd.logs.streams import open_closed_streams
     from lockd.supervision.inherited import restore_locale
 
     content = watching.read(file)

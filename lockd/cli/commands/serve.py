@@ -20,7 +20,7 @@ from lockd.escape import escaped
 
 if TYPE_CHECKING:
     from lockd.config import Config, Flags
-    from lockd.logs import Format, Level
+    from lockd.logs.setup import Format, Level
 
 DNS_WAIT_S = 120.0
 """How long a starting node waits for its host name to resolve. Then it exits with a code that allows a restart."""
@@ -73,11 +73,11 @@ def serve_command(log_level: "Level", log_format: "Format", **options: Any) -> N
     """
     import structlog
 
-    from lockd import logs
     from lockd.config import ConfigError, Flags
     from lockd.config.load import load_again
+    from lockd.logs.setup import configure_logging
 
-    logs.configure(log_level, log_format)
+    configure_logging(log_level, log_format)
     flags = Flags(**options)
     try:
         config = _load_when_names_resolve(flags)
@@ -98,7 +98,7 @@ def _load_when_names_resolve(flags: "Flags") -> "Config":
 
     from lockd.config.hosts import UnresolvedHost
     from lockd.config.load import load_to_serve
-    from lockd.rate_limited_log import RateLimitedLog
+    from lockd.logs.rate_limit import RateLimitedLog
 
     complaints = RateLimitedLog(structlog.get_logger("lockd"))
     deadline = time.monotonic() + DNS_WAIT_S

@@ -16,7 +16,7 @@ from lockd.cli.cron.timetable import Due
 from lockd.cli.output.text import duration
 from lockd.cli.run import scheduler_link
 from lockd.cli.run.scheduler_link import Event, Order
-from lockd.log_queue import start_thread
+from lockd.logs.writer import start_thread
 from lockd.supervision.kernel import is_readable
 
 CHUNK_BYTES = 64 * 1024

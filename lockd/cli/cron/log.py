@@ -6,7 +6,7 @@ from collections import Counter
 
 from lockd.cli.output.text import counted
 from lockd.escape import escaped
-from lockd.log_queue import BYTES_MAX, LINE_OVERHEAD, LogQueue, Rank
+from lockd.logs.writer import BYTES_MAX, LINE_OVERHEAD, LogQueue, Rank
 from lockd_client.clock import unix_time
 
 STDOUT = 1

@@ -20,7 +20,7 @@ from lockd.cli.cron.timetable import Due, Note, Timetable
 from lockd.cli.cron.watching import Watcher
 from lockd.cli.output.hints import command_line
 from lockd.cli.output.text import counted
-from lockd.log_queue import start_thread
+from lockd.logs.writer import start_thread
 from lockd.supervision.child import BY_SIGNAL
 from lockd_client import PeriodicJob
 from lockd_client.clock import unix_time

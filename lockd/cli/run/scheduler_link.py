@@ -14,7 +14,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
 from lockd.cli import exits
-from lockd.log_queue import start_thread
+from lockd.logs.writer import start_thread
 
 if TYPE_CHECKING:
     from lockd_client import Lock

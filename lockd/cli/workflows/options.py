@@ -14,7 +14,7 @@ from lockd.escape import escaped
 from lockd.workflows.passwords import has_password, mask_passwords
 
 if TYPE_CHECKING:
-    from lockd.logs import Format, Level
+    from lockd.logs.setup import Format, Level
     from lockd.workflows.serving.main import Kind
 
 MISSING_PACKAGES = "this command requires extra packages: pip install 'lockd[workflows]'"
@@ -69,9 +69,9 @@ def run(
     With `settings`, it prints a template of the settings instead. `addresses` has the values of `listen_options()`.
     """
     if not settings:
-        from lockd import logs
+        from lockd.logs.setup import configure_logging
 
-        logs.configure(log_level, log_format, redact=mask_passwords)
+        configure_logging(log_level, log_format, redact=mask_passwords)
         os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     options = dict(map(_parse_setting, given)) | {name: value for name, value in addresses.items() if value}
     try:

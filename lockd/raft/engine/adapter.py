@@ -15,6 +15,7 @@ from pysyncobj.transport import Transport
 from structlog import get_logger
 
 from lockd.clock import Clock
+from lockd.logs.rate_limit import RateLimitedLog
 from lockd.raft.engine import filters
 from lockd.raft.engine.filters import Message, VoteTracker
 from lockd.raft.engine.patches import EngineContext
@@ -22,7 +23,6 @@ from lockd.raft.engine.prevote import PreVote
 from lockd.raft.errors import Fatal
 from lockd.raft.journal import NO_OP, Journal
 from lockd.raft.settings import Timing
-from lockd.rate_limited_log import RateLimitedLog
 
 log = get_logger("lockd.raft.engine")
 

@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 
 import structlog
 
+from lockd.logs.rate_limit import RateLimitedLog
 from lockd.raft.ports import LinkEvents
 from lockd.raft.transport.resolver import Resolver
 from lockd.raft.transport.tls import Security
-from lockd.rate_limited_log import RateLimitedLog
 
 log = structlog.get_logger("lockd.raft.transport.node")
 

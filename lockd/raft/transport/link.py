@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import AsyncGenerator, Mapping
 
+from lockd.logs.rate_limit import RateLimitedLog
 from lockd.raft.errors import LinkError
 from lockd.raft.ports import LinkEvents
 from lockd.raft.transport.context import Address, LinkContext, LinkLimits, describe, log
@@ -12,7 +13,6 @@ from lockd.raft.transport.inbound import Acceptor
 from lockd.raft.transport.outbound import Dialler, OutboundConnection
 from lockd.raft.transport.snapshot_fetch import SnapshotFetch
 from lockd.raft.transport.tls import Security
-from lockd.rate_limited_log import RateLimitedLog
 
 
 class TcpLink:

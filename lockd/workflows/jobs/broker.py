@@ -23,7 +23,7 @@ from kombu.entity import Exchange, Queue
 from kombu.exceptions import KombuError
 from kombu.exceptions import OperationalError as BrokerDown
 
-from lockd import logs
+from lockd.logs.setup import release_streams
 from lockd.workflows.jobs.claims import PrepareReport
 from lockd.workflows.jobs.pool import STOP_S, WorkerPool
 from lockd.workflows.jobs.retry import backoff_delay, describe_error
@@ -88,7 +88,7 @@ def run_with_broker(jobs: Jobs, workflow: Workflow, common: CommonSettings, *, p
         worker_shutting_down.disconnect(stop)
         has_ended = workers.stop()
         if not is_stopping:  # After SIGHUP, Celery executes the worker again at exit, and the new one needs the log.
-            atexit.register(logs.release_streams)  # The function that was registered last runs first.
+            atexit.register(release_streams)  # The function that was registered last runs first.
     return has_ended
 
 

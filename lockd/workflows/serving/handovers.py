@@ -12,7 +12,7 @@ from lockd import __version__
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.access.limits.slots import FairSlots
-from lockd.logs import AUDIT_LOGGER
+from lockd.logs.setup import AUDIT_LOGGER
 from lockd.machine.commands import Role
 from lockd.server.rpc import Send
 from lockd.workflows import handover

@@ -11,7 +11,7 @@ import sys
 import threading
 from pathlib import Path
 
-from lockd import logs
+from lockd.logs.setup import configure_logging
 from lockd.workflows.jobs import Database, Jobs, broker
 from lockd.workflows.reports import Reports
 from lockd.workflows.settings import CommonSettings
@@ -43,7 +43,7 @@ def workflow(notes: Path) -> Workflow:
 
 
 def main(role: str, settings: str) -> None:
-    logs.configure("info", "json")
+    configure_logging("info", "json")
     logging.getLogger(__name__).info("program started")
     given = json.loads(settings)
     flow = workflow(Path(given.pop("notes")))

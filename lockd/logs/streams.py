@@ -16,7 +16,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 
-from lockd.log_queue import start_thread
+from lockd.logs.writer import start_thread
 
 STDOUT, STDERR = 1, 2
 PIPE_BYTES = 1024 * 1024

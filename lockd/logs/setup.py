@@ -3,8 +3,8 @@
 On a terminal the log is text for people. Otherwise each line is a JSON object. Text from callers is escaped in both
 forms, so that it can neither begin a new line nor control the terminal.
 
-A process never waits for its stderr: the lines go through a bounded queue (log_queue.py), and so does everything else
-that the process writes to its standard streams (standard_streams.py).
+A process never waits for its stderr: the lines go through a bounded queue (writer.py), and so does everything else
+that the process writes to its standard streams (streams.py).
 """
 
 import atexit
@@ -21,8 +21,8 @@ import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
 from lockd.escape import escaped
-from lockd.log_queue import LogQueue, Rank
-from lockd.standard_streams import STDERR, Diversion, open_closed_streams
+from lockd.logs.streams import STDERR, Diversion, open_closed_streams
+from lockd.logs.writer import LogQueue, Rank
 
 Format = Literal["auto", "json", "text"]
 Level = Literal["debug", "info", "warning", "error"]
@@ -95,7 +95,7 @@ def release_streams() -> None:
         _stderr.diversion.undo()
 
 
-def configure(
+def configure_logging(
     level: Level = "info",
     format: Format = "auto",
     stream: TextIO | None = None,
