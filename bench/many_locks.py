@@ -27,7 +27,7 @@ import psutil
 from bench.figures import Series, load, machine, table
 from bench.pipeline import Pipeline
 from lockd_client import LockdClient, LockdError
-from lockd_client._sync.operator import backup
+from lockd_client._operator import backup
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually

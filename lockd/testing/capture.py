@@ -14,10 +14,10 @@ from contextlib import ExitStack
 from typing import Any
 
 from lockd_client import AsyncLockdClient, InvalidArgument, LockdClient, now
-from lockd_client._config.credentials import Credentials
+from lockd_client._api import registry
+from lockd_client._api.copies import portable_arguments
 from lockd_client._config.settings import ClientArguments, Settings, resolve
-from lockd_client._core import registry
-from lockd_client._core.copies import portable_arguments
+from lockd_client._rpc.credentials import Credentials
 from lockd_client._sync.transport import Transport
 
 Client = LockdClient | AsyncLockdClient
@@ -26,7 +26,7 @@ LINGER_S = 1.0
 """A client gets this many real seconds to send its pending releases to its own cluster."""
 
 DJANGO = "lockd_client.django.clients"
-SHARING_MODULES = ("lockd_client.celery.clients", "lockd_client._core.copies")
+SHARING_MODULES = ("lockd_client.celery.clients", "lockd_client._api.copies")
 """Like DJANGO, these modules create a client on first use and keep it for the life of the process."""
 
 _log = logging.getLogger("lockd.testing")

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from lockd_client import now
-from lockd_client._core.engine import Engine
-from lockd_client._core.operation import Link, Operation
+from lockd_client._engine.engine import Engine
+from lockd_client._engine.operation import Link, Operation
 
 Reaches = Callable[[str], bool]
 """A function that returns whether an endpoint currently leads to the node."""

@@ -20,7 +20,7 @@ from lockd.testing.manual_clock import ManualClock
 from lockd_client import now
 from lockd_client._async import transport as aio_transport
 from lockd_client._async.transport import AioTransport
-from lockd_client._core.engine import Engine
+from lockd_client._engine.engine import Engine
 from lockd_client._rpc.methods import RENEWALS
 from lockd_client._sync import transport
 from lockd_client._sync.transport import Transport

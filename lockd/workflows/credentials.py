@@ -13,9 +13,9 @@ import httpx
 from lockd.workflows.settings import LockdSettings, get_file
 from lockd.workflows.steps import Failed
 from lockd_client._config import files
-from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import is_loopback
 from lockd_client._config.settings import ClientArguments, resolve
+from lockd_client._rpc.credentials import Credentials
 from lockd_client.errors import InvalidArgument
 
 

@@ -17,8 +17,8 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from lockd_client._api.current_run import current_run
     from lockd_client._async.threads import run_in_thread
-    from lockd_client._core.current_run import current_run
     from lockd_client.aio_client import AsyncLockdClient
     from lockd_client.aio_locks import AsyncLock, AsyncSession
     from lockd_client.client import LockdClient
@@ -189,7 +189,7 @@ _ELSEWHERE = {
     "RunRecord": "runs",
     "Session": "locks",
     "Span": "reports",
-    "current_run": "_core.current_run",
+    "current_run": "_api.current_run",
     "now": "clock",
     "run_in_thread": "_async.threads",
 }

@@ -8,31 +8,32 @@ from types import TracebackType
 from typing import ParamSpec, TypeVar
 
 from lockd_client import aio_locks
-from lockd_client._async.admin import _Administration
-from lockd_client._async.queries import _Queries
-from lockd_client._async.runs import _Runs
-from lockd_client._async.transport import AioTransport
-from lockd_client._compat import Self, Unpack
-from lockd_client._config.credentials import Credentials
-from lockd_client._config.settings import ClientArguments
-from lockd_client._core import freezes, registry
-from lockd_client._core.copies import _Picklable, portable_arguments
-from lockd_client._core.elections import VALUE, concerns, leader_in
-from lockd_client._core.hold_changes import checked_ticket, convert_token
-from lockd_client._core.issued_tokens import IssuedTokens
-from lockd_client._core.lock_items import checked_slots, checked_tree, lock_items
-from lockd_client._core.lock_state import LockSpec, checked_progress, try_lock_flow
-from lockd_client._core.options import (
+from lockd_client._api import registry
+from lockd_client._api.aio_admin import _Administration
+from lockd_client._api.aio_queries import _Queries
+from lockd_client._api.aio_runs import _Runs
+from lockd_client._api.copies import _Picklable, portable_arguments
+from lockd_client._api.issued_tokens import IssuedTokens
+from lockd_client._api.options import (
     ElectionOptions,
     LockOptions,
     check_decorated,
     checked_result,
     name_of,
 )
-from lockd_client._core.request_ids import cancel
-from lockd_client._core.session_state import ManagedSessions
+from lockd_client._arguments import check_type, seconds
+from lockd_client._async.transport import AioTransport
+from lockd_client._compat import Self, Unpack
+from lockd_client._config.settings import ClientArguments
+from lockd_client._engine.request_ids import cancel
+from lockd_client._holds import freezes
+from lockd_client._holds.elections import VALUE, concerns, leader_in
+from lockd_client._holds.hold_changes import checked_ticket, convert_token
+from lockd_client._holds.lock_items import checked_slots, checked_tree, lock_items
+from lockd_client._holds.lock_state import LockSpec, checked_progress, try_lock_flow
+from lockd_client._holds.session_state import ManagedSessions
 from lockd_client._rpc import asks, calls, methods
-from lockd_client._rpc.arguments import check_type, seconds
+from lockd_client._rpc.credentials import Credentials
 from lockd_client._runtime.agents import TaskAgents, independent_label
 from lockd_client.clock import now
 from lockd_client.errors import Compacted, InvalidArgument
@@ -716,7 +717,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
     ) -> aio_locks.AsyncLock:
         arguments = (wants, wait, auto_renew, progress_within, session, independent)
         if wants.has_slots and all(isinstance(item, Slots) for item in wants.items):
-            from lockd_client._async.semaphores import AsyncSemaphore  # Most programs start faster without it.
+            from lockd_client._api.aio_semaphores import AsyncSemaphore  # Most programs start faster without it.
 
             return AsyncSemaphore(partial(self._single_lock, *arguments), self._agents.label)
         return self._single_lock(*arguments)

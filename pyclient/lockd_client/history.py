@@ -5,10 +5,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import SupportsFloat
 
-from lockd_client._core.retry import Repeat
+from lockd_client._arguments import build, unix_milliseconds, wrong_type
 from lockd_client._rpc import methods, translate
-from lockd_client._rpc.arguments import build, unix_milliseconds, wrong_type
 from lockd_client._rpc.calls import PAGE, Call, Flow
+from lockd_client._rpc.retry import Repeat
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import Asked, EventKind, Mode

@@ -10,18 +10,18 @@ from functools import partial
 from types import TracebackType
 from typing import Any
 
+from lockd_client._arguments import acquire_timeout, time_limit
 from lockd_client._compat import Self, add_note
-from lockd_client._core.deadlocks import RETRY_WAIT_S, collect_abandoned_holders, has_released_since
-from lockd_client._core.engine import Engine
-from lockd_client._core.lock_base import _Lock, _Session
-from lockd_client._core.lock_items import in_mode, lock_items
-from lockd_client._core.lock_state import LockSpec
-from lockd_client._core.lock_timeout import lock_timeout
-from lockd_client._core.minimum_hold import state_class
-from lockd_client._core.run_state import warn_of_clean_exit
-from lockd_client._core.session_state import SessionState
-from lockd_client._core.wanted import WantedMonitor
-from lockd_client._rpc.arguments import acquire_timeout, time_limit
+from lockd_client._engine.engine import Engine
+from lockd_client._holds.deadlocks import RETRY_WAIT_S, collect_abandoned_holders, has_released_since
+from lockd_client._holds.lock_base import _Lock, _Session
+from lockd_client._holds.lock_items import in_mode, lock_items
+from lockd_client._holds.lock_state import LockSpec
+from lockd_client._holds.lock_timeout import lock_timeout
+from lockd_client._holds.minimum_hold import state_class
+from lockd_client._holds.run_state import warn_of_clean_exit
+from lockd_client._holds.session_state import SessionState
+from lockd_client._holds.wanted import WantedMonitor
 from lockd_client._rpc.calls import Call, Flow
 from lockd_client._runtime import greenlets
 from lockd_client._runtime.frameworks import database_in_transaction

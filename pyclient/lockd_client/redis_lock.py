@@ -22,11 +22,11 @@ from typing import Any, ClassVar, Final, Generic, TypeVar
 from urllib.parse import quote
 
 from lockd_client import AsyncLockdClient, LockdClient
+from lockd_client._arguments import seconds, time_left
 from lockd_client._compat import Self, add_note
 from lockd_client._config.extras import install
-from lockd_client._core.lock_state import LockSpec, LockState
+from lockd_client._holds.lock_state import LockSpec, LockState
 from lockd_client._rpc import calls
-from lockd_client._rpc.arguments import seconds, time_left
 from lockd_client._rpc.calls import Flow, OnAbandon
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync.early_release import warn_if_before_commit

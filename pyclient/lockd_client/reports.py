@@ -2,10 +2,10 @@
 
 from dataclasses import dataclass
 
-from lockd_client._core.retry import Repeat
+from lockd_client._arguments import build, unix_milliseconds
 from lockd_client._rpc import methods, translate
-from lockd_client._rpc.arguments import build, unix_milliseconds
 from lockd_client._rpc.calls import Call
+from lockd_client._rpc.retry import Repeat
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import EventKind, Mode
 

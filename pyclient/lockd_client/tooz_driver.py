@@ -21,8 +21,8 @@ from typing import Any, Final
 from urllib.parse import quote, unquote_to_bytes
 
 from lockd_client import DeadlockError, Lock, LockdClient, LockdError, LockLost, NotOwned, OutcomeUnknown, Unavailable
+from lockd_client._arguments import rename
 from lockd_client._config.extras import install
-from lockd_client._rpc.arguments import rename
 
 try:
     import tooz

@@ -17,7 +17,7 @@ from tests.support.eventually import eventually
 
 ENDLESS = "while :; do sleep 0.05; done"
 
-RENEWS_OFTEN = f"from lockd_client._core import leases; leases.RENEWALS_PER_TTL = {LONG_TTL_S}; {MAIN}"
+RENEWS_OFTEN = f"from lockd_client._engine import leases; leases.RENEWALS_PER_TTL = {LONG_TTL_S}; {MAIN}"
 """A program that runs `lockd`, and renews a lease of LONG_TTL_S every second."""
 
 

@@ -10,7 +10,7 @@ from grpc import StatusCode
 from lockd.cli import exits
 from lockd.cli.commands import member, transfer
 from lockd_client import CallFailed, LockdClient, Unavailable
-from lockd_client._sync import operator
+from lockd_client import _operator as operator
 from lockd_client.proto import lockd_pb2 as pb
 from tests.cli.command import run
 from tests.client.fake_node import Fail, FakeNode

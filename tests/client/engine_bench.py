@@ -3,15 +3,15 @@
 from typing import Any
 
 from lockd_client import RequestId
-from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import Settings
-from lockd_client._core.engine import Engine
-from lockd_client._core.lock_state import LockSpec, lock
-from lockd_client._core.operation import Link, Operation, ignore_result
-from lockd_client._core.placement import BUSY_CALLS
-from lockd_client._core.retry import Failure
+from lockd_client._engine.engine import Engine
+from lockd_client._engine.operation import Link, Operation, ignore_result
+from lockd_client._engine.placement import BUSY_CALLS
+from lockd_client._holds.lock_state import LockSpec, lock
 from lockd_client._rpc import calls
 from lockd_client._rpc.calls import Call, OnAbandon
+from lockd_client._rpc.credentials import Credentials
+from lockd_client._rpc.retry import Failure
 from lockd_client.proto import lockd_pb2
 
 WANTS = LockSpec(names=(("a", False),), ttl=30)

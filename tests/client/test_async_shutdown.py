@@ -10,7 +10,7 @@ import pytest
 import uvloop
 
 from lockd_client import AsyncLockdClient, ClientClosed
-from lockd_client._core import links, operation
+from lockd_client._engine import links, operation
 from lockd_client._runtime import timeouts
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode

@@ -145,7 +145,7 @@ def test_client_refreshes_its_outdated_cluster_time_before_setting_a_request_exp
 ) -> None:
     client.try_lock("a", ttl=0)
     node.clock_ms += 600_000
-    monkeypatch.setattr("lockd_client._core.engine.CLOCK_FRESH_S", 0.0)
+    monkeypatch.setattr("lockd_client._engine.dispatcher.CLOCK_FRESH_S", 0.0)
     client.try_lock("b", ttl=0)
     last = node.calls(lockd_pb2.LockRequest)[-1]
     assert isinstance(last, lockd_pb2.LockRequest)

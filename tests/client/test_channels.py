@@ -4,11 +4,11 @@ from unittest.mock import patch
 
 import pytest
 
-from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import Settings
-from lockd_client._core.retry import Failure
 from lockd_client._rpc import channels
 from lockd_client._rpc.channels import RESOLVE_AGAIN_S, Channels
+from lockd_client._rpc.credentials import Credentials
+from lockd_client._rpc.retry import Failure
 
 UNREACHABLE = {"code": "UNAVAILABLE", "sent": False}
 

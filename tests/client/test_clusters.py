@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from lockd_client import AsyncLockdClient, ClusterMismatch, LockdClient, LockLost, Outcome, SessionLost, Unavailable
-from lockd_client._core.clusters import LONG_WAIT_S, RECHECK_MAX_S, SHORT_WAIT_S
-from lockd_client._core.leases import Lease
-from lockd_client._core.links import UnaryCall, Warn
-from lockd_client._core.operation import Answer, Operation
-from lockd_client._core.retry import Failure
+from lockd_client._engine.clusters import LONG_WAIT_S, RECHECK_MAX_S, SHORT_WAIT_S
+from lockd_client._engine.leases import Lease
+from lockd_client._engine.links import UnaryCall, Warn
+from lockd_client._engine.operation import Answer, Operation
 from lockd_client._rpc import calls
+from lockd_client._rpc.retry import Failure
 from lockd_client.proto import lockd_pb2 as pb
 from tests.client.engine_bench import GRANTED, Bench
 from tests.client.fake_node import FakeNode

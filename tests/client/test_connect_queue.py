@@ -7,8 +7,8 @@ import pytest
 
 from lockd_client import AsyncLockdClient
 from lockd_client._async.connect_queue import CONNECTING_MAX, ConnectQueue
-from lockd_client._core.engine import Engine
-from lockd_client._core.operation import Link
+from lockd_client._engine.engine import Engine
+from lockd_client._engine.operation import Link
 from tests.client.fake_node import FakeNode
 
 

@@ -6,8 +6,8 @@ from itertools import pairwise
 import pytest
 
 from lockd_client import InvalidArgument
-from lockd_client._core.cron import checked_cron
-from lockd_client._core.system_zone import unknown_zone
+from lockd_client._schedules.cron import checked_cron
+from lockd_client._schedules.system_zone import unknown_zone
 from tests.schedules.debian_cron import starts
 from tests.support.time_zones import time_zone
 

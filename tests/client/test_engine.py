@@ -6,12 +6,12 @@ from collections.abc import Sequence
 import pytest
 
 from lockd_client import LockdError, OutcomeUnknown, RequestId, Unavailable
-from lockd_client._core.leases import Lease
-from lockd_client._core.links import CancelCall, Close, Open, Replace, UnaryCall
-from lockd_client._core.operation import PING_S, Answer
-from lockd_client._core.retry import ATTEMPT_S, Failure
+from lockd_client._engine.leases import Lease
+from lockd_client._engine.links import CancelCall, Close, Open, Replace, UnaryCall
+from lockd_client._engine.operation import PING_S, Answer
 from lockd_client._rpc import calls
 from lockd_client._rpc.calls import OnAbandon
+from lockd_client._rpc.retry import ATTEMPT_S, Failure
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import State
 from tests.client.engine_bench import GRANTED, QUEUED, Bench

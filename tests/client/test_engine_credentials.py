@@ -5,13 +5,13 @@ from pathlib import Path
 import pytest
 
 from lockd_client import Unauthenticated, Unavailable
-from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import ClientArguments, resolve
-from lockd_client._core.engine import Engine
-from lockd_client._core.links import REFRESH_PAUSE_S, Open
-from lockd_client._core.operation import Answer, LinkState
-from lockd_client._core.retry import RECONNECT, Failure
+from lockd_client._engine.engine import Engine
+from lockd_client._engine.links import REFRESH_PAUSE_S, Open
+from lockd_client._engine.operation import Answer, LinkState
 from lockd_client._rpc import calls, channels
+from lockd_client._rpc.credentials import Credentials
+from lockd_client._rpc.retry import RECONNECT, Failure
 from lockd_client.proto import lockd_pb2
 from tests.client.engine_bench import Bench
 

@@ -123,7 +123,7 @@ def test_client_keeps_using_the_node_that_it_failed_over_to(nodes: list[FakeNode
 def test_call_fails_over_from_a_hung_node_after_one_attempt(
     nodes: list[FakeNode], client: LockdClient, monkeypatch: pytest.MonkeyPatch, client_clock: ClientClock
 ) -> None:
-    monkeypatch.setattr("lockd_client._core.retry.ATTEMPT_S", 0.3)
+    monkeypatch.setattr("lockd_client._rpc.retry.ATTEMPT_S", 0.3)
     client.is_locked("a")  # connected, and the clock is known
     nodes[0].before.append(nodes[0].hang)
     with ThreadPoolExecutor(1) as pool:

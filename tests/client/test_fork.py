@@ -39,7 +39,7 @@ def test_parent_and_child_can_both_use_a_client_after_a_fork(node: FakeNode) -> 
 IN_THE_MIDDLE = """
     import os, threading
     from lockd_client import LockdClient, LockdError
-    from lockd_client._runtime import forks
+    from lockd_client._sync import forks
     forks.FORK_S = {patience}
     client = LockdClient(timeout=60)
     client.status()
@@ -199,7 +199,7 @@ def test_signal_during_a_fork_is_handled_after_the_fork(stall_s: float, node: Fa
         f"""
         import os, signal, threading, time
         from lockd_client import LockdClient
-        from lockd_client._runtime import forks
+        from lockd_client._sync import forks
 
         class Interrupted(BaseException):
             pass

@@ -1,6 +1,6 @@
 """Checks the behaviour of gRPC that the client's workarounds for forks rely on.
 
-gRPC does not promise this behaviour, so run these tests after upgrading it. The modules `_runtime/forks.py` and
+gRPC does not promise this behaviour, so run these tests after upgrading it. The modules `_sync/forks.py` and
 `_async/forks.py` of `lockd_client` explain the workarounds.
 """
 

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lockd_client._core.leases import Lease
-from lockd_client._core.renewals import LeaseSchedule
+from lockd_client._engine.leases import Lease
+from lockd_client._engine.renewals import LeaseSchedule
 from lockd_client.clock import CLOCK_RATE_BOUND, MARGIN_S, deadline_of
 from lockd_client.values import RenewAnswer, State
 

@@ -1,8 +1,8 @@
 """Tests that an idle client with a lock stays connected to a working node, so that it gets notices."""
 
-from lockd_client._core.leases import Lease
-from lockd_client._core.links import Open
-from lockd_client._core.operation import FIRST_PAUSE_S, PAUSE_MAX_S
+from lockd_client._engine.leases import Lease
+from lockd_client._engine.links import Open
+from lockd_client._engine.operation import FIRST_PAUSE_S, PAUSE_MAX_S
 from lockd_client.proto import lockd_pb2
 from tests.client.engine_bench import GRANTED, Bench
 

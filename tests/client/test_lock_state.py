@@ -6,11 +6,11 @@ from contextlib import contextmanager
 import pytest
 
 from lockd_client import SessionLost
-from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import Settings
-from lockd_client._core.engine import Engine
-from lockd_client._core.lock_state import Grant, LockSpec, LockState
-from lockd_client._core.session_state import SessionState
+from lockd_client._engine.engine import Engine
+from lockd_client._holds.lock_state import Grant, LockSpec, LockState
+from lockd_client._holds.session_state import SessionState
+from lockd_client._rpc.credentials import Credentials
 from lockd_client._rpc.translate import Opened
 from lockd_client.clock import now
 from lockd_client.proto import lockd_pb2

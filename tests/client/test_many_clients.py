@@ -14,19 +14,19 @@ import pytest
 
 from lockd.machine.constants import NODE_LEASE_MS
 from lockd.raft.pending_calls import NODE_LEASE_S
-from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import Settings
-from lockd_client._core.engine import Engine
-from lockd_client._core.leases import Lease
-from lockd_client._core.links import KeepOnly, Open, Replace, UnaryCall
-from lockd_client._core.lock_state import lock
-from lockd_client._core.operation import CONNECT_S, LATE_ANSWER_S, Link, Operation, ignore_result
-from lockd_client._core.patience import Patience
-from lockd_client._core.placement import BUSY_CALLS, IDLE_AFTER_S, REVIEW_S
-from lockd_client._core.retry import ATTEMPT_S, OUTCOME_UNKNOWN, Failure
-from lockd_client._core.silence import PROBE_AFTER_S
-from lockd_client._core.wanted import NameWatch, WantedMonitor
+from lockd_client._engine.engine import Engine
+from lockd_client._engine.leases import Lease
+from lockd_client._engine.links import KeepOnly, Open, Replace, UnaryCall
+from lockd_client._engine.operation import CONNECT_S, LATE_ANSWER_S, Link, Operation, ignore_result
+from lockd_client._engine.placement import BUSY_CALLS, IDLE_AFTER_S, REVIEW_S
+from lockd_client._engine.silence import PROBE_AFTER_S
+from lockd_client._holds.lock_state import lock
+from lockd_client._holds.wanted import NameWatch, WantedMonitor
 from lockd_client._rpc import calls
+from lockd_client._rpc.credentials import Credentials
+from lockd_client._rpc.patience import Patience
+from lockd_client._rpc.retry import ATTEMPT_S, OUTCOME_UNKNOWN, Failure
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.values import State
 from tests.client.engine_bench import QUEUED, WANTS
@@ -277,7 +277,7 @@ def test_client_does_not_rebalance_to_another_host_if_its_access_token_would_go_
 def test_polling_for_lock_waiters_does_not_move_an_idle_client_to_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     seed = next(seed for seed, client in enumerate(idle_clients(12)) if client.node == "c:1")
     client, driver = Client(seed), Mock()
-    monkeypatch.setattr("lockd_client._core.wanted.now", lambda: client.time)
+    monkeypatch.setattr("lockd_client._holds.wanted.now", lambda: client.time)
     driver.locked_engine.return_value = nullcontext(client.engine)
     client.hold()
     monitor = WantedMonitor(driver, client.engine, event=Mock(), run_watch=Mock(), on_ended=Mock())

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from lockd_client import InvalidArgument, LockLost
-from lockd_client._core.renewals import LeaseRenewer
+from lockd_client._engine.renewals import LeaseRenewer
 from tests.support.eventually import TIMEOUT_S, eventually
 
 TTL_S = 600

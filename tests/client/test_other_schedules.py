@@ -6,7 +6,7 @@ from datetime import datetime
 import pytest
 
 from lockd_client import AlreadyDone, InvalidArgument, clock, current_run
-from lockd_client._core.cron import checked_cron
+from lockd_client._schedules.cron import checked_cron
 from tests.support.cluster import running
 from tests.support.eventually import TIMEOUT_S, eventually
 

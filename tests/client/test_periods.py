@@ -5,7 +5,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from lockd_client._core.periods import DAY_S, HOUR_S, WEEK_S, Schedule, checked_schedule
+from lockd_client._schedules.periods import DAY_S, HOUR_S, WEEK_S, Schedule, checked_schedule
 from tests.support.time_zones import time_zone
 
 

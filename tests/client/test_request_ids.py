@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lockd_client._core.request_ids import GIVE_UP_S, NOT_AFTER_MS, RANGES_MAX, RequestIds
+from lockd_client._engine.request_ids import GIVE_UP_S, NOT_AFTER_MS, RANGES_MAX, RequestIds
 
 
 def covered(requests: RequestIds) -> set[int]:

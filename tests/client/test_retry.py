@@ -3,8 +3,8 @@
 import pytest
 
 from lockd_client import CallFailed, LockdError, OutcomeUnknown, RequestTooOld, SessionLost, Unavailable
-from lockd_client._core.endpoint_picker import AVOID_S, BACKOFF_MAX_S, MOVE_PAUSE_S, EndpointPicker
-from lockd_client._core.retry import AttemptLog, Failure, Repeat
+from lockd_client._engine.endpoint_picker import AVOID_S, BACKOFF_MAX_S, MOVE_PAUSE_S, EndpointPicker
+from lockd_client._rpc.retry import AttemptLog, Failure, Repeat
 
 NODES = ("a:1", "b:1", "c:1")
 

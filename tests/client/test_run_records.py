@@ -204,7 +204,7 @@ def test_periodic_job_waiting_for_its_lock_times_out_when_its_period_ends(lockd_
 
 @pytest.mark.usefixtures("monday")
 def test_weekly_job_gets_its_lock_even_if_its_default_wait_exceeds_the_servers_limit(lockd_client, monkeypatch):
-    monkeypatch.setattr("lockd_client._core.periodic_hold.DAY_S", 5 * DAY_S)
+    monkeypatch.setattr("lockd_client._holds.periodic_hold.DAY_S", 5 * DAY_S)
     with lockd_client.run_lock("job", every=7 * DAY_S, timezone="UTC") as lock:
         assert lock.key == "2024-01-01/7d"
 
@@ -213,7 +213,7 @@ def test_weekly_job_gets_its_lock_even_if_its_default_wait_exceeds_the_servers_l
 def test_periodic_job_keeps_waiting_for_its_lock_after_one_lock_request_times_out(
     lockd_server, lockd_client, pool, monkeypatch
 ):
-    monkeypatch.setattr("lockd_client._core.periodic_hold.DAY_S", 5)
+    monkeypatch.setattr("lockd_client._holds.periodic_hold.DAY_S", 5)
     with lockd_client.lock("job"):
         waiter = pool.submit(lockd_server.client().run_once("job", every=60)(lambda: "ran"))
         lockd_server.until_waiting("job")
@@ -281,7 +281,7 @@ def test_scheduled_job_gives_up_on_an_outage_when_its_period_or_its_wait_ends(lo
 
 @pytest.mark.usefixtures("monday")
 def test_scheduled_job_warns_if_its_period_is_ahead_of_the_clusters_clock(lockd_client, monkeypatch, caplog):
-    monkeypatch.setattr("lockd_client._core.run_spec.unix_time", lambda: clock.unix_time() + 3 * DAY_S)
+    monkeypatch.setattr("lockd_client._schedules.run_spec.unix_time", lambda: clock.unix_time() + 3 * DAY_S)
     assert lockd_client.run_once("job", every=DAY_S, timezone="UTC")(lambda: "ran")() == "ran"
     assert "more than an hour ahead of the cluster's clock" in caplog.text
     assert "lockd runs forget job 2024-01-04/1d" in caplog.text

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from lockd.machine.apply import apply
 from lockd.machine.commands import Batch, Once
 from lockd.machine.outcomes import Done, Granted, Queued
-from lockd_client._core.periods import DAY_S, HOUR_S, Schedule
+from lockd_client._schedules.periods import DAY_S, HOUR_S, Schedule
 from tests.machine.driver import Machine, barrier, lock, request, unlock
 
 SKEWS_S = (-60, 0, 60)

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from lockd_client import InvalidArgument, LockdClient
-from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import ClientArguments, Settings, resolve
+from lockd_client._rpc.credentials import Credentials
 from tests.support.certificates import CertificateAuthority
 
 TOKEN = "lockd_" + "t" * 40

@@ -22,8 +22,8 @@ from lockd_client import (
     State,
     Unavailable,
 )
-from lockd_client._core.engine import Engine
-from lockd_client._core.operation import Link
+from lockd_client._engine.engine import Engine
+from lockd_client._engine.operation import Link
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync import transport
 from lockd_client._sync.fifo_mutex import FifoMutex

@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from lockd_client import AsyncLockdClient, LockdClient, LockdError, Mode, OutcomeUnknown
-from lockd_client._core import links, operation
+from lockd_client._engine import links, operation
 from lockd_client._rpc import channels
 from lockd_client._runtime import timeouts
 from lockd_client.proto import lockd_pb2

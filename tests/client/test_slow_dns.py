@@ -1,8 +1,8 @@
 """Checks that a client whose first connection times out resolves the other endpoints' names in parallel."""
 
-from lockd_client._core.links import UnaryCall
-from lockd_client._core.operation import CONNECT_S
-from lockd_client._core.retry import Failure
+from lockd_client._engine.links import UnaryCall
+from lockd_client._engine.operation import CONNECT_S
+from lockd_client._rpc.retry import Failure
 from tests.client.engine_bench import Bench
 
 

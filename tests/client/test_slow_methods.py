@@ -5,9 +5,9 @@ import math
 import pytest
 
 from lockd_client import reports
-from lockd_client._core.operation import Operation
-from lockd_client._core.retry import ATTEMPT_S
+from lockd_client._engine.operation import Operation
 from lockd_client._rpc import calls
+from lockd_client._rpc.retry import ATTEMPT_S
 
 
 @pytest.mark.parametrize(("endpoints", "seconds"), [(1, 30), (3, 15)])

@@ -10,10 +10,10 @@ import grpc
 import pytest
 
 from lockd_client import AsyncLockdClient, CallFailed, LockdClient
-from lockd_client._core import watch_cursor
-from lockd_client._core.endpoint_picker import EndpointPicker
-from lockd_client._core.retry import Failure
+from lockd_client._engine import watch_cursor
+from lockd_client._engine.endpoint_picker import EndpointPicker
 from lockd_client._rpc import stream_timeout
+from lockd_client._rpc.retry import Failure
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State

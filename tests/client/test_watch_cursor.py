@@ -1,8 +1,8 @@
 """Checks how long a watch keeps retrying when no node responds."""
 
-from lockd_client._core.endpoint_picker import EndpointPicker
-from lockd_client._core.retry import Failure
-from lockd_client._core.watch_cursor import WatchCursor
+from lockd_client._engine.endpoint_picker import EndpointPicker
+from lockd_client._engine.watch_cursor import WatchCursor
+from lockd_client._rpc.retry import Failure
 from lockd_client.errors import Unavailable
 from lockd_client.proto import lockd_pb2
 

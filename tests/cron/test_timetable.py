@@ -8,7 +8,7 @@ import pytest
 from lockd.cli.cron.crontab import Job
 from lockd.cli.cron.timetable import Due, Timetable
 from lockd_client import PeriodicJob, RunRecord
-from lockd_client._core.cron import checked_cron
+from lockd_client._schedules.cron import checked_cron
 from tests.cron.schedulers import unix
 from tests.support.time_zones import time_zone
 

@@ -9,8 +9,8 @@ from urllib.parse import quote
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from lockd_client._core import watch_cursor
-from lockd_client._core.retry import Failure
+from lockd_client._engine import watch_cursor
+from lockd_client._rpc.retry import Failure
 from tests.gateway.console.browsing import browser, looking
 from tests.proxies.proxy import Backend, Proxy, proxy_for
 from tests.support.eventually import TIMEOUT_S, eventually

@@ -22,7 +22,7 @@ from lockd.machine import jobs
 from lockd.machine.apply import apply
 from lockd.machine.commands import Batch, Once, Schedule
 from lockd.machine.outcomes import Done, Granted, Queued
-from lockd_client._core import run_spec
+from lockd_client._schedules import run_spec
 from lockd_client.proto import lockd_pb2
 from tests.machine.driver import Machine, barrier, lock, request, unlock
 from tests.schedules.debian_cron import starts

@@ -12,7 +12,7 @@ import pytest
 
 from lockd_client import AsyncLockdClient
 from lockd_client import clock as lease_clock
-from lockd_client._core import leases
+from lockd_client._engine import leases
 from tests.support.eventually import POLL_S, TIMEOUT_S, eventually
 
 LONG_TTL_S = 2 * TIMEOUT_S

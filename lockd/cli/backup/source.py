@@ -14,7 +14,7 @@ from lockd.cli.output.terminal import print_stderr
 from lockd.diagnosis.health import StatusResult, endpoints_by_cluster, several_clusters
 from lockd.escape import escaped
 from lockd_client import ClusterMismatch, LockdClient, LockdError, Status, Unavailable
-from lockd_client._sync.operator import BackupChunk, backup
+from lockd_client._operator import BackupChunk, backup
 
 PROMPT_S = 2.0
 """Endpoints are tried in the given order, but one that takes longer than this to answer moves to the end."""

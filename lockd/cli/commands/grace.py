@@ -54,7 +54,7 @@ def grace_command(end: bool, end_in: float | None, yes: bool, output: str, clust
         raise click.UsageError("--end and --end-in cannot be used together")
     remaining = 0.0 if end else end_in
     with connected(cluster, timeout) as client:
-        from lockd_client._sync.operator import shorten_grace
+        from lockd_client._operator import shorten_grace
 
         running = _find(client, time.monotonic() + timeout, from_any_node=remaining is None)
         if running is None:

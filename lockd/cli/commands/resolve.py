@@ -86,7 +86,7 @@ def _tell_all(client: "LockdClient", answers: tuple[StatusResult, ...], keep: in
 
 def _tell(client: "LockdClient", endpoint: str, keep: int) -> str:
     from lockd_client import LockdError, Unavailable
-    from lockd_client._sync.operator import resolve
+    from lockd_client._operator import resolve
 
     try:
         return {True: "kept", False: "rejected", None: "not_compared"}[resolve(client, endpoint, keep)]

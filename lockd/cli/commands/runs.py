@@ -188,7 +188,7 @@ def _run_row(record: "RunRecord") -> tuple[str, ...]:
 
 
 def _job_row(job: "PeriodicJob") -> tuple[str, ...]:
-    from lockd_client._core.periods import in_units
+    from lockd_client._schedules.periods import in_units
 
     success = job.last_success
     return (

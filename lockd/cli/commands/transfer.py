@@ -56,7 +56,7 @@ def _transfer(client: "LockdClient", to: int, until: float) -> tuple[int, int]:
     It retries until the deadline `until`, because the leader may change while the request is in flight.
     """
     from lockd_client import CallFailed, LockdError, Unavailable
-    from lockd_client._sync.operator import transfer
+    from lockd_client._operator import transfer
 
     before = 0
     while True:

@@ -12,8 +12,8 @@ from lockd.cli.commands.run import run_command
 from lockd.escape import escaped
 from lockd_client import InvalidArgument
 from lockd_client._config.files import paste_hint
-from lockd_client._core.cron import checked_cron
-from lockd_client._core.run_spec import RunSpec
+from lockd_client._schedules.cron import checked_cron
+from lockd_client._schedules.run_spec import RunSpec
 
 NAME_BYTES_MAX = 512
 

@@ -8,8 +8,8 @@ from typing import NamedTuple
 from lockd.cli.cron.comment import BadComment, Comment, parse_comment, suggest_name
 from lockd_client import InvalidArgument
 from lockd_client._config import files
-from lockd_client._core.cron import CronSchedule, checked_cron
-from lockd_client._core.periods import checked_zone
+from lockd_client._schedules.cron import CronSchedule, checked_cron
+from lockd_client._schedules.periods import checked_zone
 
 DEFAULT_SHELL = "/bin/sh"
 INPUT_BYTES_MAX = 4096

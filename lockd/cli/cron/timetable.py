@@ -7,8 +7,8 @@ from typing import NamedTuple
 from lockd.cli.cron.crontab import Job
 from lockd.cli.output.text import duration
 from lockd_client import PeriodicJob
-from lockd_client._core.cron import Occurrence
-from lockd_client._core.other_schedules import differs, label_in
+from lockd_client._schedules.cron import Occurrence
+from lockd_client._schedules.other_schedules import differs, label_in
 
 ON_TIME_S = 60
 """A run that is at most this late is started even if catching up is turned off."""

@@ -94,7 +94,7 @@ def pop_once_options(names: tuple[str, ...], options: dict[str, Any]) -> dict[st
     _check_key_is_no_option(values["key"] or "")
     import_quickly("lockd_client.client")
     from lockd_client import InvalidArgument
-    from lockd_client._core.run_spec import RunSpec
+    from lockd_client._schedules.run_spec import RunSpec
 
     try:
         RunSpec(**values)
@@ -144,7 +144,7 @@ def default_ttl(once: dict[str, Any] | None) -> float:
     """Returns the TTL of a run without --ttl, given the result of `pop_once_options()`."""
     if once is None:
         return TTL_S
-    from lockd_client._core.run_spec import RunSpec
+    from lockd_client._schedules.run_spec import RunSpec
 
     return RunSpec(**once).default_ttl
 

@@ -20,7 +20,7 @@ from lockd.wording import shorten_grpc_error
 from lockd.workflows.passwords import has_password
 
 if TYPE_CHECKING:
-    from lockd_client._core.retry import Failure
+    from lockd_client._rpc.retry import Failure
 
 RETRY_PAUSE_S = 0.5
 """The pause before a call to an unavailable service is retried."""
@@ -90,7 +90,7 @@ class Connection:
         If the connection breaks, the stream starts again from the beginning, so the caller must skip replies that it
         has seen.
         """
-        from lockd_client._core.watch_cursor import as_lost_connection
+        from lockd_client._engine.watch_cursor import as_lost_connection
         from lockd_client._rpc.channels import grpc
 
         send = self._prepare("unary_stream", method, fields)
@@ -156,9 +156,9 @@ class Connection:
 def connected(access: Access) -> Iterator[Connection]:
     """Yields a connection to the workflow service that the options or the environment name."""
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # Otherwise gRPC's C core logs to stderr among our messages.
-    from lockd_client._config.credentials import Credentials
     from lockd_client._config.settings import ClientArguments, resolve
     from lockd_client._rpc.channels import grpc, make
+    from lockd_client._rpc.credentials import Credentials
     from lockd_client.errors import InvalidArgument
 
     service = access.service

@@ -23,7 +23,7 @@ from lockd_client.errors import InvalidArgument
 from lockd_client.proto.lockd_pb2 import ListRequest
 
 if TYPE_CHECKING:
-    from lockd_client._core.lock_state import Flow
+    from lockd_client._holds.lock_state import Flow
 
 TITLE = "Production resource lock REST endpoints"
 ID_DIGITS_MAX = 20

@@ -10,10 +10,10 @@ from typing import Any
 from lockd.access.errors import Reason, Refused
 from lockd.wording import shorten_grpc_error
 from lockd.workflows.settings import LockdSettings
-from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import is_loopback
 from lockd_client._config.settings import ClientArguments, checked_token, resolve
 from lockd_client._rpc.channels import grpc, make
+from lockd_client._rpc.credentials import Credentials
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc

@@ -9,7 +9,7 @@ import weakref
 from collections import defaultdict
 from collections.abc import Callable
 
-from lockd_client._core.operation import Link, LinkState
+from lockd_client._engine.operation import Link, LinkState
 
 CONNECTING_MAX = 4
 

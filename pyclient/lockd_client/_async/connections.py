@@ -11,13 +11,13 @@ from functools import partial
 from typing import Any, TypeVar
 
 from lockd_client._async.connect_queue import queue_of
-from lockd_client._config.credentials import Credentials, Pem
-from lockd_client._core.engine import Engine
-from lockd_client._core.links import Action, CancelCall, Close, KeepOnly, Open, Replace, UnaryCall, Warn
-from lockd_client._core.operation import Link, LinkState
-from lockd_client._core.retry import Failure
+from lockd_client._engine.engine import Engine
+from lockd_client._engine.links import Action, CancelCall, Close, KeepOnly, Open, Replace, UnaryCall, Warn
+from lockd_client._engine.operation import Link, LinkState
 from lockd_client._rpc import channels, methods
 from lockd_client._rpc.channels import Channels, PooledChannel, grpc
+from lockd_client._rpc.credentials import Credentials, Pem
+from lockd_client._rpc.retry import Failure
 from lockd_client._runtime.background_log import BackgroundLog
 from lockd_client.clock import grpc_timeout, now
 from lockd_client.proto import lockd_pb2

@@ -11,7 +11,8 @@ import weakref
 
 from lockd_client._rpc import channels
 from lockd_client._rpc.channels import grpc
-from lockd_client._runtime import forks, process
+from lockd_client._runtime import process
+from lockd_client._sync import forks
 
 
 class _Forks:

@@ -7,7 +7,7 @@ from functools import partial
 
 from lockd_client._async.transport import AioTransport
 from lockd_client._async.watch import follow_hold
-from lockd_client._core.wanted import NameWatch
+from lockd_client._holds.wanted import NameWatch
 from lockd_client._sync.hold_watch import follow_hold_in_thread
 
 _tasks: set[asyncio.Task[None]] = set()

@@ -1,4 +1,4 @@
-"""Connects the engine (`_core/engine.py`) to gRPC, for the asyncio client.
+"""Connects the engine (`_engine/engine.py`) to gRPC, for the asyncio client.
 
 The client starts with grpc.aio on the event loop of its first call, where a call needs no thread switch. Renewals,
 deadlines and background calls are driven by a loop timer, so they continue if all tasks are cancelled.
@@ -31,14 +31,15 @@ from lockd_client._async import any_loop
 from lockd_client._async.connections import LoopConnections, grpc_tasks
 from lockd_client._async.forks import FORKS
 from lockd_client._async.watchdog import SLEEP_MAX_S, Watch
-from lockd_client._config.credentials import Credentials
-from lockd_client._core.engine import Engine
-from lockd_client._core.operation import Answer, Operation
-from lockd_client._core.retry import Failure
+from lockd_client._engine.engine import Engine
+from lockd_client._engine.operation import Answer, Operation
 from lockd_client._rpc.calls import Call, single_call
 from lockd_client._rpc.channels import PooledChannel, closed
+from lockd_client._rpc.credentials import Credentials
 from lockd_client._rpc.methods import RENEWALS
-from lockd_client._runtime import forks, greenlets, process, timeouts
+from lockd_client._rpc.retry import Failure
+from lockd_client._runtime import greenlets, process, timeouts
+from lockd_client._sync import forks
 from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
 from lockd_client.errors import ClientClosed

@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import AsyncIterator
 
 from lockd_client._async.transport import AioTransport
-from lockd_client._core.retry import MISMATCH, Failure
-from lockd_client._core.wanted import POLL_S, NameWatch, WatchStopped
-from lockd_client._core.watch_cursor import WatchCursor
+from lockd_client._engine.watch_cursor import WatchCursor
+from lockd_client._holds.wanted import POLL_S, NameWatch, WatchStopped
 from lockd_client._rpc import calls, channels, methods
 from lockd_client._rpc.channels import grpc
+from lockd_client._rpc.retry import MISMATCH, Failure
 from lockd_client._rpc.stream_timeout import aio_until_silent
 from lockd_client._runtime.signals import defer_signals
 from lockd_client.clock import now

@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
-from lockd_client._core.engine import Engine
+from lockd_client._engine.engine import Engine
 from lockd_client._rpc.methods import RENEWALS
 from lockd_client._runtime import process
 from lockd_client.clock import now

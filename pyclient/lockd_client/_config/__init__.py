@@ -1,1 +1,1 @@
-"""This package reads the client's settings, endpoints and credentials. The server shares its file readers."""
+"""This package reads the client's settings and endpoints. The server shares its file readers."""

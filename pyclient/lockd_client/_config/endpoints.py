@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import SupportsIndex
 
-from lockd_client._rpc.arguments import check_type, wrong_type
+from lockd_client._arguments import check_type, wrong_type
 from lockd_client.errors import InvalidArgument
 
 DEFAULT_HOST = "127.0.0.1"

@@ -18,11 +18,11 @@ from random import random
 from typing import Any, ClassVar
 from urllib.parse import quote, urlencode, urlsplit
 
+from lockd_client._arguments import seconds
 from lockd_client._config import files
-from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import is_loopback
 from lockd_client._config.settings import ClientArguments, resolve
-from lockd_client._rpc.arguments import seconds
+from lockd_client._rpc.credentials import Credentials
 from lockd_client.errors import InvalidArgument, LimitReached, LockdError, PermissionDenied, Unauthenticated
 
 TIMEOUT_S = 30.0

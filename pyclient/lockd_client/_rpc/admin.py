@@ -2,11 +2,11 @@
 
 from collections.abc import Iterable
 
+from lockd_client._arguments import build, check_type, wrong_type
 from lockd_client._config.settings import checked_token
-from lockd_client._core.retry import Repeat
 from lockd_client._rpc import methods, translate
-from lockd_client._rpc.arguments import build, check_type, wrong_type
 from lockd_client._rpc.calls import Call, Flow, status
+from lockd_client._rpc.retry import Repeat
 from lockd_client.errors import CallFailed, InvalidArgument, Unsupported
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import AccessToken, MemberChange, NewToken, Quota, RequestId, Role

@@ -2,11 +2,11 @@
 
 from dataclasses import replace
 
-from lockd_client._core.retry import Repeat
+from lockd_client._arguments import build
 from lockd_client._rpc import calls, methods, translate
-from lockd_client._rpc.arguments import build
 from lockd_client._rpc.calls import Call, Flow
 from lockd_client._rpc.old_nodes import if_supported
+from lockd_client._rpc.retry import Repeat
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import Asked, Holder, LockInfo
 

@@ -14,11 +14,11 @@ from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
 
-from lockd_client._core.patience import Patience
-from lockd_client._core.retry import Repeat
+from lockd_client._arguments import build, check_type, milliseconds, seconds
 from lockd_client._rpc import methods, translate
-from lockd_client._rpc.arguments import build, check_type, milliseconds, seconds
 from lockd_client._rpc.methods import Method
+from lockd_client._rpc.patience import Patience
+from lockd_client._rpc.retry import Repeat
 from lockd_client.errors import InvalidArgument, LockdError
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 from lockd_client.values import (

@@ -9,9 +9,9 @@ os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "1")
 
 import grpc as grpc  # reads the variable on import, so other modules import grpc from here
 
-from lockd_client._config.credentials import Credentials, Pem
 from lockd_client._config.endpoints import has_name
-from lockd_client._core.retry import RECONNECT, Failure
+from lockd_client._rpc.credentials import Credentials, Pem
+from lockd_client._rpc.retry import RECONNECT, Failure
 from lockd_client.clock import now
 
 ANSWER_BYTES_MAX = 16 * 1024 * 1024

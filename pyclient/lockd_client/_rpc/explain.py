@@ -2,9 +2,9 @@
 
 from collections import deque
 
-from lockd_client._core.retry import Repeat
 from lockd_client._rpc import calls, methods, runs, translate
 from lockd_client._rpc.calls import Call, Flow
+from lockd_client._rpc.retry import Repeat
 from lockd_client.errors import CallFailed, PermissionDenied, Unsupported
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import Explanation, Holder, LockInfo, Mode, Passing, Waiter, WaitingHolder

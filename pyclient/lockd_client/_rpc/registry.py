@@ -2,11 +2,11 @@
 
 from dataclasses import dataclass
 
+from lockd_client._arguments import build
 from lockd_client._compat import StrEnum
-from lockd_client._core.retry import Repeat
 from lockd_client._rpc import methods, translate
-from lockd_client._rpc.arguments import build
 from lockd_client._rpc.calls import PAGE, Call
+from lockd_client._rpc.retry import Repeat
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import Holder

@@ -3,12 +3,11 @@
 import time
 from typing import NamedTuple
 
-from lockd_client._core.retry import Repeat
-from lockd_client._core.run_spec import checked_key
+from lockd_client._arguments import build, checked_key
 from lockd_client._rpc import methods
-from lockd_client._rpc.arguments import build
 from lockd_client._rpc.calls import PAGE, Call, Flow
 from lockd_client._rpc.old_nodes import if_supported
+from lockd_client._rpc.retry import Repeat
 from lockd_client.errors import AlreadyDone, AttemptsExhausted, HoldBusy, InvalidArgument, Unsupported
 from lockd_client.proto import lockd_pb2
 from lockd_client.runs import PeriodicJob, RunRecord

@@ -1,11 +1,10 @@
 """Sets, removes and lists the sizes of semaphores."""
 
-from lockd_client._core.lock_items import check_slot_count
-from lockd_client._core.retry import Repeat
+from lockd_client._arguments import build, check_slot_count
 from lockd_client._rpc import methods
-from lockd_client._rpc.arguments import build
 from lockd_client._rpc.calls import PAGE, Call, Flow
 from lockd_client._rpc.old_nodes import if_supported
+from lockd_client._rpc.retry import Repeat
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import SemaphoreSize
 

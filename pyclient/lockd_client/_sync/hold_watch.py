@@ -2,7 +2,7 @@
 
 import threading
 
-from lockd_client._core.wanted import NameWatch
+from lockd_client._holds.wanted import NameWatch
 from lockd_client._sync.transport import Transport
 from lockd_client._sync.watch import follow_hold
 

@@ -5,7 +5,7 @@ import threading
 import weakref
 from functools import cache
 
-from lockd_client._core.lock_base import _Lock
+from lockd_client._holds.lock_base import _Lock
 
 _local = threading.local()
 

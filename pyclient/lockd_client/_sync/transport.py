@@ -1,4 +1,4 @@
-"""Connects the engine (`_core/engine.py`) to gRPC, for the blocking client.
+"""Connects the engine (`_engine/engine.py`) to gRPC, for the blocking client.
 
 Each caller blocks on its own lock. gRPC's writer thread sends all queued requests in one message. Responses are
 delivered from gRPC's deserializer callback, because iterating over them in another thread would cost one more thread
@@ -19,20 +19,21 @@ from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import Any, TypeVar
 
-from lockd_client._config.credentials import Credentials, Pem
-from lockd_client._core.engine import OPERATIONS_MAX, Engine
-from lockd_client._core.links import Action, CancelCall, Close, KeepOnly, Open, Replace, UnaryCall, Warn
-from lockd_client._core.operation import Answer, Link, Operation
-from lockd_client._core.retry import Failure
+from lockd_client._engine.engine import OPERATIONS_MAX, Engine
+from lockd_client._engine.links import Action, CancelCall, Close, KeepOnly, Open, Replace, UnaryCall, Warn
+from lockd_client._engine.operation import Answer, Link, Operation
 from lockd_client._rpc import channels, methods
 from lockd_client._rpc.calls import Call
 from lockd_client._rpc.channels import Channels, PooledChannel, grpc
-from lockd_client._runtime import forks, greenlets, process
+from lockd_client._rpc.credentials import Credentials, Pem
+from lockd_client._rpc.retry import Failure
+from lockd_client._runtime import greenlets, process
 from lockd_client._runtime.background_log import BackgroundLog
 from lockd_client._runtime.callbacks import CallbackPool
 from lockd_client._runtime.finalizers import in_essential_thread, mark_essential_thread
-from lockd_client._runtime.forks import Forkable
 from lockd_client._runtime.signals import check_not_reentered, defer_signals, is_held_by_caller
+from lockd_client._sync import forks
+from lockd_client._sync.forks import Forkable
 from lockd_client.clock import ensure_native_lock, grpc_timeout, now
 from lockd_client.errors import ClientClosed
 from lockd_client.proto import lockd_pb2

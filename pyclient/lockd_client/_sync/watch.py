@@ -5,11 +5,11 @@
 import time
 from collections.abc import Iterator
 
-from lockd_client._core.retry import MISMATCH, Failure
-from lockd_client._core.wanted import POLL_S, NameWatch, WatchStopped
-from lockd_client._core.watch_cursor import WatchCursor
+from lockd_client._engine.watch_cursor import WatchCursor
+from lockd_client._holds.wanted import POLL_S, NameWatch, WatchStopped
 from lockd_client._rpc import calls, channels, methods
 from lockd_client._rpc.channels import grpc
+from lockd_client._rpc.retry import MISMATCH, Failure
 from lockd_client._rpc.stream_timeout import until_silent
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync.transport import Transport

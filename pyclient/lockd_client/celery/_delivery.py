@@ -32,7 +32,7 @@ from lockd_client import (
     PermissionDenied,
     Unsupported,
 )
-from lockd_client._rpc.arguments import seconds
+from lockd_client._arguments import seconds
 from lockd_client.celery._names import digest, fitted
 from lockd_client.celery._results import has_result, may_have_failed
 from lockd_client.celery._versions import require_records

@@ -24,8 +24,8 @@ from typing import Any
 
 import fasteners  # type: ignore[import-untyped]  # fasteners ships no types
 
+from lockd_client._arguments import acquire_timeout
 from lockd_client._compat import Self
-from lockd_client._rpc.arguments import acquire_timeout
 from lockd_client._runtime import process
 from lockd_client._runtime.signals import defer_signals
 from lockd_client.distributed_lock.servers import Hold

@@ -8,8 +8,8 @@ from datetime import timedelta
 from functools import partial
 from types import TracebackType
 
+from lockd_client._arguments import acquire_timeout
 from lockd_client._compat import Self, add_note
-from lockd_client._rpc.arguments import acquire_timeout
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync.early_release import warn_if_before_commit
 from lockd_client._sync.fifo_mutex import FifoMutex

@@ -17,8 +17,8 @@ from lockd_client import (
     Unavailable,
     now,
 )
-from lockd_client._core.periodic_hold import PeriodicState
-from lockd_client._rpc.arguments import seconds, time_limit
+from lockd_client._arguments import seconds, time_limit
+from lockd_client._holds.periodic_hold import PeriodicState
 from lockd_client.django.clients import get_client, prefix
 
 if TYPE_CHECKING:

@@ -19,8 +19,8 @@ from lockd_client import (
     Tree,
     now,
 )
-from lockd_client._core.options import LockOptions
-from lockd_client._rpc.arguments import time_limit
+from lockd_client._api.options import LockOptions
+from lockd_client._arguments import time_limit
 from lockd_client.django.clients import get_client, prefix
 
 UPGRADE_WAIT_S = 30.0

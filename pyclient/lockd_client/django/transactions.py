@@ -11,8 +11,8 @@ from typing import Any, ParamSpec, TypeVar
 from django.db import connections, transaction
 
 from lockd_client import InvalidArgument, Lock, LockdError
+from lockd_client._api.options import LockOptions, check_decorated, checked_result
 from lockd_client._compat import Unpack
-from lockd_client._core.options import LockOptions, check_decorated, checked_result
 from lockd_client.django.holds import Hold, acquire
 
 P = ParamSpec("P")

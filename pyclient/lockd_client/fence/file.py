@@ -25,7 +25,7 @@ from datetime import timedelta
 from itertools import islice
 from pathlib import Path
 
-from lockd_client._rpc.arguments import time_left
+from lockd_client._arguments import time_left
 from lockd_client.errors import InvalidArgument
 from lockd_client.fence._waiting import warning_if_slow
 from lockd_client.fence.errors import FenceBusy

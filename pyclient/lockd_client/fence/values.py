@@ -4,7 +4,7 @@ import hashlib
 import re
 from dataclasses import dataclass
 
-from lockd_client._rpc.arguments import wrong_type
+from lockd_client._arguments import wrong_type
 from lockd_client.errors import InvalidArgument
 from lockd_client.fence.errors import StaleToken
 

@@ -3,7 +3,7 @@
 from typing import Any
 
 from lockd_client import AsyncLockdClient, LockdClient, now
-from lockd_client._core.operation import Link
+from lockd_client._engine.operation import Link
 from lockd_client.proto import lockd_pb2
 
 INTERNAL = 13

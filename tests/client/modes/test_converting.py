@@ -14,7 +14,7 @@ from lockd_client import (
     Tree,
     UpgradeRefused,
 )
-from lockd_client._core.lock_items import common_items
+from lockd_client._holds.lock_items import common_items
 from tests.client.modes.faults import held
 
 

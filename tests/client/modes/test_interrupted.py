@@ -8,8 +8,8 @@ import pytest
 
 import lockd_client
 from lockd_client import Lock, Mode
-from lockd_client._core.engine import Engine
-from lockd_client._core.replacement import Replacement
+from lockd_client._engine.engine import Engine
+from lockd_client._holds.replacement import Replacement
 from tests.support.interrupting import Interrupted, Tracing, handling, interrupt
 
 pytestmark = pytest.mark.slow

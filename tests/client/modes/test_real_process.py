@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from lockd_client import LockLost, PermissionDenied
-from lockd_client._core import wanted
+from lockd_client._holds import wanted
 from tests.client.modes.faults import Faults
 from tests.client.programs import PATCH
 from tests.support.cluster import Cluster, running

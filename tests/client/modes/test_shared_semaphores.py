@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, ExitStack
 import pytest
 
 from lockd_client import DeadlockError, InvalidArgument, LockLost, NotOwned, Slots
-from lockd_client._core.semaphore_base import LANES
+from lockd_client._holds.semaphore_base import LANES
 from tests.support.eventually import TIMEOUT_S, async_eventually
 
 

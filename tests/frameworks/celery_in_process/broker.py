@@ -10,7 +10,7 @@ from celery.worker.request import Request
 from kombu.exceptions import OperationalError
 
 from lockd_client import LockdClient, Unavailable
-from lockd_client._core.lock_state import LockState
+from lockd_client._holds.lock_state import LockState
 
 
 class Broker:

@@ -15,8 +15,8 @@ from kombu.exceptions import OperationalError
 
 from lockd.testing import InProcessLockd
 from lockd_client import InvalidArgument, LockdClient, LockLost, Unavailable
-from lockd_client._core.hold_changes import TicketState
-from lockd_client._core.lock_state import LockState
+from lockd_client._holds.hold_changes import TicketState
+from lockd_client._holds.lock_state import LockState
 from lockd_client.celery import LockedTask, UniqueTask, get_client
 from tests.frameworks.celery_in_process.broker import Broker, break_publishing, make_unreachable
 from tests.support.cluster import running

@@ -1,0 +1,266 @@
+"""Defines the methods of the client for asyncio that run work once, and that manage its run records."""
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
+from datetime import timedelta, tzinfo
+from functools import wraps
+from typing import Any, ParamSpec, TypeVar
+
+from lockd_client import aio_locks
+from lockd_client._api.current_run import running_under
+from lockd_client._api.options import (
+    RunOnceOptions,
+    check_decorated,
+    check_once_arguments,
+    checked_result,
+    name_of,
+    run_once_ttl,
+)
+from lockd_client._async.transport import AioTransport
+from lockd_client._compat import Unpack
+from lockd_client._holds.lock_state import LockSpec
+from lockd_client._holds.minimum_hold import allowing_retries
+from lockd_client._rpc import runs
+from lockd_client._schedules.run_spec import RunSpec
+from lockd_client.errors import AlreadyDone, LockTimeout
+from lockd_client.runs import PeriodicJob, RunRecord
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+TIMEOUT_S = 10.0
+"""This is the default of the client's `timeout`."""
+
+
+class _Runs:
+    """A base class of the client that adds the methods for run records. The client provides the attributes."""
+
+    _transport: AioTransport
+    _timeout: float
+    lock: Callable[..., aio_locks.AsyncLock]
+    _lock: Callable[..., aio_locks.AsyncLock]
+
+    def run_once(
+        self,
+        name: str | Callable[..., str],
+        *,
+        key: str | Callable[..., str] | None = None,
+        every: float | timedelta | None = None,
+        cron: str | None = None,
+        timezone: str | tzinfo | None = None,
+        overdue_after: float | timedelta | None = None,
+        keep: float | timedelta | None = None,
+        attempts: int | None = None,
+        wait: float | timedelta | None = None,
+        at_least: float | timedelta | None = None,
+        ttl: float | timedelta | None = None,
+        **options: Unpack[RunOnceOptions],
+    ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[None, None, T | None]]]:
+        """Return a decorator for a function that many callers start, and that should succeed only once.
+
+        With `key`, `every` or `cron`, each call runs in a `run_lock()` block. It waits while another call is running,
+        and returns None without running once one has succeeded. If the function raises, or calls `sys.exit()` with any
+        code, the next caller runs it. Inside the function, `current_run().attempt` is the number of the attempt. A call
+        can raise `LockTimeout` or `AttemptsExhausted` without running, and `SuccessNotRecorded` after it has run.
+
+        With `at_least`, there is no run record. A call returns None if another one is running or started less than
+        that long ago, even if it failed.
+
+        Args:
+            name: The name of the lock, or a function that computes it from the arguments of the call.
+            key: The key that identifies the work, or a function that computes it from the arguments of the call.
+            every: Succeed once in each period of this length, which must divide a day or be a week.
+            cron: Succeed once for each time that this cron expression matches, such as `0 4 * * 1-5` or `@monthly`.
+            timezone: The time zone of `cron`, and of periods that are longer than an hour. The default is the system's.
+            overdue_after: How many seconds after a run is due it counts as overdue, as for `run_lock()`.
+            keep: How many seconds the record lasts after the last attempt, as for `run_lock()`.
+            attempts: Do not run if this many attempts have failed. By default, there is no limit.
+            wait: How many seconds a call waits for the lock. None waits indefinitely, or until the period ends.
+            at_least: For how many seconds from its start a call keeps others from running. Choose a time that is longer
+                than the differences between the hosts' schedules, and shorter than the interval between runs.
+            ttl: How many seconds the lock lasts without renewal. The default is that of `run_lock()`. With
+                `at_least`, it is that time, but from 10 to 30.
+            **options: `owner`, `reason`, `metadata`, `lock_delay` or `progress_within`, as for `lock()`.
+
+        Raises:
+            InvalidArgument: An argument is invalid, or the function would run after the lock is released.
+        """
+        for_records: dict[str, Any] = {
+            "every": every,
+            "cron": cron,
+            "timezone": timezone,
+            "overdue_after": overdue_after,
+            "keep": keep,
+            "attempts": attempts,
+            "wait": wait,
+        }
+        check_once_arguments(at_least, options, key=key, **for_records)
+        skipping = AlreadyDone if at_least is None else LockTimeout
+
+        def new_lock(name: str, key: str | None) -> aio_locks.AsyncLock:
+            if at_least is not None:
+                lease = run_once_ttl(at_least) if ttl is None else ttl
+                return self.lock(name, ttl=lease, wait=0, at_least=at_least, **options)
+            return self.run_lock(name, key, ttl=ttl, **for_records, **options)
+
+        new_lock("name" if callable(name) else name, "key" if callable(key) else key)  # Report bad arguments now.
+
+        def decorate(function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[None, None, T | None]]:
+            check_decorated(function, is_async=True, decorator="run_once")
+
+            @wraps(function)
+            async def once(*arguments: P.args, **keywords: P.kwargs) -> T | None:
+                own_key = None if key is None else name_of(key, arguments, keywords)
+                lock, has_started = new_lock(name_of(name, arguments, keywords), own_key), False
+                try:
+                    async with lock:
+                        has_started = True
+                        with running_under(lock), allowing_retries(lock._holding):
+                            result = await function(*arguments, **keywords)
+                            return checked_result(function, result, is_async=True, is_recorded=at_least is None)
+                except skipping as reason:
+                    if has_started:
+                        raise
+                    logging.getLogger("lockd_client").info("Skipping a call: %s", reason)
+                    return None
+
+            return once
+
+        return decorate
+
+    def run_lock(
+        self,
+        name: str,
+        key: str | None = None,
+        *,
+        every: float | timedelta | None = None,
+        cron: str | None = None,
+        timezone: str | tzinfo | None = None,
+        overdue_after: float | timedelta | None = None,
+        keep: float | timedelta | None = None,
+        attempts: int | None = None,
+        ttl: float | timedelta | None = None,
+        wait: float | timedelta | None = None,
+        owner: str | None = None,
+        reason: str = "",
+        metadata: Mapping[str, str] | None = None,
+        lock_delay: float | timedelta = 0,
+        progress_within: float | timedelta | None = None,
+        independent: bool = False,
+    ) -> aio_locks.AsyncLock:
+        """Create an exclusive lock object for work that should succeed only once. `run_once()` is built on this.
+
+        Acquiring it raises `AlreadyDone` if the work has succeeded, `AttemptsExhausted` if it has failed too often, and
+        `Unsupported` if the cluster is too old. Success is recorded by `release(succeeded=True)`, or when the block
+        ends without an exception. A process can die just before that, so the work must be safe to repeat.
+
+        After a schedule was edited, a late start also raises `AlreadyDone`, until the old schedule would be due again.
+
+        Args:
+            name: The name of the lock. Runs of one name never overlap, whatever their keys.
+            key: What identifies the work, such as a checksum. It is 1 to 256 bytes of UTF-8 without control characters.
+            every: Instead of `key`, use the period in which the wait for the lock begins, by this host's clock. The
+                wait ends with that period. Its length must divide a day or be a week, which starts on Monday.
+            cron: Instead of `key`, use the latest time that matches this expression, by this host's clock. It has the
+                five fields of Debian's cron, or is a name such as `@monthly`. A start up to five seconds early counts
+                as that time, and the wait ends at the next one.
+            timezone: The time zone of `cron`, and of periods that are longer than an hour, such as `Europe/London`. The
+                default is the system's. Shorter periods are counted in UTC.
+            overdue_after: Report the job as overdue if it has not succeeded this many seconds after a run is due. The
+                default is half the time to the run after that, but at most twelve hours.
+            keep: How many seconds the record lasts after the last attempt. The default is 30 days for `key`. For
+                `every`, it is two periods, but at least a day. For `cron`, the record always lasts until the second
+                next scheduled time, and for at least a day.
+            attempts: Do not acquire the lock if this many attempts have failed. By default, there is no limit.
+            ttl: How many seconds the lock lasts without renewal. The default is 30 with `key`. With a schedule, it is a
+                quarter of the period, from 30 to 300, and within the cluster's limits.
+            wait: How many seconds `async with` waits. None waits indefinitely. If the cluster is down, a scheduled
+                run keeps trying for this long, or else for 15 minutes. A client that was given a `timeout` does so only
+                once it has reached a node.
+            owner: A label for the holder, which is stored in the record.
+            reason: Why the lock is held.
+            metadata: Strings to store with the hold.
+            lock_delay: How many seconds others must wait after the hold expires or is broken.
+            progress_within: Stop renewing if `progress()` is not called for this many seconds.
+            independent: Do not count the hold as this task's in deadlock detection, because another one releases it.
+
+        Raises:
+            InvalidArgument: An argument is invalid.
+        """
+        run = RunSpec(
+            key, every=every, cron=cron, timezone=timezone, overdue_after=overdue_after, keep=keep, attempts=attempts
+        )
+        run.has_default_ttl = ttl is None
+        lease = run.default_ttl if ttl is None else ttl
+        wants = LockSpec(
+            names=((name, False),), ttl=lease, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay
+        )
+        wants.run = run
+        wants.needs_contact = run.schedule is None or self._timeout != TIMEOUT_S
+        return self._lock(wants, wait, True, progress_within, None, independent)
+
+    async def runs(self, prefix: str = "", *, name: str = "") -> AsyncIterator[RunRecord]:
+        """Yield the run records, sorted by name and then newest first. They are fetched in pages as you iterate.
+
+        Args:
+            prefix: Include only locks whose names begin with this.
+            name: Include only this lock, instead of a prefix.
+        """
+        after = ""
+        while True:
+            records, after = await self._transport.run(runs.page(prefix=prefix, name=name, after=after))
+            for record in records:
+                yield record
+            if not after:
+                return
+
+    async def run_record(self, name: str, key: str) -> RunRecord | None:
+        """Return one run record, or None if the work was never started or its record has expired.
+
+        Args:
+            name: The name of the lock.
+            key: The key of the work.
+        """
+        return await self._transport.run(runs.get(name, key))
+
+    async def forget_run(self, name: str, key: str) -> bool:
+        """Remove a run record so that the work can run again, and return whether there was one.
+
+        Only an admin or the identity that ran the work may do this.
+
+        Args:
+            name: The name of the lock.
+            key: The key of the work.
+
+        Raises:
+            HoldBusy: The work is running now.
+        """
+        return await self._transport.run(runs.forget_run(name, key))
+
+    async def forget_runs(self, prefix: str) -> int:
+        """Remove the run records of all locks whose names begin with a prefix, and return how many were removed.
+
+        Records of running work are kept. So are those of other identities, unless the caller is an admin.
+
+        Args:
+            prefix: The start of the lock names. It cannot be empty.
+        """
+        return (await self._transport.run(runs.forget_prefix(prefix))).forgotten
+
+    async def periodic_jobs(self, prefix: str = "") -> tuple[PeriodicJob, ...]:
+        """Return the jobs that use `every` or `cron`, sorted by name, each with its last attempt and last success.
+
+        Args:
+            prefix: Include only locks whose names begin with this.
+        """
+        return await self._transport.run(runs.periodic_jobs(prefix))
+
+    async def forget_job(self, name: str) -> bool:
+        """Stop reporting a retired periodic job as overdue, and return whether there was one. Its records remain.
+
+        The permissions and errors are those of `forget_run()`.
+
+        Args:
+            name: The name of the lock.
+        """
+        return await self._transport.run(runs.forget_job(name))

@@ -1,0 +1,104 @@
+"""Supports `synchronized()`, `run_once()` and `elect()`, which create lock objects on the caller's behalf."""
+
+from collections.abc import Callable, Iterable
+from datetime import timedelta
+from inspect import (
+    isasyncgen,
+    isasyncgenfunction,
+    isawaitable,
+    iscoroutine,
+    iscoroutinefunction,
+    isgenerator,
+    isgeneratorfunction,
+)
+from typing import Any, TypedDict, TypeVar
+
+from lockd_client._arguments import seconds
+from lockd_client.errors import InvalidArgument
+
+T = TypeVar("T")
+
+
+class ElectionOptions(TypedDict, total=False):
+    """The keyword arguments of `lock()` that `elect()` accepts."""
+
+    wait: float | timedelta | None
+    auto_renew: bool
+    owner: str | None
+    reason: str
+    lock_delay: float | timedelta
+    progress_within: float | timedelta | None
+    independent: bool
+
+
+class LockOptions(ElectionOptions, total=False):
+    """The keyword arguments of `lock()` that `synchronized()` accepts."""
+
+    shared: bool
+    tree: bool
+    metadata: dict[str, str] | None
+    reentrant: bool
+    at_least: float | timedelta
+
+
+class RunOnceOptions(TypedDict, total=False):
+    """The keyword arguments of `lock()` that `run_once()` accepts."""
+
+    owner: str | None
+    reason: str
+    metadata: dict[str, str] | None
+    lock_delay: float | timedelta
+    progress_within: float | timedelta | None
+
+
+def run_once_ttl(at_least: float | timedelta) -> float:
+    """Returns the default TTL of `run_once()` with `at_least`. As in `lockd run`, a short time lowers it to 10 s."""
+    return min(30.0, max(10.0, seconds(at_least, "at_least")))
+
+
+def check_once_arguments(at_least: object, options: Iterable[str], **for_records: object) -> None:
+    """Raises InvalidArgument unless `run_once()` got either `at_least` or the arguments for a run record."""
+    given = [name for name, value in for_records.items() if value is not None]
+    if at_least is not None and given:
+        raise InvalidArgument(f"at_least and {given[0]} cannot be combined: use key, every or cron instead")
+    if at_least is None and not {"key", "every", "cron"}.intersection(given):
+        raise InvalidArgument("run_once() requires key, every, cron or at_least")
+    if at_least is None and (others := sorted(set(options) - RunOnceOptions.__optional_keys__)):
+        allowed = ", ".join(RunOnceOptions.__annotations__)
+        raise InvalidArgument(
+            f"{others[0]} cannot be used with key, every or cron, whose exclusive lock takes only {allowed}"
+        )
+
+
+def name_of(name: str | Callable[..., str], arguments: tuple[Any, ...], keywords: dict[str, Any]) -> str:
+    """Returns the lock name or the key for one call of a decorated function."""
+    return name(*arguments, **keywords) if callable(name) else name
+
+
+def check_decorated(function: Callable[..., object], *, is_async: bool, decorator: str = "synchronized") -> None:
+    """Raises InvalidArgument if a function cannot be decorated, because its body would run outside the lock."""
+    what = getattr(function, "__qualname__", repr(function))
+    if isgeneratorfunction(function) or isasyncgenfunction(function):
+        raise InvalidArgument(f"{what} is a generator, which runs after the lock is released: take the lock inside it")
+    if iscoroutinefunction(function) and not is_async:
+        raise InvalidArgument(f"{what} is a coroutine function: use AsyncLockdClient's {decorator}")
+    if is_async and not iscoroutinefunction(function):
+        raise InvalidArgument(f"{what} is not a coroutine function: use LockdClient's {decorator}")
+
+
+def checked_result(function: Callable[..., object], result: T, *, is_async: bool, is_recorded: bool = False) -> T:
+    """Returns a decorated function's result, or raises InvalidArgument if it is a coroutine or a generator.
+
+    Such a result would start to run only after the lock is released. A coroutine function may return one, unless its
+    success `is_recorded`.
+    """
+    is_lazy = isgenerator(result) or isasyncgen(result) or (iscoroutine(result) if is_async else isawaitable(result))
+    if is_lazy and (is_recorded or not is_async):
+        what = getattr(function, "__qualname__", repr(function))
+        if hasattr(result, "close"):
+            result.close()  # avoids the warning about a coroutine that was never awaited
+        kind = type(result).__name__
+        raise InvalidArgument(
+            f"{what} returned a {kind}, which runs after the lock is released: take the lock inside it"
+        )
+    return result

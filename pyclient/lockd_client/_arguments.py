@@ -1,0 +1,179 @@
+"""Checks the arguments of public methods, and words each error with the name and the unit that the caller used.
+
+The client checks types, signs and the protocol's fixed limits. The other limits are configured on the nodes.
+"""
+
+import math
+import re
+import sys
+import warnings
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any, ParamSpec, TypeVar
+
+from lockd_client.errors import InvalidArgument, LockdError
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+SLOTS_MAX = 4096
+"""The maximum size of a semaphore."""
+KEY_BYTES_MAX = 256
+"""The maximum length of a run record's key."""
+
+_ARGUMENTS = {"token_id": "id", "wants": "names", "from_unix_ms": "since", "until_unix_ms": "until"}
+"""The Python argument for each protobuf field whose name differs by more than the suffix `_ms`."""
+
+_FIELD = re.compile(r"(\w+)(?:(\[\d+\])\.name)?")
+_NUMBER = re.compile(r"\b\d+\b")
+
+
+def wrong_type(name: str, expected: str, value: object) -> InvalidArgument:
+    """Returns an error such as "name must be a str, not int"."""
+    return InvalidArgument(f"{name} must be {expected}, not {'None' if value is None else type(value).__name__}")
+
+
+def check_type(value: object, kind: type, name: str) -> None:
+    """Raises InvalidArgument unless an optional argument is None or an instance of `kind`."""
+    if value is not None and not isinstance(value, kind):
+        raise wrong_type(name, f"{'an' if kind.__name__[0] in 'Ai' else 'a'} {kind.__name__}", value)
+
+
+def seconds(value: float | timedelta, name: str, *, allow_zero: bool = True, allow_infinity: bool = False) -> float:
+    """Converts a duration argument to seconds, or raises InvalidArgument.
+
+    True is accepted as one second, because earlier releases accepted it. It causes a warning, since a caller who
+    writes `wait=True` probably wants to wait indefinitely.
+    """
+    if isinstance(value, bool) and value:
+        hint = " To wait indefinitely, omit the argument." if allow_infinity else ""
+        _warn(f"{name}=True means 1 second. Pass a number of seconds or a timedelta.{hint}")
+    number = value.total_seconds() if isinstance(value, timedelta) else value
+    try:
+        is_finite = math.isfinite(number)
+    except TypeError:
+        raise wrong_type(name, "a number of seconds or a timedelta", value) from None
+    if math.isnan(number) or number < 0 or (number == 0 and not allow_zero):
+        raise InvalidArgument(f"{name} must be {'at least' if allow_zero else 'more than'} 0 seconds, not {number}")
+    if not (is_finite or allow_infinity):
+        raise InvalidArgument(f"{name} must be finite, not {number}")
+    return float(number)
+
+
+def time_limit(value: float | timedelta | None, name: str) -> float:
+    """Converts an optional time limit to seconds, where None means infinity."""
+    return math.inf if value is None else seconds(value, name, allow_infinity=True)
+
+
+def time_left(value: float | timedelta | None, name: str) -> float:
+    """Converts a time limit like `time_limit()`, but takes a negative number as 0."""
+    return 0.0 if isinstance(value, int | float) and value < 0 else time_limit(value, name)
+
+
+def acquire_timeout(blocking: bool, timeout: float | timedelta | None) -> float:
+    """Returns how many seconds `acquire(blocking, timeout)` may wait. A timeout of None or -1 means no limit."""
+    if timeout is None or timeout == -1:
+        return math.inf if blocking else 0.0
+    if not blocking:
+        raise InvalidArgument("timeout requires blocking=True")
+    return time_limit(timeout, "timeout")
+
+
+def check_slot_count(count: int, name: str) -> None:
+    """Raises InvalidArgument unless `count` is a possible number of slots."""
+    if not isinstance(count, int) or isinstance(count, bool):
+        raise wrong_type(name, "an int", count)
+    if not 1 <= count <= SLOTS_MAX:
+        raise InvalidArgument(f"{name} must be from 1 to {SLOTS_MAX}, not {count}")
+
+
+def checked_key(key: object) -> str:
+    """Returns the key of a run record, or raises InvalidArgument. The node checks its characters."""
+    if not isinstance(key, str):
+        raise wrong_type("key", "a str", key)
+    try:
+        size = len(key.encode())
+    except UnicodeEncodeError:
+        raise InvalidArgument("key must be valid UTF-8") from None
+    if not 1 <= size <= KEY_BYTES_MAX:
+        raise InvalidArgument(
+            f"key {f'has {size} bytes' if size else 'is empty'}; it must be 1 to {KEY_BYTES_MAX} bytes"
+        )
+    return key
+
+
+def milliseconds(duration: float) -> int:
+    """Converts seconds to milliseconds. It rounds up, because 0 has a special meaning in requests."""
+    return math.ceil(round(min(duration * 1000, sys.float_info.max), 6))  # The product may overflow to infinity.
+
+
+def unix_milliseconds(moment: float, name: str) -> int:
+    """Converts a Unix time argument to milliseconds. Infinity becomes 0, which means no limit."""
+    try:
+        return 0 if math.isinf(moment) else int(1000 * moment)
+    except (TypeError, ValueError):
+        raise InvalidArgument(f"{name} must be a Unix time in seconds, not {moment!r}") from None
+
+
+def build(message_type: Callable[P, T], /, *args: P.args, **fields: P.kwargs) -> T:
+    """Creates a protobuf message from a caller's arguments, or raises InvalidArgument for the one that does not fit.
+
+    Protobuf's own errors do not name the field, so after a failure each field is tried on its own.
+    """
+    try:
+        return message_type(*args, **fields)
+    except (TypeError, ValueError) as error:
+        create: Any = message_type
+        for field, value in fields.items():
+            try:
+                create(**{field: value})
+            except (TypeError, ValueError):
+                raise _invalid_field(field, value, getattr(create(), field)) from error
+        raise
+
+
+def restate(error: InvalidArgument, details: str) -> None:
+    """Sets the message of an error to a node's explanation, translated to Python's argument names and to seconds.
+
+    A node's explanation starts with the name of a protobuf field. If that name ends in `_ms`, all numbers in the
+    explanation are milliseconds. `last_error` keeps the node's own text.
+    """
+    if field := _FIELD.match(details):
+        rest = details[field.end() :]
+        if field[1].endswith("_ms"):
+            digits = 1 if field[1] == "wait_ms" else 3  # The client sends the time that is left, not the argument.
+            rest = _NUMBER.sub(lambda number: f"{round(int(number[0]) / 1000, digits):.15g} s", rest)
+        error._message = _argument(field[1]) + (field[2] or "") + rest
+
+
+def rename(error: LockdError, **names: str) -> None:
+    """Renames the argument that an InvalidArgument is about, for a wrapper that calls that argument something else."""
+    if isinstance(error, InvalidArgument):
+        name, space, rest = str(error).partition(" ")
+        if name in names:
+            error._message = names[name] + space + rest
+
+
+def _argument(field: str) -> str:
+    return _ARGUMENTS.get(field) or field.removesuffix("_ms")
+
+
+def _invalid_field(field: str, value: object, default: object) -> InvalidArgument:
+    """Explains why protobuf rejected a value. `default` is the field's default value, which shows its type."""
+    name = _argument(field)
+    if isinstance(default, str):
+        is_text = isinstance(value, str | bytes)
+        return InvalidArgument(f"{name} must be valid UTF-8") if is_text else wrong_type(name, "a str", value)
+    if not isinstance(default, int):
+        return InvalidArgument(f"{name} must {'map str to str' if field == 'metadata' else 'be a list of str'}")
+    if isinstance(value, int) and not isinstance(value, bool):
+        return InvalidArgument(f"{name} {'must not be negative' if value < 0 else 'is too large'}")
+    return wrong_type(name, "a bool" if isinstance(default, bool) else "an int", value)
+
+
+def _warn(message: str) -> None:
+    """Issues a warning that points at the first caller outside this package."""
+    level, frame = 1, sys._getframe()
+    while frame.f_back and frame.f_globals.get("__name__", "").startswith("lockd_client."):
+        level, frame = level + 1, frame.f_back
+    warnings.warn(message, stacklevel=level)

@@ -1,0 +1,392 @@
+"""Follows each call from its submission to its result: it queues, sends, retries and ends the call.
+
+The calls on a broken link are sent again on the next link, with the same request ids. A call that its caller abandons
+is completed or cancelled in the background.
+"""
+
+import math
+import os
+from collections import deque
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
+from typing import Any
+
+from lockd_client._engine.cluster_survey import ClusterSurvey, local_result
+from lockd_client._engine.clusters import Clusters
+from lockd_client._engine.endpoint_picker import EndpointPicker
+from lockd_client._engine.links import CancelCall, Links, UnaryCall, Warn
+from lockd_client._engine.listening import Listening
+from lockd_client._engine.loop_lag import LoopLag
+from lockd_client._engine.operation import Answer, Link, LinkState, Operation, ignore_result, least_slack
+from lockd_client._engine.renewals import LeaseRenewer
+from lockd_client._engine.request_ids import RequestIds, cancel
+from lockd_client._rpc import calls, methods
+from lockd_client._rpc.calls import Call, OnAbandon
+from lockd_client._rpc.credentials import Credentials
+from lockd_client._rpc.retry import NO_LEADER, RECONNECT, REFUSED_PAUSE_S, Failure, Repeat
+from lockd_client.errors import ClientClosed, LockdError, OutcomeUnknown, RequestTooOld
+from lockd_client.values import RequestId
+
+Done = Callable[[Operation], None]
+
+CLOCK_FRESH_S = 60.0
+"""A cluster time older than this is fetched again, or new request ids would expire too soon."""
+BACKGROUND_S = 300.0
+"""The default timeout of a call that nobody waits for."""
+
+_TAKING = (methods.LOCK, methods.LOCK_BY_NAME, methods.CONVERT, methods.TAKE_OVER)
+
+
+class Dispatcher:
+    """Keeps a client's unfinished calls, and decides when each is sent, repeated or given up. `Engine` extends it.
+
+    `endpoints` must not be empty, and `timeout` is the default for each call, in seconds. `rng` returns a number from 0
+    to 1 for jitter, and `random_bytes` generates the client's part of its request ids. `credentials` is the only part
+    that reads files.
+    """
+
+    def __init__(
+        self,
+        endpoints: Sequence[str],
+        credentials: Credentials,
+        *,
+        timeout: float,
+        rng: Callable[[], float],
+        random_bytes: Callable[[int], bytes] = os.urandom,
+    ) -> None:
+        self.timeout, self._rng, self._random_bytes = timeout, rng, random_bytes
+        self._begin(endpoints, credentials)
+
+    def _begin(self, endpoints: Sequence[str], credentials: Credentials) -> None:
+        self.links = Links(EndpointPicker(endpoints, self._rng), credentials)
+        self.leases = LeaseRenewer(self.submit, self._warn)
+        self.survey = ClusterSurvey(Clusters(endpoints, self.timeout), self.submit, self._wake_at, self._warn)
+        self.hold_checks: set[Callable[[], None]] = set()  # Each reads whether a hold is wanted, for lockd.testing.
+        self._lag, self._listening = LoopLag(), Listening()
+        self._outage_reported = -math.inf
+        self._has_reached_node = False
+        self._replaced_at = -math.inf  # when the client last switched to an unrelated cluster
+        self._alarm = math.inf
+        self.is_closed = False
+        self.is_paused = False
+        self.last_release = -math.inf  # when an Unlock or Cancel last ended
+        self.is_ending = False  # the transport is waiting to close the engine
+        self._requests = RequestIds(self._random_bytes)
+        self._clock: tuple[int, float] | None = None  # the last cluster time, and when it was received
+        self._operations: dict[Operation, None] = {}  # unfinished, oldest first
+        self._queue: deque[Operation] = deque()  # waiting for a link, the cluster time or a backoff
+        self._unary_calls: dict[int, Operation] = {}  # in flight as unary calls, by key
+
+    @property
+    def clusters(self) -> Clusters:
+        """The client's choice of a cluster."""
+        return self.survey.clusters
+
+    # ---- calls
+
+    def submit(self, call: Call[Any], done: Done, time: float) -> Operation:
+        """Starts a call. `done` is called once, with the engine locked, when `operation.result` has been set."""
+        timeout = self.timeout if call.timeout is None else call.timeout
+        operation = Operation(call, done, time, timeout)
+        if call.patience is not None and (self._has_reached_node or not call.patience.needs_contact):
+            operation.extend_if_patient()
+        if not self._operations and self.links.current is None:
+            self.links.picker.reset_backoff()
+        self._operations[operation] = None
+        if not (call.is_scheduled or call.endpoint):
+            self.links.placement.calls.append(time)
+        if operation.deadline < self._alarm:
+            self._alarm = operation.deadline
+        if self.is_closed:
+            self._finish(operation, ClientClosed(), time)
+        elif call.issued < self._replaced_at:
+            self._finish(operation, local_result(call, time), time)
+        elif call.endpoint:
+            self._ask(operation, None, time)
+        elif self.is_paused or self._queue or not self._send(operation, time):
+            self._queue.append(operation)
+            self.links.hurry(operation, time)
+            self._dispatch(time)
+        return operation
+
+    def background(self, call: Call[Any], time: float) -> Operation:
+        """Starts a call that nobody waits for. Its default timeout is BACKGROUND_S."""
+        if call.timeout is None:
+            call.timeout = BACKGROUND_S
+        operation = self.submit(call, ignore_result, time)
+        operation.is_background = True
+        return operation
+
+    def abandon(self, operation: Operation, time: float) -> None:
+        """Drops, finishes or undoes a call whose caller has stopped waiting, as `call.on_abandon` specifies."""
+        on_abandon, result = operation.call.on_abandon, operation.result
+        if result is not None:
+            if on_abandon is OnAbandon.CANCEL and isinstance(result, Answer):
+                if operation.call.undo is not None:
+                    operation.call.undo(operation)
+                elif result.message.acquired:
+                    self.background(calls.give_back(result.message.token).issued_at(result.sent), time)
+            return
+        operation.done = ignore_result
+        operation.is_background = True
+        if on_abandon is OnAbandon.FINISH:
+            operation.last = max(operation.last, time + BACKGROUND_S)
+            operation.deadline = max(operation.deadline, operation.last)
+            return
+        operation.attempt_log.in_doubt |= operation.key != 0 and operation.call.repeat is not Repeat.READ
+        self._finish(operation, operation.attempt_log.exhausted(), time)
+
+    def acknowledge(self, request: RequestId) -> None:
+        """Lets the cluster forget a request of this client, because its outcome is known."""
+        if request.client == self._requests.client:
+            self._requests.answered(request.sequence)
+
+    @property
+    def unfinished(self) -> Collection[Operation]:
+        """The calls that have no result yet, in the order in which they were made."""
+        return self._operations
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether no call is in flight, except those that wait for a lock in a node's queue."""
+        return all(operation.is_parked or not operation.key for operation in self._operations)
+
+    @property
+    def has_background(self) -> bool:
+        """Whether any unfinished call has no caller waiting for it."""
+        return any(operation.is_background for operation in self._operations)
+
+    # ---- sending
+
+    def _dispatch(self, time: float) -> None:
+        """Sends the queued calls that are ready, and opens a link if there is none."""
+        if self.links.current is None and self.leases and not self.is_paused:
+            self._wake_at(self._listening.plan(self.links, time))
+        while self._queue and self._queue[0].result is not None:
+            self._queue.popleft()  # it finished while it was queued
+        if self.is_paused or self.is_closed or not self._queue:
+            return
+        self.links.ensure_link(self._queue, time)
+        if self.links.ready is None:
+            opens = self.links.picker.not_before if self.links.current is None else self.links.current.due()
+            self._alarm = min(self._alarm, opens)
+            return
+        for _ in range(len(self._queue)):
+            operation = self._queue.popleft()
+            if operation.result is None and not self._send(operation, time):
+                self._queue.append(operation)
+
+    def _send(self, operation: Operation, time: float) -> bool:
+        """Sends a call. Returns False if it must wait for a link, for the cluster time or for its backoff."""
+        link, call, clusters = self.links.current, operation.call, self.survey.clusters
+        if link is None or link.state is not LinkState.OPEN or operation.not_before > time or clusters.is_provisional:
+            return False
+        if clusters.is_outvoted and call.method in _TAKING:
+            return self._refuse_outvoted(operation, time)
+        if call.needs_id and operation.request is None:
+            if self._clock is None or time - self._clock[1] > CLOCK_FRESH_S:
+                self.links.ask_status(link, time)  # the response has the cluster time
+                return False
+            operation.request, operation.id_created = self._requests.new(self._clock[0]), time
+        operation.link = link
+        if not (link.is_stream and call.method.field):
+            self._ask(operation, link, time)
+            return True
+        if not link.outbox:
+            self.links.actions.append(link)
+        if call.method in methods.RENEWALS:
+            operation.limit_renewal_attempt(time)
+            link.outbox.appendleft(operation)
+        else:
+            if operation.is_patient:
+                operation.attempt_s = max(operation.attempt_s, operation.slack(time))
+            link.outbox.append(operation)
+        return True
+
+    def _ask(self, operation: Operation, link: Link | None, time: float) -> None:
+        """Sends a call as a unary RPC. `link` is None if the call is addressed to a specific endpoint."""
+        call, credentials, key = operation.call, self.links.credentials, next(self.links.keys)
+        self._unary_calls[key] = operation
+        message = call.method.request()
+        operation.write_attempt(
+            message, key, time, credentials.version if link else credentials.reload(), self._requests
+        )
+        if call.wait:
+            operation.park()  # a unary call gets no notice that it was queued
+        timeout = operation.unary_timeout(time, len(self.links.picker.endpoints)) if link else operation.timeout
+        endpoint, cluster_id = (link.endpoint, self.clusters.id) if link else (call.endpoint, "")
+        self.links.actions.append(UnaryCall(key, endpoint, call.method, message, timeout, cluster_id))
+
+    def _refuse_outvoted(self, operation: Operation, time: float) -> bool:
+        """Rejects a lock request, because other clients with the same endpoints take their locks in another cluster.
+
+        The mistake may have been corrected since the last survey. So the call first waits for a new one, in which case
+        this returns False.
+        """
+        if not self.clusters.conflict_since(operation.began):
+            self.survey.start({}, time)
+            return False
+        self._finish(operation, operation.attempt_log.exhausted(), time)
+        return True
+
+    # ---- ending
+
+    def _finish(self, operation: Operation, result: Answer | LockdError, time: float) -> None:
+        """Ends a call: removes it from its link, settles its request id, and notifies its caller."""
+        self._operations.pop(operation, None)
+        link, key, request = operation.link, operation.key, operation.request
+        if self._unary_calls and self._unary_calls.pop(key, None) is not None:
+            self.links.actions.append(CancelCall(key))
+        elif link is not None:
+            if key:
+                link.in_flight.pop(key, None)
+            else:
+                link.outbox.remove(operation)
+            if link.state is LinkState.DRAINING:
+                self.links.close_if_idle(link)
+        is_unknown = False
+        if not isinstance(result, Answer):
+            self.links.quorum_hint.explain(result, operation.began)
+            result = self.survey.explain(result, operation)
+            is_unknown = isinstance(result, OutcomeUnknown)
+        operation.result, operation.ended = result, time
+        if operation.call.method is methods.UNLOCK or operation.call.method is methods.CANCEL:
+            self.last_release = time
+        if request is not None and not self.is_closed:
+            if is_unknown and operation.call.undo is not None:
+                operation.call.undo(operation)
+            elif is_unknown and operation.call.on_abandon is OnAbandon.CANCEL:
+                self._undo(request, time)
+            elif request.client == self._requests.client:
+                if is_unknown:
+                    self._requests.keep_open(request.sequence, time)
+                else:
+                    self._requests.answered(request.sequence)
+        operation.done(operation)
+
+    def _cancel_wait(self, operation: Operation, result: Answer | LockdError, time: float) -> None:
+        """Ends a Lock call without a node's response, and cancels its request in the background."""
+        request, operation.request = operation.request, None  # It must not be acknowledged before it is cancelled.
+        self._finish(operation, result, time)
+        if request is not None:
+            self._undo(request, time)
+
+    def _undo(self, request: RequestId, time: float) -> None:
+        """Cancels a request in the background, and retries until a node has confirmed that.
+
+        A TakeOver that was granted cannot be cancelled, so its hold is released instead.
+        """
+
+        def done(cancel: Operation) -> None:
+            result = cancel.result
+            if not isinstance(result, ClientClosed):
+                self.acknowledge(request)
+            if isinstance(result, Answer) and result.message.token:
+                self.background(calls.unlock(result.message.token).issued_at(result.sent), cancel.ended)
+
+        self.submit(cancel(request, math.inf), done, time).is_background = True
+
+    # ---- failures
+
+    def _failed(self, operation: Operation, failure: Failure, time: float) -> None:
+        """Retries or fails a call after a node rejected an attempt, or a unary attempt lost its connection."""
+        link = operation.link
+        operation.detach(time)
+        if failure.is_timeout:
+            self._unanswered(operation, link, time)
+        failure = self.links.credentials.classify(failure, operation.credentials_version)
+        error = operation.attempt_log.failed(failure)
+        if isinstance(error, RequestTooOld) and operation.discard_stale_id(self._requests, time):
+            self._clock = None
+            self._queue.append(operation)
+        elif failure.reason == RECONNECT and operation.may_reconnect():
+            self._reconnect(operation, link, failure, time)
+        elif error is not None and operation.is_background and failure.may_clear_up:
+            self._retry(operation, time, time + REFUSED_PAUSE_S)
+        elif error is not None or operation.call.endpoint:
+            self._finish(operation, error or operation.attempt_log.exhausted(), time)
+        else:
+            if link is not None and link is self.links.current:
+                self._requeue(self.links.fail_over(link, failure, time), failure, time)
+                if failure.reason == NO_LEADER:
+                    self.links.ask_status(link, time)  # find out how many nodes it reaches
+            self._retry(operation, time, self.links.picker.not_before)
+            self._pause_reconnect(time)
+        self._dispatch(time)
+
+    def _unanswered(self, operation: Operation, link: Link | None, time: float) -> None:
+        """Checks the connection of a call that timed out after it was sent, and drops its link if it seems dead."""
+        silence = self.links.unanswered(link, operation.call.endpoint, operation.sent, time)
+        if link is not None and silence is not None:
+            self._fail_link(link, silence, time)
+
+    def _reconnect(self, operation: Operation, link: Link | None, failure: Failure, time: float) -> None:
+        """Resends a call to the same node over a new connection, as the node requested."""
+        if operation.call.endpoint:
+            self._ask(operation, None, time)
+            return
+        if link is not None and link.is_stream and operation.call.method.field:
+            self.links.reconnect(link, time)
+            self._requeue(self.links.drop(link), failure, time)
+        self._retry(operation, time, self.links.picker.not_before)
+
+    def _fail_link(self, link: Link, failure: Failure, time: float) -> None:
+        """Drops a failed link, and retries or fails the calls that were on it."""
+        if link.state is LinkState.OPENING and not failure.from_node:
+            self.clusters.note_failure(link.endpoint)
+        was_current = link is self.links.current
+        failure = self.links.credentials.classify(failure, link.credentials_version)
+        is_renewing = any(operation.call.is_scheduled for operation in self._operations)
+        self._requeue(self.links.on_failure(link, failure, time, is_renewing=is_renewing), failure, time)
+        if was_current and failure.code != "UNIMPLEMENTED":
+            self._report_to_queue(failure, time)
+            self._wake_at(self._listening.plan(self.links, time))  # A grant may not have its lease yet.
+            self._pause_reconnect(time)
+        self._dispatch(time)
+
+    def _pause_reconnect(self, time: float) -> None:
+        """Delays the next link by a random time if all calls can spare it, as renewals and long waits can."""
+        if self.links.current is None:
+            self.links.picker.pause(time, least_slack(self._operations, time))
+
+    def _requeue(self, operations: Sequence[Operation], failure: Failure, time: float) -> None:
+        """Retries or fails the calls from a dropped link. Those that were never written cannot have taken effect."""
+        for operation in operations:
+            was_sent = operation.key != 0
+            operation.detach(time)
+            error = operation.attempt_log.failed(failure.for_calls_in_flight()) if was_sent else None
+            if error is not None:
+                self._finish(operation, error, time)
+            else:
+                self._retry(operation, time, 0.0)
+
+    def _report_to_queue(self, failure: Failure, time: float) -> None:
+        """Records a link's failure in the calls that are waiting for a link.
+
+        Those calls fail now if the node rejected this client, or if no endpoint is usable.
+        """
+        unsent = replace(failure, sent=failure.is_refusal)
+        is_hopeless = self.links.picker.is_hopeless(time)
+        for operation in list(self._queue):
+            if operation.result is None and not operation.key:
+                error = operation.attempt_log.failed(unsent)
+                # A proxy whose nodes are down closes connections, just like a node that expects TLS.
+                keeps_trying = operation.is_background or (operation.is_patient and failure.give_up_after > 0)
+                if is_hopeless and not keeps_trying and not operation.attempt_log.in_doubt:
+                    error = error or operation.attempt_log.exhausted()
+                if error is not None and not (operation.is_background and failure.may_clear_up):
+                    self._finish(operation, error, time)
+
+    def _retry(self, operation: Operation, time: float, not_before: float) -> None:
+        operation.not_before = not_before
+        self._alarm = min(self._alarm, operation.deadline, max(not_before, self.links.picker.not_before))
+        if operation.has_time(max(time, not_before)):
+            self._queue.append(operation)
+        else:
+            self._finish(operation, operation.attempt_log.exhausted(), time)
+
+    def _warn(self, message: str) -> None:
+        self.links.actions.append(Warn(message))
+
+    def _wake_at(self, time: float) -> None:
+        self._alarm = min(self._alarm, time)

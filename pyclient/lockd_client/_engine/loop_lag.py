@@ -1,0 +1,40 @@
+"""Tracks how late an event loop runs its timers, so that a busy client does not blame the nodes for its own delays."""
+
+import math
+from collections.abc import Iterable
+
+from lockd_client._engine.operation import Operation
+from lockd_client._rpc.retry import ATTEMPT_S
+
+LAG_MIN_S, LAG_FACTOR, GRACE_SHARE = 0.05, 20, 0.5
+"""If timers fire more than LAG_MIN_S late, attempts get LAG_FACTOR times that delay as extra time, because connecting
+takes many iterations of an event loop. The extra time is at most GRACE_SHARE of a call's timeout beyond one attempt.
+"""
+LAG_HALF_LIFE_S = 2.0
+"""A timer's delay is remembered with this half-life, because even a busy loop runs some timers on time."""
+
+
+class LoopLag:
+    """Remembers the recent delay of a transport's timers."""
+
+    def __init__(self) -> None:
+        self.is_lagging = False  # as of the latest timer
+        self._seconds = self._noted = 0.0
+
+    def note(self, seconds: float, time: float) -> None:
+        if seconds >= LAG_MIN_S:
+            self._seconds, self._noted = max(seconds, self._recent(time)), time
+        self.is_lagging = self._seconds > 0 and self._recent(time) >= LAG_MIN_S
+
+    def grace(self, operations: Iterable[Operation], time: float) -> float:
+        """Returns the extra time that nodes get because this process is too busy to read their responses promptly.
+
+        Reconnecting would make it busier still, until all its clients did nothing else. Deadlines are not extended.
+        """
+        if (lag := self._recent(time)) < LAG_MIN_S:
+            return 0.0
+        timeout = min((operation.timeout for operation in operations), default=math.inf)
+        return max(0.0, min(LAG_FACTOR * lag, GRACE_SHARE * (timeout - ATTEMPT_S)))
+
+    def _recent(self, time: float) -> float:
+        return self._seconds * math.pow(0.5, max(0.0, time - self._noted) / LAG_HALF_LIFE_S)

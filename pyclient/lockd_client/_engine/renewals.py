@@ -1,0 +1,182 @@
+"""Renews a client's leases on schedule, and reports those that are lost."""
+
+import math
+from collections import deque
+from collections.abc import Callable, Sequence
+from heapq import heapify, heappop, heappush
+from itertools import count
+from typing import Any
+
+from lockd_client._engine.leases import Lease
+from lockd_client._engine.operation import Answer, Operation, ignore_result
+from lockd_client._rpc.calls import Call
+from lockd_client.clock import deadline_of
+from lockd_client.errors import SessionLost
+from lockd_client.proto import lockd_pb2
+
+Submit = Callable[[Call[Any], Callable[[Operation], None], float], Operation]
+
+CLEANUP_TIMEOUT_S = 300.0
+"""The client keeps trying for this long to release an abandoned hold."""
+TAKEN_MAX = 4096
+"""The client remembers this many holds that were taken away, because a notice can overtake the grant."""
+WARNED_MAX = 256
+"""The client remembers this many locks that it has warned about, so that it warns only once for each."""
+
+
+class LeaseSchedule:
+    """A priority queue of leases, ordered by when each next needs attention.
+
+    `alarm` is never later than the time when the first lease is due.
+    """
+
+    def __init__(self) -> None:
+        self.alarm = math.inf
+        self._leases: dict[Lease, float] = {}
+        self._heap: list[tuple[float, int, Lease]] = []
+        self._order = count()
+
+    def __contains__(self, lease: Lease) -> bool:
+        return lease in self._leases
+
+    def __len__(self) -> int:
+        return len(self._leases)
+
+    def keep(self, lease: Lease) -> None:
+        """Adds or reschedules a lease. Call this again whenever the lease's due time has changed."""
+        due = lease.due()
+        if self._leases.get(lease) == due:
+            return
+        self._leases[lease] = due
+        if due < math.inf:
+            heappush(self._heap, (due, next(self._order), lease))
+            self.alarm = min(self.alarm, due)
+        if len(self._heap) > 64 + 4 * len(self._leases):
+            self._heap = [entry for entry in self._heap if self._leases.get(entry[2]) == entry[0]]
+            heapify(self._heap)
+
+    def forget(self, lease: Lease) -> None:
+        self._leases.pop(lease, None)
+
+    def next_due(self) -> float:
+        while self._heap and self._leases.get(self._heap[0][2]) != self._heap[0][0]:
+            heappop(self._heap)
+        self.alarm = self._heap[0][0] if self._heap else math.inf
+        return self.alarm
+
+    def first_deadline(self) -> float:
+        """Returns the earliest deadline. Unlike `next_due()`, this visits every lease."""
+        return min((lease.deadline for lease in self._leases), default=math.inf)
+
+    def take_due(self, time: float) -> list[Lease]:
+        """Removes and returns the leases that are due. Call `keep()` to schedule them again."""
+        found = []
+        while self.next_due() <= time:
+            lease = heappop(self._heap)[2]
+            del self._leases[lease]
+            found.append(lease)
+        return found
+
+    def take_all(self) -> list[Lease]:
+        """Removes and returns all leases, so that none is renewed any more."""
+        leases, self._leases, self._heap = list(self._leases), {}, []
+        return leases
+
+
+class LeaseRenewer(LeaseSchedule):
+    """Renews the scheduled leases. `submit` starts a call, and takes a callback for its end."""
+
+    def __init__(self, submit: Submit, warn: Callable[[str], None]) -> None:
+        super().__init__()
+        self._submit, self._warn = submit, warn
+        self._warned: deque[str] = deque(maxlen=WARNED_MAX)
+        self.taken: dict[int, float] = {}
+        """The tokens of the holds that were taken away, each with the time when someone else may get the lock."""
+
+    def take_all(self) -> list[Lease]:
+        self.taken = {}  # The next cluster may reuse the tokens.
+        return super().take_all()
+
+    def heed(self, notices: Sequence[lockd_pb2.Notice], time: float) -> None:
+        """Reports the holds that a node's notices name as lost. They are released only when their work has ended."""
+        sessions = {notice.session_id for notice in notices if notice.token not in self.taken}
+        for notice in notices:
+            deadline = math.inf if notice.stop_ms < 0 else deadline_of(time, notice.stop_ms / 1000)
+            self.taken[notice.token] = min(deadline, self.taken.get(notice.token, math.inf))
+        for lease in list(self._leases) if sessions else ():
+            if lease.token in self.taken:
+                self.lose(lease)
+            elif lease.session_id and lease.session_id in sessions:
+                lease.check_holds()
+        while len(self.taken) > TAKEN_MAX:
+            del self.taken[next(iter(self.taken))]
+
+    def lose(self, lease: Lease) -> None:
+        """Marks a lease as lost, and leaves it to expire.
+
+        Closing a lost session would release its holds without their lock delays, while their work may still go on.
+        """
+        self.forget(lease)
+        lease.lose()
+
+    def process_due(self, time: float) -> None:
+        """Renews, suspends or expires each lease that is due."""
+        for lease in self.take_due(time):
+            if lease.unreferenced:
+                self._warn_of_unreferenced(lease)
+            if lease.has_expired(time):
+                self.lose(lease)
+                continue
+            lease.notify(time)
+            for call in lease.release_abandoned(time):
+                self._in_background(call.issued_at(lease.opened), time)
+            if lease.wants_renewal(time):
+                self._renew(lease, time)
+            else:
+                self.keep(lease)
+
+    def _warn_of_unreferenced(self, lease: Lease) -> None:
+        """Warns at the first renewal that is left out, which is well before the protection ends."""
+        unreferenced, lease.unreferenced = lease.unreferenced, ()
+        for what in unreferenced:
+            if what not in self._warned:
+                self._warned.append(what)
+                self._warn(
+                    f"{what} will expire within {lease.ttl:g} s, because its object was garbage-collected while it was "
+                    "in use: keep a reference to the object, or use it in a with block"
+                )
+
+    def _in_background(self, call: Call[Any], time: float) -> None:
+        call.timeout = CLEANUP_TIMEOUT_S
+        self._submit(call, ignore_result, time).is_background = True
+
+    def _renew(self, lease: Lease, time: float) -> None:
+        def done(operation: Operation) -> None:
+            lease.is_renewing = False
+            if lease in self:
+                self._ended(lease, operation)
+
+        lease.is_renewing = True
+        self.keep(lease)
+        self._submit(lease.renewal(time), done, time)
+
+    def _ended(self, lease: Lease, operation: Operation) -> None:
+        """Handles the end of a renewal call.
+
+        The deadline is checked first, so a late response cannot revive a lease.
+        """
+        time, result = operation.ended, operation.result
+        if lease.has_expired(time) or isinstance(result, SessionLost):
+            self.lose(lease)
+            return
+        if isinstance(result, Answer):
+            answer = operation.call.decode(result.message, result.sent)
+            if not (lease.renewed(answer, time) or lease.excuse_rejection(time)):
+                self.lose(lease)
+                return
+            if lease.session_id and (missed := [token for token in result.message.taken if token not in self.taken]):
+                self.heed([lockd_pb2.Notice(token=token, session_id=lease.session_id) for token in missed], time)
+        else:
+            lease.postpone(time)
+        lease.notify(time)
+        self.keep(lease)

@@ -1,0 +1,727 @@
+"""Implements acquiring, holding and releasing a lock, for both the blocking and asyncio lock objects.
+
+The methods that need the network are flows: generators that yield calls and are sent their results. Each transport runs
+them in its own way.
+"""
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import partial
+from itertools import count
+from typing import Any
+
+from lockd_client._arguments import build, check_type, milliseconds, rename, seconds, wrong_type
+from lockd_client._engine.engine import Engine
+from lockd_client._engine.leases import Lease
+from lockd_client._holds.lock_items import (
+    NO_SLOTS,
+    HeldSlots,
+    Items,
+    common_items,
+    item_of,
+    kept_slots,
+    pair_of,
+    slots_in,
+    want_message,
+)
+from lockd_client._holds.lock_timeout import lock_timeout
+from lockd_client._holds.replacement import Replacement
+from lockd_client._holds.session_state import Driver, LeaseOwner, OwnedDriver, SessionState, renew_if_short
+from lockd_client._holds.wanted import WantedMonitor
+from lockd_client._rpc import calls, methods, runs, translate
+from lockd_client._rpc.calls import Call, OnAbandon, default_owner
+from lockd_client._rpc.calls import Flow as Flow
+from lockd_client._rpc.old_nodes import raise_if_unsupported
+from lockd_client._rpc.patience import Patience
+from lockd_client._rpc.retry import WITHDRAWN, Repeat
+from lockd_client._schedules.run_spec import RunSpec
+from lockd_client.clock import deadline_of, now
+from lockd_client.errors import (
+    CallFailed,
+    DeadlockError,
+    HoldBusy,
+    InvalidArgument,
+    LockdError,
+    LockLost,
+    NotOwned,
+    OutcomeUnknown,
+    SessionLost,
+    TooFewSlots,
+    UpgradeRefused,
+)
+from lockd_client.proto import lockd_pb2
+from lockd_client.runs import RunRecord
+from lockd_client.values import NO_DEADLINE, PASSED, LockAnswer, Outcome, RequestId, Slots, State, Tree
+
+TRIES_MAX = 3
+"""After its wait has ended, a request that was lost or withdrawn is retried until it has had this many tries."""
+FOREVER_MS = -1
+"""The value of `wait_ms` that means no time limit."""
+WAIT_MS_MAX = 2**63 - 1
+
+
+class LockSpec:
+    """The validated arguments of a lock object, from which its requests are built.
+
+    `names` has the items to acquire, and is empty if the hold comes from a `ticket` instead. `ttl` is ignored for a
+    hold in a session. The constructor raises InvalidArgument if an argument has the wrong type or sign.
+    """
+
+    has_slots = False
+    at_least = 0.0
+    run: RunSpec | None = None
+    is_ticket = False
+    """Whether the caller may pass the hold's token to `take_over()`, because it does not renew the hold itself."""
+    is_patient = False
+    """Whether even a wait without a time limit outlasts an outage that began before it (see `patience.py`)."""
+    needs_contact = True
+    """Whether a wait fails after the client's timeout if the client has never reached a node."""
+    expected_name: str | None = None
+    """A name that the `ticket` must hold."""
+
+    def __init__(
+        self,
+        *,
+        names: Items,
+        ttl: float | timedelta,
+        owner: str | None = None,
+        reason: str = "",
+        metadata: Mapping[str, str] | None = None,
+        lock_delay: float | timedelta = 0.0,
+        reentrant: bool = False,
+        ticket: int = 0,
+    ) -> None:
+        self.items, self.ttl, self.reentrant, self.ticket = names, seconds(ttl, "ttl"), reentrant, ticket
+        self.aliases: dict[str, str] = {}
+        """The names by which errors call arguments that the user passed under another name."""
+        self._owner, self._metadata = owner, metadata
+        plain = names[0] if len(names) == 1 and isinstance(names[0], tuple) else None
+        name, shared = plain or ("", False)
+        if name is None:
+            raise wrong_type("name", "a str", name)
+        self._template = build(
+            lockd_pb2.LockRequest,
+            name=name,
+            mode=translate.mode_message(shared),
+            ttl_ms=milliseconds(self.ttl),
+            owner=owner or "",
+            reason=reason,
+            reentrant=reentrant,
+            lock_delay_ms=milliseconds(seconds(lock_delay, "lock_delay")) if lock_delay != 0 else 0,
+        )
+        if plain is None:
+            self._set_wants([want_message(item) for item in names])
+        if metadata:
+            self.message()  # reports invalid metadata now, not at the first acquire
+
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"_metadata": dict(self._metadata or {})}  # Not every Mapping can be pickled.
+
+    @property
+    def names(self) -> tuple[tuple[str, bool], ...]:
+        """The `(name, shared)` pair of each item."""
+        return tuple(map(pair_of, self.items))
+
+    def set_ttl(self, ttl: float) -> None:
+        """Changes the TTL of later requests."""
+        self.ttl = ttl
+        self._template.ttl_ms = milliseconds(ttl)
+
+    def hold_at_least(self, duration: float | timedelta, *, has_session: bool) -> None:
+        """Sets the minimum time of a hold, which needs a lease of its own."""
+        self.at_least = seconds(duration, "at_least")
+        if self.at_least and (has_session or self.reentrant or not self.ttl):
+            raise InvalidArgument("at_least requires a ttl, and no session or reentrant")
+
+    def _set_wants(self, wants: list[lockd_pb2.Want]) -> None:
+        template = self._template
+        self.has_slots = any(want.take for want in wants)
+        if len(wants) == 1:  # A node's errors then name the argument, and not an item of a list.
+            (want,) = wants
+            template.name, template.mode, template.take, template.slots = want.name, want.mode, want.take, want.slots
+        else:
+            template.wants.extend(wants)
+
+    def message(self, session_id: int = 0, agent: str = "", wait: float = 0.0) -> lockd_pb2.LockRequest:
+        """Builds the request for one attempt to acquire the lock, which may wait for `wait` seconds."""
+        message = lockd_pb2.LockRequest()
+        message.CopyFrom(self._template)
+        if self._owner is None:
+            message.owner = default_owner()
+        if self._metadata:
+            message.MergeFrom(build(lockd_pb2.LockRequest, metadata=self._metadata))
+        if session_id:
+            message.session_id, message.ttl_ms, message.global_agent = session_id, 0, True
+        message.agent, message.in_use = agent, not self.is_ticket
+        if self.run:
+            self.run.write(message)
+        if wait:
+            message.wait_ms = FOREVER_MS if wait == math.inf else min(milliseconds(wait), WAIT_MS_MAX)
+        return message
+
+
+def lock(
+    wants: LockSpec,
+    *,
+    session_id: int = 0,
+    agent: str = "",
+    wait: float = 0.0,
+    request: RequestId | None = None,
+    timeout: float | None = None,
+    on_abandon: OnAbandon = OnAbandon.DROP,
+) -> Call[LockAnswer]:
+    check_type(request, RequestId, "request")
+    message = wants.message(session_id=session_id, agent=agent, wait=wait)
+    return Call(
+        method=methods.LOCK,
+        message=message,
+        decode=partial(lock_answer, bool(message.ttl_ms)),
+        repeat=Repeat.SAFE,
+        needs_id=True,
+        request=request,
+        wait=wait,
+        timeout=timeout,
+        on_abandon=on_abandon,
+    )
+
+
+def lock_answer(has_lease: bool, message: lockd_pb2.LockResponse, sent: float) -> LockAnswer:
+    """Converts a Lock response. `has_lease` says whether the hold has a TTL of its own."""
+    remaining, waited = message.lease_remaining_ms / 1000, message.waited_ms / 1000
+    deadline = PASSED
+    if message.acquired:
+        deadline = deadline_of(sent, remaining, waited) if has_lease else NO_DEADLINE
+    return LockAnswer(
+        acquired=message.acquired,
+        outcome=translate.OUTCOMES.get(message.outcome, Outcome.UNSPECIFIED),
+        token=message.token,
+        lease_remaining=remaining,
+        deadline=deadline,
+        holders=translate.holders_of(message.holders, message.clock_ms) if message.holders else (),
+        clock_ms=message.clock_ms,
+        waited=waited,
+        waiters=message.waiters,
+        delayed_until_ms=message.delayed_until_ms,
+        cycle=translate.cycle_of(message.cycle) if message.cycle else (),
+        count=message.count,
+        sent=sent,
+        held_slots=dict(slots_in(message.granted)) if message.granted else {},
+    )
+
+
+@dataclass(slots=True)
+class Grant:
+    """The part of a successful Lock response that a lock object needs. `deadline` assumes that the hold has a TTL."""
+
+    token: int
+    deadline: float
+    sent: float
+    granted: Sequence[lockd_pb2.Want] = ()  # This is set if the lock object cannot tell what it got from its request.
+    run: RunRecord | None = None
+
+
+def acquire_call(
+    wants: LockSpec, session_id: int, agent: str, wait: float, is_block: bool = False
+) -> Call[Grant | LockAnswer | RunRecord]:
+    """Returns the Lock call for a lock object. Its result is a Grant, or else says why the lock was not granted."""
+    message = wants.message(session_id, agent, wait)
+    if is_block and wants.is_ticket:
+        message.in_use = True
+    decode = _run_grant if wants.run else detailed_grant if wants.has_slots else _grant
+    return Call(methods.LOCK, message, decode, Repeat.SAFE, needs_id=True, wait=wait, on_abandon=OnAbandon.CANCEL)
+
+
+def _grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
+    if not message.acquired:
+        return lock_answer(False, message, sent)
+    return Grant(message.token, deadline_of(sent, message.lease_remaining_ms / 1000, message.waited_ms / 1000), sent)
+
+
+def detailed_grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
+    """Converts a response that may list the granted locks, as for slots and TakeOver, or have a run record."""
+    answer = _grant(message, sent)
+    if isinstance(answer, Grant):
+        answer.granted = message.granted
+        if message.HasField("run"):
+            answer.run = runs.record_of(message.run, message.clock_ms)
+    return answer
+
+
+def _run_grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer | RunRecord:
+    if message.outcome in (lockd_pb2.DONE, lockd_pb2.ATTEMPTS_EXHAUSTED):
+        return runs.record_of(message.run, message.clock_ms)
+    return detailed_grant(message, sent)
+
+
+def try_lock_flow(wants: LockSpec, agent: str, request: RequestId | None) -> Flow[LockAnswer]:
+    """Tries to acquire a lock without waiting.
+
+    Pass the `request` id of an earlier call to learn that call's outcome.
+    """
+    wants.is_ticket, tries = True, 1
+    while True:
+        try:
+            answer: LockAnswer = yield lock(wants, agent=agent, request=request)
+            return answer
+        except LockdError as error:
+            if error.reason != WITHDRAWN or request is not None or tries == TRIES_MAX:
+                raise_if_unsupported(error)
+                raise
+        tries += 1
+
+
+def checked_progress(within: float | timedelta | None, *, renews: bool) -> float:
+    """Validates `progress_within` and returns it in seconds. `renews` says whether the lock renews its own lease."""
+    if within is None:
+        return math.inf
+    if not renews:
+        raise InvalidArgument("progress_within requires auto_renew and a ttl, and no session or reentrant")
+    return seconds(within, "progress_within", allow_zero=False, allow_infinity=True)
+
+
+class LockState(LeaseOwner):
+    """The state of one lock object, which has at most one hold at a time.
+
+    `session` is a flow that returns the session in which to hold the lock. Without it, each hold has its own lease.
+    `hold_changes.py` adds conversions and hand-overs.
+    """
+
+    # Plain locks never set these attributes.
+    replacement: Replacement | None = None
+    """The conversion or hand-over whose outcome is not known yet."""
+    monitor: WantedMonitor | None = None
+    """The monitor that follows whether the hold is wanted. It is created when the user first asks."""
+    is_detached = False
+    """Whether the hold was handed over, and `release()` has not been called since."""
+    run: RunRecord | None = None
+    """The run record of the hold, as it was when the hold was granted."""
+    _items: Items | None = None  # What is held, if that is not what `wants` asked for.
+    _slots: HeldSlots = NO_SLOTS
+
+    def __init__(
+        self,
+        driver: Driver,
+        wants: LockSpec,
+        *,
+        auto_renew: bool,
+        signal: Callable[[bool], object],
+        session: Callable[[], Flow[SessionState]] | None = None,
+        progress_within: float = math.inf,
+    ) -> None:
+        super().__init__(driver, signal)
+        self.wants = wants
+        self.token = 0
+        self._first_token = 0  # identifies the acquisition, because a conversion changes `token`
+        self.count = 0  # unreleased re-entrant acquisitions
+        self.lease: Lease | None = None
+        self._auto_renew = auto_renew
+        self._progress_within = progress_within
+        self._session = session
+        self._in_managed_session = False
+        self._has_ended = False  # the hold has ended, although its session may be alive
+        self._unwatch: Callable[[], None]  # removes the lease listener; set while the lock is held
+
+    @property
+    def is_owned(self) -> bool:
+        """Whether the lock is held, judged by the client's own clock."""
+        return self.state() not in (None, State.LOST) and not self._may_hold_nothing()
+
+    @property
+    def items(self) -> Items:
+        """The locks that are held or will be acquired. During a conversion, only those that both outcomes share."""
+        replacement = self.replacement  # It is read first, because it is cleared last.
+        items = self.wants.items if self._items is None else self._items
+        return items if replacement is None or replacement.target is None else common_items(items, replacement.target)
+
+    @property
+    def slots(self) -> HeldSlots:
+        """The slots that are held. During a conversion, it has only those that are certain to be kept."""
+        replacement = self.replacement
+        slots = self._slots
+        return slots if replacement is None or replacement.target is None else kept_slots(slots, replacement.target)
+
+    @property
+    def is_taken(self) -> bool:
+        """Whether the lock was acquired and not yet released. It may have been lost since."""
+        return self.lease is not None or self.is_detached
+
+    def forget_inherited_hold(self) -> None:
+        """Forgets the parent's hold in a forked child, so that the child can acquire the lock itself."""
+        self._clear()
+
+    def remaining(self) -> float:
+        return 0.0 if self.lease is None or self._has_ended else self.lease.remaining(now())
+
+    def time_to_stop(self) -> float | None:
+        """Returns the seconds until someone else may get a lock that is being taken away, or None if it is not."""
+        with self.driver.locked_engine() as engine:
+            lease, deadline = self.lease, engine.leases.taken.get(self.token)
+            if lease is None or deadline is None:
+                return None
+            return 0.0 if lease.session_id and lease.is_lost else max(0.0, min(deadline, lease.deadline) - now())
+
+    def state(self) -> State | None:
+        if self.lease is None:
+            return None
+        return State.LOST if self._has_ended else self.lease.state(now())
+
+    def check(self) -> None:
+        """Raises LockLost if the lock was lost, or NotOwned if it was not acquired."""
+        self._require_held()
+        if self.replacement is not None and self._may_hold_nothing():
+            raise OutcomeUnknown("It is not known yet whether convert() has exchanged the locks.")
+
+    def progress(self) -> None:
+        """Records progress so that renewals continue, after making the same checks as `check()`."""
+        lease = self._require_held()
+        with self.driver.locked_engine() as engine:
+            lease.progress(now())
+            if lease in engine.leases:
+                engine.leases.keep(lease)
+        if self.replacement is not None:
+            self.check()
+
+    def acquire(self, agent: str, end: float, *, must_succeed: bool = False) -> Flow[bool]:
+        """Acquires the lock, waiting until the time `end` at most, and returns whether it was acquired.
+
+        `must_succeed` is for `with` blocks, and raises LockTimeout instead of returning False. A re-entrant acquisition
+        raises LockLost if the existing hold was lost.
+        """
+        if self.count:
+            yield from self._await_replacement()
+            self._require_held()
+            if self.replacement is not None:
+                raise HoldBusy("Another call is converting or detaching it.")
+        elif self.monitor is not None:
+            self.monitor.reset()
+        refusal, patience = None, Patience(end, is_requested=self.wants.is_patient)
+        patience.needs_contact = self.wants.needs_contact
+        for tries in count(1):
+            session = None
+            try:
+                if self._session is not None:
+                    session = yield from patience.apply_to(self._session())
+                    patience.session = session.lease
+                left = math.inf if end == math.inf else max(0.0, end - now())
+                call = acquire_call(self.wants, session.id if session else 0, agent, left, must_succeed)
+                call.patience = patience
+                answer = yield call
+                if isinstance(answer, Grant):
+                    if (yield from self._adopt_grant(answer, session, patience)):
+                        return True
+                elif isinstance(answer, RunRecord):
+                    raise runs.refusal_by(answer)
+                elif not _should_retry(answer, self.wants.items):
+                    refusal = answer
+                    break
+            except LockdError as error:
+                if error.reason != WITHDRAWN and not self._may_replace_session(error, session, patience):
+                    raise_if_unsupported(error)
+                    rename(error, **{"wait": "wait" if must_succeed else "timeout"} | self.wants.aliases)
+                    raise
+            if tries >= TRIES_MAX and now() >= end:
+                break
+        if must_succeed:
+            raise lock_timeout(self.wants.names, refusal)
+        return False
+
+    def release(self) -> Flow[None]:
+        """Releases one acquisition of the lock. If the call fails or is interrupted, it continues in the background.
+
+        Raises NotOwned if nothing is held. If the lock was lost, each outstanding acquisition raises LockLost.
+        """
+        lease, first_token = self.lease, self._first_token
+        if lease is not None and self.driver.defer_if_finalizing(
+            lambda: self.roll_back(self.count - 1, first_token, was_used=True)
+        ):
+            return
+        if self.replacement is not None:
+            try:
+                yield from self._await_replacement()
+            except BaseException:
+                self.roll_back(0, first_token, was_used=True)
+                raise
+        with self.driver.locked_engine() as engine:
+            if self.is_detached:
+                self._clear()
+                return
+            if lease is None or self.lease is not lease or self._first_token != first_token:
+                raise NotOwned(self._names())  # another thread released it first
+            token, items = self.token, self._items
+            was_lost = self._has_ended or lease.has_expired(now())
+            # The release of a hold that is being broken confirms the stop, and the process may exit right after it.
+            is_awaited = was_lost and engine.leases.taken.get(token, 0.0) > now()
+            is_deferred = (was_lost and not is_awaited) or self.replacement is not None
+            if is_deferred and not lease.is_inherited:
+                if lease.has_expired(now()):  # if only the hold has ended, its session lives on
+                    engine.leases.lose(lease)
+                self._unlock_in_background(engine, lease, was_used=True)
+            self.count -= 1
+            if not self.count:
+                self._forget(engine)
+        if is_deferred:
+            if was_lost:
+                raise LockLost(self._names(items))
+            return
+        try:
+            answer = yield calls.unlock(token, on_abandon=OnAbandon.FINISH).issued_at(lease.opened)
+        except LockdError as error:
+            # If the call may have taken effect, reuse its id. A new id could release a second acquisition.
+            request = error.request if isinstance(error, OutcomeUnknown) else None
+            self.in_background(calls.unlock(token, request=request).issued_at(lease.opened))
+            if was_lost:
+                raise LockLost(self._names(items)) from error
+            raise
+        if was_lost or not answer.released:
+            with self.driver.locked_engine():
+                if self.token == token:
+                    self._mark_ended(lease)
+            raise LockLost(self._names(items))
+
+    def disown(self) -> int:
+        """Forgets the hold without releasing it, and returns its token."""
+        with self.driver.locked_engine() as engine:
+            token = self.token
+            self._forget(engine)
+        return token
+
+    def abandon(self) -> None:
+        """Lets the hold expire with its TTL or its session, because the lock object was garbage-collected.
+
+        A finalizer calls this, so it must be safe in any thread and at any moment.
+        """
+        lease = self.lease
+        if lease is None:
+            return
+        if self.monitor is not None:
+            self.monitor.is_abandoned = True
+        what = f"the lock {self._names()!r}"
+        if not lease.session_id:
+            lease.stop_renewing(what)
+        elif self._in_managed_session:
+            lease.abandon(what, self._release_calls)
+
+    def roll_back(self, count: int, token: int, *, was_used: bool = False) -> bool:
+        """Releases, in the background, an acquisition beyond `count` that the caller never learned of.
+
+        Returns False if there is none: the hold was released, and another thread may have acquired the object since.
+        The hold counts as an attempt at its run only with `was_used`.
+        """
+        lease = self.lease
+        if lease is None or token not in (self.token, self._first_token) or self.count <= count:
+            return False
+        with self.driver.locked_engine() as engine:
+            self._unlock_in_background(engine, lease, was_used=was_used)
+            self.count = count
+            if not count:
+                self._forget(engine)
+        return True
+
+    def locked(self) -> Flow[bool]:
+        """Asks the cluster whether anyone holds any of the locks."""
+        for item in self.items:
+            if isinstance(item, Tree):
+                page = yield calls.page(item.prefix, "", owner="", mode=None, waiters=False)
+                while page.next and not page.holders:
+                    page = yield calls.page(item.prefix, page.next, owner="", mode=None, waiters=False)
+                if page.holders:
+                    return True
+            elif (yield calls.is_locked(pair_of(item)[0])):
+                return True
+        return False
+
+    def start_monitor(self, create: Callable[[Engine, Callable[[Engine, int], None]], WantedMonitor]) -> WantedMonitor:
+        """Returns the monitor, which `create` makes at the first call."""
+        with self.driver.locked_engine() as engine:
+            if self.monitor is None:
+                self.monitor = create(engine, self._on_token_ended)
+                self.monitor.driver = OwnedDriver(self.driver, self)
+                self._follow()
+            return self.monitor
+
+    def on_lease_state(self, lease: Lease, state: State) -> None:
+        if state is State.LOST and self.monitor is not None:
+            self.monitor.stop()
+        super().on_lease_state(lease, state)
+
+    def _follow(self) -> None:
+        """Points the monitor, if there is one, at the current hold. The engine must be locked."""
+        if self.monitor is not None and self.lease is not None and self.state() is not State.LOST:
+            self.monitor.follow(self.token, self._items or self.wants.items, self.lease.opened)
+
+    def _on_token_ended(self, engine: Engine, token: int) -> None:
+        """Reports the hold as lost if the cluster no longer knows its token. The engine must be locked."""
+        if self.lease is not None and token == self.token and self.replacement is None:
+            self._lose(engine, self.lease)
+
+    def _check_not_taken(self, engine: Engine) -> None:
+        """Reports the hold as lost if a notice has named its token. The engine must be locked."""
+        if self.lease is not None and self.token in engine.leases.taken:
+            self._lose(engine, self.lease)
+
+    def _await_replacement(self) -> Flow[None]:
+        """Finds out which token counts after an interrupted conversion, unless the lock is lost anyway."""
+        replacement = self.replacement
+        if replacement is not None and self.state() is not State.LOST:
+            yield from replacement.find_outcome(self.driver)
+
+    def _may_hold_nothing(self) -> bool:
+        """Returns whether a conversion to entirely different locks was interrupted, and its outcome is unknown."""
+        replacement = self.replacement
+        return replacement is not None and replacement.is_abandoned and not self.items
+
+    def _unlock_in_background(self, engine: Engine, lease: Lease, *, was_used: bool) -> None:
+        """Releases one acquisition, as soon as it is known which token counts. The engine must be locked."""
+        if self.replacement is None:
+            unlock = calls.unlock_lost if lease.has_expired(now()) else calls.unlock
+            call = unlock(self.token) if was_used else calls.give_back(self.token)
+            engine.background(call.issued_at(lease.opened), now())
+        else:
+            self.replacement.is_released = True
+
+    def _may_replace_session(self, error: LockdError, session: SessionState | None, patience: Patience) -> bool:
+        """Returns whether a wait can go on in a new session, because the client's own session expired during it."""
+        if not isinstance(error, SessionLost) or session is None or not session.is_managed or self.count:
+            return False
+        return session.state() is State.LOST and now() < patience.end
+
+    def _adopt_grant(self, answer: Grant, session: SessionState | None, patience: Patience | None = None) -> Flow[bool]:
+        """Starts holding a granted lock. Returns False if the hold has already ended or is about to expire."""
+        try:
+            if session is not None:
+                lease = session.require_open()
+            else:
+                lease = Lease(
+                    self.wants.ttl,
+                    deadline=answer.deadline if self.wants.ttl else NO_DEADLINE,
+                    sent=answer.sent,
+                    token=answer.token,
+                    renews=self._auto_renew,
+                    progress_within=self._progress_within,
+                )
+                if lease.is_expiring(now()):
+                    renewal = renew_if_short(lease)
+                    if not (yield from patience.apply_to(renewal) if patience else renewal):
+                        self.in_background(calls.give_back(answer.token).issued_at(answer.sent))
+                        return False
+            with self.driver.locked_engine() as engine:
+                if lease.is_lost:
+                    raise SessionLost
+                if answer.token in engine.leases.taken:
+                    if self.wants.reentrant:
+                        raise LockLost(self._names())
+                    engine.background(calls.give_back(answer.token).issued_at(answer.sent), now())
+                    return False
+                if self.count and self.token != answer.token:  # the earlier hold ended unnoticed
+                    self._mark_ended(lease)
+                    raise LockLost(self._names())
+                self.token, self.count = answer.token, self.count + 1
+                if answer.granted:
+                    self._items, self._slots = tuple(map(item_of, answer.granted)), slots_in(answer.granted)
+                if answer.run:
+                    self.run = answer.run
+                if self.lease is not lease:
+                    self.lease, self._was_lost, self._first_token = lease, False, answer.token
+                    check = None if session is None else partial(self._check_not_taken, engine)
+                    self._unwatch = lease.listen(partial(self.on_lease_state, lease), check)
+                if session is None:
+                    if self._progress_within < math.inf:
+                        lease.progress(now())
+                    engine.leases.keep(lease)
+                else:
+                    self._in_managed_session = session.is_managed
+                if self.monitor is not None and self.count == 1:
+                    self._follow()
+        except BaseException:
+            self.in_background(calls.give_back(answer.token).issued_at(answer.sent))
+            raise
+        return True
+
+    def _require_held(self) -> Lease:
+        lease = self.lease
+        if lease is None:
+            raise NotOwned("It was detached.") if self.is_detached else NotOwned
+        if self._has_ended or lease.has_expired(now()):
+            raise LockLost(self._names())
+        return lease
+
+    def _mark_ended(self, lease: Lease) -> None:
+        """Reports the hold as lost, without ending its session. The engine must be locked."""
+        if not self._has_ended:
+            self._has_ended = True
+            self.on_lease_state(lease, State.LOST)
+
+    def _lose(self, engine: Engine, lease: Lease) -> None:
+        """Reports the hold as lost, and stops renewing it if it has its own lease. The engine must be locked."""
+        if lease.session_id:
+            self._mark_ended(lease)
+        else:
+            engine.leases.lose(lease)
+
+    def _release_calls(self) -> list[Call[Any]]:
+        """Reports an abandoned hold as lost, and returns the calls that release it. The engine must be locked."""
+        lease, unlocks = self.lease, [calls.unlock_lost(self.token) for _ in range(self.count)]
+        if lease is None:
+            return []
+        if self.replacement is not None:
+            self.replacement.is_released, unlocks = True, []
+        self._unwatch()
+        self._clear()
+        self.on_lease_state(lease, State.LOST)
+        self.driver.schedule_callback(_nothing, self)  # Freeing this object may run the finalizers of its callbacks.
+        return unlocks
+
+    def _forget(self, engine: Engine) -> None:
+        self._unwatch()
+        if self.lease is not None and not self.lease.session_id:
+            engine.leases.forget(self.lease)
+        self._clear()
+
+    def _clear(self) -> None:
+        self.lease, self.token, self.count, self._has_ended = None, 0, 0, False
+        if self._items is not None or self.replacement is not None or self.is_detached:
+            self._items, self._slots, self.replacement, self.is_detached = None, NO_SLOTS, None, False
+        if self.run:
+            self.run = None
+        if self.monitor is not None:
+            self.monitor.stop()
+
+    def _names(self, items: Items | None = None) -> str:
+        return ", ".join(pair_of(item)[0] for item in items or self.items)
+
+
+def _nothing() -> None:
+    """Does nothing. Scheduling it makes a callback thread the last one that refers to its owner."""
+
+
+def _should_retry(answer: LockAnswer, items: Items) -> bool:
+    """Returns whether a request that was not granted should be repeated, because its hold ended before the response.
+
+    It returns False if the lock is unavailable, and raises if waiting cannot help.
+    """
+    match answer.outcome:
+        case Outcome.LOST:
+            return True
+        case Outcome.HELD_BY_OTHER | Outcome.TIMED_OUT | Outcome.CANCELLED:
+            return False
+        case Outcome.DEADLOCK:
+            cycle = " -> ".join(f"{link.owner} ({link.agent}) waits for {link.name}" for link in answer.cycle)
+            raise DeadlockError(cycle, cycle=answer.cycle)
+        case _:
+            raise refusal_error(answer.outcome, items)
+
+
+def refusal_error(outcome: Outcome, items: Items) -> LockdError:
+    """Returns the error for a request for `items` that was refused with this outcome."""
+    match outcome:
+        case Outcome.UPGRADE_REFUSED:
+            return UpgradeRefused()
+        case Outcome.TOO_FEW_SLOTS:
+            takes = ", ".join(f"{item.take} of {item.name!r}" for item in items if isinstance(item, Slots))
+            return TooFewSlots(f"It takes {takes}.")
+        case Outcome.HOLD_BUSY:
+            return HoldBusy("It has been acquired more than once. Release the inner acquisitions first.")
+        case _:
+            return CallFailed(f"the node returned an outcome that this client does not know: {outcome}")

@@ -1,0 +1,183 @@
+"""Implements `every` and `cron`, which take a lock's key from the current period and end the wait with that period."""
+
+import logging
+import math
+import re
+from typing import TYPE_CHECKING
+
+from lockd_client._holds.hold_changes import ChangeableLockState
+from lockd_client._rpc import runs
+from lockd_client._rpc.calls import Flow
+from lockd_client._rpc.patience import Patience
+from lockd_client._schedules import other_schedules
+from lockd_client._schedules.periods import DAY_S, HOUR_S, Period, Schedule
+from lockd_client._schedules.run_spec import PUNCTUAL_S, RunSpec
+from lockd_client.clock import now, unix_time
+from lockd_client.errors import AlreadyDone, InvalidArgument, LockTimeout
+from lockd_client.runs import RunRecord
+
+if TYPE_CHECKING:
+    from lockd_client._schedules.cron import CronSchedule
+
+OUTAGE_S = 15 * 60
+"""A run whose wait has no limit of its own keeps trying for this long if the cluster is down at its start."""
+AHEAD_MAX_S = HOUR_S
+"""A caller is warned if its period starts more than this long after the present on the cluster's wall clock."""
+ZONES_APART_S = 26 * HOUR_S
+"""A host in another time zone can rightly run a period this long before it starts here."""
+
+_TTL_LIMITS = re.compile(r"ttl_ms is \d+\D.*?(\d+) (?:to|and) (\d+)")
+"""Matches a node's rejection of a TTL, in the words of any release."""
+
+
+class PeriodicState(ChangeableLockState):
+    """The state of a lock object for a scheduled job."""
+
+    missed = ""
+    """If the last wait failed and a whole period has passed without a run, this says so."""
+
+    def acquire(self, agent: str, end: float, *, must_succeed: bool = False) -> Flow[bool]:
+        """Acquires the lock with the key of the current period, and gives up when that period ends."""
+        run, self.missed = self._spec, ""
+        period, began = run.enter_period(), unix_time()
+        self._warn_of_unknown_zone(period)
+        try:
+            yield from self._acquire_in_steps(agent, min(end, run.due), self._queued_by(end))
+        except AlreadyDone as done:
+            if self._starts_after(period, done.record.began + ZONES_APART_S + AHEAD_MAX_S):
+                self._warn(period, "was run more than a day before its start, by a host whose clock may be wrong")
+            # After a move to a zone further west, the keys of the next hours belong to runs that are long over.
+            is_early = done.record.began < self._schedule.start_at(began) - PUNCTUAL_S
+            has_moved = is_early and other_schedules.has_other_zone(self._schedule, done.record)
+            if has_moved or other_schedules.differs(self._schedule, done.record):
+                self._warn_of_shared_name(period, done.record)
+            raise
+        except LockTimeout as error:
+            if run.due < end:
+                self.missed = f"the period {period.key} ended during the wait"
+                error.last_error += f" The period {period.key} has ended."
+            elif error.holders and (blocked := self._period_blocked_by(error.holders[0].age)):
+                self.missed = f"the lock has been held since before the period {blocked}, which has ended"
+                error.last_error += f" It was held throughout the period {blocked}."
+            if must_succeed:
+                raise
+            return False
+        try:
+            assert self.run is not None
+            if self._starts_after(period, self.run.began + AHEAD_MAX_S):
+                self._warn(period, "starts more than an hour ahead of the cluster's clock. Check this host's clock")
+            # No other run can succeed while the lock is held, so the last success cannot change after this check.
+            if self.run.attempts == 1 and (success := (yield from self._success_before_edit(began))):
+                self._warn_of_edit(period, success)
+                raise runs.refusal_by(success)
+        except BaseException:
+            self.roll_back(0, self.token)
+            raise
+        return True
+
+    @property
+    def _spec(self) -> RunSpec:
+        assert self.wants.run is not None
+        return self.wants.run
+
+    @property
+    def _schedule(self) -> "Schedule | CronSchedule":
+        assert self._spec.schedule is not None
+        return self._spec.schedule
+
+    def _queued_by(self, end: float) -> float:
+        """Returns the time at which a caller whose wait ends at `end` gives up on a cluster that does not respond."""
+        if self._spec.outage_limit is not None:
+            return now() + self._spec.outage_limit
+        return math.inf if end < math.inf or self.wants.is_patient else now() + OUTAGE_S
+
+    def _acquire_in_steps(self, agent: str, end: float, queued_by: float) -> Flow[bool]:
+        """Waits until `end`, in several requests if the nodes limit the length of a wait. Raises LockTimeout then."""
+        step = float(DAY_S)  # This is the nodes' default limit.
+        while True:
+            until = min(end, now() + step)
+            patience = Patience(until)
+            patience.needs_contact, patience.queued_by = self.wants.needs_contact, queued_by
+            try:
+                return (yield from patience.apply_to(super().acquire(agent, until, must_succeed=True)))
+            except LockTimeout:
+                if until == end:
+                    raise
+                queued_by = math.inf
+            except InvalidArgument as error:
+                if "wait_ms" in error.last_error and step > 1:
+                    step = max(1.0, (until - now()) / 2)
+                elif not self._fit_ttl(error):
+                    raise
+
+    def _fit_ttl(self, refusal: InvalidArgument) -> bool:
+        """Brings a default TTL within the limits that a node has named, and returns whether that has changed it."""
+        limits, before = _TTL_LIMITS.search(refusal.last_error), self.wants.ttl
+        if limits and self._spec.has_default_ttl:
+            self.wants.set_ttl(min(max(before, int(limits[1]) / 1000), int(limits[2]) / 1000))
+        return self.wants.ttl != before
+
+    def _success_before_edit(self, began: float) -> Flow[RunRecord | None]:
+        """Returns the success under another schedule that a late start at the Unix time `began` would repeat, if any.
+
+        With `every`, nearly all starts are late, and jobs with different periods can share a name. So the success must
+        then lie within this period, and the previous period must have no record.
+        """
+        schedule, name = self._schedule, self._names()
+        start = schedule.start_at(began)
+        if began - start <= PUNCTUAL_S:
+            return None
+        patience = Patience(now() + self.remaining())
+        success = yield from patience.apply_to(runs.last_success(name))
+        if success is None or not other_schedules.stands_in(schedule, success, began):
+            return None
+        if isinstance(schedule, Schedule):
+            previous = schedule.period_at(start - 1).key
+            if success.began < start or (yield from patience.apply_to(runs.get(name, previous))):
+                return None
+        return success
+
+    def _period_blocked_by(self, age: float) -> str:
+        """Returns the key of the first period that has begun and ended during a hold of this age, if there is one."""
+        schedule, moment = self._schedule, unix_time()
+        following = schedule.period_at(schedule.period_at(moment - age).end)
+        return following.key if following.end <= moment else ""
+
+    def _starts_after(self, period: Period, moment: float) -> bool:
+        return self._schedule.period_at(moment).end < period.end
+
+    def _warn_of_unknown_zone(self, period: Period) -> None:
+        from lockd_client._schedules.system_zone import unknown_zone
+
+        if self._schedule.uses_system_zone and (zone := unknown_zone()):
+            self._warn(period, f"is counted in UTC, because TZ is {zone!r}, which is not a known time zone")
+
+    def _warn(self, period: Period, problem: str) -> None:
+        """Warns of a run at the wrong time, which makes all hosts skip the period when it really comes."""
+        logging.getLogger("lockd_client").warning(
+            "the period %s of %s %s. If its run is too early, forget it once it has ended: %s",
+            *(period.key, self._names(), problem, self._forget_line(period.key)),
+        )
+
+    def _warn_of_shared_name(self, period: Period, success: RunRecord) -> None:
+        logging.getLogger("lockd_client").warning(
+            "the run %s of %s with the schedule %r is skipped, because it has succeeded with the schedule %r. "
+            "If these are two jobs, give each a name of its own",
+            *(period.key, self._names(), self._schedule.label, other_schedules.label_in(success)),
+        )
+
+    def _warn_of_edit(self, period: Period, success: RunRecord) -> None:
+        logging.getLogger("lockd_client").warning(
+            "the run %s of %s with the schedule %r is not made up for, because the job last succeeded with the "
+            "schedule %r, which is not due again yet. If these are two jobs, give each a name of its own. To run it "
+            "anyway, first forget that schedule: %s",
+            *(period.key, self._names(), self._schedule.label, other_schedules.label_in(success), self._forget_line()),
+        )
+
+    def _forget_line(self, key: str = "") -> str:
+        """Returns the command that forgets the record with this key, or else the job."""
+        import shlex
+
+        name = self._names()
+        words = [*([] if key else ["--job"]), *(["--"] if name.startswith("-") else []), name, *([key] if key else [])]
+        return f"{self._spec.forget_command} {shlex.join(words)}"

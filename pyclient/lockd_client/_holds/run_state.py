@@ -1,0 +1,103 @@
+"""Implements the release that records the success of a run."""
+
+import logging
+
+from lockd_client._holds.lock_state import LockState
+from lockd_client._rpc import methods
+from lockd_client._rpc.calls import Call, Flow, OnAbandon
+from lockd_client._rpc.retry import Repeat
+from lockd_client.clock import now
+from lockd_client.errors import (
+    LockdError,
+    LockLost,
+    NotOwned,
+    OutcomeUnknown,
+    PermissionDenied,
+    SuccessNotRecorded,
+    Unauthenticated,
+    Unavailable,
+)
+from lockd_client.proto import lockd_pb2
+from lockd_client.values import RequestId, State
+
+RETRY_MAX_S = 60.0
+"""After the client's timeout, a caller waits at most this much longer for its success to be recorded."""
+_DENIED = (PermissionDenied, Unauthenticated)
+
+
+class RecordingLockState(LockState):
+    """The state of a lock object whose hold may have a run record, from its own key or from a ticket."""
+
+    def release_succeeded(self) -> Flow[None]:
+        """Releases the lock and records the success of its run, if it has one, or raises SuccessNotRecorded."""
+        run = self.run
+        if run is None:
+            yield from self.release()
+            return
+        try:
+            yield from self._record_success()
+        except NotOwned:
+            raise
+        except LockdError as error:
+            is_lost = isinstance(error, LockLost)
+            why = f"The lock {run.name!r} was lost first." if is_lost else error.last_error or str(error)
+            reason = "" if is_lost or isinstance(error, _DENIED) else OutcomeUnknown.default_reason
+            raise SuccessNotRecorded(why, reason=reason, endpoints=error.endpoints) from error
+
+    def _record_success(self) -> Flow[None]:
+        """Sends the release, and retries it for the rest of the lease. It continues in the background after that.
+
+        A hold that the client considers lost records nothing, because the work may have stopped early for that reason.
+        """
+        with self.driver.locked_engine() as engine:
+            lease, token, names, lease_end = self.lease, self.token, self._names(), now() + self.remaining()
+            is_held = self.state() not in (None, State.LOST) and self.replacement is None
+            if is_held:
+                self._forget(engine)
+        if lease is None or not is_held:
+            yield from self.release()
+            raise LockLost(names)
+        request, timeout = None, None
+        while True:
+            try:
+                is_recorded = yield _success(token, request, timeout).issued_at(lease.opened)
+                break
+            except _DENIED:
+                raise
+            except LockdError as error:
+                # With a new id, a success that is already recorded would look like a lost lock.
+                request = error.request if isinstance(error, OutcomeUnknown) else request
+                left = lease_end - now()
+                if timeout is not None or left < 1 or not isinstance(error, OutcomeUnknown | Unavailable):
+                    self.in_background(_success(token, request).issued_at(lease.opened))
+                    raise
+                timeout = min(left, RETRY_MAX_S)
+        if not is_recorded:
+            raise LockLost(names)
+
+
+def warn_of_clean_exit(error: BaseException | None, name: str) -> None:
+    """Warns if a run ended with `sys.exit(0)`, which looks like a success but is not recorded as one.
+
+    It cannot count as a success, because many programs call it from a signal handler to abandon their work.
+    """
+    if isinstance(error, SystemExit) and error.code in (None, 0):
+        logging.getLogger("lockd_client").warning(
+            "The run of %r ended with sys.exit(0), so it is not recorded as done and will be repeated. If the work is "
+            "finished, return instead, and exit after the lock is released.",
+            name,
+        )
+
+
+def _success(token: int, request: RequestId | None, timeout: float | None = None) -> Call[bool]:
+    """Returns the release that records a success. Its result says whether it did."""
+    return Call(
+        methods.UNLOCK,
+        lockd_pb2.UnlockRequest(token=token, succeeded=True),
+        lambda answer, _: bool(answer.HasField("run")),
+        Repeat.SAFE,
+        needs_id=True,
+        request=request,
+        timeout=timeout,
+        on_abandon=OnAbandon.FINISH,
+    )

@@ -1,0 +1,241 @@
+"""Classifies failed attempts, and decides whether a call may be retried and which error it raises.
+
+A failed attempt either certainly had no effect, or has an unknown outcome. Whether the call may be retried depends on
+that and on the kind of call (Repeat). The final error depends on whether any attempt had an unknown outcome.
+"""
+
+import math
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from lockd_client._arguments import restate
+from lockd_client.errors import (
+    CallFailed,
+    InvalidArgument,
+    LimitReached,
+    LockdError,
+    OutcomeUnknown,
+    PermissionDenied,
+    RequestTooOld,
+    SessionLost,
+    Unauthenticated,
+    Unavailable,
+)
+from lockd_client.values import RequestId
+
+ATTEMPT_S = 2.5
+"""The time limit of one attempt, which is what a hanging node costs a call."""
+ATTEMPT_MIN_S = 0.1
+"""No attempt is made with less time than this, because it would probably end with an unknown outcome."""
+REFUSED_PAUSE_S = 2.0
+"""A background call that was rejected for its credentials or a limit is retried after this long."""
+
+CODES = dict(
+    enumerate(
+        (
+            "OK",
+            "CANCELLED",
+            "UNKNOWN",
+            "INVALID_ARGUMENT",
+            "DEADLINE_EXCEEDED",
+            "NOT_FOUND",
+            "ALREADY_EXISTS",
+            "PERMISSION_DENIED",
+            "RESOURCE_EXHAUSTED",
+            "FAILED_PRECONDITION",
+            "ABORTED",
+            "OUT_OF_RANGE",
+            "UNIMPLEMENTED",
+            "INTERNAL",
+            "UNAVAILABLE",
+            "DATA_LOSS",
+            "UNAUTHENTICATED",
+        )
+    )
+)
+"""The name of each gRPC status code, by number."""
+
+WITHDRAWN = "WITHDRAWN"  # the wait ended with its node or its call, and nothing is held
+RECONNECT = "RECONNECT"  # the node wants the call repeated over a new connection
+OUTCOME_UNKNOWN = "OUTCOME_UNKNOWN"  # the node stopped waiting for the call to be committed
+NO_LEADER = "NO_LEADER"  # the node cannot reach a leader
+MISMATCH = "CLUSTER_MISMATCH"  # the node belongs to another cluster than the client
+_NO_EFFECT = frozenset({NO_LEADER, "STOPPING", RECONNECT, MISMATCH})
+"""The reasons by which a node says that a call had no effect and may be retried."""
+
+
+class Repeat(Enum):
+    """The rule for when a call may be sent again."""
+
+    READ = auto()  # always, because it changes nothing
+    SAFE = auto()  # always, because it has a request id or is idempotent
+    ONCE = auto()  # only if the previous attempt certainly had no effect
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Failure:
+    """Describes why one attempt or one connection failed.
+
+    Attributes:
+        endpoint: The node that was tried.
+        code: The name of the gRPC status code.
+        reason: The node's `lockd-reason`, if it sent one.
+        details: A message for people.
+        sent: False only if the call certainly never left this process.
+        give_up_after: The seconds after which an endpoint that keeps failing like this counts as permanently unusable.
+        is_unusable: Whether the channel must be discarded, whatever the state of the node.
+        is_unresponsive: Whether nothing at all arrived on the connection, which may be dead although the node is up.
+    """
+
+    endpoint: str
+    code: str
+    reason: str = ""
+    details: str = ""
+    sent: bool = True
+    give_up_after: float = math.inf
+    is_unusable: bool = False
+    is_unresponsive: bool = False
+
+    @property
+    def from_node(self) -> bool:
+        """Whether the node itself reported the failure, as opposed to a broken connection or a timeout."""
+        return bool(self.reason) or self.code not in ("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED")
+
+    @property
+    def is_timeout(self) -> bool:
+        """Whether the client stopped waiting for a response."""
+        return self.code == "DEADLINE_EXCEEDED" and not self.reason
+
+    @property
+    def is_refusal(self) -> bool:
+        """Whether the node rejected the call and would reject an immediate retry too."""
+        return _verdict(self) is _Verdict.REFUSED
+
+    @property
+    def may_clear_up(self) -> bool:
+        """Whether this is a rejection for a limit or for credentials, so that a later retry may succeed."""
+        return self.is_refusal and self.code in ("RESOURCE_EXHAUSTED", "UNAUTHENTICATED", "PERMISSION_DENIED")
+
+    def for_calls_in_flight(self) -> "Failure":
+        """Returns the failure of the calls that were in flight when their stream ended with this failure."""
+        details = f"{self.reason or self.code}: {self.details}"
+        return Failure(endpoint=self.endpoint, code="CANCELLED", details=details)
+
+    def __str__(self) -> str:
+        word = self.reason if self.reason and self.reason != self.code else self.code
+        return f"{self.endpoint}: {word}: {self.details}" if self.details else f"{self.endpoint}: {word}"
+
+
+class _Verdict(Enum):
+    NO_EFFECT = auto()  # it had no effect, and a retry may succeed
+    UNKNOWN = auto()  # it may have taken effect, and a retry may reveal that
+    REFUSED = auto()  # it had no effect, and a retry would fail too
+    BROKEN = auto()  # it may have taken effect, and a retry would fail too
+
+
+_KINDS: dict[str, type[LockdError]] = {
+    "INVALID_ARGUMENT": InvalidArgument,
+    "RESOURCE_EXHAUSTED": LimitReached,
+    "PERMISSION_DENIED": PermissionDenied,
+    "UNAUTHENTICATED": Unauthenticated,
+}
+
+_REASONS: dict[str, type[LockdError]] = {
+    "TOO_OLD": RequestTooOld,
+    "ANSWERED": RequestTooOld,
+    "SESSION_ENDED": SessionLost,
+}
+
+_FINAL = frozenset({*_REASONS, WITHDRAWN, "CANCELLED", "INVALID_ARGUMENT", "ID_REUSED", "QUOTA_REACHED"})
+"""The reasons which prove that a request holds nothing and never will, whatever its earlier attempts did."""
+
+
+def _verdict(failure: Failure) -> _Verdict:
+    if not failure.sent:
+        return _Verdict.NO_EFFECT
+    if failure.reason == OUTCOME_UNKNOWN:
+        return _Verdict.UNKNOWN
+    if failure.reason in _FINAL:
+        return _Verdict.REFUSED
+    match failure.code:
+        case "UNAVAILABLE" | "ABORTED":
+            # A node always gives a reason. Without one, gRPC is reporting a broken connection.
+            return _Verdict.NO_EFFECT if failure.reason in _NO_EFFECT else _Verdict.UNKNOWN
+        case "DEADLINE_EXCEEDED" | "CANCELLED":
+            return _Verdict.UNKNOWN
+        case "UNKNOWN" | "INTERNAL" | "DATA_LOSS":
+            return _Verdict.BROKEN
+        case _:
+            return _Verdict.REFUSED
+
+
+class AttemptLog:
+    """Records the failed attempts of one call, to tell whether the call may have taken effect.
+
+    The caller sets `request` to the id to attach to OutcomeUnknown. Pass `in_doubt` if an earlier call with that id may
+    have taken effect.
+    """
+
+    def __init__(self, repeat: Repeat, *, in_doubt: bool = False) -> None:
+        self.request: RequestId | None = None
+        self.in_doubt = in_doubt
+        self._repeat = repeat
+        self._last: Failure | None = None
+        self._previous: Failure | None = None
+        self._tried: list[str] = []
+
+    @property
+    def is_untried(self) -> bool:
+        return self._last is None
+
+    @property
+    def has_error(self) -> bool:
+        """Whether the latest attempt failed with an error, as opposed to a timeout."""
+        return self._last is not None and not self._last.is_timeout
+
+    def failed(self, failure: Failure) -> LockdError | None:
+        """Records a failed attempt. Returns the error to raise, or None if the call may be retried."""
+        self._previous, self._last = self._last, failure
+        if failure.endpoint not in self._tried:
+            self._tried.append(failure.endpoint)
+        verdict = _verdict(failure)
+        if verdict is _Verdict.REFUSED:
+            return self._refusal(failure)
+        in_doubt = verdict in (_Verdict.UNKNOWN, _Verdict.BROKEN)
+        self.in_doubt |= in_doubt and self._repeat is not Repeat.READ
+        if verdict is _Verdict.BROKEN:
+            return self._outcome_unknown() if self.in_doubt else self._error(CallFailed, failure)
+        if in_doubt and self._repeat is Repeat.ONCE:
+            return self._outcome_unknown()
+        return None
+
+    def exhausted(self) -> LockdError:
+        """Returns the error to raise when there is no time or no endpoint left for another attempt."""
+        if self.in_doubt:
+            return self._outcome_unknown()
+        reason = self._last.reason if self._last else ""
+        return Unavailable(self._last_error(), reason=reason, endpoints=self._tried)
+
+    def _refusal(self, failure: Failure) -> LockdError:
+        is_final = failure.reason in _FINAL or failure.code == "INVALID_ARGUMENT"
+        if self.in_doubt and not is_final:  # an earlier attempt may still have taken effect
+            return self._outcome_unknown()
+        return self._error(_REASONS.get(failure.reason) or _KINDS.get(failure.code, CallFailed), failure)
+
+    def _outcome_unknown(self) -> LockdError:
+        return OutcomeUnknown(self._last_error(), endpoints=self._tried, request=self.request)
+
+    def _error(self, kind: type[LockdError], failure: Failure) -> LockdError:
+        error = kind(str(failure), reason=failure.reason or failure.code, endpoints=self._tried)
+        if isinstance(error, InvalidArgument):
+            restate(error, failure.details)
+        return error
+
+    def _last_error(self) -> str:
+        """Describes the last failure, and also the previous error if a timeout may have cut the last attempt short."""
+        last, previous = self._last, self._previous
+        if last is None:
+            return "the timeout expired before the first attempt"
+        if last.is_timeout and previous is not None and not previous.is_timeout:
+            return f"{last} (previous attempt: {previous})"
+        return str(last)

@@ -1,0 +1,66 @@
+"""Objects that a released client pickled still load and work, as when a task queue outlives an upgrade."""
+
+import pickle
+import subprocess
+import sys
+
+import pytest
+
+import lockd_client
+from lockd_client import AlreadyDone, LockTimeout
+from tests.compatibility.released import as_released
+from tests.support.eventually import TIMEOUT_S
+
+pytestmark = pytest.mark.slow
+
+PROGRAM = """
+import pickle, sys
+import lockd_client
+from lockd_client import AsyncLockdClient, LockdClient, LockTimeout, Tree
+
+client = LockdClient(sys.argv[1])
+objects = {
+    "client": client,
+    "asyncio lock": AsyncLockdClient(sys.argv[1]).lock("asyncio"),
+    "locks": [client.lock("plain", 77, owner="ann"), client.semaphore("slots", slots=2)],
+    "runs": [],
+    "functions": {name: getattr(lockd_client, name, None) for name in ("current_run", "now", "run_in_thread")},
+}
+objects["locks"].append(client.lock_all([Tree("t/"), "u"]))
+with client.lock("busy", owner="bob"), LockdClient(sys.argv[1]) as other:
+    try:
+        other.lock("busy", wait=0).__enter__()
+    except LockTimeout as error:
+        objects["error"] = error
+if hasattr(client, "run_lock"):
+    objects["runs"] += [client.run_lock("keyed", "1"), client.run_lock("weekly", every=604_800, timezone="UTC")]
+    if "cron" in client.run_lock.__code__.co_varnames:
+        objects["runs"].append(client.run_lock("yearly", cron="@yearly", timezone="Europe/London"))
+for run in objects["runs"]:  # A failed attempt leaves state in the object.
+    run.acquire()
+    run.release(succeeded=False)
+sys.stdout.buffer.write(pickle.dumps(objects))
+"""
+
+
+@pytest.mark.parametrize(("release", "runs"), [("c17a54af", 0), ("fbe5396d", 2), ("f99b3903", 3)])
+async def test_objects_that_a_release_pickled_can_be_used(lockd_server, code_of, release, runs):
+    command = [*as_released(code_of(release)), sys.executable, "-c", PROGRAM, lockd_server.endpoint]
+    objects = pickle.loads(subprocess.check_output(command, timeout=TIMEOUT_S))
+
+    plain, slots, several = objects["locks"]
+    with plain, slots, several:
+        (holder,) = objects["client"].holders("plain")
+        assert (holder.owner, holder.ttl, slots.slots) == ("ann", 77, (0,))
+        assert several.names == (("t/", False), ("u", False))
+    async with objects["asyncio lock"] as lock:
+        assert lock.owned
+    assert len(objects["runs"]) == runs
+    for run in objects["runs"]:
+        with run:
+            assert run.attempt == 2
+        with pytest.raises(AlreadyDone):
+            run.acquire()
+    assert isinstance(objects["error"], LockTimeout)
+    assert "bob" in str(objects["error"])
+    assert all(function in (None, getattr(lockd_client, name)) for name, function in objects["functions"].items())
