@@ -200,6 +200,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         session: aio_locks.AsyncSession | None = None,
         at_least: float | timedelta = 0,
         independent: bool = False,
+        wait_for_release: bool = True,
     ) -> aio_locks.AsyncLock:
         """Create a lock object. Acquire it with `async with`, or by calling its `acquire()` method.
 
@@ -224,6 +225,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
             at_least: Keep the lock held for at least this many seconds, even if it is released sooner or this process
                 dies. An early release does not wait. Such a hold is left out of deadlock detection. See `run_once()`.
             independent: Do not count the hold as this task's in deadlock detection, because another one releases it.
+            wait_for_release: If False, leave the block without waiting for the cluster, as `release(wait=False)` does.
 
         Raises:
             InvalidArgument: An argument is invalid.
@@ -239,6 +241,8 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         )
         if at_least != 0:
             wants.hold_at_least(at_least, has_session=session is not None)
+        if wait_for_release is not True:
+            wants.set_wait_for_release(wait_for_release)
         return self._lock(wants, wait, auto_renew, progress_within, session, independent)
 
     def lock_all(
@@ -256,6 +260,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         session: aio_locks.AsyncSession | None = None,
         at_least: float | timedelta = 0,
         independent: bool = False,
+        wait_for_release: bool = True,
     ) -> aio_locks.AsyncLock:
         """Create a lock object for a set of locks that are granted together, with one fencing token.
 
@@ -274,6 +279,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
             session: Hold the locks in this session.
             at_least: Keep the locks held for at least this many seconds.
             independent: Do not count the hold as this task's in deadlock detection, because another one releases it.
+            wait_for_release: If False, leave the block without waiting for the cluster, as `release(wait=False)` does.
 
         Raises:
             InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
@@ -288,6 +294,8 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         )
         if at_least != 0:
             wants.hold_at_least(at_least, has_session=session is not None)
+        if wait_for_release is not True:
+            wants.set_wait_for_release(wait_for_release)
         return self._lock(wants, wait, auto_renew, progress_within, session, independent)
 
     def semaphore(
@@ -306,6 +314,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         progress_within: float | timedelta | None = None,
         session: aio_locks.AsyncSession | None = None,
         independent: bool = False,
+        wait_for_release: bool = True,
     ) -> aio_locks.AsyncLock:
         """Create a lock object for slots of a semaphore. Once it is acquired, its `slots` are their numbers.
 
@@ -329,6 +338,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
             progress_within: Stop renewing if `progress()` is not called for this many seconds.
             session: Hold the slots in this session.
             independent: Do not count the hold as this task's in deadlock detection, because another one releases it.
+            wait_for_release: If False, leave the block without waiting for the cluster, as `release(wait=False)` does.
 
         Raises:
             InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
@@ -341,6 +351,8 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
             metadata=metadata,
             lock_delay=lock_delay,
         )
+        if wait_for_release is not True:
+            wants.set_wait_for_release(wait_for_release)
         return self._lock(wants, wait, auto_renew, progress_within, session, independent)
 
     def take_over(
@@ -685,8 +697,9 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
     async def close(self) -> None:
         """Stop renewing locks and close the connections. It is safe to call this twice.
 
-        Re-entrant locks are released. Other locks stay held until they are released or expire. The client waits up to a
-        second for pending messages to be sent. Calls in other tasks raise `ClientClosed`.
+        Re-entrant locks are released. Other locks stay held until they are released or expire. The client waits up to
+        its `timeout` for locks that were released with `wait=False`, and up to a second for other pending messages.
+        Calls in other tasks raise `ClientClosed`.
 
         This does nothing for an unpickled client, which shares its connection with the other copies in its process.
         """

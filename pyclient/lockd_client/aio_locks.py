@@ -143,7 +143,7 @@ class AsyncLock(_Lock):
             self._unlock_mutex(again)
         return acquired
 
-    async def release(self, *, succeeded: bool = False) -> None:
+    async def release(self, *, succeeded: bool = False, wait: bool | None = None) -> None:
         """Release the lock, after waiting for any unfinished calls of `run_in_thread()`.
 
         The object stops owning the lock even if this raises. If no node can be reached, the client keeps trying in the
@@ -151,28 +151,36 @@ class AsyncLock(_Lock):
 
         Args:
             succeeded: Record that the work of a `run_lock()` has succeeded. Other locks ignore this.
+            wait: If False, return without waiting for the cluster, which saves a round trip. This client's later
+                calls see the lock as released, and other clients do a moment later. A failure is logged. The default
+                is the lock's `wait_for_release`.
 
         Raises:
+            InvalidArgument: `wait` is False for a lock with a run record or `at_least`. The lock stays held.
             NotOwned: This object does not hold the lock.
             LockLost: The lock was lost before it was released.
             SuccessNotRecorded: The success was not recorded, or may not have been. This replaces other errors.
         """
+        wait = self._holding.waits_for_release(wait)
         if self._threads and self._holding.count == 1 and not self._is_inherited():
             try:
                 await threads.wait_for_calls(self._threads)
             except asyncio.CancelledError:
                 with suppress(LockdError):
-                    await self._release(succeeded=False)
+                    await self._release(succeeded=False, wait=wait)
                 raise
-        await self._release(succeeded=succeeded)
+        await self._release(succeeded=succeeded, wait=wait)
 
-    async def _release(self, *, succeeded: bool) -> None:
-        if not self._holding.is_taken:
+    async def _release(self, *, succeeded: bool, wait: bool) -> None:
+        holding = self._holding
+        if not holding.is_taken:
             raise NotOwned
+        if not wait:
+            self._transport.expect_releases()
         try:
-            await self._transport.run(self._holding.release_succeeded() if succeeded else self._holding.release())
+            await self._transport.run(holding.release_succeeded(wait=wait) if succeeded else holding.release(wait=wait))
         finally:
-            self._unlock_mutex(self._holding.count > 0)
+            self._unlock_mutex(holding.count > 0)
 
     async def __aenter__(self) -> Self:
         """Acquire the lock, or raise `LockTimeout` after `wait` seconds."""

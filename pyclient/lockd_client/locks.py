@@ -155,7 +155,7 @@ class Lock(_Lock):
             self._roll_back(before)
             raise
 
-    def release(self, *, succeeded: bool = False) -> None:
+    def release(self, *, succeeded: bool = False, wait: bool | None = None) -> None:
         """Release the lock.
 
         The object stops owning the lock even if this raises. If no node can be reached, the client keeps trying in the
@@ -163,25 +163,33 @@ class Lock(_Lock):
 
         Args:
             succeeded: Record that the work of a `run_lock()` has succeeded. Other locks ignore this.
+            wait: If False, return without waiting for the cluster, which saves a round trip. This client's later
+                calls see the lock as released, and other clients do a moment later. A failure is logged. The default
+                is the lock's `wait_for_release`.
 
         Raises:
+            InvalidArgument: `wait` is False for a lock with a run record or `at_least`. The lock stays held.
             NotOwned: This object does not hold the lock.
             LockLost: The lock was lost before it was released.
             SuccessNotRecorded: The success was not recorded, or may not have been. This replaces other errors.
         """
         with defer_signals:
             token = self.token  # It is 0 after `detach()`.
-            self._release(succeeded=succeeded)
+            self._release(succeeded=succeeded, wait=wait)
             stays_held = self._holding.wants.at_least or (self._reentrant and reentrant_holds.has_token(token))
             if token and not stays_held:
                 warn_if_before_commit(self._first_name())
 
-    def _release(self, *, succeeded: bool = False) -> None:
+    def _release(self, *, succeeded: bool = False, wait: bool | None = None) -> None:
         """Releases the lock without looking for a transaction, for a lock that is not meant to protect one."""
         with defer_signals:
             self._mutex.check_not_reentered()
+            holding = self._holding
+            wait = holding.waits_for_release(wait)
+            if not wait:
+                self._transport.expect_releases()
             try:
-                self._transport.run(self._holding.release_succeeded() if succeeded else self._holding.release())
+                self._transport.run(holding.release_succeeded(wait=wait) if succeeded else holding.release(wait=wait))
             except NotOwned:
                 raise
             except BaseException:

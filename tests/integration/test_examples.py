@@ -15,7 +15,7 @@ from tests.support.cluster import ROOT, Cluster, running
 README, CLIENTS = ROOT / "README.md", ROOT / "pyclient" / "README.md"
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 MIGRATING = ROOT / "docs" / "migrating.md"
-SHOWN = {README: (0, 1), CLIENTS: (0, 4), MIGRATING: (1, 7)}
+SHOWN = {README: (0, 1), CLIENTS: (0, 5), MIGRATING: (1, 7)}
 """The number of interpreter sessions and of code examples that each file must have."""
 
 
@@ -73,13 +73,14 @@ def test_client_example_of_blocking_work_returns_the_functions_result(here: None
 
 
 def test_client_examples_run_and_release_their_locks(here: None, capsys: pytest.CaptureFixture[str]) -> None:
-    first, functions, _, progress = code(CLIENTS)
+    first, functions, _, progress, no_wait = code(CLIENTS)
     exec(first, {})
     loaded: list[int] = []
     with LockdClient() as client:
         given: dict[str, Any] = {"client": client, "batches": [1, 2], "load": loaded.append}
         exec(progress, given)
         exec(functions, given)
+        exec(no_wait, given)
         assert not list(client.list())
     assert loaded == [1, 2]
-    assert capsys.readouterr().out.splitlines()[-1] == "host1:8080"
+    assert capsys.readouterr().out.splitlines()[-2:] == ["host1:8080", "False"]

@@ -49,8 +49,8 @@ class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
 
         return acquire(self._caller())
 
-    def release(self, *, succeeded: bool = False) -> Coroutine[Any, Any, None]:
-        return self._give_back(self._caller(), None, None)
+    def release(self, *, succeeded: bool = False, wait: bool | None = None) -> Coroutine[Any, Any, None]:
+        return self._give_back(self._caller(), None, None, self._first._holding.waits_for_release(wait))
 
     def run_in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]:
         async def run(candidates: list[Acquisition[AsyncLock]]) -> T:
@@ -104,9 +104,11 @@ class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
         finally:
             lane.release()
 
-    async def _give_back(self, caller: str, block: Block | str | None, error: BaseException | None) -> None:
+    async def _give_back(
+        self, caller: str, block: Block | str | None, error: BaseException | None, wait: bool | None = None
+    ) -> None:
         with noting_release_failure(error):
             async with AsyncExitStack() as releases:
                 for acquisition in self._take_for_release(caller, block):
                     releases.callback(self._finish, acquisition)
-                    releases.push_async_callback(acquisition.lock.release)
+                    releases.push_async_callback(acquisition.lock.release, wait=wait)

@@ -39,6 +39,7 @@ class LockOptions(ElectionOptions, total=False):
     metadata: dict[str, str] | None
     reentrant: bool
     at_least: float | timedelta
+    wait_for_release: bool
 
 
 class RunOnceOptions(TypedDict, total=False):

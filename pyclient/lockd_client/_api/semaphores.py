@@ -36,8 +36,8 @@ class Semaphore(_Semaphore[Lock], Lock):
     def acquire(self, blocking: bool = True, timeout: float | timedelta = -1) -> bool:
         return self._take(acquire_timeout(blocking, timeout), None) is not None
 
-    def release(self, *, succeeded: bool = False) -> None:
-        self._give_back(None, None)
+    def release(self, *, succeeded: bool = False, wait: bool | None = None) -> None:
+        self._give_back(None, None, self._first._holding.waits_for_release(wait))
 
     def __enter__(self) -> Lock:  # type: ignore[override]  # Each block gets the object of its own acquisition.
         lock = self._take(self._first._wait, claim_block() or self._caller())
@@ -80,8 +80,8 @@ class Semaphore(_Semaphore[Lock], Lock):
         finally:
             lane.release()
 
-    def _give_back(self, block: Block | str | None, error: BaseException | None) -> None:
+    def _give_back(self, block: Block | str | None, error: BaseException | None, wait: bool | None = None) -> None:
         with defer_signals, noting_release_failure(error), ExitStack() as releases:
             for acquisition in self._take_for_release(self._caller(), block):
                 releases.callback(self._finish, acquisition)
-                releases.callback(acquisition.lock.release)
+                releases.callback(acquisition.lock.release, wait=wait)

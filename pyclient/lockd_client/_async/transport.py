@@ -16,12 +16,13 @@ The move is permanent. To the engine it is a reconnect, so leases continue and w
 import _thread
 import asyncio
 import atexit
+import logging
 import math
 import random
 import threading
 import weakref
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from time import monotonic
@@ -71,6 +72,7 @@ class AioTransport:
         self._connections: LoopConnections | None = None  # on the first loop
         self._watch: Watch | None = None
         self._shutdown_generator: AsyncGenerator[None] | None = None
+        self._release_hooks: dict[asyncio.AbstractEventLoop, AsyncGenerator[None]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._wakes_at = math.inf
         self._callbacks_due: deque[tuple[Callable[[], object], object]] = deque()  # each with its owner
@@ -153,6 +155,8 @@ class AioTransport:
                 return
             if engine.leases.alarm < watch.watchdog.wakes_at:
                 watch.watchdog.wake(engine.leases.alarm)
+            elif engine.releases and watch.watchdog.wakes_at == math.inf:
+                watch.watchdog.wake(now() + SLEEP_MAX_S)
             if (
                 engine.links.actions
                 or engine.alarm < self._wakes_at
@@ -292,7 +296,7 @@ class AioTransport:
         """Marks the parent's leases as lost in a forked child, and forgets its loops and connections."""
         if self.threads is None:  # A blocking transport has its own fork hook.
             self._engine.reset_after_fork()
-        _INHERITED.append((self._connections, self._shutdown_generator))
+        _INHERITED.append((self._connections, self._shutdown_generator, self._release_hooks))
         self._begin()
         if self.threads is not None:
             self.threads.before_due = partial(_abandon_calls_of_closed_loops, self._pending_calls)
@@ -355,10 +359,31 @@ class AioTransport:
 
     # ---- closing
 
+    def expect_releases(self) -> None:
+        """Makes the end of the running loop wait for the releases that their callers did not wait for."""
+        loop = asyncio.get_running_loop()
+        if loop in self._release_hooks:
+            return
+        for other in list(self._release_hooks):
+            if other.is_closed():
+                self._release_hooks.pop(other, None)
+        hook = self._release_hooks[loop] = _at_end_of_loop(weakref.WeakMethod(self._finish_releases))
+        with suppress(StopIteration):  # runs the generator up to its yield
+            hook.__anext__().send(None)
+
+    async def _finish_releases(self) -> None:
+        """Waits for the releases that their callers did not wait for, but no longer than those callers would have."""
+        with self as engine:
+            seconds = engine.time_for_releases(now())
+        await self._wait_while(lambda: bool(engine.releases), seconds)
+        if self.threads is not None and engine.releases:
+            await any_loop.in_thread(self.threads.finish_releases)
+
     async def linger(self, seconds: float) -> None:
-        """Waits up to `seconds` for background calls to finish."""
+        """Waits for outstanding releases, and then up to `seconds` for other background calls to finish."""
         if self.loop not in (None, asyncio.get_running_loop()):
             self.move_to_threads()
+        await self._finish_releases()
         engine = self._engine
         await self._wait_while(lambda: engine.has_background and engine.links.ready is not None, seconds)
         if self.threads is not None:
@@ -432,8 +457,27 @@ class AioTransport:
     def at_exit(self) -> None:
         """Lets background calls finish, such as a release that the end of a later event loop interrupted."""
         self._stop_watch()
+        if self._engine.releases:  # The loop has stopped before they were confirmed.
+            try:
+                self.move_to_threads()
+            except RuntimeError:  # Python 3.12 starts no thread at exit.
+                logging.getLogger("lockd_client").warning(
+                    "the event loop stopped before a release was confirmed, so the lock may still be held: close the "
+                    "client before you stop the loop"
+                )
+                return
         if self.threads is not None:
             self.threads.linger(SHUTDOWN_S)
+
+
+async def _at_end_of_loop(method: "weakref.WeakMethod[Callable[[], Awaitable[None]]]") -> AsyncGenerator[None]:
+    """Awaits a method, if its object still exists, when `asyncio.run()` finalizes this generator."""
+    try:
+        yield
+    finally:
+        if (finish := method()) is not None:
+            await asyncio.sleep(0)  # other finalizers may have locks to release
+            await finish()
 
 
 def _abandon_calls_of_closed_loops(pending: PendingCalls, engine: Engine) -> None:

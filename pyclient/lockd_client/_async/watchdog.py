@@ -1,4 +1,4 @@
-"""Notices when an event loop is blocked or stopped while a lease needs to be renewed.
+"""Notices when an event loop is blocked or stopped while a lease needs to be renewed, or a lock to be released.
 
 All clients of one loop share a thread, which runs only while they have leases.
 """
@@ -23,6 +23,8 @@ LOOKS = 5
 PATIENCE_SHARE = 1 / 8
 """A client waits for a blocked loop for this share of the time that is left on its shortest lease."""
 PATIENCE_MAX_S = 5.0
+RELEASE_PATIENCE_S = 1.0
+"""A client waits for a blocked loop for at most this long if it has a release to send."""
 SLEEP_MAX_S = 1.0
 """The longest sleep while leases are held. Timers stop while the machine is suspended, but leases do not."""
 
@@ -58,7 +60,8 @@ class Watch:
                 return math.inf
             if any(operation.call.method in RENEWALS for operation in self._engine.unfinished):
                 return -math.inf
-            return self._engine.leases.next_due()
+            oldest_release = next(iter(self._engine.releases), None)
+            return min(self._engine.leases.next_due(), oldest_release.began + BLOCKED_S if oldest_release else math.inf)
 
     def report_blocked(self, seconds: float) -> None:
         """Calls `on_blocked` if the engine needs its loop, and cannot afford to wait for it any longer."""
@@ -67,7 +70,8 @@ class Watch:
                 time = now()
                 if not is_locked or self.due() > time:
                     return
-                if seconds < min(PATIENCE_MAX_S, PATIENCE_SHARE * (self._engine.leases.first_deadline() - time)):
+                patience = RELEASE_PATIENCE_S if self._engine.releases else PATIENCE_MAX_S
+                if seconds < min(patience, PATIENCE_SHARE * (self._engine.leases.first_deadline() - time)):
                     return
                 self.stop()
                 self._on_blocked()

@@ -9,8 +9,10 @@ import os
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
+from lockd_client._engine import releases
 from lockd_client._engine.cluster_survey import ClusterSurvey, local_result
 from lockd_client._engine.clusters import Clusters
 from lockd_client._engine.endpoint_picker import EndpointPicker
@@ -24,7 +26,7 @@ from lockd_client._rpc import calls, methods
 from lockd_client._rpc.calls import Call, OnAbandon
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._rpc.retry import NO_LEADER, RECONNECT, REFUSED_PAUSE_S, Failure, Repeat
-from lockd_client.errors import ClientClosed, LockdError, OutcomeUnknown, RequestTooOld
+from lockd_client.errors import ClientClosed, LockdError, OutcomeUnknown, RequestTooOld, Unavailable
 from lockd_client.values import RequestId
 
 Done = Callable[[Operation], None]
@@ -74,6 +76,7 @@ class Dispatcher:
         self._requests = RequestIds(self._random_bytes)
         self._clock: tuple[int, float] | None = None  # the last cluster time, and when it was received
         self._operations: dict[Operation, None] = {}  # unfinished, oldest first
+        self.releases: dict[Operation, None] = {}  # those of them that `release()` has started, oldest first
         self._queue: deque[Operation] = deque()  # waiting for a link, the cluster time or a backoff
         self._unary_calls: dict[int, Operation] = {}  # in flight as unary calls, by key
 
@@ -93,6 +96,9 @@ class Dispatcher:
         if not self._operations and self.links.current is None:
             self.links.picker.reset_backoff()
         self._operations[operation] = None
+        if self.releases and releases.depends_on_releases(call):
+            operation.earlier_releases = tuple(self.releases)
+            operation.is_optimistic = releases.may_follow_at_once(call)
         if not (call.is_scheduled or call.endpoint):
             self.links.placement.calls.append(time)
         if operation.deadline < self._alarm:
@@ -116,6 +122,25 @@ class Dispatcher:
         operation = self.submit(call, ignore_result, time)
         operation.is_background = True
         return operation
+
+    def release(self, call: Call[Any], what: str, time: float) -> None:
+        """Starts an Unlock call that nobody waits for, but whose effect later calls must see (see `releases.py`).
+
+        A failure is logged with the name `what`. A release whose timeout has passed goes on as a background call.
+        """
+        operation = self.submit(call, partial(self._released, what), time)
+        operation.is_background = True
+        if operation.result is None:
+            self.releases[operation] = None
+
+    @property
+    def has_room_for_release(self) -> bool:
+        """Whether `release()` may be called. Otherwise the caller must wait for its release."""
+        return len(self.releases) < releases.RELEASES_MAX
+
+    def time_for_releases(self, time: float) -> float:
+        """Returns how many more seconds a caller would have waited for the outstanding releases, if it had waited."""
+        return max(0.0, next(reversed(self.releases)).began + self.timeout - time) if self.releases else 0.0
 
     def abandon(self, operation: Operation, time: float) -> None:
         """Drops, finishes or undoes a call whose caller has stopped waiting, as `call.on_abandon` specifies."""
@@ -181,6 +206,8 @@ class Dispatcher:
         link, call, clusters = self.links.current, operation.call, self.survey.clusters
         if link is None or link.state is not LinkState.OPEN or operation.not_before > time or clusters.is_provisional:
             return False
+        if operation.earlier_releases and releases.is_held_back(operation):
+            return False
         if clusters.is_outvoted and call.method in _TAKING:
             return self._refuse_outvoted(operation, time)
         if call.needs_id and operation.request is None:
@@ -233,6 +260,9 @@ class Dispatcher:
 
     def _finish(self, operation: Operation, result: Answer | LockdError, time: float) -> None:
         """Ends a call: removes it from its link, settles its request id, and notifies its caller."""
+        if operation.is_optimistic and operation.request and releases.may_have_overtaken(operation, result):
+            self._repeat_after_releases(operation, result, time)
+            return
         self._operations.pop(operation, None)
         link, key, request = operation.link, operation.key, operation.request
         if self._unary_calls and self._unary_calls.pop(key, None) is not None:
@@ -263,6 +293,31 @@ class Dispatcher:
                 else:
                     self._requests.answered(request.sequence)
         operation.done(operation)
+
+    def _released(self, what: str, release: Operation) -> None:
+        """Logs the failure of a release, and lets the calls that it has held back go on."""
+        self.releases.pop(release, None)
+        result = release.result
+        if message := releases.failure_message(what, result):
+            self._warn(message)
+            if isinstance(result, OutcomeUnknown | Unavailable):
+                request = result.request if isinstance(result, OutcomeUnknown) else None
+                self.background(replace(release.call, request=request, timeout=None), release.ended)
+        if self._queue:
+            self._wake_at(release.ended)
+
+    def _repeat_after_releases(self, operation: Operation, result: Answer | LockdError, time: float) -> None:
+        """Queues a refused Lock call again, with a new request id."""
+        if operation.link is not None:
+            operation.link.in_flight.pop(operation.key, None)
+            if operation.link.state is LinkState.DRAINING:
+                self.links.close_if_idle(operation.link)
+        operation.detach(time)
+        operation.forget_request(self._requests)
+        releases.prepare_to_repeat(operation, result)
+        if operation not in self._queue:
+            self._queue.append(operation)
+        self._wake_at(time)
 
     def _cancel_wait(self, operation: Operation, result: Answer | LockdError, time: float) -> None:
         """Ends a Lock call without a node's response, and cancels its request in the background."""

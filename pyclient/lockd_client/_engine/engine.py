@@ -226,6 +226,7 @@ class Engine(Dispatcher):
         self.clusters.abandon_survey()
         self.survey.take_probes()
         self._operations.clear()
+        self.releases.clear()
         self._queue.clear()
         self._unary_calls.clear()
         self.is_paused = False

@@ -72,6 +72,8 @@ class Operation:
     is_polling = False  # it is repeated until a holder has stopped
     interrupted = 0.0  # when it last stopped being parked
     first_ping = 0.0  # while it is parked, it needs no ping before this time
+    earlier_releases: "tuple[Operation, ...]" = ()  # those that were outstanding when it began (`releases.py`)
+    is_optimistic = False  # it is sent without waiting for them
 
     def __init__(self, call: Call[Any], done: "Callable[[Operation], None]", time: float, timeout: float) -> None:
         self.call = call
@@ -219,11 +221,12 @@ class Operation:
         was cut off from the others.
 
         The id of a patient call may really be too old. The cluster keeps a record for as long as its request waits or
-        holds a lock, so that call can start again too.
+        holds a lock, so that call can start again too. So can a call that does no harm if it takes effect twice.
         """
         is_young = time - self.id_created < NOT_AFTER_MS / 1000
         self.ids = self.ids + 1 if is_young else 0
-        if self.call.request is not None or not (is_young or self.is_patient) or self.ids >= REQUESTS_PER_CALL_MAX:
+        is_safe = is_young or self.is_patient or self.call.is_idempotent
+        if self.call.request is not None or not is_safe or self.ids >= REQUESTS_PER_CALL_MAX:
             return False
         self.forget_request(requests)
         return True

@@ -78,6 +78,8 @@ class LockSpec:
     """Whether even a wait without a time limit outlasts an outage that began before it (see `patience.py`)."""
     needs_contact = True
     """Whether a wait fails after the client's timeout if the client has never reached a node."""
+    wait_for_release = True
+    """Whether a release waits for the cluster's response, unless its caller says otherwise."""
     expected_name: str | None = None
     """A name that the `ticket` must hold."""
 
@@ -134,6 +136,22 @@ class LockSpec:
         self.at_least = seconds(duration, "at_least")
         if self.at_least and (has_session or self.reentrant or not self.ttl):
             raise InvalidArgument("at_least requires a ttl, and no session or reentrant")
+
+    def set_wait_for_release(self, wait: bool) -> None:
+        """Sets the option `wait_for_release`. Call this after `hold_at_least()`."""
+        self.check_release(wait, "wait_for_release", has_run=False)
+        self.wait_for_release = wait
+
+    def check_release(self, wait: object, name: str, *, has_run: bool) -> None:
+        """Raises InvalidArgument unless the argument `name` can say whether a release waits for its response."""
+        if not isinstance(wait, bool):
+            raise wrong_type(name, "True or False", wait)
+        if not wait and (has_run or self.run):
+            raise InvalidArgument(
+                f"{name}=False cannot be used with a run record, because only the response confirms the record"
+            )
+        if not wait and self.at_least:
+            raise InvalidArgument(f"{name}=False cannot be used with at_least, whose lock outlasts its release")
 
     def _set_wants(self, wants: list[lockd_pb2.Want]) -> None:
         template = self._template
@@ -427,8 +445,17 @@ class LockState(LeaseOwner):
             raise lock_timeout(self.wants.names, refusal)
         return False
 
-    def release(self) -> Flow[None]:
+    def waits_for_release(self, wait: bool | None) -> bool:
+        """Returns whether `release(wait=wait)` waits for the cluster's response, or raises InvalidArgument."""
+        if wait is None:
+            return self.wants.wait_for_release
+        self.wants.check_release(wait, "wait", has_run=self.run is not None)
+        return wait
+
+    def release(self, *, wait: bool = True) -> Flow[None]:
         """Releases one acquisition of the lock. If the call fails or is interrupted, it continues in the background.
+
+        Without `wait`, the call is left to the engine, unless too many such releases are outstanding.
 
         Raises NotOwned if nothing is held. If the lock was lost, each outstanding acquisition raises LockLost.
         """
@@ -458,6 +485,9 @@ class LockState(LeaseOwner):
                 if lease.has_expired(now()):  # if only the hold has ended, its session lives on
                     engine.leases.lose(lease)
                 self._unlock_in_background(engine, lease, was_used=True)
+            elif not (wait or is_deferred) and engine.has_room_for_release:
+                self._leave_release_to(engine, lease)
+                is_deferred = True
             self.count -= 1
             if not self.count:
                 self._forget(engine)
@@ -580,6 +610,16 @@ class LockState(LeaseOwner):
             engine.background(call.issued_at(lease.opened), now())
         else:
             self.replacement.is_released = True
+
+    def _leave_release_to(self, engine: Engine, lease: Lease) -> None:
+        """Starts a release that nobody waits for, and that is retried while the hold lasts. The engine must be locked.
+
+        The hold of a session lasts for as long as the session is renewed.
+        """
+        call, time = calls.unlock(self.token).issued_at(lease.opened), now()
+        call.timeout = math.inf if lease.session_id else max(engine.timeout, lease.remaining(time))
+        call.is_idempotent = not self.wants.reentrant
+        engine.release(call, self._names(), time)
 
     def _may_replace_session(self, error: LockdError, session: SessionState | None, patience: Patience) -> bool:
         """Returns whether a wait can go on in a new session, because the client's own session expired during it."""

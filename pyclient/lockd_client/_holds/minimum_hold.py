@@ -52,14 +52,14 @@ class MinimumHoldState(ChangeableLockState):
             raise
         return True
 
-    def release(self) -> Flow[None]:
+    def release(self, *, wait: bool = True) -> Flow[None]:
         """Stops renewing the lock, and releases it in the background when the minimum time is over.
 
         Like a plain release, this raises LockLost if the hold has ended in the meantime.
         """
         lease, until = self.lease, self._until
         if lease is None or now() >= until or self.state() is State.LOST or self.replacement is not None:
-            yield from super().release()
+            yield from super().release(wait=wait)
             return
         names, (name, _) = self._names(), pair_of(self.items[0])
         token = self.disown()

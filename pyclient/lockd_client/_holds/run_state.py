@@ -28,11 +28,11 @@ _DENIED = (PermissionDenied, Unauthenticated)
 class RecordingLockState(LockState):
     """The state of a lock object whose hold may have a run record, from its own key or from a ticket."""
 
-    def release_succeeded(self) -> Flow[None]:
+    def release_succeeded(self, *, wait: bool = True) -> Flow[None]:
         """Releases the lock and records the success of its run, if it has one, or raises SuccessNotRecorded."""
         run = self.run
         if run is None:
-            yield from self.release()
+            yield from self.release(wait=wait)
             return
         try:
             yield from self._record_success()

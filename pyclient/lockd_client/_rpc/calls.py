@@ -69,6 +69,7 @@ class Call(Generic[T]):
             Operation, and must acknowledge the request id if the outcome is unknown.
         is_scheduled: Whether the client makes this call periodically by itself, like a renewal. Nobody waits for it.
         patience: Lets the call outlast its timeout, because its caller is waiting for a lock.
+        is_idempotent: Whether the call may be repeated with a new request id, once its own has become too old.
     """
 
     method: Method[Any, Any]
@@ -85,6 +86,7 @@ class Call(Generic[T]):
     undo: Callable[[Any], None] | None = None
     is_scheduled: bool = False
     patience: Patience | None = None
+    is_idempotent: bool = False
 
     def issued_at(self, time: float) -> "Call[T]":
         """Records when the token or session in this call was requested, and returns the call.

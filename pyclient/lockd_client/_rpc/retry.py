@@ -193,6 +193,11 @@ class AttemptLog:
         """Whether the latest attempt failed with an error, as opposed to a timeout."""
         return self._last is not None and not self._last.is_timeout
 
+    @property
+    def is_denied(self) -> bool:
+        """Whether the latest attempt was rejected for the client's credentials."""
+        return self._last is not None and self._last.code in ("UNAUTHENTICATED", "PERMISSION_DENIED")
+
     def failed(self, failure: Failure) -> LockdError | None:
         """Records a failed attempt. Returns the error to raise, or None if the call may be retried."""
         self._previous, self._last = self._last, failure

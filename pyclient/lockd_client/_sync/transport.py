@@ -11,6 +11,7 @@ None of these threads runs the application's code. Callbacks and logging handler
 import atexit
 import math
 import random
+import sys
 import threading
 import weakref
 from collections import deque
@@ -102,6 +103,7 @@ class Transport(Forkable):
         self._unary: dict[int, Any] = {}  # calls in flight, or None for one that is starting
         self._pending_calls: dict[object, Operation] = {}  # by caller, until it has read the result
         self._was_used = False  # since the last fork
+        self._expects_releases = False
         self._busy = 0  # the number of threads that are in gRPC
 
     def reset_after_fork(self) -> None:
@@ -294,8 +296,25 @@ class Transport(Forkable):
             raise errors.pop()
         return responses[0]
 
+    def expect_releases(self) -> None:
+        """Makes a worker of `multiprocessing` wait for its releases too, although it ends without `atexit` handlers."""
+        if not self._expects_releases:
+            self._expects_releases = True
+            if (util := sys.modules.get("multiprocessing.util")) is not None:
+                util.Finalize(self, _finish_all_releases, exitpriority=0)
+
+    def finish_releases(self) -> None:
+        """Waits for the releases that their callers did not wait for, but no longer than those callers would have."""
+        process.notice_fork()
+        with self._mutex:
+            engine = self._engine
+            if engine.releases:
+                engine.is_ending = True
+                self._changed.wait_for(lambda: not engine.releases, engine.time_for_releases(now()))
+
     def linger(self, seconds: float) -> None:
-        """Waits up to `seconds` for background calls to finish."""
+        """Waits for outstanding releases, and then up to `seconds` for other background calls to finish."""
+        self.finish_releases()
         with self._mutex:
             engine = self._engine
             engine.is_ending = True
@@ -570,8 +589,14 @@ class Transport(Forkable):
 _OPEN: weakref.WeakSet[Transport] = weakref.WeakSet()
 
 
+def _finish_all_releases() -> None:
+    for transport in list(_OPEN):
+        transport.finish_releases()
+
+
 @atexit.register
 def _close_all() -> None:
     """Closes all clients, so that no thread is inside gRPC when the interpreter ends."""
+    _finish_all_releases()
     for transport in list(_OPEN):
         transport.close()

@@ -99,16 +99,16 @@ class ViewLock(AsyncLock):
             _holds.set((*_open_holds(), self._calls))
         return acquired
 
-    async def release(self, *, succeeded: bool = False) -> None:
-        calls = self._calls
+    async def release(self, *, succeeded: bool = False, wait: bool | None = None) -> None:
+        calls, wait = self._calls, self._holding.waits_for_release(wait)
         if calls is None or self._holding.count > 1:
-            return await super().release(succeeded=succeeded)
+            return await super().release(succeeded=succeeded, wait=wait)
         try:
             # A block that ends normally may have started background work on purpose.
             await calls.wait(only_cancelled=sys.exc_info()[1] is None)
         finally:
             calls.is_open, self._calls = False, None
-            await super().release(succeeded=succeeded)
+            await super().release(succeeded=succeeded, wait=wait)
 
 
 class ViewClient(AsyncLockdClient):
