@@ -3,7 +3,6 @@
 In CI (CI=true), a skipped test fails the run unless allowed_skips.txt names it.
 """
 
-import asyncio
 import gc
 import logging
 import os
@@ -19,6 +18,7 @@ from hypothesis import HealthCheck, settings
 from lockd_client._config import settings as client_settings
 from tests.compatibility.released import NoHistory, unpack_code
 from tests.support import client_time, tiers
+from tests.support.event_loops import GrpcTolerantLoop
 
 # Hypothesis's time limits would only measure the computer and its load.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -145,17 +145,6 @@ def code_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
         return unpacked[commit]
 
     return code
-
-
-class GrpcTolerantLoop(asyncio.SelectorEventLoop):
-    """An event loop that ignores errors in gRPC's poller, for which anyio would fail the current test.
-
-    All loops share that poller. It raises when it finds an event for an earlier test's loop, which is closed.
-    """
-
-    def call_exception_handler(self, context: dict[str, Any]) -> None:
-        if "PollerCompletionQueue._handle_events" not in context["message"]:
-            super().call_exception_handler(context)
 
 
 @pytest.fixture

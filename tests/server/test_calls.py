@@ -10,6 +10,7 @@ import pytest
 from lockd.machine.constants import VERSION
 from lockd_client.proto import lockapi_pb2
 from lockd_client.proto import lockd_pb2 as pb
+from tests.support.event_loops import on_stall_free_loop
 from tests.support.eventually import async_eventually
 from tests.support.node import Refusal, running
 
@@ -63,7 +64,7 @@ async def test_request_for_a_held_lock_returns_the_holder_or_waits():
 
 
 async def test_expired_wait_returns_timed_out_with_the_holder():
-    async with running(default_deadline_ms=5_000) as node:
+    async with running() as node:
         await node.lock("a", owner="first")
         late = await node.lock("a", wait_ms=1)
         assert (late.outcome, late.holders[0].owner) == (pb.TIMED_OUT, "first")
@@ -201,6 +202,7 @@ async def test_grpc_deadline_ends_the_wait_and_removes_the_waiter():
         await node.waiters("a", 0)
 
 
+@on_stall_free_loop
 async def test_lock_wait_may_outlast_the_servers_default_request_deadline():
     async with running(default_deadline_ms=100) as node:
         held = await node.lock("a")

@@ -365,7 +365,7 @@ def test_stopping_the_peer_transport_ends_its_connections_and_tasks():
             nodes[1][0].send(2, b"nobody hears")
             assert told[0] == nodes[1][1].told  # the first to stop: it was told of no other's end
 
-    asyncio.run(scenario())
+    run_on("asyncio", scenario())
 
 
 @pytest.mark.slow

@@ -11,6 +11,7 @@ from lockd.raft.errors import LinkError
 from lockd.raft.transport import TcpLink
 from lockd.raft.transport.frames import framed
 from lockd.raft.transport.handshake import SNAPSHOT
+from tests.raft.transport.loops import run_on
 from tests.raft.transport.wire import CHUNK, SECRET, Events, Raw, addresses_of, body_of, exhaust, links, pair
 from tests.support.eventually import async_eventually
 
@@ -97,7 +98,7 @@ def test_slow_snapshot_fetch_applies_backpressure_to_the_sender():
             assert taken == 400
             assert ahead * CHUNK <= 24 * 1024 * 1024  # the kernel's buffers, and a chunk or two of ours
 
-    asyncio.run(scenario())
+    run_on("asyncio", scenario())
 
 
 async def test_node_disconnects_a_peer_that_sends_two_snapshot_requests_on_one_connection():
