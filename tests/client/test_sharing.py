@@ -5,7 +5,10 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
+from functools import partial
+from typing import Any
 
 import grpc
 import pytest
@@ -23,7 +26,6 @@ from lockd_client import (
     Unavailable,
 )
 from lockd_client._engine.engine import Engine
-from lockd_client._engine.operation import Link
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync import transport
 from lockd_client._sync.fifo_mutex import FifoMutex
@@ -45,7 +47,9 @@ def client(node: FakeNode) -> Iterator[LockdClient]:
         yield client
 
 
-def test_timeout_in_one_thread_does_not_release_another_threads_hold(node: FakeNode, client: LockdClient) -> None:
+def test_timeout_in_one_thread_does_not_release_another_threads_hold(
+    client_clock: ClientClock, node: FakeNode, client: LockdClient
+) -> None:
     """The first thread has the object's mutex and waits at the node. The second times out after the first succeeds."""
     other = client.try_lock("a", ttl=0)
     lock = client.lock("a", wait=0.5)
@@ -73,7 +77,7 @@ def test_timeout_in_one_thread_does_not_release_another_threads_hold(node: FakeN
     waiting.start()
     client.unlock(other.token)
     assert inside.wait(60)
-    waiting.join(60)
+    client_clock.advance_until(lambda: not waiting.is_alive())
     assert len(failed) == 1
     assert lock.owned
     may_end.set()
@@ -423,29 +427,50 @@ def test_sys_exit_in_an_on_lost_callback_does_not_stop_the_renewal_of_other_lock
 # ---- messages
 
 
-def test_calls_from_many_threads_are_batched(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transport, "BATCH_WAIT_S", 0.05)
-    with FakeNode() as node, LockdClient(port=node.port) as client:
-        sizes, take = list[int](), client._transport._engine.take_outbox
+class ScriptedPauses:
+    """Wraps the lock on which a stream's writer sleeps, and calls a function instead of each pause for a batch."""
 
-        def taking(link: Link, time: float) -> lockd_pb2.StreamRequest | None:
-            request = take(link, time)
-            sizes.append(len(request.operations) if request else 0)
-            return request
+    def __init__(self, lock: Any, pause: Callable[[], None]) -> None:
+        self._lock, self._pause = lock, pause
 
-        def work() -> None:
-            for _ in range(10):
-                client.is_locked("a")
+    def acquire(self, timeout: float | None = None) -> None:
+        if timeout is None:
+            self._lock.acquire()
+        else:
+            self._pause()
 
+    def release(self) -> None:
+        self._lock.release()
+
+
+@pytest.mark.usefixtures("client_clock")
+def test_calls_from_many_threads_are_batched() -> None:
+    """The first few callers get a message each. Then the writer waits for as long as each pause brings another call."""
+    few, many = transport.BATCH_MIN_CALLERS, 8
+    may_answer, calls = threading.Event(), list[Future[bool]]()
+    with FakeNode() as node, ThreadPoolExecutor(few + many) as pool, LockdClient(port=node.port) as client:
         client.is_locked("a")
-        monkeypatch.setattr(client._transport._engine, "take_outbox", taking)
-        threads = [threading.Thread(target=work) for _ in range(8)]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join(60)
-    assert sum(sizes) >= 80
-    assert len(sizes) <= 40
+        (stream,) = client._transport._streams.values()
+        node.messages.clear()
+        node.before.append(lambda _: may_answer.wait(TIMEOUT_S))
+
+        def pause() -> None:
+            if (queued := len(stream.link.outbox)) < many:
+                calls.append(pool.submit(client.is_locked, "a"))
+                eventually(lambda: len(stream.link.outbox) > queued)
+
+        def has_sent(count: int) -> bool:
+            with client._transport.locked_engine():
+                return stream.is_asleep and len(stream.link.in_flight) == count
+
+        eventually(partial(has_sent, 0))
+        stream.wakeup = ScriptedPauses(stream.wakeup, pause)
+        for count in [*range(1, few + 1), few + many]:
+            calls.append(pool.submit(client.is_locked, "a"))
+            eventually(partial(has_sent, count))
+        may_answer.set()
+        assert [call.result(TIMEOUT_S) for call in calls] == [False] * (few + many)
+    assert [len(message.operations) for message in node.messages] == [1] * few + [many]
 
 
 def test_client_used_by_one_thread_sends_requests_without_a_batching_delay(monkeypatch: pytest.MonkeyPatch) -> None:
