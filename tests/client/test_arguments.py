@@ -99,6 +99,7 @@ def test_server_limit_error_uses_the_clients_argument_names_and_units(
     assert str(pickle.loads(pickle.dumps(raised.value))) == str(raised.value)
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_durations_may_be_timedeltas(client: LockdClient) -> None:
     minute = timedelta(minutes=1)
     with client.lock("a", minute, wait=minute, lock_delay=minute, progress_within=minute):

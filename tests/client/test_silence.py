@@ -23,6 +23,11 @@ def shorter(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(operation, "ATTEMPT_S", 0.5)
     for module in (links, operation):
         monkeypatch.setattr(module, "CONNECT_S", 0.5)
+
+
+@pytest.fixture
+def short_keepalive(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Speeds up gRPC's own pings. They use real time, so a stall may then break a connection that is not silent."""
     quick = {"grpc.keepalive_time_ms": 300, "grpc.http2.ping_timeout_ms": 500, "grpc.keepalive_timeout_ms": 500}
     options = tuple((name, quick.get(name, value)) for name, value in channels.OPTIONS)
     assert set(quick) < {name for name, _ in options}
@@ -30,7 +35,7 @@ def shorter(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def stall_free_system_clock() -> Iterator[None]:
+def stall_free_system_clock(system_clock: None) -> Iterator[None]:
     """Hides stalls from the client. Unlike under `stall_free_clock`, the client still passes its timeouts to gRPC."""
     clock = ClientClock()
     with clock.running(), patch("lockd_client.clock._SYSTEM.read", clock.read):
@@ -61,6 +66,7 @@ def grant(node: FakeNode, name: str) -> None:
     node.state.events.append(lockd_pb2.Event(revision=number, kind=lockd_pb2.EVENT_GRANTED, wants=wants))
 
 
+@pytest.mark.usefixtures("stall_free_system_clock")
 def test_call_on_a_silent_connection_is_retried_on_a_new_one(proxy: Proxy, client: LockdClient) -> None:
     client.is_locked("a")
     before = proxy.connections
@@ -69,6 +75,7 @@ def test_call_on_a_silent_connection_is_retried_on_a_new_one(proxy: Proxy, clien
     assert proxy.connections > before
 
 
+@pytest.mark.usefixtures("stall_free_system_clock")
 def test_lock_requested_on_a_silent_connection_is_granted_once(
     node: FakeNode, proxy: Proxy, client: LockdClient
 ) -> None:
@@ -79,6 +86,7 @@ def test_lock_requested_on_a_silent_connection_is_granted_once(
     assert node.state.last_token == answer.token == 1
 
 
+@pytest.mark.usefixtures("stall_free_system_clock")
 def test_release_succeeds_after_the_connection_goes_silent(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
     lock = client.lock("a", ttl=30)
     lock.acquire()
@@ -98,6 +106,7 @@ def test_renewals_continue_after_the_connection_goes_silent(node: FakeNode, prox
     assert lock.owned
 
 
+@pytest.mark.usefixtures("short_keepalive")
 def test_waiter_gets_its_lock_after_the_connection_goes_silent(
     node: FakeNode, proxy: Proxy, client: LockdClient
 ) -> None:
@@ -126,6 +135,7 @@ def is_answered(ask: Callable[[], object]) -> bool:
     return True
 
 
+@pytest.mark.usefixtures("stall_free_system_clock")
 def test_client_with_a_short_timeout_recovers_from_a_silent_connection(proxy: Proxy) -> None:
     with LockdClient(port=proxy.port, timeout=0.3) as client:
         eventually(lambda: is_answered(lambda: client.is_locked("a")))
@@ -134,21 +144,23 @@ def test_client_with_a_short_timeout_recovers_from_a_silent_connection(proxy: Pr
 
 
 @pytest.mark.usefixtures("stall_free_system_clock")
-def test_non_retryable_call_raises_outcome_unknown_and_the_client_recovers(proxy: Proxy) -> None:
+def test_non_retryable_call_raises_outcome_unknown_and_the_client_recovers(node: FakeNode, proxy: Proxy) -> None:
+    node.holds["a"] = lockd_pb2.Holder(name="a")
     with LockdClient(port=proxy.port, timeout=1) as client:
-        assert client.Lock("a")
+        eventually(lambda: is_answered(lambda: client.IsLocked("a")))
         proxy.silence()
         with pytest.raises(OutcomeUnknown):
             client.Lock("b")
-        eventually(lambda: is_answered(lambda: client.IsLocked("a")))
-        assert client.IsLocked("a")
+        answers: list[bool] = []
+        eventually(lambda: is_answered(lambda: answers.append(client.IsLocked("a"))))
+        assert answers == [True]
 
 
 @pytest.mark.usefixtures("stall_free_system_clock")
 def test_status_requests_for_a_specific_node_succeed_again_after_its_connection_hangs(proxy: Proxy) -> None:
     with LockdClient(port=proxy.port, timeout=1) as client:
         endpoint = f"127.0.0.1:{proxy.port}"
-        assert client.status(endpoint).node_id == 1
+        eventually(lambda: is_answered(lambda: client.status(endpoint)))
         proxy.silence()
         with pytest.raises(LockdError):
             client.status(endpoint)
@@ -156,6 +168,7 @@ def test_status_requests_for_a_specific_node_succeed_again_after_its_connection_
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("short_keepalive")
 def test_watch_resumes_after_the_connection_goes_silent(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
     events = client.watch(from_revision=1)
     grant(node, "a")
@@ -165,7 +178,7 @@ def test_watch_resumes_after_the_connection_goes_silent(node: FakeNode, proxy: P
     assert next(events).wants == (("b", Mode.EXCLUSIVE),)
 
 
-@pytest.mark.usefixtures("stall_free_system_clock")
+@pytest.mark.usefixtures("short_keepalive", "stall_free_system_clock")
 def test_asyncio_client_recovers_from_a_silent_connection(node: FakeNode, proxy: Proxy) -> None:
     async def main() -> None:
         async with AsyncLockdClient(port=proxy.port, timeout=TIMEOUT_S) as client, timeouts.timeout(2 * TIMEOUT_S):

@@ -3,10 +3,14 @@
 They are for tests against a fake node or real processes. `lockd.testing` has a manual clock of its own.
 """
 
+import functools
+import math
+import os
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from types import ModuleType
 
 import pytest
 
@@ -14,26 +18,33 @@ from lockd_client import AsyncLockdClient
 from lockd_client import clock as lease_clock
 from lockd_client._engine import leases
 from tests.support.eventually import POLL_S, TIMEOUT_S, eventually
+from tests.support.tiers import is_quick
 
 LONG_TTL_S = 2 * TIMEOUT_S
 """A TTL that no test reaches."""
 
 TICK_S = 0.05
 
+CLOCK_FIXTURES = {"client_clock", "lockd_server", "system_clock"}
+"""The fixtures with which a test chooses its clients' clock itself."""
+
 
 @contextmanager
 def stall_free_time() -> Iterator[Callable[[], float]]:
     """Provides a function that returns the seconds since the block began, without the time that the process stalled.
 
-    A thread ticks in the background, and the time never gets more than two ticks ahead of it.
+    A thread ticks in the background, and the time never gets more than two ticks ahead of it. A forked child has no
+    such thread, so it follows real time.
     """
+    process = os.getpid()
     last_tick = (0.0, time.monotonic())
     done = threading.Event()
 
     def sample() -> tuple[float, float]:
         elapsed, ticked = last_tick
         now = time.monotonic()
-        return elapsed + min(now - ticked, 2 * TICK_S), now
+        longest_step = 2 * TICK_S if os.getpid() == process else math.inf
+        return elapsed + min(now - ticked, longest_step), now
 
     def tick() -> None:
         nonlocal last_tick
@@ -121,6 +132,29 @@ def stall_free_clock(client_clock: ClientClock) -> Iterator[None]:
     """
     with client_clock.running():
         yield
+
+
+@pytest.fixture
+def system_clock() -> None:
+    """Leaves the clients on the system's clock, where a quick test would otherwise get `stall_free_clock`."""
+
+
+@pytest.fixture(autouse=True)
+def stall_free_by_default(request: pytest.FixtureRequest) -> None:
+    """Adds `stall_free_clock` to the quick tests of every module that imports FakeNode or a subclass of it.
+
+    After a stall of a few seconds, a client resends its request or moves to another node. Most of these tests would
+    then fail, because they check which requests a node has received.
+    """
+    if is_quick(request.node) and CLOCK_FIXTURES.isdisjoint(request.fixturenames) and has_fake_node(request.module):
+        request.getfixturevalue("stall_free_clock")
+
+
+@functools.cache
+def has_fake_node(module: ModuleType) -> bool:
+    """Compares names, because importing FakeNode here would load gRPC for every test."""
+    classes = [value for value in vars(module).values() if issubclass(type(value), type)]
+    return any(base.__name__ == "FakeNode" for each in classes for base in each.__mro__)
 
 
 @pytest.fixture
