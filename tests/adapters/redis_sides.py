@@ -10,10 +10,11 @@ import redis
 import redis.lock
 from redis.exceptions import LockError
 
+from lockd.testing import InProcessLockd
 from lockd_client.redis_lock import Lock
 from tests.adapters.peers import Peer
 from tests.support.cluster import Cluster
-from tests.support.eventually import TIMEOUT_S
+from tests.support.eventually import TIMEOUT_S, sleep_in_real_time
 
 SHORT_TTL_S = 2.0  # the shortest TTL that a node accepts
 
@@ -33,6 +34,9 @@ class OverRedis:
     def lose(self, name: str = "a") -> None:
         assert self.client.delete(name) == 1
 
+    def pass_time(self, seconds: float) -> None:
+        sleep_in_real_time(seconds)
+
     def close(self) -> None:
         self.client.flushall()
         self.client.close()
@@ -41,7 +45,7 @@ class OverRedis:
 class OverLockd:
     lock_class: Any = Lock
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster | InProcessLockd) -> None:
         self.client = cluster.client()
 
     def lock(self, name: Any = "a", **options: Any) -> Any:
@@ -61,7 +65,19 @@ class OverLockd:
         self.client.close()
 
 
+class OverManualClock(OverLockd):
+    """Uses a node whose clock stands still, so that a stall of the machine cannot use up a short TTL."""
+
+    def __init__(self, server: InProcessLockd) -> None:
+        super().__init__(server)
+        self._server = server
+
+    def pass_time(self, seconds: float) -> None:
+        self._server.advance(seconds)
+
+
 Side = OverRedis | OverLockd
+TimedSide = OverRedis | OverManualClock
 
 
 def check_not_held(lock: Any, kind: type[Exception]) -> None:

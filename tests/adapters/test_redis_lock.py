@@ -6,6 +6,7 @@ A test with the `side` fixture runs for both. test_redis_lock_differences.py cov
 import contextlib
 import inspect
 import logging
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -16,8 +17,17 @@ import redis.lock
 
 from lockd_client import LockdClient
 from lockd_client.redis_lock import AsyncLock, Lock
-from tests.adapters.redis_sides import SHORT_TTL_S, OverLockd, OverRedis, Side, check_not_held, in_another_thread
-from tests.support.eventually import TIMEOUT_S, eventually
+from tests.adapters.redis_sides import (
+    SHORT_TTL_S,
+    OverLockd,
+    OverManualClock,
+    OverRedis,
+    Side,
+    TimedSide,
+    check_not_held,
+    in_another_thread,
+)
+from tests.support.eventually import TIMEOUT_S
 from tests.support.ports import free_port
 
 LockError, LockNotOwnedError = redis.exceptions.LockError, redis.exceptions.LockNotOwnedError
@@ -27,6 +37,16 @@ LockError, LockNotOwnedError = redis.exceptions.LockError, redis.exceptions.Lock
 def side(request: pytest.FixtureRequest) -> Side:
     found: Side = request.getfixturevalue(request.param)
     return found
+
+
+@pytest.fixture(params=[pytest.param("original", marks=pytest.mark.external), "ours"])
+def timed_side(request: pytest.FixtureRequest) -> Iterator[TimedSide]:
+    """Provides a side on which the test makes time pass."""
+    if request.param == "original":
+        yield request.getfixturevalue("original")
+    else:
+        with contextlib.closing(OverManualClock(request.getfixturevalue("lockd_server"))) as side:
+            yield side
 
 
 def test_lock_is_held_inside_its_block_and_released_afterwards(side: Side) -> None:
@@ -116,9 +136,13 @@ def test_extend_adds_to_the_remaining_ttl(side: Side) -> None:
         assert 2000 - TIMEOUT_S < side.remaining() < 2000 + TIMEOUT_S
         assert lock.extend(6000, replace_ttl=True) is True
         assert 6000 - TIMEOUT_S < side.remaining() <= 6000
-    with side.lock(timeout=SHORT_TTL_S) as lock:
-        eventually(lambda: side.remaining() < SHORT_TTL_S - 0.3)
-        assert lock.extend(0.1) is True  # although the remaining time is below a node's minimum TTL
+
+
+def test_extend_succeeds_if_the_new_ttl_is_below_a_nodes_minimum(timed_side: TimedSide) -> None:
+    with timed_side.lock(timeout=SHORT_TTL_S) as lock:
+        timed_side.pass_time(0.35)
+        assert timed_side.remaining() < SHORT_TTL_S - 0.3
+        assert lock.extend(0.1) is True
 
 
 def test_reacquire_resets_the_ttl(side: Side) -> None:
@@ -128,11 +152,12 @@ def test_reacquire_resets_the_ttl(side: Side) -> None:
         assert 1000 - TIMEOUT_S < side.remaining() <= 1000
 
 
-def test_an_extended_lock_outlives_its_timeout(side: Side) -> None:
-    lock = side.lock(timeout=SHORT_TTL_S)
+def test_an_extended_lock_outlives_its_timeout(timed_side: TimedSide) -> None:
+    lock = timed_side.lock(timeout=SHORT_TTL_S)
     with lock:
         lock.extend(60)
-        assert not side.lock(timeout=30).acquire(blocking_timeout=SHORT_TTL_S + 1)
+        timed_side.pass_time(SHORT_TTL_S + 1)
+        assert not timed_side.lock(timeout=30).acquire(blocking=False)
         assert lock.owned()
 
 

@@ -10,6 +10,7 @@ from click.testing import CliRunner, Result
 from lockd.testing import InProcessLockd
 from tests.cli.shell import Shell
 from tests.client.fake_node import FakeNode
+from tests.support.eventually import TIMEOUT_S
 from tests.support.time_zones import midday_zone, time_zone
 
 
@@ -24,6 +25,12 @@ def _midday() -> Iterator[None]:
 def node() -> Iterator[FakeNode]:
     with FakeNode() as node:
         yield node
+
+
+@pytest.fixture
+def prompt_responses(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes `lockd backup` wait for every node's status, so that a stall does not change which node it chooses."""
+    monkeypatch.setattr("lockd.cli.backup.source.PROMPT_S", TIMEOUT_S)
 
 
 @pytest.fixture

@@ -41,12 +41,14 @@ def test_lock_command_warns_and_uses_the_majority_cluster_if_endpoints_span_two_
 
 
 @pytest.mark.parametrize("command", [("lock", "x"), ("backup", "-")])
+@pytest.mark.usefixtures("prompt_responses")
 def test_commands_fail_if_endpoints_split_evenly_between_two_clusters(nodes: list[Node], command: tuple[str, ...]):
     result = run(endpoints(*nodes[:2]), *command)
     assert (result.exit_code, result.stdout) == (69, "")
     assert f"cluster {B} at {nodes[0].endpoint} and to cluster {A} at {nodes[1].endpoint}" in result.stderr
 
 
+@pytest.mark.usefixtures("prompt_responses")
 def test_backup_ignores_a_node_of_another_cluster(nodes: list[Node]):
     result = run(endpoints(*nodes), "backup", "-")
     assert (result.exit_code, result.stdout_bytes) == (0, nodes[1].backup)

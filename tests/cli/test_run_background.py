@@ -10,6 +10,7 @@ import pytest
 
 from tests.cli.command import Started
 from tests.cli.running import ended_by, lockd_run, on_a_terminal, renewing_run, renews_from_now_on, run_of
+from tests.cli.stacks import MAIN
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.processes import has_ended
@@ -87,7 +88,9 @@ def test_run_releases_the_lock_without_waiting_for_a_daemonized_child(node: Fake
 
 
 def test_run_prints_no_message_about_a_short_lived_background_process(node: FakeNode) -> None:
-    with Started(node, *lockd_run("sleep 0.05 & exit 4")) as process:
+    """A process counts as short-lived for LEFTOVER_WAIT_S, which is made longer here than any stall."""
+    patient = f"from lockd.cli.run import supervisor; supervisor.LEFTOVER_WAIT_S = {TIMEOUT_S / 2}; {MAIN}"
+    with Started(node, *run_of(("sh", "-c", "sleep 0.05 & exit 4"), code=patient)) as process:
         assert process.end() == (4, "", "")
 
 

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -12,7 +13,7 @@ import pytest
 from lockd.access.errors import Reason, Refused
 from lockd.daemon.reload import client_cert_status
 from lockd.pki.x509 import Pair, make_ca, make_client, make_node
-from lockd.server.client_certs import CertStatus, ClientCertTracker
+from lockd.server.client_certs import GRACE_S, CertStatus, ClientCertTracker
 from lockd.server.sockets import Peer, connected, peer_of
 from lockd.server.tls import ServerTls
 from tests.support.eventually import TIMEOUT_S, async_eventually
@@ -72,7 +73,8 @@ async def serving(ca: bytes) -> AsyncIterator[Server]:
 
 
 async def test_connections_from_a_removed_ca_close_after_the_grace_period(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lockd.server.client_certs.GRACE_S", 0.3)
+    clock = SimpleNamespace(monotonic=lambda: 0.0, time=time.time)
+    monkeypatch.setattr("lockd.server.client_certs.time", clock)
 
     async with (
         serving(OLD.cert + NEW.cert) as server,
@@ -82,14 +84,13 @@ async def test_connections_from_a_removed_ca_close_after_the_grace_period(monkey
         for guest in (old, new):
             assert await guest.watch.read() == b"begun"
         server.tls.renew(NODE.cert, NODE.key, NEW.cert)
+        clock.monotonic = lambda: GRACE_S - 0.001
         server.tls.client_certs.sweep()
-        assert await old.ask() == old.place, "it has a while to come back by another"
+        assert await old.ask() == old.place, "the connection stays open during the grace period"
 
-        def has_ended() -> bool:
-            server.tls.client_certs.sweep()
-            return bool(old.watch.done())
-
-        await async_eventually(has_ended)
+        clock.monotonic = lambda: GRACE_S
+        server.tls.client_certs.sweep()
+        await async_eventually(old.watch.done)
         assert await old.watch.code() is grpc.StatusCode.UNAVAILABLE
         assert await new.ask() == new.place
         assert not new.watch.done()
