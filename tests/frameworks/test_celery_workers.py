@@ -6,9 +6,11 @@ import random
 import signal
 import subprocess
 import sys
+import time
 import uuid
 from collections.abc import Iterator
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -17,6 +19,7 @@ from lockd_client import LockdClient
 from tests.adapters.peers import redis_server
 from tests.frameworks.guides import IS_FULL_SIZE, Project
 from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.proxy import Proxy
 from tests.workflows.rabbitmq import RabbitMQ
 
 pytestmark = [pytest.mark.external, pytest.mark.slow]
@@ -318,3 +321,90 @@ def test_unique_task_is_resent_on_redis_only_if_its_message_is_gone(celery: Proc
     assert celery.project.run("resend").split() == ["2", "3"]
     for marker in observer.list():
         observer.unlock(marker.token)
+
+
+REVOKED = 5000 if IS_FULL_SIZE else 60
+HEARTBEAT_S = 1
+
+REMINDERS = """
+import time
+from celery import signals
+from witness import record
+
+@app.task(base=UniqueTask)
+def remind(number):
+    record("reminded", number)
+
+@signals.heartbeat_sent.connect
+def note_heartbeat(**_):
+    record("heartbeats", time.monotonic())
+
+app.conf.worker_enable_remote_control = True
+"""
+
+REMINDER_SENDER = """
+import sys, tasks
+from concurrent.futures import ThreadPoolExecutor
+
+def send(number):
+    tasks.remind.apply_async([number], task_id=f"{sys.argv[1]}/{number}", countdown=1500)
+
+tasks.app.finalize()
+with ThreadPoolExecutor(8) as pool:
+    list(pool.map(send, range(int(sys.argv[2]))))
+"""
+
+REVOKER = """
+import sys, tasks
+from celery import Celery
+
+control = Celery(broker=tasks.app.conf.broker_url).control  # It has no UniqueTask, so only the worker tells lockd.
+ids = [f"{sys.argv[1]}/{number}" for number in range(int(sys.argv[2]))]
+for each in ids if sys.argv[3] == "one by one" else [ids]:
+    control.revoke(each)
+"""
+
+
+@pytest.mark.parametrize("broker", ["rabbitmq"])
+@pytest.mark.parametrize("how", ["at once", "one by one", "in an outage"] if IS_FULL_SIZE else ["in an outage"])
+def test_revoking_many_tasks_delays_no_heartbeat(celery: Processes, observer: LockdClient, how: str) -> None:
+    """In an outage, a worker that called lockd from its main loop would stop, however fast the machine is."""
+    project, batch = celery.project, uuid.uuid4().hex
+    project.append("tasks.py", REMINDERS)
+    project.append("remind.py", REMINDER_SENDER)
+    project.append("revoke.py", REVOKER)
+    with project.start("remind", batch, str(REVOKED)) as sender:
+        output, _ = sender.communicate(timeout=DRAINED_WITHIN_S)
+    assert (sender.returncode, len(list(observer.list("shop/task/")))) == (0, REVOKED), output
+
+    def heartbeats() -> list[float]:
+        return [float(sent) for (sent,) in project.records("heartbeats")]
+
+    def wait_for_heartbeat() -> None:
+        now = time.monotonic()
+        eventually(lambda: max(heartbeats(), default=0) > now, DRAINED_WITHIN_S, every_s=0.1)
+
+    with Proxy(int(observer.endpoints[0].rpartition(":")[2])) as proxy:
+        if how == "in an outage":
+            project.append("tasks.py", f"app.conf.lockd_options = dict(endpoints={proxy.endpoint!r}, timeout=3600)")
+        worker = celery.start("worker", "--concurrency=1", f"--heartbeat-interval={HEARTBEAT_S}", "--without-mingle")
+        eventually(lambda: celery.log(worker).count("] received") == REVOKED, DRAINED_WITHIN_S, every_s=0.2)
+        wait_for_heartbeat()
+        began = heartbeats()[-1]
+        with proxy.blocked():
+            project.run("revoke", batch, str(REVOKED), how)
+            eventually(lambda: celery.log(worker).count("Discarding revoked") == REVOKED, DRAINED_WITHIN_S, every_s=0.2)
+            wait_for_heartbeat()
+        eventually(lambda: next(observer.list("shop/task/"), None) is None, DRAINED_WITHIN_S, every_s=0.5)
+        wait_for_heartbeat()
+        worker.terminate()  # It finishes its calls to lockd before it exits.
+        assert worker.wait(DRAINED_WITHIN_S) == 0
+
+    sent = [each for each in heartbeats() if each >= began]
+    longest = max(later - earlier for earlier, later in pairwise(sent))
+    summary = f"{REVOKED} tasks revoked {how} in {sent[-1] - began:.0f} s, heartbeats at most {longest:.2f} s apart"
+    print(summary)  # noqa: T201  # `make frameworks` shows it.
+    assert sum(record.succeeded for record in observer.runs(f"shop/revoked/{batch}/")) == REVOKED
+    assert project.records("reminded") == []
+    if IS_FULL_SIZE:  # The small test shares its machine, which can stall.
+        assert longest < 2 * HEARTBEAT_S

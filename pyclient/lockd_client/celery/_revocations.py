@@ -6,9 +6,10 @@ that does not use this package.
 
 import logging
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache, partial, wraps
+from itertools import islice
 from typing import Any
 
 from celery.utils.collections import LimitedSet
@@ -16,6 +17,7 @@ from celery.utils.functional import maybe_list
 from celery.utils.imports import instantiate
 
 from lockd_client import AlreadyDone, LockdError, PermissionDenied, Unsupported
+from lockd_client.celery import _background
 from lockd_client.celery._names import fitted
 from lockd_client.celery._outages import circuit_breaker
 from lockd_client.celery._versions import require_records
@@ -26,6 +28,10 @@ REMEMBERED = 10_000
 KEEP_S = 86_400.0
 """This outlasts the three hours for which a worker remembers a revocation."""
 KEY = "revoked"
+BATCH = 50
+"""A worker drops this many requests before it returns to its main loop, and one thread records this many IDs."""
+PAUSE_S = 0.01
+"""The time between two batches. Without it, the main loop would not read from the broker between them."""
 
 _log = logging.getLogger("lockd_client.celery")
 _revoked = LimitedSet(maxlen=REMEMBERED)
@@ -66,13 +72,23 @@ def _extended(command: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(command)
     def handle(state: Any, *args: Any, **kwargs: Any) -> Any:
         reply = command(state, *args, **kwargs)
-        for request in waiting_requests():
-            request.revoked()  # If it is revoked, this sends the signal.
+        ids = _remember(kwargs.get("task_id"))  # There are none if tasks are revoked by their stamps.
         if state.app in _watched:
-            _record(state.app, kwargs.get("task_id"))
+            for start in range(0, len(ids), BATCH):
+                _background.submit(_record, state.app, ids[start : start + BATCH])
+        _drop_revoked(state.consumer.timer, waiting_requests(ids or None))
         return reply
 
     return handle
+
+
+def _drop_revoked(timer: Any, requests: Iterator[Any]) -> None:
+    """Drops those of the next requests that have been revoked, and leaves the rest to the worker's timer."""
+    batch = list(islice(requests, BATCH))
+    if len(batch) == BATCH:
+        timer.call_after(PAUSE_S, _drop_revoked, (timer, requests))
+    for request in batch:
+        request.revoked()  # If it is revoked, this acknowledges it, stores its state and sends the signal.
 
 
 def _create_control(control_class: Any, app: Any) -> Any:
@@ -83,16 +99,21 @@ def _wrap(control: Any) -> Any:
     @wraps(control.revoke)
     def revoke(task_id: Any, *args: Any, **kwargs: Any) -> Any:
         replies = type(control).revoke(control, task_id, *args, **kwargs)
-        _record(control.app, task_id)
+        _record(control.app, _remember(task_id))
         return replies
 
     control.revoke = revoke
     return control
 
 
-def _record(app: Any, task_ids: Any) -> None:
+def _remember(task_ids: Any) -> list[str]:
+    """Notes that one task or a list of them was revoked, and returns their IDs as a list."""
     ids = [str(each) for each in maybe_list(task_ids) or ()]
     _revoked.update(ids)
+    return ids
+
+
+def _record(app: Any, ids: list[str]) -> None:
     try:
         for name in (_name(app, each) for each in ids):
             with circuit_breaker(client := get_client(app), name), suppress(AlreadyDone):

@@ -2,7 +2,7 @@
 
 import logging
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from lockd_client.celery._delivery import MESSAGE_ID, STAND_IN, stand_in_expiry
@@ -18,9 +18,16 @@ def note_received(request: Any) -> None:
         _requests[request.task][request.id] = request
 
 
-def waiting_requests() -> list[Any]:
-    """Returns the requests that have not been given to the pool."""
-    return [each for requests in list(_requests.values()) for each in list(requests.values()) if _is_waiting(each)]
+def waiting_requests(task_ids: list[str] | None) -> Iterator[Any]:
+    """Yields the requests with these IDs, or with any ID, that have not been given to the pool.
+
+    Each is looked up only when it is needed, so the worker may start tasks or reconnect between two of them.
+    """
+    for task in list(_requests):
+        for task_id in list(_requests[task]) if task_ids is None else task_ids:
+            request = _requests[task].get(task_id)
+            if request is not None and _is_waiting(request):
+                yield request
 
 
 def dropping_stand_ins(task: Any, handle: Callable[..., Any]) -> Callable[..., Any]:

@@ -12,7 +12,7 @@ from celery import signals, states, uuid
 from celery.exceptions import TimeLimitExceeded, WorkerLostError
 
 from lockd_client import Holder, Lock, LockLost, LockTimeout, PermissionDenied, Slots, Unsupported
-from lockd_client.celery import _quorum_queues, _revocations, _waiting
+from lockd_client.celery import _background, _quorum_queues, _revocations, _waiting
 from lockd_client.celery._calls import Args, Call, Kwargs, current_call
 from lockd_client.celery._delivery import MESSAGE_ID, STAND_IN, Delivery, record_name
 from lockd_client.celery._markers import Marker
@@ -62,6 +62,7 @@ class UniqueTask(LockedTask):
         signals.task_failure.connect(_on_failure)
         signals.task_unknown.connect(_on_discarded)
         signals.task_rejected.connect(_on_discarded)
+        signals.worker_shutdown.connect(_background.drain)
         return super().bind(app)
 
     def get_unique_name(self, args: Args, kwargs: Kwargs) -> str:
@@ -275,11 +276,8 @@ class UniqueTask(LockedTask):
         """Also frees the marker of a message that ended before its body, for example in `before_start()`."""
         super()._finish(delivery, state)
         if state != states.RETRY and not (delivery and delivery.is_settled):
-            self._free_marker(self.request)
-
-    def _free_marker(self, request: Any) -> None:
-        marker, _ = self._ticket_of(request)
-        marker.free(str(request.id))
+            marker, _ = self._ticket_of(self.request)
+            marker.free(str(self.request.id))
 
 
 def _is_in_workflow(options: Kwargs) -> bool:
@@ -296,17 +294,19 @@ def _on_received(request: Any, **_: object) -> None:
 def _on_revoked(sender: Any = None, request: Any = None, **_: object) -> None:
     """Frees the marker of a task that was revoked or terminated, or has expired."""
     if isinstance(sender, UniqueTask) and request is not None:
-        sender._free_marker(request)
+        marker, _ticket = sender._ticket_of(request)
+        _background.submit(marker.free, str(request.id))
 
 
 def _on_failure(sender: Any, task_id: str, exception: object, args: Any, kwargs: Any, **_: object) -> None:
     """Frees the marker of a task whose process was killed, and which will not be delivered again."""
     if isinstance(sender, UniqueTask) and isinstance(exception, TimeLimitExceeded | WorkerLostError):
-        sender._marker_for(args, kwargs).free(task_id)
+        _background.submit(sender._marker_for(args, kwargs).free, task_id)
 
 
 def _on_discarded(sender: Any, message: Any, **_: object) -> None:
     """Frees the marker of a message that is invalid, or whose task this worker does not know."""
     headers = message.headers or {}
     if TICKET_NAME in headers:
-        Marker(get_client(sender.app), headers[TICKET_NAME]).free(headers.get("id", ""))
+        marker = Marker(get_client(sender.app), headers[TICKET_NAME])
+        _background.submit(marker.free, headers.get("id", ""))

@@ -7,7 +7,7 @@ from celery.app import trace
 
 from lockd.testing import InProcessLockd
 from lockd_client import LockdClient
-from lockd_client.celery import get_client
+from lockd_client.celery import _background, get_client
 from tests.frameworks.celery_in_process.broker import Broker
 
 
@@ -29,6 +29,7 @@ def other(server: InProcessLockd) -> Iterator[LockdClient]:
 def broker(server: InProcessLockd, other: LockdClient) -> Iterator[Broker]:
     broker = Broker(server.endpoint)
     yield broker
+    _background.drain()
     get_client(broker.app).close()
     broker.connection.release()
     broker.app.close()

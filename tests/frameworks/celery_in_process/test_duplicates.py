@@ -4,6 +4,7 @@ import logging
 import subprocess
 import sys
 import threading
+import uuid
 from datetime import UTC, datetime, timedelta
 from unittest.mock import MagicMock
 
@@ -13,7 +14,7 @@ from celery.exceptions import Ignore, Reject
 from celery.worker.control import Panel
 
 from lockd_client import LockdClient, Unavailable, Unsupported
-from lockd_client.celery import UniqueTask, _revocations
+from lockd_client.celery import UniqueTask, _background, _revocations
 from tests.frameworks.celery_in_process.broker import refuse_records
 from tests.support.eventually import eventually
 
@@ -54,6 +55,7 @@ def test_unique_task_can_be_queued_again_after_its_message_is_revoked_expired_or
         job.backend.mark_as_revoked(first.id)
     elif end != "expired":
         (signals.task_rejected if end == "invalid" else signals.task_unknown).send(sender=broker, message=message)
+    _background.drain()
     assert job.delay().id == job.delay().id != first.id
     assert (broker.deliver_all(), runs) == (["SUCCESS"], [None])
 
@@ -173,12 +175,37 @@ def test_unique_task_that_another_process_revoked_can_be_queued_again(broker, jo
         with monkeypatch.context() as patch:
             patch.setattr(job.backend, "store_result", MagicMock())
             Panel.data["revoke"](MagicMock(app=broker.app), task_id=first.id)
+        _background.drain()
     else:
         broker.app.control.revoke(first.id)
     _revocations._revoked.clear()
     assert job.delay().id != first.id
     broker.deliver(broker.take()[-1])
     assert runs == [None]
+
+
+@pytest.mark.parametrize("by", ["id", "stamp"])
+def test_worker_drops_revoked_requests_in_batches_and_frees_their_markers(broker, job, other, monkeypatch, by):
+    monkeypatch.setattr(_revocations, "BATCH", 2)
+    stamp = uuid.uuid4().hex
+    stamps = {"stamped_headers": ["batch"], "batch": stamp}
+    revoked = [job.apply_async([number], countdown=600, **stamps).id for number in range(3)]
+    job.apply_async(["kept"], countdown=600)
+    consumer, acknowledge, messages = MagicMock(), MagicMock(), broker.take()
+    receive = job.start_strategy(broker.app, consumer)
+    for message in messages:
+        receive(message, None, acknowledge, MagicMock(), [])
+    state = MagicMock(app=broker.app, consumer=consumer)
+    if by == "id":
+        Panel.data["revoke"](state, task_id=revoked)
+    else:
+        Panel.data["revoke_by_stamped_headers"](state, headers={"batch": stamp})
+    assert acknowledge.call_count == 2
+    _, next_batch, arguments = consumer.timer.call_after.call_args.args
+    next_batch(*arguments)
+    _background.drain()
+    assert (acknowledge.call_count, len(list(other.list()))) == (3, 1)
+    broker.deliver(messages[-1])
 
 
 def test_unique_task_with_stamps_is_resent_because_they_may_have_been_revoked(broker, job):
