@@ -14,7 +14,7 @@ from celery.exceptions import Ignore, Reject
 from celery.worker.control import Panel
 
 from lockd_client import LockdClient, Unavailable, Unsupported
-from lockd_client.celery import UniqueTask, _background, _revocations
+from lockd_client.celery import UniqueTask, _background, _revocations, _waiting
 from tests.frameworks.celery_in_process.broker import refuse_records
 from tests.support.eventually import eventually
 
@@ -187,6 +187,7 @@ def test_unique_task_that_another_process_revoked_can_be_queued_again(broker, jo
 @pytest.mark.parametrize("by", ["id", "stamp"])
 def test_worker_drops_revoked_requests_in_batches_and_frees_their_markers(broker, job, other, monkeypatch, by):
     monkeypatch.setattr(_revocations, "BATCH", 2)
+    monkeypatch.setattr(_waiting, "_requests", {})  # Earlier tests have left requests waiting.
     stamp = uuid.uuid4().hex
     stamps = {"stamped_headers": ["batch"], "batch": stamp}
     revoked = [job.apply_async([number], countdown=600, **stamps).id for number in range(3)]
