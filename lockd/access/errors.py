@@ -64,7 +64,7 @@ _QUOTA_WORDS = {
     QuotaResource.HOLDS: ("locks are held", "release some"),
     QuotaResource.WAITERS: ("queue positions are taken", "wait for fewer locks at once"),
     QuotaResource.SESSIONS: ("sessions are open", "close some"),
-    QuotaResource.RUNS: ("run records or periodic jobs are kept", "forget some"),
+    QuotaResource.RUNS: ("run records or scheduled jobs are kept", "forget some"),
 }
 """For each resource of a quota, this has the words that describe its usage and the advice for the caller."""
 

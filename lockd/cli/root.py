@@ -12,6 +12,7 @@ from typing import Any
 import click
 
 import lockd
+from lockd import build_info
 from lockd.cli import exits
 from lockd.cli.completion import shells
 from lockd.cli.groups import LazyCommands, OrderedGroup
@@ -128,8 +129,23 @@ def _handling_interrupts() -> Iterator[None]:
         raise click.Abort from None
 
 
+def _print_version(ctx: click.Context, _option: click.Parameter, is_given: bool) -> None:
+    """Prints the version as the second word, where scripts look for it, and then the commit if that is known."""
+    if is_given and not ctx.resilient_parsing:
+        commit = build_info.commit()
+        click.echo(f"lockd {lockd.__version__}" + (f" (commit {commit})" if commit else ""))
+        ctx.exit()
+
+
 @click.group(cls=Root, commands=LazyCommands(COMMANDS), context_settings={"help_option_names": ["-h", "--help"]})
-@click.version_option(lockd.__version__, prog_name="lockd", message="%(prog)s %(version)s")
+@click.option(
+    "--version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_print_version,
+    help="Show the version and the commit, and exit.",
+)
 def main() -> None:
     """lockd is a distributed lock service. This command runs its nodes and is also its client.
 

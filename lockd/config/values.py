@@ -131,7 +131,7 @@ class Limits:
     memory.
     """
     runs_max: int = 500_000
-    """The limit on run records, and separately on periodic jobs."""
+    """The limit on run records, and separately on scheduled jobs."""
     registered_max: int = 100_000
     """The limit on clients and resources in the registry."""
     connections_max: int = 10_000

@@ -1,4 +1,4 @@
-"""Updates run records and periodic jobs as requests with a key wait, are granted and end.
+"""Updates run records and scheduled jobs as requests with a key wait, are granted and end.
 
 A request that has to wait for a new key *reserves* its record, by storing one without attempts. Limits and quotas
 therefore count the key from its arrival, and a later grant never needs room. A reservation is not shown to callers,
@@ -83,7 +83,7 @@ def begin(state: State, hold: Hold, schedule: Schedule | None, since_ms: int, un
 
 
 def revert(state: State, hold: Hold) -> None:
-    """Restores a run record and its periodic job to what they were before a grant that was never used."""
+    """Restores a run record and its scheduled job to what they were before a grant that was never used."""
     assert hold.undo is not None
     name, key = run_key(hold)
     if hold.undo.job:

@@ -46,11 +46,11 @@ NAMES_PER_PAGE = 5_000
 """One page of a listing scans at most this many lock names, whether or not they match its filters."""
 
 RUNS_PER_ENTRY = 512
-"""One log entry expires at most this many run records and periodic jobs. One ForgetRun examines as many."""
+"""One log entry expires at most this many run records and scheduled jobs. One ForgetRun examines as many."""
 
 DAY_MS = 86_400_000
 JOB_KEEP_MS = 30 * DAY_MS
-"""A periodic job is kept at least this long after its last attempt, so that one that has stopped is still reported.
+"""A scheduled job is kept at least this long after its last attempt, so that one that has stopped is still reported.
 From version 9 on, it is also kept this long after it becomes overdue.
 """
 

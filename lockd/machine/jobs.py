@@ -1,4 +1,4 @@
-"""Keeps each periodic job in step with its run records, and works out when it is due and when it is overdue.
+"""Keeps each scheduled job in step with its run records, and works out when it is due and when it is overdue.
 
 The state machine parses no schedule. A request says how long it is until the next run is due, and that time is kept on
 the cluster clock, so no wall clock decides whether a job is overdue.
@@ -14,7 +14,7 @@ from lockd.machine.versions import SCHEDULES
 
 
 def begin(state: State, run: Run, schedule: Schedule | None, since_ms: int) -> None:
-    """Records a new attempt of a periodic job. `since_ms` is the time at which its request arrived."""
+    """Records a new attempt of a scheduled job. `since_ms` is the time at which its request arrived."""
     before = state.jobs.get(run.name)
     job = before or Job(last=run, since_unix_ms=run.began_unix_ms)
     if state.scalars.version >= SCHEDULES:
@@ -27,7 +27,7 @@ def begin(state: State, run: Run, schedule: Schedule | None, since_ms: int) -> N
 
 
 def succeed(state: State, run: Run) -> None:
-    """Records the success of a periodic job, which from then on is expected to succeed at its next run."""
+    """Records the success of a scheduled job, which from then on is expected to succeed at its next run."""
     job = state.jobs[run.name]
     if state.scalars.version >= SCHEDULES:
         job = replace(job, expected=_expected_after(job, run, state.scalars.clock_ms), is_retrying=False)
@@ -35,7 +35,7 @@ def succeed(state: State, run: Run) -> None:
 
 
 def update(state: State, run: Run) -> None:
-    """Copies a run record into its periodic job, after the attempt has ended or has been taken over."""
+    """Copies a run record into its scheduled job, after the attempt has ended or has been taken over."""
     _store(state, state.jobs[run.name], run)
 
 

@@ -78,7 +78,7 @@ def check_replacement(txn: Transaction, request: Request, old: Hold, wants: tupl
 
 
 def check_run(txn: Transaction, command: Acquire) -> Outcome | None:
-    """Returns OverQuota if a request has a new key, and a quota has no room for its record or its periodic job.
+    """Returns OverQuota if a request has a new key, and a quota has no room for its record or its scheduled job.
 
     Jobs outlive their records, so the same limit applies to them separately. Only its own records count against a job
     that exists, so that other keys cannot stop it.

@@ -1,4 +1,4 @@
-"""Lists and forgets run records and periodic jobs. attempts.py and jobs.py create and update them."""
+"""Lists and forgets run records and scheduled jobs. attempts.py and jobs.py create and update them."""
 
 from collections.abc import Iterator
 from itertools import islice, takewhile

@@ -33,7 +33,7 @@ STEPS = 7
 """From this version on, waiters wait at gates (gates.py), and all work on queues is limited for each log entry."""
 
 RUNS = 8
-"""From this version on, a request can carry a key, and the state has run records and periodic jobs (attempts.py)."""
+"""From this version on, a request can carry a key, and the state has run records and scheduled jobs (attempts.py)."""
 
 STOPS = 9
 """From this version on, a holder can be told to stop before its lock is taken away (stopping.py)."""

@@ -1,4 +1,4 @@
-"""Collects the gauges of run records and periodic jobs from the replicated state, without scanning the records."""
+"""Collects the gauges of run records and scheduled jobs from the replicated state, without scanning the records."""
 
 from collections.abc import Callable, Iterator
 from heapq import merge
@@ -10,7 +10,7 @@ from lockd.machine.jobs import overdue_ms
 from lockd.machine.state import State
 
 JOBS_MAX = 200
-"""This many periodic jobs get series of their own: those that became overdue first, or will do so next. So do as many
+"""This many scheduled jobs get series of their own: those that became overdue first, or will do so next. So do as many
 of those that have failed.
 """
 
@@ -22,19 +22,19 @@ def totals(state: State, runs_max: int) -> Iterator[Gauge]:
     failed = sum(map(len, index.failed.chunks))
     yield Gauge("lockd_run_records", "Run records in the cluster.", len(state.runs))
     yield Gauge("lockd_run_records_max", "Number of run records at which new keys are refused.", runs_max)
-    yield Gauge("lockd_run_records_size_bytes", "Estimated memory of run records and periodic jobs.", state.run_bytes)
-    yield Gauge("lockd_periodic_jobs", "Periodic jobs in the cluster.", len(state.jobs))
-    yield Gauge("lockd_periodic_jobs_overdue", "Periodic jobs that are overdue.", overdue)
-    yield Gauge("lockd_periodic_jobs_failed", "Periodic jobs whose last finished attempt failed.", failed)
+    yield Gauge("lockd_run_records_size_bytes", "Estimated memory of run records and scheduled jobs.", state.run_bytes)
+    yield Gauge("lockd_periodic_jobs", "Scheduled jobs in the cluster.", len(state.jobs))
+    yield Gauge("lockd_periodic_jobs_overdue", "Scheduled jobs that are overdue.", overdue)
+    yield Gauge("lockd_periodic_jobs_failed", "Scheduled jobs whose last finished attempt failed.", failed)
 
 
 def jobs(state: State, can_see: Callable[[str], bool]) -> Iterator[Gauge]:
-    """Yields the gauges of the periodic jobs that the caller may see."""
-    overdue = _job_gauge("overdue_seconds", "How long a periodic job has been overdue, or 0.")
-    failed = _job_gauge("failed", "1 if the last finished attempt of a periodic job failed, and otherwise 0.")
-    due = _job_gauge("next_due_timestamp_seconds", "When the next run of a periodic job is due, in Unix time.")
+    """Yields the gauges of the scheduled jobs that the caller may see."""
+    overdue = _job_gauge("overdue_seconds", "How long a scheduled job has been overdue, or 0.")
+    failed = _job_gauge("failed", "1 if the last finished attempt of a scheduled job failed, and otherwise 0.")
+    due = _job_gauge("next_due_timestamp_seconds", "When the next run of a scheduled job is due, in Unix time.")
     success = _job_gauge(
-        "last_success_timestamp_seconds", "When a periodic job last succeeded, in Unix time, or 0 if it never has."
+        "last_success_timestamp_seconds", "When a scheduled job last succeeded, in Unix time, or 0 if it never has."
     )
     by_overdue = (name for _, name in merge(state.job_index.by_overdue, _untimed(state)))
     names = {name for each in (by_overdue, state.job_index.failed) for name in islice(filter(can_see, each), JOBS_MAX)}

@@ -27,7 +27,7 @@ class Recorder(Protocol):
         """Reports that the records from take() are on disk."""
 
     def step(self, now: float, peers: set[int]) -> Coroutine[None, None, None] | None:
-        """Does the periodic work, and returns a background job if one is due. The job may fetch from `peers`."""
+        """Does the scheduled work, and returns a background job if one is due. The job may fetch from `peers`."""
 
     def serve(self, sha256: bytes, offset: int) -> AsyncIterator[bytes] | None:
         """Returns the chunks that a peer's recorder has asked for, or None if the request is for a snapshot."""

@@ -22,7 +22,7 @@ commands join the batch.
 class Ticker:
     """Decides when the replica runs its next iteration, and whether that is a quick or a full one.
 
-    A quick iteration only moves commands and entries along. A full one also does the periodic work. With full
+    A quick iteration only moves commands and entries along. A full one also does the scheduled work. With full
     iterations only, three nodes used 12 to 19 % more CPU per lock for a single caller, and 5 % more for 64 tasks
     (`python -m bench.beside --checkout DIR --tasks 1`, 2 cores).
     """

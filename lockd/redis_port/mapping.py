@@ -18,7 +18,7 @@ TEXT, BINARY = "redis", "redis-base64"
 DRIFT_PERCENT, DRIFT_MAX_MS = 101, 250
 """A lease is this percentage of the TTL, because the leader's clock may run faster than the client's.
 
-The addition is capped, because a periodic job often takes its lock for one second less than its interval.
+The addition is capped, because a scheduled job often takes its lock for one second less than its interval.
 """
 
 _DATABASE_PREFIX = re.compile(r"redis-db[1-9][0-9]*/")

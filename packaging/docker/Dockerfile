@@ -2,6 +2,8 @@
 FROM python:3.12-slim-bookworm AS build
 WORKDIR /source
 COPY . .
+# For `lockd --version` to name the commit, add:  --build-arg LOCKD_COMMIT=$(git rev-parse HEAD)
+ARG LOCKD_COMMIT
 RUN python -m venv /opt/lockd \
     && /opt/lockd/bin/pip install --no-cache-dir --require-hashes --requirement requirements/build.txt \
     && /opt/lockd/bin/pip install --no-cache-dir --require-hashes --no-build-isolation --requirement requirements/run.txt \

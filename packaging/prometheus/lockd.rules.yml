@@ -216,7 +216,7 @@ groups:
         expr: min by (job, name) (lockd_periodic_job_failed unless on (job, instance) lockd_ready == 0) > 0
         labels: {severity: ticket}
         annotations:
-          summary: "The last attempt of the periodic job {{ $labels.name }} failed"
+          summary: "The last attempt of the scheduled job {{ $labels.name }} failed"
           runbook: docs/alerts.md#lockdperiodicjobfailed
           description: >-
             Its command failed, or its holder died or lost the lock. Use lockd runs list NAME to see where and when.
@@ -228,7 +228,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "The periodic job {{ $labels.name }} has been overdue for {{ $value | humanizeDuration }}"
+          summary: "The scheduled job {{ $labels.name }} has been overdue for {{ $value | humanizeDuration }}"
           runbook: docs/alerts.md#lockdperiodicjoboverdue
           description: >-
             The job fails, hangs or is no longer started. Use lockd explain NAME to see its holder and its last
@@ -244,7 +244,7 @@ groups:
           summary: "{{ $labels.job }} has used {{ $value | humanizePercentage }} of its room for run records"
           runbook: docs/alerts.md#lockdrunrecordsnearlyfull
           description: >-
-            At 100%, work with a new key is refused, except for periodic jobs that have run before. Use lockd runs list
+            At 100%, work with a new key is refused, except for scheduled jobs that have run before. Use lockd runs list
             to see whose records these are, and lockd runs forget --prefix to remove them. Keep them for a shorter time,
             set a quota, or raise limits.runs_max and limits.state_bytes_max in cluster.yml.
 

@@ -680,6 +680,8 @@ class Status:
         max_machine_version: The version at which this node holds the cluster, so that an upgrade can be rolled back.
             It is 0 unless it is below `machine_version`.
         has_next_peer_secret: Whether the node accepts a second peer secret, because one is being replaced.
+        commit: The commit from which the node was built, followed by `-dirty` if the sources had other changes. It
+            is empty if the node does not know.
     """
 
     node_id: int
@@ -724,6 +726,7 @@ class Status:
     recently_refused: Mapping[str, int] = field(default_factory=dict, hash=False)
     max_machine_version: int = 0
     has_next_peer_secret: bool = False
+    commit: str = ""
 
 
 class Role(StrEnum):

@@ -126,7 +126,7 @@ def test_non_utf8_argument_exits_65(node: FakeNode, arguments: tuple[str, ...]) 
 
 
 def test_version_is_printed_and_help_lists_the_exit_codes() -> None:
-    assert run(None, "--version").output == f"lockd {lockd.__version__}\n"
+    assert run(None, "--version").output.split()[:2] == ["lockd", lockd.__version__]
     assert run(None, "--help").exit_code == 0
     text = run(None, "--help").output
     for code, meaning in exits.MEANINGS.items():

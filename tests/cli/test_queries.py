@@ -6,6 +6,10 @@ import grpc
 import pytest
 
 import lockd_client
+from lockd.cli.commands import status as status_module
+from lockd.cli.output import terminal
+from lockd.diagnosis.health import StatusResult
+from lockd_client._rpc.translate import status_of
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 from tests.cli.command import NOWHERE, Process, run
 from tests.client.fake_node import Fail, FakeNode
@@ -240,12 +244,26 @@ def test_status_shows_a_row_for_each_node(node: FakeNode) -> None:
         options = [part for each in (node.endpoint, second.endpoint, NOWHERE) for part in ("--endpoint", each)]
         result = run(None, "status", *options)
     rows = [line.split() for line in result.stdout.splitlines()]
-    assert " ".join(rows[0]) == "NODE ADDRESS ROLE LEADER TERM APPLIED CLOCK LOCKS WAITERS SESSIONS LINK"
+    assert " ".join(rows[0]) == "NODE ADDRESS ROLE LEADER TERM APPLIED CLOCK LOCKS WAITERS SESSIONS LINK VERSION"
+    assert [rows[1].pop(), rows[2].pop()] == ["0.1.0", "0.1.0"]
     assert rows[1] == ["1", node.endpoint, "leader", "1", "3", "17", "16m40s", "0", "0", "0", "down", "to", "3"]
     assert rows[2] == ["2", second.endpoint, "follower", "1", "3", "17", "16m40s", "0", "0", "0", "-"]
     assert rows[3][:4] == ["?", NOWHERE, "no", "answer"]
     assert NOWHERE in result.stderr
     assert result.exit_code == 0
+
+
+@pytest.mark.parametrize(("other", "is_shown"), [("f99b3903", False), ("0123abcd-dirty", True), ("", True)])
+def test_status_keeps_the_builds_on_a_narrow_terminal_only_if_they_differ(monkeypatch, other, is_shown) -> None:
+    def answer(id: int, commit: str) -> StatusResult:
+        message = lockd_pb2.StatusResponse(node_id=id, leader_id=1, role="follower", version="1.2.3", commit=commit)
+        return StatusResult(f"db{id}:2080", status_of(message))
+
+    monkeypatch.setattr(status_module, "query_nodes", lambda *_: (answer(1, "f99b3903"), answer(2, other)))
+    assert run(None, "status").stdout.splitlines()[1].split()[-2:] == ["1.2.3", "f99b3903"]
+    assert [each["commit"] for each in json.loads(run(None, "status", "-o", "json").stdout)] == ["f99b3903", other]
+    monkeypatch.setattr(terminal, "width", lambda: 80)
+    assert ("1.2.3    f99b3903" in run(None, "status").stdout) == is_shown
 
 
 def test_status_json_has_each_nodes_status_or_error(node: FakeNode) -> None:

@@ -340,6 +340,7 @@ def note_heartbeat(**_):
     record("heartbeats", time.monotonic())
 
 app.conf.worker_enable_remote_control = True
+app.conf.worker_prefetch_multiplier = 0  # Otherwise the worker takes only a few delayed tasks a second.
 """
 
 REMINDER_SENDER = """

@@ -1,4 +1,4 @@
-"""Tests run records and periodic jobs over HTTP and in the metrics."""
+"""Tests run records and scheduled jobs over HTTP and in the metrics."""
 
 from unittest.mock import patch
 

@@ -1,4 +1,4 @@
-"""Adds run records and periodic jobs to the naive model of the state machine."""
+"""Adds run records and scheduled jobs to the naive model of the state machine."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Tests when periodic jobs are due, overdue and failed, which grants are attempts, and who gets room for a record."""
+"""Tests when scheduled jobs are due, overdue and failed, which grants are attempts, and who gets room for a record."""
 
 from typing import Any
 from unittest.mock import patch

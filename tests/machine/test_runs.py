@@ -1,4 +1,4 @@
-"""Tests run records and periodic jobs in the state machine."""
+"""Tests run records and scheduled jobs in the state machine."""
 
 from typing import Any
 from unittest.mock import patch

@@ -142,9 +142,10 @@ def test_docker_context_has_the_sources_of_the_wheel_and_no_secrets() -> None:
     included = {pattern[1:] for pattern in patterns if pattern.startswith("!")}
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     sources = project["tool"]["hatch"]["build"]["targets"]["wheel"]["only-include"]
+    hook = project["tool"]["hatch"]["build"]["hooks"]["custom"]["path"]
     described = ["pyproject.toml", project["project"]["readme"], *project["project"]["license-files"]]
     assert patterns[0] == "*"
-    assert included == {*sources, *described, "requirements", "packaging/docker/ready"}
+    assert included == {*sources, *described, hook, "requirements", "packaging/docker/ready"}
 
 
 @pytest.mark.external

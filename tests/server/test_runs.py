@@ -1,4 +1,4 @@
-"""Tests run records and periodic jobs over gRPC."""
+"""Tests run records and scheduled jobs over gRPC."""
 
 import asyncio
 import time

@@ -13,6 +13,8 @@ from typing import Any
 
 import pytest
 
+from lockd import build_info
+
 EXTERNAL_FIXTURES = {
     "chromium",
     "code_of",
@@ -44,6 +46,10 @@ def uses_external_fixture(item: pytest.Item) -> bool:
 def is_quick(item: pytest.Item) -> bool:
     """Returns whether `make test` runs this test. The Makefile has the same condition."""
     return not any(marker.name in ("external", "slow") for marker in item.iter_markers())
+
+
+def pytest_sessionstart() -> None:
+    build_info.commit()  # It asks git once, and does without it. Otherwise the first test with a node would be blamed.
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects

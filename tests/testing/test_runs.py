@@ -1,4 +1,4 @@
-"""Tests that run records and periodic jobs follow the clock of the in-process node."""
+"""Tests that run records and scheduled jobs follow the clock of the in-process node."""
 
 import grpc
 

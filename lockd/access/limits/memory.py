@@ -69,7 +69,7 @@ class MemoryLimit:
         raise Refused(Reason.LIMIT_REACHED, message, limit=LIMIT)
 
     def check_new_run(self, state: State, share: float) -> None:
-        """Raises Refused if run records and periodic jobs have used up this share of their part of the limit."""
+        """Raises Refused if run records and scheduled jobs have used up this share of their part of the limit."""
         if self._bytes_max and state.run_bytes >= share * RUNS_FRACTION * self._bytes_max:
             raise runs_full(
                 f"run records use {state.run_bytes // _MIB} MiB; the limit is {share * RUNS_FRACTION:.0%} of {LIMIT}"

@@ -27,7 +27,7 @@ CONNECTIONS_MIN = 1000
 """Counters of anonymous connections are first swept at this number, and then at twice the number that survived."""
 
 ESTABLISHED_JOBS_SHARE = 1.5
-"""Periodic jobs that exist may take the memory of run records up to this multiple of what other keys can fill."""
+"""Scheduled jobs that exist may take the memory of run records up to this multiple of what other keys can fill."""
 
 BRIEF_RUNS_SHARE = 0.9
 """Run records that are kept for less than a day, and have no period, are refused once this share of the room is used.
@@ -142,7 +142,7 @@ class CallerLimits:
             check_limit("tokens_max", len(state.credentials), limits.tokens_max)
 
     def _check_run(self, command: c.Acquire, once: c.Once) -> None:
-        """Raises Refused if the key is new, and there is no room for its run record or its periodic job.
+        """Raises Refused if the key is new, and there is no room for its run record or its scheduled job.
 
         Only its own records count against a job that exists, so that other keys cannot stop it.
         """
@@ -157,10 +157,10 @@ class CallerLimits:
         if len(state.runs) >= limit:
             raise runs_full(f"{len(state.runs)} of {limit} run records are kept")
         if command.is_periodic and len(state.jobs) >= limit:
-            raise runs_full(f"{len(state.jobs)} of {limit} periodic jobs are kept")
+            raise runs_full(f"{len(state.jobs)} of {limit} scheduled jobs are kept")
         share = 1.0 if command.is_periodic or once.keep_ms >= DAY_MS else BRIEF_RUNS_SHARE
         if len(state.runs) >= share * limit:
-            reserved = "the rest is reserved for periodic jobs and for records that are kept for a day or more"
+            reserved = "the rest is reserved for scheduled jobs and for records that are kept for a day or more"
             raise runs_full(f"{len(state.runs)} of {limit} run records are kept, and {reserved}")
         self._memory.check_new_run(state, share)
 

@@ -1,4 +1,4 @@
-"""Implements `lockd runs`, which lists and forgets run records and periodic jobs."""
+"""Implements `lockd runs`, which lists and forgets run records and scheduled jobs."""
 
 import time
 from dataclasses import asdict
@@ -70,7 +70,7 @@ def list_command(prefix: str, limit: int | None, output: str, as_data: bool, clu
         note_wildcard(prefix, "runs list")
 
 
-@runs_command.command("jobs", short_help="List periodic jobs with their state and next run.")
+@runs_command.command("jobs", short_help="List scheduled jobs with their state and next run.")
 @click.argument("prefix", default="", type=TEXT, shell_complete=candidates.run_names)
 @_output_options
 @cluster_options
@@ -94,14 +94,14 @@ def jobs_command(prefix: str, output: str, as_data: bool, cluster: Cluster, time
             spare=("BY", "ATTEMPTS"),
         )
     else:
-        print_stderr("there are no matching periodic jobs" if prefix else "there are no periodic jobs")
+        print_stderr("there are no matching scheduled jobs" if prefix else "there are no scheduled jobs")
         note_wildcard(prefix, "runs jobs")
 
 
 @runs_command.command("forget", short_help="Forget a run, so that its work can run again.")
 @click.argument("name", type=NAME, required=False, shell_complete=candidates.run_names)
 @click.argument("run_key", metavar="[KEY]", type=TEXT, required=False, shell_complete=candidates.run_keys)
-@click.option("--job", is_flag=True, help="Instead, stop reporting a periodic job that you have retired as overdue.")
+@click.option("--job", is_flag=True, help="Instead, stop reporting a scheduled job that you have retired as overdue.")
 @click.option(
     "--prefix",
     type=TEXT,
@@ -148,7 +148,7 @@ def forget_command(
     if is_forgotten:
         return
     if run_key is None:
-        exits.fail(f"{escaped(name)} is not a periodic job; {see('runs jobs')}", exits.ANSWER_IS_NO)
+        exits.fail(f"{escaped(name)} is not a scheduled job; {see('runs jobs')}", exits.ANSWER_IS_NO)
     exits.fail(f"{escaped(name)} has no record with the key {escaped(run_key)}; {see('runs list')}", exits.ANSWER_IS_NO)
 
 

@@ -40,7 +40,8 @@ if TYPE_CHECKING:
     from lockd_client import Status
 
 _FLEXIBLE = ("ADDRESS",)
-_SPARE = ("CLUSTER", "CLOCK", "SESSIONS", "LEADER", "APPLIED", "TERM")  # dropped first on a narrow terminal
+_BUILD = ("COMMIT", "VERSION")
+_SPARE = ("CLUSTER", *_BUILD, "CLOCK", "SESSIONS", "LEADER", "APPLIED", "TERM")  # dropped first on a narrow terminal
 _HEADINGS = (
     "NODE",
     "ADDRESS",
@@ -54,6 +55,8 @@ _HEADINGS = (
     "SESSIONS",
     "LINK",
     "CLUSTER",
+    "VERSION",
+    "COMMIT",
 )
 WAIT_S, WAIT_PAUSE_S = 60.0, 0.2
 _DEFAULT = ("127.0.0.1:2080",)  # These are the endpoints of a client that has no configuration.
@@ -75,7 +78,8 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
 
     The command queries the nodes given by --endpoint, --cluster or LOCKD_ENDPOINTS. By default, it queries
     127.0.0.1:2080 and that node's peers. LINK shows whether a node can reach its peers, and CLUSTER is its cluster ID.
-    Problems that the nodes have noticed, such as a node from another cluster, are printed on stderr.
+    VERSION and COMMIT name the build that it runs. Problems that the nodes have noticed, such as a node from another
+    cluster, are printed on stderr.
 
     The exit code is 69 if no node knows a leader. That is the case without a quorum (more than half of the voters),
     when no lock can be granted or released.
@@ -105,7 +109,7 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
     if output == "json":
         click.echo(as_json([_json(answer) for answer in answers]))
     else:
-        terminal.print_table(_HEADINGS, map(_row, answers), flexible=_FLEXIBLE, spare=_SPARE)
+        terminal.print_table(_HEADINGS, map(_row, answers), flexible=_FLEXIBLE, spare=_spare_columns(answers))
     statuses = [answer.status for answer in answers if answer.status is not None]
     messages = dict.fromkeys(escaped(each.message) for each in reported_problems(statuses))
     for line in filter(None, [several_clusters(answers), *messages]):
@@ -129,10 +133,16 @@ def _peers(answers: tuple[StatusResult, ...]) -> tuple[str, ...]:
     return tuple(peer.address for answer in answers if answer.status for peer in answer.status.peers)
 
 
+def _spare_columns(answers: tuple[StatusResult, ...]) -> tuple[str, ...]:
+    """Returns the columns that a narrow terminal may leave out. It always shows that nodes run different builds."""
+    builds = {(answer.status.version, answer.status.commit) for answer in answers if answer.status}
+    return _SPARE if len(builds) < 2 else tuple(column for column in _SPARE if column not in _BUILD)
+
+
 def _row(answer: StatusResult) -> tuple[str, ...]:
     status = answer.status
     if status is None:
-        return ("?", answer.endpoint, "no answer", *["-"] * (len(_HEADINGS) - 4), "")
+        return ("?", answer.endpoint, "no answer", *["-"] * (_HEADINGS.index("CLUSTER") - 3), "", "", "")
     down = ",".join(str(peer.node_id) for peer in status.peers if not peer.connected)
     is_learner = any(member.node_id == status.node_id and member.part == "learns" for member in status.members)
     link = "ok" if status.peers else "-"
@@ -147,6 +157,8 @@ def _row(answer: StatusResult) -> tuple[str, ...]:
         *_totals(status),
         f"down to {down}" if down else link,
         escaped(status.cluster_id),
+        escaped(status.version),
+        escaped(status.commit),
     )
 
 

@@ -65,7 +65,7 @@ def semaphores(ctx: click.Context, _param: click.Parameter, incomplete: str) -> 
 
 
 def run_names(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
-    """Completes the names that have run records or are periodic jobs."""
+    """Completes the names that have run records or are scheduled jobs."""
 
     def query(client: "LockdClient") -> list[str]:
         found = set[str]()

@@ -1,4 +1,4 @@
-"""Asks the cluster for its periodic jobs, through a `lockd runs jobs` process."""
+"""Asks the cluster for its scheduled jobs, through a `lockd runs jobs` process."""
 
 import json
 import os

@@ -131,7 +131,7 @@ def _check_combination(names: tuple[str, ...], given: list[str]) -> None:
     if first not in _KINDS:
         raise click.UsageError(f"{first} requires --once, --every or --cron")
     if len(given) > 1 and given[1] in _KINDS:
-        advice = ": put the key into the name of a periodic job" if first == "--once" else ""
+        advice = ": put the key into the name of a scheduled job" if first == "--once" else ""
         raise click.UsageError(f"{first} and {given[1]} cannot be combined{advice}")
     for parameter, (option, reason) in _CONFLICTS.items():
         if is_given(parameter):

@@ -1,4 +1,4 @@
-"""Counts the holds, waiters, run records and periodic jobs that use each quota.
+"""Counts the holds, waiters, run records and scheduled jobs that use each quota.
 
 A lock counts once for each request that holds it or waits for it. So a request for three locks counts three times, a
 lock with two shared holders counts twice, and a re-entered lock still counts once.
@@ -13,7 +13,7 @@ from lockd.machine.tables import Hold, Job, QuotaKey, Run, Waiter
 
 @dataclass(slots=True)
 class QuotaCounter:
-    """Counts the locks that are held and waited for under one quota, and its run records and periodic jobs."""
+    """Counts the locks that are held and waited for under one quota, and its run records and scheduled jobs."""
 
     holds: int = 0
     waiters: int = 0

@@ -1,4 +1,4 @@
-"""Indexes the run records and periodic jobs by name and by expiry, and the waiters by the run that they ask for."""
+"""Indexes the run records and scheduled jobs by name and by expiry, and the waiters by the run that they ask for."""
 
 from bisect import bisect_left, insort
 from collections import Counter
@@ -97,7 +97,7 @@ def _rank(waiter: Waiter) -> tuple[RunKey, tuple[int, int]]:
 
 
 class JobIndex:
-    """Indexes the periodic jobs."""
+    """Indexes the scheduled jobs."""
 
     def __init__(self) -> None:
         self.names = SortedNames()

@@ -24,7 +24,7 @@ _CURSOR = re.compile(r"([0-9]{1,16}):(.+)")
 
 
 async def serve_list_jobs(admission: Admission, method: Method, message: Any, caller: Caller) -> Any:
-    """Lists periodic jobs, with their times corrected by this node's wall clock."""
+    """Lists scheduled jobs, with their times corrected by this node's wall clock."""
     method = replace(method, encode=partial(list_jobs_response, wall=admission.replica.wall))
     return await answer_if_in_force(admission, method, message, caller)
 

@@ -5,6 +5,7 @@ from datetime import datetime
 from time import time
 from typing import Any, Final
 
+from lockd import build_info
 from lockd.access.audit import Refusals
 from lockd.access.authorization import AccessPolicy
 from lockd.access.caller import Caller
@@ -46,6 +47,7 @@ class ClusterService:
         self._web, self._writes, self._disk = web, writes, disk
         self._state_bytes_max, self._expires = state_bytes_max, expires
         self._replica, self.addresses, self._version = replica, addresses, version
+        self._commit = build_info.commit()  # Ask now, because a checkout can change while its node runs.
         self._policy, self._refusals = policy, refusals
         self.has_next_peer_secret = False
 
@@ -90,6 +92,7 @@ class ClusterService:
         return pb.StatusResponse(
             node_id=replica.me,
             version=self._version,
+            commit=self._commit,
             role=replica.role,
             leader_id=replica.leader or 0,
             leader_address=self.leader_address,

@@ -212,6 +212,7 @@ def status_of(message: lockd_pb2.StatusResponse) -> Status:
     return Status(
         node_id=message.node_id,
         version=message.version,
+        commit=message.commit,
         role=message.role,
         leader_id=message.leader_id,
         leader_address=message.leader_address,

@@ -220,7 +220,8 @@ class LockServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CheckToken(self, request, context):
-        """Returns whether a fencing token belongs to a current holder of a lock.
+        """Returns whether a fencing token belongs to a hold that has not ended. That includes a hold whose holder has been
+        told to stop, because it blocks others until the break completes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -287,14 +288,14 @@ class LockServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListPeriodicJobs(self, request, context):
-        """Lists periodic jobs by lock name, each with its last attempt and its last success.
+        """Lists scheduled jobs by lock name, each with its last attempt and its last success.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ForgetRun(self, request, context):
-        """Removes a run record, so that its work can run again, or a periodic job, so that it is not reported as overdue.
+        """Removes a run record, so that its work can run again, or a scheduled job, so that it is not reported as overdue.
         Requires the identity that made the last attempt, or the admin role for the name.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

@@ -1,4 +1,4 @@
-"""Tests the page of periodic jobs, and the run records on a lock's page."""
+"""Tests the page of scheduled jobs, and the run records on a lock's page."""
 
 from playwright.sync_api import expect
 

@@ -1,4 +1,4 @@
-// The Jobs page, which shows when each periodic job last succeeded and is next due, and whether it is in trouble.
+// The Jobs page, which shows when each scheduled job last succeeded and is next due, and whether it is in trouble.
 
 import { ask } from "./api.js";
 import { badge, tally } from "./badges.js";
