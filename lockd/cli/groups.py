@@ -1,6 +1,7 @@
-"""Provides the click group that `lockd` and its groups of subcommands use."""
+"""Provides the click classes that arrange the commands and options of `lockd` in its help."""
 
-from collections.abc import Iterator, Mapping, MutableMapping
+from collections.abc import Iterator, Mapping, MutableMapping, Sequence
+from typing import Any
 
 import click
 
@@ -29,6 +30,25 @@ class OrderedGroup(click.Group):
         if not ctx.resilient_parsing and not args[0].startswith("-") and self.get_command(ctx, args[0]) is None:
             raise UnknownCommand(args[0], ctx)
         return super().resolve_command(ctx, args)
+
+
+class SectionedCommand(click.Command):
+    """A command whose help lists its options under several headings.
+
+    `sections` maps each heading to the long names of its options. Any other options come last.
+    """
+
+    def __init__(self, *args: Any, sections: Mapping[str, Sequence[str]], **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._sections = sections
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        rows = {each.opts[-1]: row for each in self.get_params(ctx) if (row := each.get_help_record(ctx))}
+        for heading, names in self._sections.items():
+            with formatter.section(heading):
+                formatter.write_dl([rows.pop(name) for name in names])
+        with formatter.section("Other options"):
+            formatter.write_dl(list(rows.values()))
 
 
 class LazyCommands(MutableMapping[str, click.Command]):

@@ -11,7 +11,6 @@ import click
 from lockd.cli.completion import candidates
 from lockd.cli.connect import TIMEOUT_S, Cluster
 from lockd.cli.params import DURATION, DurationRange
-from lockd.cli.workflows.services import EVENT, HANDOVER, Access, Service
 
 Command = Callable[..., Any]
 Decorator = Callable[[Command], Command]
@@ -31,7 +30,7 @@ def combined(*options: Decorator) -> Decorator:
     return decorate
 
 
-def _grouped(argument: str, kind: type[Any], options: Sequence[Decorator], **fixed: object) -> Decorator:
+def grouped(argument: str, kind: type[Any], options: Sequence[Decorator], **fixed: object) -> Decorator:
     """Returns a decorator that adds options, and passes their values to the command as one dataclass of type `kind`."""
 
     def decorate(command: Command) -> Command:
@@ -142,7 +141,7 @@ _CERTIFICATE_OPTIONS = (
     _file_option("--key", "Private key of the client certificate (PEM). [env: LOCKD_KEY]"),
 )
 
-_SECURITY_OPTIONS = (
+SECURITY_OPTIONS = (
     _file_option("--cacert", "CA certificate file (PEM). Enables TLS. [env: LOCKD_CACERT]"),
     _file_option("--token-file", "File that contains your access token. [env: LOCKD_TOKEN_FILE, or LOCKD_TOKEN]"),
     _option(
@@ -152,16 +151,8 @@ _SECURITY_OPTIONS = (
     ),
 )
 
-_SERVICE_OPTION = _option(
-    "--service",
-    "address",
-    metavar="HOST:PORT",
-    help=f"For handover and event: address of the service, instead of --endpoint. Default: {HANDOVER.default} or "
-    f"{EVENT.default}. [env: {HANDOVER.variable}, {EVENT.variable}]",
-)
-
-cluster_options_without_timeout = _grouped(
-    "cluster", Cluster, (*_ADDRESS_OPTIONS, *_SECURITY_OPTIONS, *_CERTIFICATE_OPTIONS)
+cluster_options_without_timeout = grouped(
+    "cluster", Cluster, (*_ADDRESS_OPTIONS, *SECURITY_OPTIONS, *_CERTIFICATE_OPTIONS)
 )
 """Adds the options for connecting to a cluster. The command receives them as its argument `cluster`."""
 
@@ -169,13 +160,12 @@ cluster_options = combined(timeout_option(), cluster_options_without_timeout)
 """Adds the options for connecting to a cluster. The command receives them as its arguments `cluster` and `timeout`."""
 
 
-def service_options(service: Service, timeout: float = TIMEOUT_S) -> Decorator:
-    """Adds the options for connecting to a workflow service. The command receives them as its argument `access`."""
-    return _grouped("access", Access, (timeout_option(timeout), _SERVICE_OPTION, *_SECURITY_OPTIONS), service=service)
-
-
 def connection_help(root: click.Context) -> list[tuple[str, str]]:
     """Returns the rows that describe the connection options in `lockd help`."""
-    options = combined(*_ADDRESS_OPTIONS, *_SECURITY_OPTIONS, *_CERTIFICATE_OPTIONS, timeout_option(), _SERVICE_OPTION)
-    command = click.command()(options(lambda: None))
+    return help_rows(root, *_ADDRESS_OPTIONS, *SECURITY_OPTIONS, *_CERTIFICATE_OPTIONS, timeout_option())
+
+
+def help_rows(root: click.Context, *options: Decorator) -> list[tuple[str, str]]:
+    """Returns the rows that describe options which the top-level command itself does not take."""
+    command = click.command()(combined(*options)(lambda: None))
     return [record for option in command.params if (record := option.get_help_record(root))]

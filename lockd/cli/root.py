@@ -5,7 +5,7 @@ import io
 import os
 import signal
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -16,10 +16,11 @@ from lockd import build_info
 from lockd.cli import exits
 from lockd.cli.completion import shells
 from lockd.cli.groups import LazyCommands, OrderedGroup
-from lockd.cli.options import connection_help
+from lockd.cli.options import connection_help, help_rows
 from lockd.cli.output.hints import ARGUMENTS
 from lockd.cli.output.terminal import discard_output, print_stderr, write_stderr
 from lockd.cli.usage_errors import explain_usage_error
+from lockd.cli.workflows.services import address_option
 from lockd.escape import escaped
 
 COMMANDS = {
@@ -53,12 +54,15 @@ COMMANDS = {
     "member": "commands.member",
     "token": "commands.token",
     "quota": "commands.quota",
-    "handover": "workflows.handover",
-    "event": "workflows.event",
     "completion": "commands.completion",
     "help": "commands.help",
+    "handover": "workflows.handover",
+    "event": "workflows.event",
 }
 """Maps each command, in the order of the help, to the module in `lockd.cli` that defines `NAME_command`."""
+
+ENSEMBL_COMMANDS = ("handover", "event")
+"""The help lists these commands in a part of their own, at its end."""
 
 
 class Root(OrderedGroup):
@@ -98,6 +102,10 @@ class Root(OrderedGroup):
         context.meta[ARGUMENTS] = typed
         return context
 
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        with formatter.section("Commands"):
+            formatter.write_dl(self._summaries(name for name in self.commands if name not in ENSEMBL_COMMANDS))
+
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         with formatter.section("Connection options (after the command)"):
             formatter.write_dl(connection_help(ctx))
@@ -105,6 +113,18 @@ class Root(OrderedGroup):
             formatter.write_text("A DURATION is a number of seconds, or has units: 90, 500ms, 5m, 1h30m, 2d.")
         with formatter.section("Exit codes"):
             formatter.write_dl([(f"{code:>3}", meaning) for code, meaning in exits.MEANINGS.items()])
+        with formatter.section("Compatibility with other systems"):
+            formatter.write_text(
+                "Programs written for the Go lockd, Ensembl's lock service, distributed_lock or tooz can use lockd. "
+                "They need no command here: see the last part of the manual."
+            )
+        with formatter.section("Ensembl commands"):
+            formatter.write_dl(self._summaries(ENSEMBL_COMMANDS))
+        with formatter.section("Connection option of the Ensembl commands"):
+            formatter.write_dl(help_rows(ctx, address_option))
+
+    def _summaries(self, names: Iterable[str]) -> list[tuple[str, str]]:
+        return [(name, self.commands[name].get_short_help_str()) for name in names]
 
     def invoke(self, ctx: click.Context) -> Any:
         with _handling_interrupts():

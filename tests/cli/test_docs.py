@@ -9,6 +9,7 @@ import pytest
 
 import lockd_client
 from lockd.cli import exits, main
+from lockd.cli.commands.run import HELP_SECTIONS
 from lockd.cli.output.locks import info_json
 from lockd_client.proto import event_pb2, handover_pb2
 from scripts.manual.commands import WIDTH, help_texts
@@ -43,6 +44,18 @@ def test_every_cli_option_appears_in_its_commands_help_or_in_the_top_level_help(
         described = set(row.findall(text + texts["lockd"] if "[connection options]" in text else text))
         assert {option.opts[-1] for option in command.params if isinstance(option, click.Option)} <= described, title
     assert [title for title, text in texts.items() if "--cacert" in row.findall(text)] == ["lockd"]
+
+
+def test_help_of_run_lists_each_option_once_and_under_a_heading_of_its_subject() -> None:
+    text = dict(help_texts())["lockd run"]
+    listed = re.findall(r"^  (?:-\w, )?(--[\w-]+)", text[text.index("Examples:") :], re.MULTILINE)
+    assert listed == [*(option for options in HELP_SECTIONS.values() for option in options), "--help"]
+
+
+def test_top_level_help_names_the_ensembl_commands_only_in_its_last_part() -> None:
+    general, _, last = dict(help_texts())["lockd"].partition("Compatibility with other systems:")
+    assert not re.search("(?i)ensembl|handover|--service", general)
+    assert re.findall(r"^  ([a-z-]+)  ", last, re.MULTILINE) == ["handover", "event"]
 
 
 def test_exit_code_table_is_complete() -> None:
@@ -101,8 +114,8 @@ def test_only_the_expected_commands_lack_the_output_option() -> None:
         "member",
         "token",
         "quota",
-        "handover",
-        "event",
         "completion",
         "help",
+        "handover",
+        "event",
     ]  # The stdout of `run` belongs to its command.

@@ -38,8 +38,26 @@ if TYPE_CHECKING:
 SHORT_TTL_S = 10.0
 """A short --at-least lowers the default TTL, but not below this value."""
 
+HELP_SECTIONS = {
+    "Waiting for the lock": ("--wait", "--no-wait", "--conflict-exit-code", "--quiet", "--independent"),
+    "Running COMMAND": ("--command", "--time-limit", "--close"),
+    "Holding the lock": ("--ttl", "--grace", "--lock-delay", "--at-least", "--reason", "--owner"),
+    "Running once, or on a schedule": (
+        "--once",
+        "--every",
+        "--cron",
+        "--timezone",
+        "--overdue-after",
+        "--keep",
+        "--attempts",
+        "--trust-exit-code",
+    ),
+    "Other kinds of lock": ("--shared", "--tree", "--slots", "--take", "--slot-of", "--take-over"),
+    "Signals": ("--when-wanted", "--when-asked", "--forward-to", "--single-sigterm"),
+}
 
-@click.command("run", cls=WithCommand, short_help="Run a command while holding a lock.")
+
+@click.command("run", cls=WithCommand, sections=HELP_SECTIONS, short_help="Run a command while holding a lock.")
 @click.argument("names", metavar="NAME... -- COMMAND [ARG]...", nargs=-1, type=NAME)
 @script_option
 @once_options
@@ -131,8 +149,8 @@ SHORT_TTL_S = 10.0
 @click.option(
     "--grace",
     type=DURATION,
-    help="Time between SIGTERM and SIGKILL if the lock cannot be renewed or is being broken, or at --time-limit. "
-    "Default: a sixth of the TTL, up to 10s, or up to 1s for a break or the time limit.",
+    help="Stop timeout: the time between SIGTERM and SIGKILL if the lock cannot be renewed or is being broken, or at "
+    "--time-limit. Default: a sixth of the TTL, up to 10s, or up to 1s for a break or the time limit.",
 )
 @lock_delay_option
 @click.option("--reason", type=TEXT, help="Why you need the lock. Others can see this. Default: the command's name.")

@@ -116,7 +116,7 @@ class Timetable:
             return
         if known.due_at and known.due_at < time.moment and not differs(job.schedule, last):
             yield Note(job, f"no host ran {_span(job, job.schedule.latest(round(known.due_at)), time)}")
-        is_running = last.key == time.key and last.running  # This host must stand by, in case that attempt fails.
+        is_running = last.key == time.key and last.running  # If that attempt fails, this host must take over.
         if (is_recent or is_running) and (entry.started is None or entry.started.moment < time.moment):
             entry.started = time
             yield Due(job, time)

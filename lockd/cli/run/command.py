@@ -9,6 +9,7 @@ from typing import NamedTuple
 import click
 
 from lockd.cli import exits
+from lockd.cli.groups import SectionedCommand
 from lockd.cli.output import hints
 from lockd.cli.run.scripts import main_program
 from lockd.escape import escaped
@@ -34,7 +35,7 @@ class Command(NamedTuple):
     name: str
 
 
-class WithCommand(click.Command):
+class WithCommand(SectionedCommand):
     """A click command that sets aside everything after the first `--`, so that click does not parse it."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

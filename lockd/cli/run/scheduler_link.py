@@ -24,16 +24,16 @@ END_WAIT = b"\n"
 
 
 class Order(NamedTuple):
-    """What the scheduler tells a run.
-
-    `link` is the socket, and `output` is the read end of the pipe to which the job writes. `due` is the scheduled Unix
-    time. `variables` are the crontab's, which apply to the job but not to lockd, and must not show in `ps`.
-    """
+    """Holds the settings that the scheduler passes to a `lockd run` process when it starts it."""
 
     link: int
+    """The file descriptor of the socket that connects the two processes."""
     output: int
+    """The file descriptor of the read end of the pipe to which the job writes."""
     due: int
+    """The Unix time for which this run is scheduled."""
     variables: dict[str, str]
+    """The crontab's variables. They apply to the job but not to lockd, and as arguments they would show in `ps`."""
 
     def as_environment(self) -> dict[str, str]:
         return {VARIABLE: json.dumps(self._asdict())}

@@ -16,7 +16,6 @@ from lockd.cli.options import (
     follow_option,
     last_option,
     output_option,
-    service_options,
     yes_option,
 )
 from lockd.cli.output import terminal
@@ -28,7 +27,7 @@ from lockd.cli.output.text import duration, timestamp
 from lockd.cli.params import TEXT
 from lockd.cli.workflows.client import Connection, as_dict, connected, new_request_id, refuse_password
 from lockd.cli.workflows.options import listen_options, run, server_options
-from lockd.cli.workflows.services import EVENT, Access
+from lockd.cli.workflows.services import EVENT, Access, service_options
 from lockd.escape import escaped
 
 SUBMIT_TIMEOUT_S = 60.0

@@ -15,7 +15,6 @@ from lockd.cli.options import (
     follow_option,
     last_option,
     output_option,
-    service_options,
     yes_option,
 )
 from lockd.cli.output import terminal
@@ -28,7 +27,7 @@ from lockd.cli.params import TEXT
 from lockd.cli.workflows.client import Connection, as_dict, connected, new_request_id, refuse_password
 from lockd.cli.workflows.handover_bulk import SUBMIT_TIMEOUT_S, bulk_command, drop_unreadable_option
 from lockd.cli.workflows.options import listen_options, run, server_options
-from lockd.cli.workflows.services import HANDOVER, Access
+from lockd.cli.workflows.services import HANDOVER, Access, service_options
 from lockd.escape import escaped
 
 DRY_RUN_TIMEOUT_S = 3600.0  # A dry run includes the datachecks, which can take long.

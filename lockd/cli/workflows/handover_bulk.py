@@ -13,14 +13,13 @@ import click
 from lockd.cli import exits
 from lockd.cli.options import (
     output_option,
-    service_options,
 )
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.params import TEXT
 from lockd.cli.workflows.bulk_file import BadLine, entries
 from lockd.cli.workflows.client import Connection, as_dict, connected
-from lockd.cli.workflows.services import HANDOVER, Access
+from lockd.cli.workflows.services import HANDOVER, Access, service_options
 from lockd.escape import escaped
 
 SUBMIT_TIMEOUT_S = 120.0

@@ -3,7 +3,10 @@
 from dataclasses import dataclass
 from pathlib import Path
 
+import click
+
 from lockd.cli.connect import TIMEOUT_S
+from lockd.cli.options import SECURITY_OPTIONS, ConnectionOption, Decorator, grouped, timeout_option
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,3 +37,18 @@ class Access:
     token_file: Path | None = None
     insecure: bool = False
     timeout: float = TIMEOUT_S
+
+
+address_option = click.option(
+    "--service",
+    "address",
+    cls=ConnectionOption,
+    metavar="HOST:PORT",
+    help=f"Address of the service, instead of --endpoint. Default: {HANDOVER.default} for handover, and "
+    f"{EVENT.default} for event. [env: {HANDOVER.variable}, {EVENT.variable}]",
+)
+
+
+def service_options(service: Service, timeout: float = TIMEOUT_S) -> Decorator:
+    """Adds the options for connecting to a workflow service. The command receives them as its argument `access`."""
+    return grouped("access", Access, (timeout_option(timeout), address_option, *SECURITY_OPTIONS), service=service)
