@@ -1,7 +1,7 @@
 # Three nodes in the namespace `lockd`, each with its own volume. Kubernetes may evict only one at a time.
 #
-# Build the image from packaging/docker/Dockerfile, push it to your registry, and put its name in `image` below. Then
-# copy this file to an empty directory, and run these commands there:
+# Build the image from packaging/docker/Dockerfile, push it to your registry, and put its name and tag in `image` below.
+# Then copy this file to an empty directory, and run these commands there:
 #   sed -n '/^  cluster.yml:/,/^---/s/^    //p' lockd.yml > cluster.yml
 #   lockd certs init --cluster cluster.yml
 #   kubectl create namespace lockd

@@ -10,7 +10,7 @@ import pytest
 from lockd.cli import main
 from tests.conventions.sources import FENCED, PAGES, ROOT
 
-PROMPT = re.compile(r"^(?:\$ |[\d*/,-]+(?: +[\d*/,-]+){4} +)?(?:\S*/)?lockd (?=[a-z-])")
+PROMPT = re.compile(r"^(?:\$ |[\d*/,-]+(?: +[\d*/,-]+){4} +)?(?:\S*bin/)?lockd (?=[a-z-])")
 """What may stand before the command in a line: a shell's prompt or a crontab's time, and a folder."""
 
 
