@@ -48,9 +48,10 @@ groups:
           summary: "{{ $labels.instance }} is running but should get no requests"
           runbook: docs/alerts.md#lockdnotready
           description: >-
-            Find the failing check with curl http://{{ $labels.instance }}/readyz. If it is "leader", the node cannot
-            reach its peers. Check the network, the peer_port and the certificates. If it is "disk", the node's disk
-            hangs, or is far slower than those of the others.
+            Find the failing check at {{ $labels.instance }}/readyz, over HTTPS if the cluster has TLS. If it is
+            "leader", the node cannot reach its peers. Check the network, the peer_port and the certificates. If it is
+            "disk", the node's disk hangs, or is far slower than those of the others. If it is "certificate", the
+            node's certificate has expired.
 
       - alert: LockdReplicasDiverged
         expr: max by (job) (lockd_problems{kind="diverged"}) > 0

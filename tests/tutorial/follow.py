@@ -3,7 +3,7 @@ compares what is shown.
 
     python -m tests.tutorial.follow URL
 
-URL: what stands for `git+URL` in the page, such as the folder of a checkout. Everything happens in the current folder
+URL replaces `git+URL@COMMIT` in the page, and can be the folder of a checkout. Everything happens in the current folder
 and in $HOME, and the nodes listen on the ports that the page has.
 """
 
@@ -37,12 +37,14 @@ CHANGING = {
     r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d(:\d\d)?": "DATE",
     r"\d\d:\d\d UTC": "TIME",
     r"\b\d+m\d\ds\b|\b\d+(\.\d)?s\b": "SPAN",
+    r"never renewed|renewed SPAN ago": "RENEWED",
+    r" \(since TIME\)": "",
     r"\[\d\] \d+": "[JOB] PROCESS",
     r"(leader|follower) +\d+ +\d+ +\d+ ": "ROLE ",
     r"node \d is the leader": "node N is the leader",
     r"\bcluster [0-9a-f]{16}: ": "",
     r"token \d+": "token N",
-    r"^lockd [\d.]+$": "lockd VERSION",
+    r"^lockd [\d.]+( \(commit \w{8}(-dirty)?\))?$": "lockd VERSION",
     r"@web1:\d+": "@web1",
     r" {2,}": "  ",
 }
@@ -148,13 +150,13 @@ class Shell(Terminal):
 
 
 def follow(page: str, url: str) -> None:
-    """url: what stands for git+URL."""
+    """url: what stands for git+URL@COMMIT."""
     bare = {name: value for name, value in os.environ.items() if not name.startswith(("LOCKD_", "PYTHON"))}
     env = {**bare, "PS1": PROMPT, "PS2": "", "TERM": "dumb", "COLUMNS": "100", "LOGNAME": "ann"}
     env |= {"TZ": midday_zone(), "VIRTUAL_ENV_DISABLE_PROMPT": "1", "LOCKD_CONFIG": os.devnull}
     shells: dict[str, Shell] = {}
     with ExitStack() as open_shells:
-        for step in steps(page.replace("git+URL", url)):
+        for step in steps(page.replace("git+URL@COMMIT", url)):
             if isinstance(step, Saved):
                 Path(step.name).write_text(step.text)
                 continue

@@ -1,6 +1,7 @@
 """Runs the Python examples of the how-to pages for semaphores, hand-overs, tree locks, asks and conversions."""
 
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
@@ -11,7 +12,7 @@ from tests.support.examples import examples
 
 
 def test_semaphore_examples_use_and_release_their_slots(client):
-    stated, stored, in_a_set = examples("semaphores.md")
+    stated, stored, in_a_set, _ = examples("semaphores.md")
     used = []
     names = {
         "client": client,
@@ -21,6 +22,16 @@ def test_semaphore_examples_use_and_release_their_slots(client):
     for example in (stated, stored, in_a_set):
         exec(example, names)
     assert (used, list(client.list())) == ([(0, 1), (0,), 0], [])
+
+
+def test_dispatcher_example_gives_each_task_a_slot_and_releases_it(client):
+    (example,) = examples("semaphores.md", "Sharing one object")
+    used: dict[int, tuple[int, ...]] = {}
+    with ThreadPoolExecutor(4) as pool:
+        names = {"client": client, "pool": pool, "tasks": range(20)}
+        exec(example, {**names, "train": lambda task, devices: used.update({task: devices})})
+    assert {task: len(devices) for task, devices in used.items()} == dict.fromkeys(range(20), 1)
+    assert list(client.list()) == []
 
 
 def test_handover_example_passes_the_lock_to_a_worker_only_once(client, other):
