@@ -3,7 +3,8 @@
 It boots three emulated machines and installs lockd on each, on the first by upgrading the newest release's package. It
 forms a cluster with TLS and access tokens as the manual describes. While clients take locks, a node then hangs, apt
 upgrades each node in turn, one host reboots and another loses power. That host then changes to lockd-client, and runs
-the manual's systemd units. Finally both packages are removed and purged.
+the manual's systemd units. Finally both packages are removed and purged, and the newest release's lockd-client
+is upgraded.
 """
 
 import argparse
@@ -115,6 +116,7 @@ def upgrade_release(host: Host, package: Path) -> None:
     apt_install(host, package)
     assert state(host) == "active"
     assert main_process(host) != before
+    assert "(commit " in host.run("lockd --version")
     host.run("systemctl is-enabled lockd && grep -q '# edited' /etc/lockd/cluster.yml")
     assert host.run("lockd run job --once key -- echo ran") == ""
     host.run(f"lockd unlock kept --token {token}")
@@ -233,6 +235,16 @@ def remove_client(host: Host) -> None:
     assert not left, left
 
 
+def upgrade_released_client(host: Host) -> None:
+    """Upgrades the newest release's lockd-client on a host whose client.toml was deleted, which must stay deleted."""
+    apt_install(host, released_package("lockd-client"))
+    host.run("rm /etc/lockd/client.toml")
+    apt_install(host, newest_package("lockd-client"))
+    assert "(commit " in host.run("lockd --version")
+    host.run("test ! -e /etc/lockd/client.toml && apt-get purge -y -qq lockd-client")
+    report("upgraded lockd-client: a deleted client.toml did not come back")
+
+
 def remove(host: Host) -> None:
     host.run("apt-get remove -y -qq lockd && test -d /var/lib/lockd && ! systemctl is-active -q lockd")
     host.run("apt-get purge -y -qq lockd")
@@ -278,6 +290,7 @@ def try_it(package: Path, folder: Path) -> None:
         change_to_client(found[-1], folder)
         check_recipes(found[-1])
         remove_client(found[-1])
+        upgrade_released_client(found[-1])
         remove(found[0])
 
 
@@ -293,7 +306,7 @@ def main() -> int:
         return 0
     require(NEEDS, PACKAGES)
     SYSTEM.make()
-    for each in (released_package(), package):
+    for each in (released_package(), released_package("lockd-client"), package):
         SYSTEM.fetch_needs_of(each)
     return run_isolated("tests.integration.debian", "--apart", package)
 

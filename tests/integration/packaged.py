@@ -60,15 +60,15 @@ def newest_package(name: str) -> Path:
     return max((ROOT / "dist").glob(f"{name}_*.deb"), key=lambda each: each.stat().st_mtime)
 
 
-def released_package() -> Path:
-    """Returns the newest release's package, which its own script builds the first time."""
-    package = CACHE / f"lockd-{NEWEST}.deb"
+def released_package(name: str = "lockd") -> Path:
+    """Returns one of the newest release's two packages, which its own script builds the first time."""
+    package = CACHE / f"{name}-{NEWEST}.deb"
     if not package.exists():
         with tempfile.TemporaryDirectory(prefix="lockd-release-") as folder:
             script = unpack(NEWEST, Path(folder)) / "scripts" / "build_deb"
             subprocess.run([sys.executable, script], check=True)
-            (made,) = Path(folder, "dist").glob("lockd_*.deb")
-            shutil.move(made, package)
+            for made in list(Path(folder, "dist").glob("*.deb")):
+                shutil.move(made, CACHE / f"{made.name.partition('_')[0]}-{NEWEST}.deb")
     return package
 
 
