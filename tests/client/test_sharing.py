@@ -448,11 +448,15 @@ def test_calls_from_many_threads_are_batched() -> None:
     """The first few callers get a message each. Then the writer waits for as long as each pause brings another call."""
     few, many = transport.BATCH_MIN_CALLERS, 8
     may_answer, calls = threading.Event(), list[Future[bool]]()
+
+    def hold_back(_context: object) -> None:
+        may_answer.wait(TIMEOUT_S)
+
     with FakeNode() as node, ThreadPoolExecutor(few + many) as pool, LockdClient(port=node.port) as client:
         client.is_locked("a")
         (stream,) = client._transport._streams.values()
         node.messages.clear()
-        node.before.append(lambda _: may_answer.wait(TIMEOUT_S))
+        node.before.append(hold_back)
 
         def pause() -> None:
             if (queued := len(stream.link.outbox)) < many:

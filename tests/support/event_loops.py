@@ -20,12 +20,15 @@ class GrpcTolerantLoop(asyncio.SelectorEventLoop):
             super().call_exception_handler(context)
 
 
-class StallFreeClock(asyncio.AbstractEventLoop):
+class StallFreeClock:
     """Makes an event loop's clock follow real time, but advance by at most two ticks in each iteration.
 
     If both ends of a connection run on this loop, a timeout expires only after the other end has had many turns in
     which to respond, however slow the machine is.
     """
+
+    call_soon: Any
+    call_later: Any
 
     def __init__(self) -> None:
         self._time_at_tick = self._real_time_at_tick = time.monotonic()

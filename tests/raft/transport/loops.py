@@ -10,10 +10,12 @@ import uvloop
 from tests.support.event_loops import StallFreeClock, StallFreeLoop
 
 
-class StallFreeUvloop(StallFreeClock, uvloop.Loop):
+class StallFreeUvloop(StallFreeClock, uvloop.Loop):  # type: ignore[misc]  # uvloop's stubs differ from asyncio's.
     """A uvloop whose timers follow `time()` instead of libuv's clock."""
 
-    def call_later(self, delay: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
+    def call_later(  # type: ignore[override]  # A Timer is no TimerHandle.
+        self, delay: float, callback: Callable[..., object], *args: Any, context: Any = None
+    ) -> "Timer":
         return Timer(self, self.time() + delay, lambda: callback(*args), context)
 
 
