@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from lockd_client import OutcomeUnknown, SessionLost, Unavailable
-from tests.support.eventually import TIMEOUT_S
+from tests.support.eventually import TIMEOUT_S, eventually
 
 HOUR = 3600
 
@@ -44,7 +44,7 @@ def test_waiting_acquire_gets_the_lock_after_a_network_outage(
     partition_once_queued(lockd_server, lockd_client)
     lockd_server.advance(outage)
     assert not waits.done()
-    assert 1 <= caplog.text.count("still waiting for a lock") <= 2
+    assert eventually(lambda: caplog.text.count("still waiting for a lock")) <= 2  # Another thread logs it.
     lockd_server.heal(lockd_client)
     lockd_server.advance(10)
     lockd_server.until_waiting("a")

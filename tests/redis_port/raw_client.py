@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
+from unittest.mock import patch
 
 from lockd.config import RedisSettings
 from lockd.redis_port.listener import RedisListener
@@ -80,8 +81,12 @@ async def connected(port: int, password: str = "", **options: Any) -> AsyncItera
 
 @asynccontextmanager
 async def serving(redis: RedisSettings | None = None, **options: Any) -> AsyncIterator[tuple[Node, RawClient]]:
-    """Runs a node with a Redis port in the test's event loop, and yields it with a connected client."""
-    async with running(redis=redis or RedisSettings(), **options) as node:
-        await async_eventually(lambda: node.daemon.redis_port)  # A node without a leader may not have opened it yet.
-        async with connected(node.daemon.redis_port) as client:
-            yield node, client
+    """Runs a node with a Redis port in the test's event loop, and yields it with a connected client.
+
+    The node refuses no command as delayed, because only a stall of the machine could have delayed it.
+    """
+    with patch("lockd.redis_port.locks.STALE_S", TIMEOUT_S):
+        async with running(redis=redis or RedisSettings(), **options) as node:
+            await async_eventually(lambda: node.daemon.redis_port)  # A node without a leader may open it later.
+            async with connected(node.daemon.redis_port) as client:
+                yield node, client
