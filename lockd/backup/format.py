@@ -12,7 +12,7 @@ import hashlib
 import io
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from typing import IO, Any, cast
@@ -20,14 +20,11 @@ from typing import IO, Any, cast
 import msgspec
 from msgspec.structs import replace
 
-from lockd.machine import tables as t
+from lockd.backup.versions import version_needed
 from lockd.machine.apply import VERSION
-from lockd.machine.commands import QuotaResource
-from lockd.machine.outcomes import RECORDED
 from lockd.machine.state import State
-from lockd.machine.tables import Change, Scalars
-from lockd.machine.versions import HOLDERS, IDENTITY, MODES, QUOTAS, RUNS, SCHEDULES, STEPS, STOPS
-from lockd.machine.wants import PLAIN_MODES, is_plain
+from lockd.machine.tables import Change, Rows, Scalars
+from lockd.machine.versions import STEPS
 from lockd.proto import log_pb2
 from lockd.raft.codec import STATE, decode_records, encode_change, version_markers
 from lockd.raft.errors import CodecError
@@ -42,13 +39,18 @@ _FIRST_LINE = re.compile(rb"lockd backup (\d{1,9})\n")
 _FIRST_LINE_BYTES_MAX = len(_MAGIC) + 10
 _HEADER_BYTES_MAX = 1024 * 1024
 _READ_BYTES = 1024 * 1024
+_REPORT_RECORDS = 10_000
 _COMPRESSED = (b"\x1f\x8b", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd")  # gzip, bzip2, xz, zstd
 _END = b"\nlockd backup end "
 _DIGITS = 64
 _END_BYTES = len(_END) + _DIGITS + 1
 
-_COUNTED = {"locks": b"h", "waiters": b"w", "leases": b"l", "tokens": b"c", "runs": b"o"}
+_COUNTED = {"locks": "holds", "waiters": "waiters", "leases": "leases", "tokens": "credentials", "runs": "runs"}
 _SCALARS, _WAITERS = STATE + b"s", STATE + b"w"
+
+
+Report = Callable[[int, int], None]
+"""A function that is told how many records have been processed, and how many there are."""
 
 
 class BadBackup(Exception):
@@ -98,88 +100,21 @@ class Backup:
     state: State
 
 
-def header_fields(view: View) -> dict[str, Any]:
-    """Returns the header fields that are derived from the state. This blocks while it scans the view."""
-    found = {name: sum(1 for _ in view.scan(STATE + table)) for name, table in _COUNTED.items()}
-    scalars = _scalars(view)
-    machine = _version_needed(view) if scalars.version >= IDENTITY else scalars.version
+async def header_fields(scalars: Scalars, rows: Rows) -> dict[str, Any]:
+    """Returns the header fields that are derived from the state. It reads the rows in memory, and not the store."""
+    machine = await version_needed(scalars, rows)
     return {
         "machine": machine,
         "cluster_id": format_id(scalars.cluster_id),
         "clock_ms": scalars.clock_ms,
         "last_token": scalars.last_token,
-        "records": sum(1 for _ in _records(view, machine)),
-        **found,
+        "records": 1 + sum(map(len, rows.values())) + len(version_markers(machine)),
+        **{name: len(rows[table]) for name, table in _COUNTED.items()},
     }
 
 
 def _scalars(view: View) -> Scalars:
     return next((cast(Scalars, each.value) for each in decode_records(view.scan(_SCALARS))), Scalars())
-
-
-def _version_needed(view: View) -> int:
-    """Returns the oldest machine version that can hold a state of version 5 or later.
-
-    Earlier releases can then check and restore a backup that uses no newer feature, which is also the way back to them
-    after an upgrade. Version 5 added only the cluster ID, which every restore replaces.
-    """
-    needed = 0
-    for change in decode_records(view.scan(STATE)):
-        needed = max(needed, _version_of(change.value))
-        if needed == VERSION:
-            break
-    return needed
-
-
-def _version_of(row: t.Value | None) -> int:
-    """Returns the oldest machine version that understands a row.
-
-    Fields that an earlier release can drop without harm, such as the due times of a job with a period, do not count.
-    """
-    match row:
-        case t.Record():
-            return max(RECORDED[row.outcome].since, _version_of(row.run), _version_of_details(row))
-        case t.Hold(stop=t.Stop()):
-            return STOPS
-        case t.Lease() if row.taken:
-            return STOPS
-        case (t.Run() as run) | t.Job(last=run) if run.schedule:
-            return SCHEDULES
-        case t.Job(success=t.Run() as run) if run.schedule:
-            return SCHEDULES
-        case t.Run() | t.Job():
-            return RUNS
-        case t.Quota() if any(bound.counts is QuotaResource.RUNS for bound in row.bounds):
-            return RUNS
-        case Scalars() if row.has_backlog or row.resizing:
-            return STEPS
-        case t.Waiter(needs_search=True):
-            return STEPS
-        case t.Hold() | t.Waiter() if row.in_use or row.global_agent:
-            return HOLDERS
-        case t.Hold() if row.replaces or row.asked or not is_plain(row.wants):
-            return MODES
-        case t.Waiter() if row.passes or not is_plain(row.wants):
-            return MODES
-        case t.Delay() if row.mode not in PLAIN_MODES:
-            return MODES
-        case t.Size():
-            return MODES
-        case t.Quota():
-            return QUOTAS
-    return QUOTAS - 1
-
-
-def _version_of_details(record: t.Record) -> int:
-    """Returns the version that a request record needs if it says more than its outcome first did, or else 0."""
-    match record:
-        case t.Record(outcome="OverQuota", names=(_, _, "RUNS")):
-            return RUNS
-        case t.Record(outcome="Granted", is_replacement=True):
-            return MODES
-        case t.Record(outcome="HeldByOther") if record.own_token:
-            return MODES
-    return MODES if record.trees else 0
 
 
 def _records(view: View, machine: int) -> Iterator[tuple[bytes, bytes]]:
@@ -190,7 +125,7 @@ def _records(view: View, machine: int) -> Iterator[tuple[bytes, bytes]]:
             scalars = replace(_scalars(view), version=machine, sweep_from="")  # a sweep can begin anywhere
             _, marked = encode_change(Change("scalars", None, scalars))
             yield key, marked or b""
-        elif key.startswith(_WAITERS) and machine < STEPS:
+        elif machine < STEPS and key.startswith(_WAITERS):
             waiter = log_pb2.Waiter.FromString(value)
             waiter.ClearField("gate")  # the restored cluster finds the gates again when it reaches version 7
             yield key, waiter.SerializeToString()
@@ -265,7 +200,7 @@ def read(data: bytes) -> Backup:
     return read_file(io.BytesIO(data))
 
 
-def read_file(file: IO[bytes]) -> Backup:
+def read_file(file: IO[bytes], report: Report = lambda _done, _total: None) -> Backup:
     """Reads a backup from a file or a pipe. Raises BadBackup and OSError.
 
     A file that is not a backup is refused after its first line. A seekable file is only loaded into memory once its
@@ -286,10 +221,18 @@ def read_file(file: IO[bytes]) -> Backup:
             f"comes from a cluster with machine version {header.machine}, and this lockd supports up to {VERSION}: "
             "use a newer lockd"
         )
+    records = _reported(unpack_records(rest[:-_END_BYTES]), header.records, report)
     try:
-        return Backup(header, State.restored(decode_records(unpack_records(rest[:-_END_BYTES]))))
+        return Backup(header, State.restored(decode_records(records)))
     except (CodecError, ValueError) as error:
         raise BadBackup(f"is inconsistent: {error}") from error
+
+
+def _reported(records: Iterable[tuple[bytes, bytes]], total: int, report: Report) -> Iterator[tuple[bytes, bytes]]:
+    for done, record in enumerate(records, 1):
+        if done % _REPORT_RECORDS == 0 or done == total:
+            report(done, total)
+        yield record
 
 
 def _verify(lines: bytes, rest: IO[bytes]) -> None:

@@ -6,7 +6,9 @@ session could find someone else's under the same number (docs/adr/0035).
 """
 
 import secrets
+from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import chain
 
 from msgspec.structs import replace
 
@@ -94,7 +96,7 @@ def rebase_state(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) 
 
 
 def _uses_schedules(state: State) -> bool:
-    """Returns whether the state has fields of version 9 that the backup's version leaves out (format.py)."""
+    """Returns whether the state has fields of version 9 that the backup's version leaves out (versions.py)."""
     return (
         any(job.expected for job in state.jobs.values())
         or any(hold.undo or hold.is_finished for hold in state.holds.values())
@@ -102,8 +104,8 @@ def _uses_schedules(state: State) -> bool:
     )
 
 
-def seed_records(state: State, empty_store: Store, index: int, quiet_ms: int) -> dict[bytes, bytes]:
-    """Returns the store contents for the node that seeds the new cluster. `index` is the backup's log index."""
+def seed_records(state: State, empty_store: Store, index: int, quiet_ms: int) -> Iterator[tuple[bytes, bytes]]:
+    """Yields the store contents for the node that seeds the new cluster. `index` is the backup's log index."""
     batch = WriteBatch()
     journal = Journal(empty_store, batch)
     term = (state.scalars.epoch // GENERATION + 1 + secrets.randbelow(_GENERATIONS)) * GENERATION
@@ -115,7 +117,7 @@ def seed_records(state: State, empty_store: Store, index: int, quiet_ms: int) ->
     journal.applied = index
     journal.note_state(is_stored=True)
     journal.set_restored(RestorePoint(term, index, quiet_ms))
-    for change in state.all_records():
-        batch.put(*encode_change(change))
     batch.records |= version_markers(state.scalars.version)
-    return {key: value for key, value in batch.take().items() if value is not None}
+    for key, value in chain(batch.take().items(), map(encode_change, state.all_records())):
+        if value is not None:
+            yield key, value

@@ -4,15 +4,18 @@ import asyncio
 import os
 import shutil
 import tempfile
+from itertools import islice
 from pathlib import Path
 
-from lockd.backup.format import Backup
+from lockd.backup.format import Backup, Report
 from lockd.backup.rebase import seed_records
 from lockd.persistence.memory import MemoryStore
 from lockd.persistence.open_store import open_store
 from lockd.persistence.snapshot_files import sync_directory
+from lockd.persistence.store import Store
 
 STORE = "store"
+BATCH_RECORDS = 10_000
 _TEMP_PREFIX = ".restoring-"
 _LOST_AND_FOUND = "lost+found"
 
@@ -29,7 +32,7 @@ def require_empty(directory: Path) -> None:
         raise NotEmpty(f"{directory} is not empty: {what}. A restore creates a new cluster, and never overwrites data")
 
 
-def make_directory(directory: Path, backup: Backup, node_id: int, quiet_ms: int) -> None:
+def make_directory(directory: Path, backup: Backup, node_id: int, quiet_ms: int, report: Report) -> None:
     """Creates the store in `directory` atomically. Raises NotEmpty, StoreError or OSError.
 
     When root restores, the files get the owner of the directory or its nearest existing parent, so that the node's user
@@ -44,7 +47,7 @@ def make_directory(directory: Path, backup: Backup, node_id: int, quiet_ms: int)
     try:
         store = open_store(temp / STORE, node_id=node_id)
         try:
-            asyncio.run(store.write(seed_records(backup.state, MemoryStore(), backup.header.index, quiet_ms)))
+            asyncio.run(_write(store, backup, quiet_ms, report))
         finally:
             store.close()
         if os.geteuid() == 0:
@@ -54,6 +57,16 @@ def make_directory(directory: Path, backup: Backup, node_id: int, quiet_ms: int)
         sync_directory(directory)
     finally:
         shutil.rmtree(temp, ignore_errors=True)
+
+
+async def _write(store: Store, backup: Backup, quiet_ms: int, report: Report) -> None:
+    """Writes the records in batches, because LevelDB keeps a whole batch in memory, also when it is next opened."""
+    records = seed_records(backup.state, MemoryStore(), backup.header.index, quiet_ms)
+    done, total = 0, backup.header.records
+    while batch := dict(islice(records, BATCH_RECORDS)):
+        await store.write(batch)
+        done = min(done + len(batch), total)
+        report(done, total)
 
 
 def _owner(directory: Path) -> tuple[int, int]:

@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 
+from lockd.machine.state import State
+from lockd.machine.tables import Rows, Scalars
 from lockd.raft.journal import Journal
 from lockd.raft.peer_messages import SnapshotManifest
 from lockd.raft.ports import Store, View
@@ -22,6 +24,9 @@ class StateView:
 
     view: View
     index: int
+    scalars: Scalars
+    rows: Rows
+    """The same rows as in the view, which are far quicker to count and examine in memory."""
 
 
 @dataclass(slots=True)
@@ -32,6 +37,7 @@ class Compaction:
     snapshots: Snapshots
     entries: int
     bytes: int
+    state: Callable[[], State]
     wants_state: bool = False
     """Whether the next write must include the state, and be followed by a call to start()."""
     _wants_snapshot: bool = False
@@ -83,11 +89,11 @@ class Compaction:
         `sources` goes into the snapshot's manifest.
         """
         self.wants_state = False
-        index = self.journal.applied
+        index, state = self.journal.applied, self.state()
         requests, self._view_requests = self._view_requests, []
         for request in requests:
             if not request.done():  # the requester may have been cancelled
-                request.set_result(StateView(store.view(), index))
+                request.set_result(StateView(store.view(), index, state.scalars, state.rows()))
         if self._wants_snapshot:
             self._wants_snapshot = False
             spawn(self.snapshots.create(store.view(), index, self.journal.term_of(index), sources))

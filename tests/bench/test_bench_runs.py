@@ -53,6 +53,16 @@ def test_many_locks_benchmark_prints_its_table(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long_bench
+def test_backup_benchmark_backs_up_and_restores_a_generated_state(tmp_path):
+    few = ("--locks", "300", "--rounds", "1", "--baseline", "HEAD", "--restore")
+    text = printed("backups", *few, "--folder", str(tmp_path))
+    assert rows(text)["this checkout"][-1] == "0", text
+    assert "times as long as with HEAD" in text
+    assert "lockd restore took" in text
+    assert list(tmp_path.iterdir()) == []
+
+
 @pytest.mark.parametrize(
     ("program", "option"),
     [

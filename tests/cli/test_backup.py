@@ -2,6 +2,7 @@
 
 import json
 import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ from lockd.config.load import load_to_serve
 from lockd.persistence.errors import StoreFailed
 from lockd.persistence.leveldb import LevelStore
 from lockd.persistence.open_store import open_store
+from lockd.raft.snapshot import load_state
 from tests.cli.backups import with_head
 from tests.cli.command import ROOT, run
 from tests.client.fake_node import FakeNode
@@ -42,6 +44,21 @@ def test_restore_creates_a_usable_data_directory(data: Path):
     assert len(list(store.scan(b"s/h"))) == made["backup"]["locks"]
     store.close()
     assert [each.name for each in data.iterdir()] == ["store"]
+
+
+def test_restore_shows_its_progress_on_a_terminal(data: Path, monkeypatch):
+    monkeypatch.setattr(terminal, "is_terminal", lambda _: True)
+    code, _, shown = restore(data, "--grace", "0")
+    assert code == 0
+    assert "checking records" in shown
+    assert "writing records" in shown
+
+
+def test_restore_writes_every_record_if_it_takes_several_batches(data: Path, monkeypatch):
+    monkeypatch.setattr("lockd.backup.restore.BATCH_RECORDS", 3)
+    assert restore(data)[0] == 0
+    with closing(open_store(data / "store", node_id=1)) as store:
+        assert load_state(store).holds == read(SAMPLE.read_bytes()).state.holds
 
 
 def test_restore_prints_next_steps(data: Path):

@@ -17,6 +17,7 @@ from click.testing import CliRunner, Result
 
 from lockd.backup.format import BadBackup, read, read_file
 from lockd.cli import main
+from lockd.cli.output import terminal
 from lockd_client.proto import lockd_pb2 as pb
 from tests.cli.backups import SAMPLE, Node, with_head
 from tests.cli.command import NOWHERE, Process, run
@@ -169,6 +170,16 @@ def test_backup_writes_to_a_character_device_and_reports_write_errors(
         result = backup([node], tmp_path / device)
         assert (result.exit_code, (tmp_path / device).is_char_device()) == (code, True)
     assert "full cannot be written: No space left on device" in result.stderr
+
+
+@pytest.mark.parametrize("is_terminal", [True, False])
+def test_backup_shows_its_progress_only_on_a_terminal(node: Node, file: Path, monkeypatch, is_terminal: bool):
+    monkeypatch.setattr(terminal, "is_terminal", lambda _: is_terminal)
+    node.parts.insert(-1, b"")  # A node sends empty parts while it waits for the comparison.
+    result = backup([node], file)
+    assert (result.exit_code, file.read_bytes()) == (0, node.backup)
+    for activity in ("waiting for a node", "saving records", "comparing the nodes"):
+        assert (activity in result.stderr) == is_terminal
 
 
 def test_backup_refuses_to_write_to_a_terminal(node: Node):

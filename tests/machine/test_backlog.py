@@ -240,13 +240,13 @@ def test_deadlock_is_found_later_if_the_search_exceeds_the_work_limit_of_one_log
 
 
 @pytest.mark.parametrize(("is_thawed", "version"), [(False, versions.MODES), (True, versions.STEPS)])
-def test_restored_backup_serves_all_waiters(is_thawed, version, small_limits):
+async def test_restored_backup_serves_all_waiters(is_thawed, version, small_limits):
     farm = Farm()
     freeze, _ = frozen(farm, 20, session=farm.session())
     if is_thawed:
         farm.entry(unlock(freeze))
     store = MemoryStore(stored(farm))
-    assert backup.header_fields(store)["machine"] == version
+    assert (await backup.header_fields(farm.state.scalars, farm.state.rows()))["machine"] == version
     farm.state = State.restored(codec.decode_records(backup._records(store, version)))
     assert all(bool(waiter.gate) == is_thawed for waiter in farm.state.waiters.values())
     rebase_state(farm.state, 0, 0, keeps_tokens=True)

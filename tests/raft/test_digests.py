@@ -38,6 +38,16 @@ def test_replicas_have_equal_state_digests_even_if_they_saved_state_at_different
     assert not any(map(problems, cluster.alive))
 
 
+def test_digest_that_a_peer_waits_for_is_computed_without_pauses(monkeypatch):
+    cluster = started(locks=5)
+    first = compared(cluster)
+    monkeypatch.setattr(digests, "SLICE_PAUSE_S", 3600.0)
+    asking = cluster.followers[0].replica
+    asking.divergence.wanted_checkpoint = asking.journal.applied + 1
+    assert compared(cluster, after=first) > first
+    assert not any(member.replica.divergence.is_digest_awaited for member in cluster.alive)
+
+
 @pytest.mark.slow
 def test_state_digests_are_compared_periodically():
     cluster = started(locks=0)

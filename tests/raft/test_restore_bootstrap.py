@@ -1,5 +1,6 @@
 """Tests that a restored cluster starts with the backup's state on all nodes, and never overwrites existing locks."""
 
+import asyncio
 from dataclasses import replace
 from unittest.mock import patch
 
@@ -24,14 +25,16 @@ def backup_of(member: Member) -> bytes:
     member.replica.compaction.wants_state = True  # the coming write has the whole state
     member.cluster.run(0.1)
     view = member.disk.view()
-    return b"".join(part for part, _ in encode_backup(replace(HEAD, **header_fields(view)), view))
+    state = member.replica.state
+    header = replace(HEAD, **asyncio.run(header_fields(state.scalars, state.rows())))
+    return b"".join(part for part, _ in encode_backup(header, view))
 
 
 def restore(member: Member, backup: bytes, quiet_ms: int = 0) -> None:
     state = read(backup).state
     rebase_state(state, age_ms=0, now_ms=0, keeps_tokens=True)
     member.lose_disk()
-    member.disk.records = seed_records(state, MemoryStore(), index=7, quiet_ms=quiet_ms)
+    member.disk.records = dict(seed_records(state, MemoryStore(), index=7, quiet_ms=quiet_ms))
 
 
 @pytest.fixture
@@ -280,7 +283,7 @@ def test_later_backup_restore_starts_with_higher_fencing_tokens_lease_ids_and_re
     if was_restored_before:
         store = MemoryStore()
         state = restored_state(backup, taken_ms=0, now_ms=taken_ms - day_ms)
-        view = MemoryStore(seed_records(state, store, index=7, quiet_ms=0)).view()
+        view = MemoryStore(dict(seed_records(state, store, index=7, quiet_ms=0))).view()
         backup = b"".join(part for part, _ in encode_backup(HEAD, view))
     first = restored_state(backup, taken_ms=taken_ms, now_ms=taken_ms + 2 * day_ms).scalars
     second = restored_state(

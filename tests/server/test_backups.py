@@ -3,19 +3,21 @@
 import asyncio
 from collections.abc import Sequence
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import pytest
 from structlog.testing import capture_logs
 
-from lockd.backup.format import Backup, BadBackup, read
+from lockd.backup.format import Backup, BadBackup, read, read_header
 from lockd.backup.rebase import rebase_state, seed_records
 from lockd.config import Auth, DeclaredToken, Limits
 from lockd.machine.queries import holders
 from lockd.machine.state import State
 from lockd.machine.versions import MODES, RUNS, SCHEDULES, STOPS
-from lockd.persistence.memory import MemoryStore
+from lockd.persistence.memory import MemoryStore, MemoryView
 from lockd.raft.codec import MARKERS, STATE, decode_records
+from lockd.raft.snapshot import unpack_records
 from lockd.server.services.backup import BACKUPS_MAX
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.credentials import ADMIN, CI, READER, bearer, hashed
@@ -70,7 +72,7 @@ async def test_restored_cluster_keeps_semaphores_tree_locks_release_requests_and
         backup = await taken(node)
     assert backup.header.machine == MODES
     rebase_state(backup.state, 0, backup.header.taken_unix_ms, keeps_tokens=True)
-    records = seed_records(backup.state, MemoryStore(), backup.header.index, 0)
+    records = dict(seed_records(backup.state, MemoryStore(), backup.header.index, 0))
     assert MARKERS[MODES] in records
     state = State.restored(decode_records(iter([row for row in records.items() if row[0].startswith(STATE)])))
     assert (state.scalars.version, state.sizes["gpu"].size) == (MODES, 3)
@@ -88,7 +90,7 @@ async def test_a_restored_cluster_keeps_run_records_and_periodic_jobs():
         backup, original = await taken(node), node.replica.state
     assert (backup.header.machine, backup.header.runs) == (RUNS, 2)
     rebase_state(backup.state, 0, backup.header.taken_unix_ms, keeps_tokens=True)
-    records = seed_records(backup.state, MemoryStore(), backup.header.index, 0)
+    records = dict(seed_records(backup.state, MemoryStore(), backup.header.index, 0))
     state = State.restored(decode_records(iter([row for row in records.items() if row[0].startswith(STATE)])))
     assert (state.runs, state.jobs) == (original.runs, original.jobs)
 
@@ -106,7 +108,7 @@ async def test_a_restored_cluster_keeps_due_times_and_can_undo_an_unused_grant(j
         backup, original = await taken(node), node.replica.state
     assert backup.header.machine == needed
     rebase_state(backup.state, 0, backup.header.taken_unix_ms, keeps_tokens=True)
-    records = seed_records(backup.state, MemoryStore(), backup.header.index, 0)
+    records = dict(seed_records(backup.state, MemoryStore(), backup.header.index, 0))
     state = State.restored(decode_records(iter([row for row in records.items() if row[0].startswith(STATE)])))
     assert (state.scalars.version, state.jobs, state.holds) == (SCHEDULES, original.jobs, original.holds)
     assert state.holds[grant.token].undo is not None
@@ -122,7 +124,7 @@ async def test_a_restored_cluster_still_tells_a_session_that_its_hold_was_taken(
         backup, original = await taken(node), node.replica.state
     assert backup.header.machine == STOPS
     rebase_state(backup.state, 0, backup.header.taken_unix_ms, keeps_tokens=True)
-    records = seed_records(backup.state, MemoryStore(), backup.header.index, 0)
+    records = dict(seed_records(backup.state, MemoryStore(), backup.header.index, 0))
     state = State.restored(decode_records(iter([row for row in records.items() if row[0].startswith(STATE)])))
     assert state.scalars.version == STOPS
     assert state.leases[session].taken == (grant.token,)
@@ -135,6 +137,39 @@ async def test_backup_progress_runs_from_zero_to_the_record_total():
         found = await parts(node)
         assert found[0].records == 0
         assert found[-1].records == found[-1].records_all == found[0].records_all > 0
+
+
+@pytest.mark.parametrize("options", [{}, {"mode": pb.EXCLUSIVE_TREE}, {"mode": pb.ONCE, "key": "monday"}])
+async def test_backup_header_counts_the_records_that_follow_it(options: dict[str, Any]):
+    async with running() as node:
+        await node.lock("a", session_id=await node.open_session())
+        await node.lock("b/", **options)
+        first, *middle, _ = await parts(node)
+    records = list(unpack_records(b"".join(part.data for part in middle)))
+    header = read_header(first.data)
+    assert header.records == len(records)
+    assert header.locks == sum(key.startswith(STATE + b"h") for key, _ in records) == 2
+    assert header.leases == sum(key.startswith(STATE + b"l") for key, _ in records)
+
+
+async def test_backup_reads_the_stored_state_only_once(monkeypatch):
+    async with running() as node:
+        await node.lock("a")
+        scan = Mock(wraps=MemoryView.scan)
+        monkeypatch.setattr(MemoryView, "scan", lambda view, prefix, start=b"": scan(view, prefix, start))
+        await parts(node)
+    prefixes = [call.args[1] for call in scan.call_args_list]
+    assert prefixes.count(STATE) == 1
+    assert STATE + b"h" not in prefixes
+
+
+async def test_backup_version_accounts_for_rows_beyond_the_first_slice(monkeypatch):
+    monkeypatch.setattr("lockd.backup.versions.SLICE_ROWS", 2)
+    async with running() as node:
+        for number in range(4):
+            await node.lock(f"lock {number}")
+        await node.lock("db/", mode=pb.EXCLUSIVE_TREE)
+        assert (await taken(node)).header.machine == MODES
 
 
 @pytest.mark.parametrize("secret", [BOUND, CI, READER])

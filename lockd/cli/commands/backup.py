@@ -5,6 +5,7 @@ import time
 from collections.abc import Iterator
 from contextlib import nullcontext
 from dataclasses import asdict
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
@@ -91,11 +92,13 @@ def _fetch(file: IO[bytes], cluster: Cluster, timeout: float) -> "tuple[BackupHe
 
         verifier = Verifier()
         try:
+            progress.set("waiting for a node", 0, 0)
             source = open_backup(client, timeout)
             for part in chain([source.first], source.rest):
                 verifier.add(part.data)
                 file.write(part.data)
-                progress.set("records", part.records, part.records_all)
+                activity = "saving records" if part.data else "comparing the nodes"
+                progress.set(activity, part.records, part.records_all)
             verifier.finish()
         except BadBackup as error:
             exits.fail(f"the data that the node sent {escaped(str(error))}", exits.SOFTWARE)
@@ -109,8 +112,8 @@ def _read(file: str, shown: str) -> "Backup":
     if file == STDIN and (sys.stdin is None or terminal.is_terminal(sys.stdin)):
         exits.fail("- means standard input: redirect it from a backup, or pipe one in", exits.USAGE)
     try:
-        with nullcontext(sys.stdin.buffer) if file == STDIN else open(file, "rb") as opened:
-            return read_file(opened)
+        with nullcontext(sys.stdin.buffer) if file == STDIN else open(file, "rb") as opened, Progress() as progress:
+            return read_file(opened, partial(progress.set, "checking records"))
     except BadBackup as error:
         exits.fail(f"{shown} {escaped(str(error))}", exits.DATA)
     except OSError as error:
@@ -179,7 +182,8 @@ def restore_command(
         change = rebase_state(found.state, now_ms - found.header.taken_unix_ms, now_ms, keeps_tokens=not without_tokens)
         safe_ms = max(config.limits.ttl_max_ms, found.header.ttl_max_ms, change.longest_ttl_ms)
         grace_ms = _choose_grace_ms(safe_ms) if grace is None else round(grace * 1000)
-        make_directory(config.data_dir, found, config.me.id, grace_ms)
+        with Progress() as progress:
+            make_directory(config.data_dir, found, config.me.id, grace_ms, partial(progress.set, "writing records"))
     except ConfigError as error:
         exits.fail(escaped(str(error)), exits.CONFIG)
     except (NotEmpty, StoreError) as error:

@@ -69,5 +69,6 @@ def bar(text: str, done: int, total: int, seconds: float) -> str:
     """Formats a progress bar, such as `[======>             ] 1 of 3, 45s: copy`."""
     filled = BAR * done // total if total else 0
     head = "" if filled >= BAR else ">"
-    head = f"[{'=' * filled}{head}{' ' * (BAR - filled - len(head))}] {done} of {total}, {duration(seconds)}: "
+    count = f"{done} of {total}, " if total else ""
+    head = f"[{'=' * filled}{head}{' ' * (BAR - filled - len(head))}] {count}{duration(seconds)}: "
     return head + shortened(text, 78 - len(head))

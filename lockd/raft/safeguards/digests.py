@@ -23,6 +23,9 @@ from lockd.raft.tasks import Tasks
 SLICE_RECORDS, SLICE_PAUSE_S = 500, 0.005
 """The worker hashes this many records at a time, and then leaves the interpreter to the event loop for a while."""
 
+AWAITED_SLICE_RECORDS = 2000
+"""While a backup waits for the digest, the worker hashes this many records at a time, and does not pause."""
+
 RECORDS_PER_GAP_S = 20_000
 """A large state is compared less often: the minimum gap between checkpoints is one second per this many records."""
 
@@ -83,15 +86,22 @@ class Digests:
     async def _hash(self, blank: Digest, generation: int, view: View, unstored: Mapping[bytes, bytes | None]) -> None:
         records, total = _overlaid(view, unstored), 0
         try:
-            while part := await self._offload(partial(_sum_of_hashes, islice(records, SLICE_RECORDS))):
+            while part := await self._hash_slice(records):
                 total += part
-                await asyncio.sleep(SLICE_PAUSE_S)
         finally:
             self.is_hashing = False
             view.close()
         if generation == self._divergence.generation:
             value = (total % 256**_DIGEST_BYTES).to_bytes(_DIGEST_BYTES, "big")
             self._divergence.note_own(blank._replace(value=value))
+
+    async def _hash_slice(self, records: Iterator[tuple[bytes, bytes]]) -> int:
+        is_awaited = self._divergence.is_digest_awaited
+        size = AWAITED_SLICE_RECORDS if is_awaited else SLICE_RECORDS
+        part: int = await self._offload(partial(_sum_of_hashes, islice(records, size)))
+        if part and not is_awaited:
+            await asyncio.sleep(SLICE_PAUSE_S)
+        return part
 
 
 def _overlaid(view: View, unstored: Mapping[bytes, bytes | None]) -> Iterator[tuple[bytes, bytes]]:

@@ -144,6 +144,11 @@ class Divergence:
         """Returns the lowest index at which a peer wants a checkpoint, or 0."""
         return self._report_of(peer).testimony.wanted_checkpoint
 
+    @property
+    def is_digest_awaited(self) -> bool:
+        """Whether this node or a peer has asked for a checkpoint that this node has yet to hash."""
+        return max([self.wanted_checkpoint, *map(self.wanted_by, self._reports)]) > self.latest.log_index
+
     def is_old(self, peer: int) -> bool:
         """Returns whether a peer is known to run a release that records no sources."""
         return self._report_of(peer).is_old

@@ -46,13 +46,27 @@ class StateCheck:
         awaited = (replica.members.followers & replica.connected) - replica.ignored
         return awaited <= divergence.compared_since(self._index)
 
+    @property
+    def is_hashing(self) -> bool:
+        """Whether this node is still computing a digest that the check needs, or one that comes before it."""
+        return self._replica.digests.is_hashing and self._divergence.latest.log_index < self._index
+
+    def ask(self) -> None:
+        """Requests a checkpoint, unless the check is finished or an earlier request may still be answered."""
+        replica, now = self._replica, asyncio.get_running_loop().time()
+        if self.is_finished or now - self._asked_at < ASK_AGAIN_S:
+            return
+        if not replica.digests.is_hashing:
+            self._asked_at = now
+        elif self._divergence.is_digest_awaited:
+            return
+        self._divergence.wanted_checkpoint = replica.journal.applied + 1  # This also speeds up a routine digest.
+        replica.wake()
+
     async def wait(self, seconds: float) -> None:
         """Requests checkpoints until the check is finished or the time is up."""
         loop = asyncio.get_running_loop()
         end = loop.time() + seconds
         while not self.is_finished and loop.time() < end:
-            if loop.time() - self._asked_at >= ASK_AGAIN_S and not self._replica.digests.is_hashing:
-                self._asked_at = loop.time()
-                self._divergence.wanted_checkpoint = self._replica.journal.applied + 1
-                self._replica.wake()
+            self.ask()
             await asyncio.sleep(POLL_S)

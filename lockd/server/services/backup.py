@@ -24,11 +24,15 @@ BACKUPS_MAX = 2
 CATCH_UP_S = 3.0
 """Before a backup, the node waits this long to catch up with the leader."""
 
-CHECK_FIRST_S = 3.0
-"""The node waits this long for its state to be compared before it sends anything, so that a caller can try another."""
+CHECK_FIRST_S, CHECK_FIRST_RECORDS_MAX = 3.0, 50_000
+"""Before it sends a small state, the node waits this long for it to be compared, so that a caller can still try another
+node. A state with more records is sent at once, and compared meanwhile.
+"""
 
 CHECK_LAST_S, CHECK_RECORDS_PER_S = 20, 10_000
-"""It then holds back the backup's last line for up to this long, plus one second per this many records."""
+"""The node holds back the backup's last line until the comparison has passed. Once it has its own digest, it waits this
+long for those of its peers, plus one second per this many records.
+"""
 
 T = TypeVar("T")
 
@@ -61,7 +65,10 @@ class BackupService:
         try:
             check = StateCheck(replica, snapshot.index)
             if is_complete:
-                await check.wait(CHECK_FIRST_S)
+                check.ask()
+            fields = await header_fields(snapshot.scalars, snapshot.rows)
+            if is_complete:
+                await check.wait(CHECK_FIRST_S if fields["records"] <= CHECK_FIRST_RECORDS_MAX else 0)
                 is_complete = check.may_pass
             self._require_trust()
             head = BackupHeader(
@@ -73,13 +80,15 @@ class BackupService:
                 is_complete=is_complete,
                 index=snapshot.index,
                 ttl_max_ms=self._ttl_max_ms,
-                **await self._in_worker(partial(header_fields, snapshot.view)),
+                **fields,
             )
             parts = encode_backup(head, snapshot.view)
             part: tuple[bytes, int] = await self._in_worker(partial(next, parts))
             while following := await self._in_worker(partial(next, parts, None)):
                 await send(_response(*part, head))
                 part = following
+                if is_complete:
+                    check.ask()
             if is_complete:
                 await self._finish_check(check, head, send)
             self._require_trust()
@@ -89,11 +98,12 @@ class BackupService:
 
     async def _finish_check(self, check: StateCheck, head: BackupHeader, send: Send) -> None:
         """Waits for the comparison, and keeps the stream alive meanwhile. Raises Refused unless it passes."""
-        for _ in range(CHECK_LAST_S + head.records // CHECK_RECORDS_PER_S):
-            await check.wait(1.0)
-            if check.is_finished:
-                break
+        left_s = CHECK_LAST_S + head.records // CHECK_RECORDS_PER_S
+        while left_s and not check.is_finished:
             await send(_response(b"", head.records, head))
+            await check.wait(1.0)
+            if not check.is_hashing:
+                left_s -= 1
         self._require_trust()
         if not check.has_passed:
             message = f"no other node has confirmed the state of node {head.node}; run `lockd doctor`"
