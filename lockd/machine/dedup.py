@@ -61,8 +61,10 @@ def look_up(txn: Transaction, request: Request) -> Refusal | Record | None:
         mark = state.marks.get(client)
         if answered is not None and (mark is None or mark is not txn.last_mark or answered != NONE_ANSWERED):
             mark = _update_mark(txn, client, mark, answered)
-        if mark is not None and covers(mark.answered, int.from_bytes(id[SEQUENCE])):
-            return Refusal.ANSWERED
+        if mark is not None:
+            sequence = int.from_bytes(id[SEQUENCE])
+            if sequence < mark.answered.below or (mark.answered.ranges and covers(mark.answered, sequence)):
+                return Refusal.ANSWERED
     record = state.records.get(key)
     if record is None:
         return Refusal.TOO_OLD if txn.now > not_after_ms else None

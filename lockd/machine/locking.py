@@ -42,7 +42,7 @@ from lockd.machine.outcomes import (
 from lockd.machine.quotas import check_quotas, check_run
 from lockd.machine.semaphores import check_bounds, record_too_few
 from lockd.machine.state import State
-from lockd.machine.tables import LATEST, Asked, GateKind, Hold, NodeKey, Record, Waiter
+from lockd.machine.tables import LATEST, Asked, GateKind, Hold, Record, Waiter
 from lockd.machine.transaction import Transaction, granted
 from lockd.machine.validation import (
     DURATION_MAX_MS,
@@ -79,8 +79,8 @@ def validate_acquire(command: Acquire) -> str:
 
 
 def acquire(txn: Transaction, command: Acquire) -> Outcome:
-    node = txn.state.nodes.get(NodeKey(command.call.node, command.call.life))
-    if node is None or node.ending:
+    node = command.call[:2]
+    if node not in txn.state.nodes or node in txn.state.ending_nodes:
         return Refusal.STALE_NODE
     previous = look_up(txn, command.request)
     if previous is None:
@@ -126,7 +126,9 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
         command = replace(command, schedule=None)
     if command.session and state.session(command.session, request.key.caller) is None:
         return record_outcome(txn, request, SessionEnded())
-    overdue.end_blocking_holds(txn, command.wants)
+    is_unused = _are_unused(state, command.wants)
+    if not is_unused:
+        overdue.end_blocking_holds(txn, command.wants)
     if command.once:
         if dismissal := attempts.dismissal(state, command):
             return record_run_outcome(txn, request, dismissal)
@@ -136,7 +138,7 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
         return outcome
     if command.slots and (too_few := check_bounds(state, command.slots)):
         return record_too_few(txn, request, too_few)
-    if _is_free(state, command):
+    if is_unused or _is_free(state, command):
         return _grant(txn, command, LATEST, {})
     waiter = _new_waiter(txn, command)
     verdict = wait_graph.examine(txn, waiter, may_wait=bool(command.wait_ms))
@@ -196,12 +198,17 @@ def _new_waiter(txn: Transaction, command: Acquire) -> Waiter:
     )
 
 
-def _is_free(state: State, command: Acquire) -> bool:
-    """Returns whether nothing blocks a new request. It avoids building the lazy index for unused plain names."""
-    for name, mode in command.wants:
+def _are_unused(state: State, wants: tuple[Want, ...]) -> bool:
+    """Returns whether these are plain locks without holders, waiters or delays. It does not build the lazy index."""
+    for name, mode in wants:
         if mode not in PLAIN_MODES or state.lock(name) is not NO_LOCK or (state.trees and state.trees_above(name)):
-            return not blocking.is_blocked(state.locks, command.wants, command.slots)
+            return False
     return True
+
+
+def _is_free(state: State, command: Acquire) -> bool:
+    """Returns whether nothing blocks a new request."""
+    return not blocking.is_blocked(state.locks, command.wants, command.slots)
 
 
 def _position(state: State, waiter: Waiter) -> int:
@@ -290,7 +297,10 @@ def release(txn: Transaction, command: Release) -> Outcome:
     if txn.state.scalars.version < LATE_RELEASES and (command.lost or command.unless_stopping):
         command = replace(command, lost=False, unless_stopping=False)
     hold = _hold_to_release(txn.state, command)
-    if hold is None or overdue.end_if_lapsed(txn, hold) or (hold.stop and command.unless_stopping):
+    if hold is not None and txn.state.has_lapsed(hold.lease) and txn.state.scalars.version >= LATE_RELEASES:
+        overdue.end_lapsed(txn, hold)
+        hold = None
+    if hold is None or (hold.stop and command.unless_stopping):
         other = txn.state.holds.get(command.token)
         name = command.name or (other.wants[0].name if other else "")
         names = (name,) if name else ()

@@ -19,7 +19,6 @@ from lockd.machine.outcomes import SessionEnded
 from lockd.machine.state import State
 from lockd.machine.tables import Hold
 from lockd.machine.transaction import Transaction
-from lockd.machine.versions import LATE_RELEASES
 
 _MODES = tuple(Mode)
 
@@ -36,21 +35,16 @@ def end_blocking_holds(txn: Transaction, wants: Iterable[Want], own: int = 0) ->
     for want in wants:
         for hold in list(islice(_lapsed_blockers(state, want, own), max(1, txn.names_left))):
             if hold.token in state.holds:  # a set of locks can block a tree several times
-                _begin_to_end(state, hold.session)
-                txn.end_with_lease(hold)
+                end_lapsed(txn, hold)
                 txn.names_left = max(0, txn.names_left - len(hold.wants))
                 if not txn.names_left:
                     break
 
 
-def end_if_lapsed(txn: Transaction, hold: Hold) -> bool:
-    """Ends a hold that a command names, if it has lapsed, as its expiry would have done. Returns whether it did."""
-    state = txn.state
-    if state.scalars.version < LATE_RELEASES or not state.has_lapsed(hold.lease):
-        return False
-    _begin_to_end(state, hold.session)
+def end_lapsed(txn: Transaction, hold: Hold) -> None:
+    """Ends a hold whose lease has lapsed, as its expiry would have done."""
+    _begin_to_end(txn.state, hold.session)
     txn.end_with_lease(hold)
-    return True
 
 
 def sweep(txn: Transaction) -> None:

@@ -11,7 +11,7 @@ and another thread of the client can do so while the work goes on.
 
 from msgspec.structs import replace
 
-from lockd.machine.commands import Key, Release
+from lockd.machine.commands import CLIENT, CLIENT_ID, Key, Release
 from lockd.machine.constants import STOP_WAIT_MS
 from lockd.machine.outcomes import Outcome, Stopping
 from lockd.machine.tables import Hold, Record, Stop
@@ -33,7 +33,7 @@ def is_from_holder(key: Key, hold: Hold) -> bool:
 
 def is_from_another_client(key: Key, hold: Hold) -> bool:
     """Returns whether a hold is in use by a known client, and a request ID does not belong to that client."""
-    return hold.in_use and hold.key.client not in (b"", key.client)
+    return hold.in_use and hold.key.id[:1] == CLIENT_ID and hold.key.id[: CLIENT.stop] != key.id[: CLIENT.stop]
 
 
 def tell_to_stop(txn: Transaction, command: Release, hold: Hold) -> Outcome:

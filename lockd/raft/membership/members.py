@@ -235,13 +235,13 @@ class Members:
         if isinstance(content, RemovalNotice):
             self._removed_storage_id = content.storage_id
             return None
-        if self.config.is_removed(peer, storage_id):
+        if not is_voter and self.config.is_removed(peer, storage_id):
             self.notify_if_removed(peer, storage_id)
             return None
         if isinstance(content, LogQuery) and content.wants_admission:
             self._join_requests[peer] = JoinRequest(storage_id, now, content.connected)
-        elif self.config.is_behind_placeholder(peer, storage_id):  # It does not know yet that it has to ask.
-            self._join_requests[peer] = JoinRequest(storage_id, now, frozenset())
+        elif not is_voter and self.config.is_behind_placeholder(peer, storage_id):
+            self._join_requests[peer] = JoinRequest(storage_id, now, frozenset())  # It does not know yet that it must.
         if not isinstance(content, dict) or content["type"] not in ("response_vote", "next_node_idx"):
             return content
         if is_voter or (is_learner and content["type"] != "response_vote"):
