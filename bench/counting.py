@@ -1,0 +1,308 @@
+"""Counts the work that three nodes and an asyncio client do for a pair. bench/budget.py runs this in a new process.
+
+The nodes and the client are the real ones, with LevelDB, but they share one event loop in virtual time. In-memory
+connections replace gRPC and the peer transport. The module uses only what releases since 0.8 have too, so that it can
+count their work as well.
+"""
+
+import asyncio
+import contextvars
+import inspect
+import json
+import random
+import sys
+import tempfile
+from collections import Counter, defaultdict
+from collections.abc import Callable, Coroutine, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from functools import partial
+from pathlib import Path
+from types import CodeType, FrameType, SimpleNamespace
+from typing import Any, NamedTuple
+from unittest.mock import MagicMock, patch
+
+import grpc
+
+from bench.virtual_time import VirtualLoop
+from lockd.config import Compaction, Config, Limits, NodeAddress, Timing
+from lockd.daemon.node import Node
+from lockd.machine.constants import VERSION
+from lockd.persistence.memory import MemorySnapshots
+from lockd.persistence.open_store import open_store
+from lockd.server.rpc import generic_handler
+from lockd_client import AsyncLockdClient
+
+HOP_S = 0.0005
+"""A message takes this long. A pair then takes about as long as on loopback, and includes as much periodic work."""
+
+WARM_UP_PAIRS, PAIRS = 8, 64
+"""Each task takes this many pairs. The counted ones make 128 log entries, of which the nodes store the state once."""
+
+SETTLE_S = 3.0
+SESSION_TTL_S = 60.0
+CLIENT = "client"
+COUNTED_PACKAGES = ("lockd", "pysyncobj")
+"""Only calls of these packages count, because the standard library and the other dependencies vary by version."""
+
+INLINED = ("<listcomp>", "<dictcomp>", "<setcomp>")
+"""These are calls before Python 3.12 only."""
+
+ADDRESSES = tuple(NodeAddress(id=id, host="127.0.0.1", port=id, http_port=0, peer_port=0) for id in (1, 2, 3))
+"""Nothing listens on these addresses or connects to them. They only name the nodes."""
+
+
+class Shape(NamedTuple):
+    """Describes how the tasks of one client take their locks."""
+
+    tasks: int
+    in_session: bool = False
+    options: Mapping[str, Any] = {}
+
+
+SHAPES = {
+    "one caller": Shape(1),
+    "a batch": Shape(32),
+    "a batch in a session": Shape(32, in_session=True),
+    "one caller that does not wait": Shape(1, options={"wait_for_release": False}),
+}
+
+_process = contextvars.ContextVar("process", default="")
+"""The simulated process that is running. Tasks and callbacks inherit it."""
+
+
+def context_of(process: str) -> contextvars.Context:
+    context = contextvars.Context()
+    context.run(_process.set, process)
+    return context
+
+
+class Tally:
+    """Counts calls and other events for each simulated process."""
+
+    def __init__(self) -> None:
+        self.events: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        self._calls: Counter[tuple[str, str, CodeType]] = Counter()
+        self._is_counting = False
+
+    def note(self, event: str) -> None:
+        if self._is_counting:
+            self.events[_process.get()][event] += 1
+
+    def start(self) -> None:
+        self._is_counting = True
+        sys.settrace(self._trace)
+
+    def stop(self) -> None:
+        sys.settrace(None)
+        self._is_counting = False
+
+    def _trace(self, frame: FrameType, _event: str, _argument: object) -> None:
+        """Counts a generator or coroutine only when it starts, because Python's versions resume them differently."""
+        if frame.f_trace_lines:
+            frame.f_trace_lines = False  # This marks the frame as counted.
+            self._calls[_process.get(), frame.f_globals.get("__name__", ""), frame.f_code] += 1
+
+    def functions(self, process: str) -> Counter[str]:
+        """Returns how often a process has called each function, including generated ones such as `__init__`."""
+        found = Counter[str]()
+        for (caller, module, code), calls in self._calls.items():
+            is_counted = module.startswith(COUNTED_PACKAGES) or code.co_filename == "<string>"
+            if caller == process and is_counted and code.co_name not in INLINED:
+                found[f"{module.rpartition('.')[2]}: {code.co_qualname}"] += calls
+        return found
+
+
+class PeerLink:
+    """Carries one node's frames to its peers."""
+
+    def __init__(self, cluster: "Cluster", me: int, *_: object, **__: object) -> None:
+        self._cluster, self._me = cluster, me
+
+    def send(self, peer: int, data: bytes) -> None:
+        self._cluster.send(f"node {peer}", self._cluster.nodes[peer].replica.on_frame, self._me, 1, data)
+
+
+class Call:
+    """Stands for the client's end of a gRPC call, and runs the node's handler for it."""
+
+    def __init__(self, cluster: "Cluster", node: int, path: str, encode: Any, decode: Any, metadata: Any) -> None:
+        self._cluster, self._node, self._encode, self._decode = cluster, f"node {node}", encode, decode
+        self._handler = cluster.handler(node, path)
+        self._requests: asyncio.Queue[bytes] = asyncio.Queue()
+        self._responses: asyncio.Queue[bytes | None] = asyncio.Queue()
+        self._context = SimpleNamespace(
+            peer=lambda: "ipv4:127.0.0.1:1",
+            invocation_metadata=lambda: metadata,
+            auth_context=dict,
+            time_remaining=lambda: None,
+            set_trailing_metadata=lambda _: None,
+            add_done_callback=lambda callback: callback(None),
+            read=self._read_request,
+            write=self._write_response,
+        )
+        self._task = cluster.start(self._node, self._serve())
+
+    async def _serve(self) -> None:
+        if self._handler.request_streaming:
+            await self._handler.stream_stream(None, self._context)
+        else:
+            await self._write_response(await self._handler.unary_unary(await self._read_request(), self._context))
+
+    async def _read_request(self) -> Any:
+        return self._handler.request_deserializer(await self._requests.get())
+
+    async def _write_response(self, data: bytes) -> None:
+        self._cluster.send(CLIENT, self._responses.put_nowait, data)
+
+    async def write(self, request: Any) -> None:
+        self._cluster.send(self._node, self._requests.put_nowait, self._encode(request))
+
+    async def read(self) -> Any:
+        data = await self._responses.get()
+        return grpc.aio.EOF if data is None else self._decode(data)
+
+    async def ask(self, request: Any) -> Any:
+        await self.write(request)
+        return await self.read()
+
+    def cancel(self) -> None:
+        self._task.cancel()
+        self._responses.put_nowait(None)
+
+
+class Channel:
+    """Stands for a channel of grpc.aio."""
+
+    def __init__(self, cluster: "Cluster", endpoint: str, **_: object) -> None:
+        self._call = partial(Call, cluster, int(endpoint.rpartition(":")[2]))
+
+    def stream_stream(self, path: str, request_serializer: Any, response_deserializer: Any) -> Callable[..., Call]:
+        return lambda metadata: self._call(path, request_serializer, response_deserializer, metadata)
+
+    def unary_unary(self, path: str, request_serializer: Any, response_deserializer: Any) -> Callable[..., Any]:
+        def start(request: Any, metadata: Any, **_: object) -> "asyncio.Task[Any]":
+            return asyncio.create_task(
+                self._call(path, request_serializer, response_deserializer, metadata).ask(request)
+            )
+
+        return start
+
+    async def close(self) -> None:
+        pass
+
+
+class Cluster:
+    """Runs three nodes without their listeners."""
+
+    def __init__(self, stack: ExitStack, folder: Path) -> None:
+        self.tally, self.nodes = Tally(), dict[int, Node]()
+        self._loop, self._tasks = asyncio.get_running_loop(), list[asyncio.Task[Any]]()
+        self._contexts = {name: context_of(name) for name in (CLIENT, *(f"node {me.id}" for me in ADDRESSES))}
+        for me in ADDRESSES:
+            self.nodes[me.id] = self._node(
+                me, stack.enter_context(closing(open_store(folder / str(me.id), node_id=me.id)))
+            )
+        for id, node in self.nodes.items():
+            self.start(f"node {id}", node.replica.run())
+            for peer in sorted(self.nodes.keys() - {id}):
+                self.send(f"node {id}", node.replica.link_up, peer)
+
+    def _node(self, me: NodeAddress, store: Any) -> Node:
+        config = Config(
+            me=me,
+            nodes=ADDRESSES,
+            listen_host=me.host,
+            listen_port=0,
+            http=None,
+            data_dir=None,
+            persistence="leveldb",
+            insecure=True,
+            timing=Timing(),
+            compaction=Compaction(),
+            limits=Limits(state_bytes_max=2**30),
+        )
+        write = store.write
+
+        async def counted_write(batch: Mapping[bytes, bytes | None]) -> None:
+            self.tally.note("syncs")
+            await write(batch)
+
+        store.write = counted_write
+        with (
+            patch("lockd.daemon.node.TcpLink", partial(PeerLink, self)),
+            patch("random.Random", partial(random.Random, me.id)),
+        ):
+            return Node(config, store, MemorySnapshots(), ThreadPoolExecutor(1), lambda: config)
+
+    def start(self, process: str, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
+        self._tasks.append(self._loop.create_task(work, context=self._contexts[process].copy()))
+        return self._tasks[-1]
+
+    def send(self, process: str, deliver: Callable[..., object], *arguments: object) -> None:
+        """Counts a message for its sender, and later delivers it in the receiving process."""
+        self.tally.note("messages")
+        self._loop.call_later(HOP_S, deliver, *arguments, context=self._contexts[process])
+
+    def handler(self, node: int, path: str) -> Any:
+        services = self.nodes[node].services
+        service = next(each for each in services.http_context.services if path.startswith(f"/{each.full_name}/"))
+        handlers = generic_handler(service, services.http_context.services[service], services.grpc_context)
+        details: Any = SimpleNamespace(method=path)
+        return handlers.service(details)
+
+    async def leader(self) -> int:
+        """Waits until the cluster has settled, and returns its leader."""
+        await asyncio.sleep(SETTLE_S)
+        assert all(node.replica.state.scalars.version == VERSION for node in self.nodes.values())
+        return next(id for id, node in self.nodes.items() if node.replica.is_leader)
+
+
+async def take_pairs(cluster: Cluster, leader: int, shape: Shape) -> int:
+    """Takes the pairs of a shape while the tally counts, and returns the number of log entries that they made."""
+    endpoints = [each.endpoint for each in sorted(ADDRESSES, key=lambda each: each.id != leader)]
+    client, options = AsyncLockdClient(endpoints=endpoints), dict(shape.options)
+    if shape.in_session:
+        options["session"] = await client.open_session(SESSION_TTL_S)
+
+    async def work(task: int, pairs: int) -> None:
+        for number in range(pairs):
+            async with client.lock(f"own/{task}/{number % 8}", **options):
+                pass
+
+    await asyncio.gather(*(work(task, WARM_UP_PAIRS) for task in range(shape.tasks)))
+    journal = cluster.nodes[leader].replica.journal
+    first = journal.last
+    cluster.tally.start()
+    await asyncio.gather(*(work(task, PAIRS) for task in range(shape.tasks)))
+    cluster.tally.stop()
+    entries = journal.last - first
+    await client.close()  # Otherwise the process would wait for the last release when it exits.
+    return entries
+
+
+async def count(shape: Shape) -> dict[str, dict[str, float]]:
+    """Returns the counts per pair as "totals", and the calls of each function as "functions"."""
+    with ExitStack() as stack:
+        cluster = Cluster(stack, Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lockd-bench-"))))
+        stack.enter_context(patch.object(grpc.aio, "insecure_channel", partial(Channel, cluster)))
+        stack.enter_context(patch.object(grpc, "insecure_channel", MagicMock()))
+        leader = await cluster.leader()
+        totals = {"log entries": await cluster.start(CLIENT, take_pairs(cluster, leader, shape))}
+    functions: dict[str, float] = {}
+    follower = min(cluster.nodes.keys() - {leader})
+    for role, process in (("leader", f"node {leader}"), ("follower", f"node {follower}"), (CLIENT, CLIENT)):
+        calls = cluster.tally.functions(process)
+        functions |= {f"{role}, {function}": number for function, number in calls.items()}
+        totals[f"{role}'s calls"] = calls.total()
+        totals |= {f"{role}'s {event}": number for event, number in sorted(cluster.tally.events[process].items())}
+    pairs = shape.tasks * PAIRS
+    parts = {"totals": totals, "functions": functions}
+    return {title: {name: number / pairs for name, number in part.items()} for title, part in parts.items()}
+
+
+def main() -> None:
+    """Writes the counts of the shape in the first argument to the file in the second, unless the client lacks it."""
+    shape, file = SHAPES[sys.argv[1]], Path(sys.argv[2])
+    is_supported = shape.options.keys() <= inspect.signature(AsyncLockdClient.lock).parameters.keys()
+    file.write_text(json.dumps(VirtualLoop().run_until_complete(count(shape)) if is_supported else {}))
