@@ -50,6 +50,7 @@ def contents(folder: Path) -> list[bytes]:
 # ---- which node
 
 
+@pytest.mark.usefixtures("prompt_responses")
 def test_backup_prefers_a_node_that_can_reach_the_leader(file: Path):
     """Node 2 was cut off a moment ago, and still names a leader."""
     with Node(1, leader_id=0) as cut_off, Node(2, is_complete=False) as unaware, Node(3) as good:
