@@ -1,15 +1,18 @@
-"""Runs the nodes and the client of another checkout of lockd, so that bench/compare.py can measure them in its rounds.
+"""Runs the nodes and the client of another checkout of lockd, so that a benchmark can measure them in its rounds.
 
 The client needs a process of its own, which is this module's `main()`. That process also starts and stops the nodes.
 """
 
+import asyncio
 import os
 import signal
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+import threading
+from collections.abc import Coroutine, Iterator
+from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any, TypeVar
 
 import msgspec
 import psutil
@@ -17,10 +20,15 @@ import uvloop
 
 from bench import loops
 from bench.beside import of_checkout
+from bench.gaps import FAULTS, gap_of_lockd
 from bench.loops import NameOf, Window
-from bench.services import Service, lockd_services
-from tests.support.cluster import running
+from bench.services import CALL_S, LockdRedisPort, Service, lockd_services
+from bench.slices import Slices, in_slices
+from tests.redis_clients.nodes import RedisCluster, running_with_redis
+from tests.support.cluster import Cluster, running
 from tests.support.json_process import JsonProcess, serve
+
+T = TypeVar("T")
 
 
 def title_in_checkout(title: str) -> str:
@@ -46,11 +54,8 @@ class Counterpart:
 
 
 @contextmanager
-def serving(checkout: Path | None, folder: Path, *, tls: str = "") -> Iterator[JsonProcess | None]:
-    """Starts the cluster and the client of a checkout, if there is one, and yields the process that controls them."""
-    if checkout is None:
-        yield None
-        return
+def serving(checkout: Path, folder: Path, *, tls: str = "") -> Iterator[JsonProcess]:
+    """Starts the cluster and the client of a checkout, and yields the process that controls them."""
     checkout = checkout.resolve()
     command = [sys.executable, "-m", "bench.checkouts", str(checkout), str(folder), tls]
     with JsonProcess(command, environment=os.environ | {"PYTHONPATH": str(checkout / "pyclient")}) as process:
@@ -59,26 +64,55 @@ def serving(checkout: Path | None, folder: Path, *, tls: str = "") -> Iterator[J
             yield process
         finally:
             process.send(signal.SIGTERM)  # It must stop its nodes, so it is not simply killed.
-            psutil.wait_procs([psutil.Process(process.pid)])
+            psutil.wait_procs([psutil.Process(process.pid)], CALL_S)
 
 
-@dataclass(frozen=True)
 class _Requests:
-    services: dict[str, Service]
+    """Serves the requests of the measuring process. The clients' event loop keeps running between them."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        services = list[Service](lockd_services(cluster))
+        if isinstance(cluster, RedisCluster):
+            services += [LockdRedisPort(cluster, only_leader=only_leader) for only_leader in (True, False)]
+        self._cluster, self._services = cluster, {service.title: service for service in services}
+        self._opened, self._loop = AsyncExitStack(), uvloop.new_event_loop()
+        self._slices: Slices
+        threading.Thread(target=self._loop.run_forever, daemon=True).start()
+
+    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
     def is_ready(self) -> bool:
         return True
 
     def measure(self, title: str, tasks: int, seconds: float, names: str) -> object:
-        window = uvloop.run(loops.measure(self.services[title], tasks, seconds, getattr(loops, names)))
+        window = self._run(loops.measure(self._services[title], tasks, seconds, getattr(loops, names)))
         return msgspec.to_builtins(window)
+
+    def open(self, title: str, tasks: int, names: str) -> None:
+        slices = in_slices(self._services[title], tasks, getattr(loops, names))
+        self._slices = self._run(self._opened.enter_async_context(slices))
+
+    def run_slice(self, seconds: float) -> float:
+        return self._run(self._slices.run(seconds))
+
+    def close(self) -> None:
+        self._run(self._opened.aclose())
+
+    def gap(self, fault: str) -> float:
+        """Measures one failover, and returns once the cluster is quiet again."""
+        seconds = self._run(gap_of_lockd(self._cluster, FAULTS[fault]))
+        self._cluster.wait_until_healthy()
+        return seconds
 
 
 def main() -> None:
     checkout, folder, tls = sys.argv[1:]
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
-    with running(Path(folder), under=of_checkout(Path(checkout)), tls=tls or None) as cluster:
-        serve(_Requests({service.title: service for service in lockd_services(cluster)}))
+    under = of_checkout(Path(checkout))
+    has_redis_port = not tls and Path(checkout, "lockd", "redis_port").is_dir()
+    with (running_with_redis if has_redis_port else running)(Path(folder), under=under, tls=tls or None) as cluster:
+        serve(_Requests(cluster))
 
 
 if __name__ == "__main__":

@@ -5,8 +5,8 @@ respond. Tasks in this process lock and unlock as fast as they can. The services
 rounds, so background load affects them equally: ratios are comparable between runs, but rates are not.
 
 The parts are own (uncontended locks), tls (the same with TLS), redis (the same through lockd's Redis port), one (a
-contended lock), blocking (the blocking client), kills (failover), leader (a CPU profile) and million (1,000,000
-locks). By default, all but the last run, in about ten minutes.
+contended lock), blocking (the blocking client), nowait (releases that do not wait), kills (failover), leader (a CPU
+profile) and million (1,000,000 locks). By default, all but the last run, in about ten minutes.
 
 With --checkout, another checkout's nodes and client take part in the rounds of own, tls, one and blocking. The ratios
 to it are printed, and not written into the pages.
@@ -19,6 +19,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -27,21 +28,31 @@ import uvloop
 from bench import many_locks
 from bench.checkouts import Counterpart, serving, title_in_checkout
 from bench.etcd import Etcd
-from bench.figures import load, machine, table, with_range
+from bench.figures import load, machine, table, with_range, write_block
 from bench.gaps import longest_gaps
 from bench.loops import NameOf, Rows, in_rounds, one_name, overtaken, own_names
-from bench.services import BlockingEtcd, EtcdService, LockdRedisPort, Redis, Service, lockd_services
+from bench.services import (
+    BlockingEtcd,
+    BlockingLockd,
+    EtcdService,
+    Lockd,
+    LockdRedisPort,
+    Redis,
+    Service,
+    lockd_services,
+)
 from bench.shares import leaders_shares
 from tests.redis_clients.nodes import running_with_redis
-from tests.support.cluster import ROOT, running
+from tests.support.cluster import ROOT, Cluster, running
 from tests.support.json_process import JsonProcess
 
 MANUAL = ROOT / "docs" / "performance.md"
 DETAILS = ROOT / "bench" / "README.md"
-IN_THE_MANUAL = ("own", "one", "blocking", "redis", "kills")
-PARTS = ("own", "tls", "redis", "one", "blocking", "kills", "leader", "million")
+IN_THE_MANUAL = ("own", "one", "blocking", "nowait", "redis", "kills")
+PARTS = ("own", "tls", "redis", "one", "blocking", "nowait", "kills", "leader", "million")
 TASKS = (1, 16, 64, 256)
 REDIS_TASKS = (1, 64, 256)
+NOWAIT_TASKS = (1, 64)
 CONTENDERS = (2, 64, 256)
 NEEDED = ("etcd", "redis-server")
 LOCKS, SESSIONS = 1_000_000, 10_000
@@ -163,6 +174,17 @@ async def blocking(services: Sequence[Service], plan: Plan) -> str:
     return rates(alone | rows, services, one_task + tasks)
 
 
+async def not_waiting(cluster: Cluster, etcd: Etcd, plan: Plan) -> str:
+    """Returns the tables of throughput with and without waiting for each release, for asyncio and for one thread."""
+    tasks = [*(Lockd(cluster, is_shared=False, waits=waits) for waits in (True, False)), EtcdService(etcd)]
+    threads = [*(BlockingLockd(cluster, waits=waits) for waits in (True, False)), BlockingEtcd(etcd)]
+    tables = []
+    for services, counts in ((tasks, NOWAIT_TASKS), (threads, (1,))):
+        rows, some = await plan.rows(services, counts, own_names)
+        tables.append(rates(rows, services, some))
+    return "With asyncio:\n\n{}\n\nWith one thread:\n\n{}".format(*tables)
+
+
 def million(folder: Path) -> str:
     seen = many_locks.measured(folder, LOCKS, SESSIONS, rounds=5, calls=20, ttl_s=45)
     return table([f"{LOCKS:,} locks in {SESSIONS:,} sessions", "measured"], many_locks.rows(seen, LOCKS))
@@ -170,12 +192,12 @@ def million(folder: Path) -> str:
 
 def measured(folder: Path, parts: Sequence[str], plan: Plan, checkout: Path | None) -> Iterator[tuple[str, str]]:
     """Runs the benchmarks, and yields the name and the tables of each part."""
-    if not {"own", "one", "blocking", "kills"}.isdisjoint(parts):
+    if not {"own", "one", "blocking", "nowait", "kills"}.isdisjoint(parts):
         with (
             running(folder / "lockd") as cluster,
             Etcd(folder / "etcd") as etcd,
             Redis(folder / "redis") as redis,
-            serving(checkout, folder / "other") as other,
+            serving(checkout, folder / "other") if checkout else nullcontext() as other,
         ):
             each, shared, threads = lockd_services(cluster)
             services, beside = [each, shared, EtcdService(etcd), redis], replace(plan, checkout=other)
@@ -185,13 +207,15 @@ def measured(folder: Path, parts: Sequence[str], plan: Plan, checkout: Path | No
                 yield "one", uvloop.run(one(services, beside))
             if "blocking" in parts:
                 yield "blocking", uvloop.run(blocking([threads, BlockingEtcd(etcd)], beside))
+            if "nowait" in parts:
+                yield "nowait", uvloop.run(not_waiting(cluster, etcd, plan))
             if "kills" in parts:
                 yield "kills", uvloop.run(longest_gaps(cluster, etcd, plan.kills))
     if "tls" in parts:
         with (
             running(folder / "lockd-tls", tls="none") as cluster,
             Etcd(folder / "etcd-tls", is_secured=True) as etcd,
-            serving(checkout, folder / "other-tls", tls="none") as other,
+            serving(checkout, folder / "other-tls", tls="none") if checkout else nullcontext() as other,
         ):
             each, shared, _ = lockd_services(cluster)
             yield "tls", uvloop.run(only_rates([each, shared, EtcdService(etcd)], replace(plan, checkout=other)))
@@ -210,13 +234,7 @@ def measured(folder: Path, parts: Sequence[str], plan: Plan, checkout: Path | No
 
 
 def write(page: Path, part: str, text: str) -> None:
-    """Replaces the page's block for this part with the text."""
-    begin, end = f"<!-- bench/compare.py --part {part} -->", "<!-- end -->"
-    before, found, rest = page.read_text().partition(begin)
-    _, ended, after = rest.partition(end)
-    if not (found and ended):
-        sys.exit(f"{page} has no place for this part: it lacks the line {end if found else begin}")
-    page.write_text(f"{before}{begin}\n\n{text}\n\n{end}{after}")
+    write_block(page, f"bench/compare.py --part {part}", text)
 
 
 def main() -> int:

@@ -2,7 +2,8 @@
 
 Each service has three nodes on loopback. Proxies delay the traffic between the nodes, and strace delays their syncs.
 Clients start at the leader, and reach it without delay. Each locks and unlocks a name of its own about twice a second,
-so CPU time matters little. The two services take turns.
+so CPU time matters little. The two services take turns. The first three parts have a second row, in which lockd's
+clients do not wait for their releases. etcd's clients always wait for both calls.
 
 zones        a round trip of 2 ms, and syncs of 4 ms
 hard-disks   syncs of 20 ms
@@ -30,8 +31,8 @@ import uvloop
 
 from bench.delays import HOST, slow_network, slow_syncs, with_slow_syncs
 from bench.etcd import Etcd
-from bench.figures import load, machine, table, with_range
-from bench.services import EtcdService, Lockd, Locker
+from bench.figures import load, machine, table, with_range, write_block
+from bench.services import NOT_WAITING, EtcdService, Lockd, Locker
 from lockd_client import LockdError
 from tests.support.cluster import Cluster
 
@@ -83,8 +84,8 @@ class Slowdown:
 
 
 @contextlib.contextmanager
-def deployed(parent: Path, deployment: Deployment) -> Iterator[tuple[Lockd, EtcdService]]:
-    """Starts a new cluster of each service, with the delays of this deployment."""
+def deployed(parent: Path, deployment: Deployment) -> Iterator[tuple[Lockd, EtcdService, Lockd]]:
+    """Starts both clusters with the delays of a deployment. Yields lockd, etcd, and lockd without waiting releases."""
     folder, wrapper = Path(tempfile.mkdtemp(dir=parent)), with_slow_syncs(deployment.sync_ms)
     cluster, etcd = Cluster(folder / "lockd", under=lambda _: wrapper), Etcd(folder / "etcd", under=wrapper)
     peer_ports = [*(node.peer_port for node in cluster.nodes.values()), *(port for _, port in etcd.ports.values())]
@@ -95,7 +96,8 @@ def deployed(parent: Path, deployment: Deployment) -> Iterator[tuple[Lockd, Etcd
         cluster.start()
         with etcd:
             cluster.wait_until_healthy()
-            yield Lockd(cluster, is_shared=False), EtcdService(etcd, only_leader=True)
+            waiting, not_waiting = (Lockd(cluster, is_shared=False, waits=waits) for waits in (True, False))
+            yield waiting, EtcdService(etcd, only_leader=True), not_waiting
 
 
 async def sample(lockers: Sequence[Locker], seconds: int) -> Sample:
@@ -119,19 +121,29 @@ async def sample(lockers: Sequence[Locker], seconds: int) -> Sample:
     return result
 
 
-async def steady_row(folder: Path, part: str, options: argparse.Namespace) -> list[str]:
-    """Measures one deployment, and returns its row of the table."""
+async def steady_rows(folder: Path, part: str, options: argparse.Namespace) -> list[list[str]]:
+    """Measures one deployment, and returns its rows of the table, with and without waiting for releases."""
     deployment = STEADY[part]
-    samples: tuple[list[Sample], list[Sample]] = [], []
+    samples: list[list[Sample]] = [[], [], []]
     with deployed(folder, deployment) as services:
         for _ in range(options.rounds):
             for service, results in zip(services, samples, strict=True):
                 async with service.lockers(options.clients) as lockers:
                     results.append(await sample(lockers, options.seconds))
+    waiting, etcd, not_waiting = samples
+    commit_ms = deployment.round_trip_ms + deployment.sync_ms
+    return [
+        steady_row(part, 2 * commit_ms, waiting, etcd),
+        steady_row(part + NOT_WAITING, commit_ms, not_waiting, etcd),
+    ]
+
+
+def steady_row(title: str, lower_bound_ms: int, *samples: Sequence[Sample]) -> list[str]:
+    """Formats one row, given the samples of lockd and of etcd."""
     lockd, etcd = ([each.median_ms() for each in results] for results in samples)
     return [
-        part,
-        str(2 * (deployment.round_trip_ms + deployment.sync_ms)),
+        title,
+        str(lower_bound_ms),
         with_range(lockd),
         with_range(etcd),
         with_range([ours / theirs for ours, theirs in zip(lockd, etcd, strict=True)], digits=2),
@@ -168,15 +180,18 @@ async def slow_leader_table(folder: Path, options: argparse.Namespace) -> str:
     rounds = []
     for _ in range(options.rounds):
         with deployed(folder, BEFORE_SLOWDOWN) as services:
-            rounds.append([await slow_down(service, options) for service in services])
+            rounds.append([await slow_down(service, options) for service in services[:2]])
     lockd, etcd = map(slowdown_column, zip(*rounds, strict=True))
     return table(["slow-leader", "lockd", "etcd"], [[title, lockd[title], etcd[title]] for title in lockd])
 
 
 async def report(folder: Path, options: argparse.Namespace) -> None:
     parts = options.part or PARTS
-    if rows := [await steady_row(folder, part, options) for part in parts if part in STEADY]:
-        print(table(["ms per pair", "lower bound", "lockd", "etcd", "ratio", "failed calls"], rows), "\n", flush=True)
+    if rows := [row for part in parts if part in STEADY for row in await steady_rows(folder, part, options)]:
+        text = table(["ms per pair", "lower bound", "lockd", "etcd", "ratio", "failed calls"], rows)
+        print(text, "\n", flush=True)
+        if options.page:
+            write_block(options.page, "bench/deployments.py", text)
     if "slow-leader" in parts:
         print(await slow_leader_table(folder, options))
 
@@ -189,6 +204,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
     parser.add_argument("--seconds", type=int, default=5, help="per measurement, tripled on a slow leader; default: 5")
     parser.add_argument("--clients", type=int, default=12, help="default: 12")
+    parser.add_argument("--page", type=Path, help="also write the first table here, such as docs/performance.md")
     parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
     options = parser.parse_args()
     if min(options.rounds, options.seconds, options.clients) < 1:

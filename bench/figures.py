@@ -1,11 +1,14 @@
 """Summarises measured times, and formats tables and a description of the machine."""
 
 import importlib.metadata
+import math
 import os
 import platform
 import statistics
+import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from itertools import accumulate
 from pathlib import Path
 
 import psutil
@@ -57,10 +60,28 @@ def with_range(values: Sequence[float], digits: int = 0) -> str:
     return median if low == high else f"{median} ({low} to {high})"
 
 
+def median_interval(values: Sequence[float]) -> tuple[float, float]:
+    """Returns a 95 % confidence interval of the median, for any distribution. It is infinite below six values."""
+    ordered, size = [-math.inf, *sorted(values), math.inf], len(values)
+    tails = accumulate(math.comb(size, below) for below in range(size))
+    rank = sum(40 * tail <= 2**size for tail in tails)
+    return ordered[rank], ordered[-1 - rank]
+
+
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     """Formats a Markdown table."""
     lines = [head, ["---", *["---:"] * (len(head) - 1)], *rows]
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+
+
+def write_block(page: Path, source: str, text: str) -> None:
+    """Replaces the block of a page that begins with a comment naming `source`."""
+    begin, end = f"<!-- {source} -->", "<!-- end -->"
+    before, found, rest = page.read_text().partition(begin)
+    _, ended, after = rest.partition(end)
+    if not (found and ended):
+        sys.exit(f"{page} has no place for this part: it lacks the line {end if found else begin}")
+    page.write_text(f"{before}{begin}\n\n{text}\n\n{end}{after}")
 
 
 def load() -> str:

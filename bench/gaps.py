@@ -20,6 +20,7 @@ AFTER_S = 0.5
 ATTEMPT_S = 0.5  # After this timeout, the client tries etcd's next node.
 SETTLED = 20  # This many locks are taken before the kill, and at least as many after it.
 WITHIN_S = 30.0
+FAULTS = {"leader killed": signal.SIGKILL, "leader frozen": signal.SIGSTOP}
 
 
 async def _gap(take: Callable[[int], Awaitable[None]], kill: Callable[[], object]) -> float:
@@ -39,7 +40,8 @@ async def _gap(take: Callable[[int], Awaitable[None]], kill: Callable[[], object
     return max(after - before for before, after in itertools.pairwise(taken))
 
 
-async def _of_lockd(cluster: Cluster, fault: signal.Signals) -> float:
+async def gap_of_lockd(cluster: Cluster, fault: signal.Signals) -> float:
+    """Measures one gap of lockd, and then brings the old leader back."""
     leader = await asyncio.to_thread(cluster.wait_until_healthy)
     process = cluster.nodes[leader].process
     assert process is not None
@@ -91,7 +93,7 @@ async def _of_etcd(etcd: Etcd, fault: signal.Signals) -> float:
 async def longest_gaps(cluster: Cluster, etcd: Etcd, times: int) -> str:
     """Kills and freezes the two leaders in turn. A frozen one's connections stay open, as when its host loses power."""
     rows = []
-    for title, fault in (("leader killed", signal.SIGKILL), ("leader frozen", signal.SIGSTOP)):
-        gaps = [(1000 * await _of_lockd(cluster, fault), 1000 * await _of_etcd(etcd, fault)) for _ in range(times)]
+    for title, fault in FAULTS.items():
+        gaps = [(1000 * await gap_of_lockd(cluster, fault), 1000 * await _of_etcd(etcd, fault)) for _ in range(times)]
         rows.append([title, *map(with_range, zip(*gaps, strict=True))])
     return table([f"ms without a lock, {times} times each", "lockd", "etcd"], rows)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Protocol
+from typing import Any, Protocol
 
 import psutil
 from msgspec import Struct
@@ -130,18 +130,22 @@ def _cpu(pids: Mapping[str, int]) -> dict[str, float]:
     return {name: sum(psutil.Process(pid).cpu_times()[:2]) for name, pid in pids.items()}
 
 
+async def warm_up(service: Service, locker: Any) -> None:
+    for _ in range(WARM_UP_PAIRS):
+        if service.is_blocking:
+            locker.acquire("warm-up")
+            locker.release()
+        else:
+            await locker.acquire("warm-up")
+            await locker.release()
+
+
 async def measure(service: Service, tasks: int, seconds: float, name_of: NameOf) -> Window:
     """Lets `tasks` tasks take and release locks for `seconds`, after a short warm-up."""
     pids = {**service.pids(), "client": psutil.Process().pid}
     async with service.lockers(tasks) as lockers:
         gc.collect()  # Otherwise this measurement might pay for collecting the clients of earlier ones.
-        for _ in range(WARM_UP_PAIRS):
-            if service.is_blocking:
-                lockers[0].acquire("warm-up")
-                lockers[0].release()
-            else:
-                await lockers[0].acquire("warm-up")
-                await lockers[0].release()
+        await warm_up(service, lockers[0])
         begin = time.monotonic() + WARM_UP_S
         end = begin + seconds
         with ThreadPoolExecutor(tasks) as threads:

@@ -26,6 +26,7 @@ from tests.support.ports import free_port, is_free
 
 TTL_S = 60.0
 CALL_S = 30.0
+NOT_WAITING = ", not waiting"
 BATCH_SIZE = 32  # This many clients are opened or closed at a time.
 
 
@@ -60,13 +61,18 @@ class Service(ABC):
         """Returns the process IDs of the service's servers, by role."""
 
 
+def _lock_options(*, waits: bool) -> dict[str, Any]:
+    """Returns no option for a release that waits, so that the clients of earlier releases can be measured too."""
+    return {} if waits else {"wait_for_release": False}
+
+
 class LockdLocker:
-    def __init__(self, client: AsyncLockdClient, session: AsyncSession) -> None:
-        self._client, self._session = client, session
+    def __init__(self, client: AsyncLockdClient, session: AsyncSession, *, waits: bool) -> None:
+        self._client, self._session, self._options = client, session, _lock_options(waits=waits)
         self._lock: AsyncLock
 
     async def acquire(self, name: str) -> None:
-        self._lock = self._client.lock(name, session=self._session)
+        self._lock = self._client.lock(name, session=self._session, **self._options)
         await self._lock.acquire()
 
     async def release(self) -> None:
@@ -74,13 +80,15 @@ class LockdLocker:
 
 
 class Lockd(Service):
-    """A lockd cluster as a benchmarked service. With `is_shared` all tasks share one client; otherwise each has its
-    own.
+    """A lockd cluster as a benchmarked service.
+
+    With `is_shared` all tasks share one client; otherwise each has its own. `waits` is their `wait_for_release`.
     """
 
-    def __init__(self, cluster: Cluster, *, is_shared: bool) -> None:
+    def __init__(self, cluster: Cluster, *, is_shared: bool, waits: bool = True) -> None:
         self.title = "lockd, one client for all tasks" if is_shared else "lockd, a client each"
-        self._cluster, self._is_shared = cluster, is_shared
+        self.title += "" if waits else NOT_WAITING
+        self._cluster, self._is_shared, self._waits = cluster, is_shared, waits
 
     def client(self, leader: int | None = None) -> AsyncLockdClient:
         """Returns a client that connects to the leader first, which it would otherwise move to by itself."""
@@ -95,7 +103,7 @@ class Lockd(Service):
         clients = [self.client(leader) for _ in range(1 if self._is_shared else count)]
         sessions = await in_batches([client.open_session(TTL_S) for client in clients])
         own = list(zip(clients, sessions, strict=True))
-        yield [LockdLocker(*own[number % len(own)]) for number in range(count)]
+        yield [LockdLocker(*own[number % len(own)], waits=self._waits) for number in range(count)]
         await in_batches([session.close() for session in sessions])
         await in_batches([client.close() for client in clients])
 
@@ -117,11 +125,11 @@ class Lockd(Service):
 
 
 class BlockingLockdLocker:
-    def __init__(self, client: LockdClient) -> None:
-        self._client, self._session = client, client.open_session(TTL_S)
+    def __init__(self, client: LockdClient, *, waits: bool) -> None:
+        self._client, self._session, self._options = client, client.open_session(TTL_S), _lock_options(waits=waits)
 
     def acquire(self, name: str) -> None:
-        self._lock = self._client.lock(name, session=self._session)
+        self._lock = self._client.lock(name, session=self._session, **self._options)
         self._lock.acquire()
 
     def release(self) -> None:
@@ -135,10 +143,11 @@ class BlockingLockdLocker:
 class BlockingLockd(Service):
     """A lockd cluster whose callers are threads, with a blocking client each."""
 
-    title, is_blocking = "lockd, blocking clients", True
+    is_blocking = True
 
-    def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
+    def __init__(self, cluster: Cluster, *, waits: bool = True) -> None:
+        self.title = "lockd, blocking clients" + ("" if waits else NOT_WAITING)
+        self._cluster, self._waits = cluster, waits
 
     @asynccontextmanager
     async def lockers(self, count: int) -> AsyncIterator[list[BlockingLockdLocker]]:
@@ -146,7 +155,7 @@ class BlockingLockd(Service):
         endpoints = self._cluster.endpoints(leader, *self._cluster.others(leader))
         with ExitStack() as stack:
             clients = (LockdClient(endpoints=endpoints, timeout=CALL_S) for _ in range(count))
-            yield [stack.enter_context(closing(BlockingLockdLocker(client))) for client in clients]
+            yield [stack.enter_context(closing(BlockingLockdLocker(client, waits=self._waits))) for client in clients]
 
     def pids(self) -> Mapping[str, int]:
         return Lockd(self._cluster, is_shared=False).pids()

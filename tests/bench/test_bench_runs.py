@@ -136,7 +136,7 @@ def test_reports_benchmark_prints_a_row_for_each_query(tmp_path):
 def test_comparison_benchmark_updates_the_result_tables_in_a_markdown_file(tmp_path):
     page, state = tmp_path / "page.md", tmp_path / "state"
     state.mkdir()
-    parts = ("own", "one", "blocking", "kills", "tls", "redis", "leader")
+    parts = ("own", "one", "blocking", "nowait", "kills", "tls", "redis", "leader")
     blocks = (*parts, "cpu", "machine")
     page.write_text("\n".join(f"<!-- bench/compare.py --part {block} -->\nold\n<!-- end -->" for block in blocks))
     few = ("--rounds", "1", "--seconds", "0.1", "--kills", "1", "--tasks-max", "4")
@@ -146,8 +146,19 @@ def test_comparison_benchmark_updates_the_result_tables_in_a_markdown_file(tmp_p
     text = page.read_text()
     assert "old" not in text
     assert text.count("lockd, one client for all tasks") >= 3, text
-    assert rows(text).keys() >= {"leader killed", "leader frozen", "× Redis", "lockd, blocking clients"}
+    assert rows(text).keys() >= {"leader killed", "leader frozen", "× Redis", "lockd, blocking clients, not waiting"}
     assert list(state.iterdir()) == []
+
+
+@pytest.mark.long_bench
+def test_regression_benchmark_prints_a_ratio_for_each_shape_and_the_failover_times(tmp_path):
+    shapes = ("own/shared/16", "tls/each/1", "one/each/2", "blocking/threads/2", "redis/spread/1")
+    chosen = [word for shape in shapes for word in ("--shape", shape)]
+    few = ("--passes", "1", "--seconds", "0.01", "--kills", "1")  # Two rounds are too few to call a shape slower.
+    table = rows(printed("regressions", *few, *chosen, "--folder", str(tmp_path)))
+    assert all(float(table[shape][3]) > 0 for shape in shapes)
+    assert table.keys() >= {"leader killed", "leader frozen"}
+    assert list(tmp_path.iterdir()) == []
 
 
 def test_startup_benchmark_prints_its_table(tmp_path):

@@ -29,7 +29,7 @@ def test_benchmark_recovery_time_ends_after_the_last_second_with_slow_or_no_resp
 def test_deployment_benchmark_latencies_include_the_injected_delays(tmp_path):
     parts = ("--part", "hard-disks", "--part", "regions", "--part", "slow-leader")
     table = rows(printed("deployments", *parts, "--rounds", "1", "--seconds", "1", "--folder", str(tmp_path)))
-    for part in ("hard-disks", "regions"):
+    for part in ("hard-disks", "regions", "regions, not waiting"):
         lower_bound, lockd, etcd = map(int, table[part][:3])
         assert min(lockd, etcd) >= lower_bound
     assert all(float(cell) >= SLOW_SYNC_MS for cell in table["ms after 2 s"])

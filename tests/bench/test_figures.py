@@ -1,0 +1,12 @@
+"""Tests the statistics of the benchmarks."""
+
+import math
+
+import pytest
+
+from bench.figures import median_interval
+
+
+@pytest.mark.parametrize(("size", "ranks"), [(5, (-math.inf, math.inf)), (6, (1, 6)), (20, (6, 15)), (100, (40, 61))])
+def test_confidence_interval_of_the_median_has_the_ranks_of_the_sign_test(size: int, ranks: tuple[float, float]):
+    assert median_interval(range(size, 0, -1)) == ranks
