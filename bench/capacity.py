@@ -4,6 +4,7 @@ Each client has its own connection and renews one lock. Three nodes and all clie
 
 idle      the CPU time of lockd and etcd, which run side by side with the same number of clients (110 s)
 failover  the locks that are kept when the leader is killed, and when the next leader is frozen (130 s)
+frozen    the locks that are kept when three leaders freeze in a row, and the CPU time that this takes (190 s)
 waiting   the CPU time of waiting clients beside idle ones, and the places that they keep when a node freezes (75 s)
 breaks    how long `lockd break` takes to stop a job beside idle clients, also after failovers (100 s)
 single    the throughput of single gRPC calls, beside etcd (30 s)
@@ -34,11 +35,14 @@ from bench.figures import load, machine, table, with_range
 from bench.loops import in_rounds, own_names
 from bench.services import EtcdService, LockdSingleCalls
 from lockd.machine.constants import NODE_LEASE_MS
-from tests.support.cluster import Cluster, running
+from tests.support.cluster import Cluster, Node, running
 from tests.support.eventually import eventually
 
 STARTS_PER_S = 100
 """At most this many clients start per second."""
+FROZEN_LEADERS = 3
+FROZEN_PROCESSES = 8
+"""In the part `frozen`, the clients are spread over this many processes by default."""
 TASKS = (1, 16, 64)
 LOCKD = str(Path(sys.executable).with_name("lockd"))
 
@@ -67,14 +71,15 @@ def percent(share: float) -> str:
     return f"{100 * share:.1f} %"
 
 
+def connection_count(node: Node) -> int:
+    """Returns the number of connections to a node's client port."""
+    return sum(each.laddr.port == node.port and bool(each.raddr) for each in psutil.Process(node.pid).net_connections())
+
+
 def connections(cluster: Cluster) -> str:
     """Formats the number of connections to the client port of each running node."""
-    counts = [
-        sum(each.laddr.port == node.port and bool(each.raddr) for each in psutil.Process(node.pid).net_connections())
-        for node in cluster.nodes.values()
-        if node.is_running and not node.paused
-    ]
-    return ", ".join(map(str, counts))
+    running_nodes = [node for node in cluster.nodes.values() if node.is_running and not node.paused]
+    return ", ".join(str(connection_count(node)) for node in running_nodes)
 
 
 def memory(pids: Sequence[int]) -> int:
@@ -189,6 +194,70 @@ def failover(folder: Path, options: Options) -> str:
     return table(head, zip(titles, *columns, strict=True))
 
 
+def frozen(folder: Path, options: Options) -> str:
+    """Freezes each new leader as soon as the previous one has rejoined, and counts the locks again a TTL later.
+
+    A reconnect's CPU time is what a side used beyond its idle rate, divided by the clients of the frozen node.
+    """
+    clients, ttl_s = options.clients or 2000, options.ttl
+    processes = options.processes or FROZEN_PROCESSES
+    freeze_s = options.freeze or ttl_s + 2
+    with (
+        running(folder / "lockd") as cluster,
+        running_farm(
+            Plan(lockd_holder, cluster.endpoints(), clients, ttl_s, start_s(clients, ttl_s), processes)
+        ) as farm,
+        contextlib.ExitStack() as stack,
+    ):
+        pids = {"clients": farm.pids, "nodes": [node.pid for node in cluster.nodes.values()]}
+        time.sleep(ttl_s / 3)  # The last clients move to their nodes.
+        idle_shares = cpu_shares(pids, ttl_s / 3)
+
+        def column(shares: Mapping[str, list[float]], displaced: int = 0) -> list[str]:
+            conditions = farm.conditions()
+            term, _, held = progress(cluster)
+            extra_s = [(sum(shares[side]) - sum(idle_shares[side])) * freeze_s for side in pids]
+            return [
+                str(conditions["held"] + conditions["suspended"]),
+                str(held),
+                str(conditions["suspended"]),
+                str(displaced),
+                *(percent(total(shares[side])) for side in pids for total in (sum, max)),
+                *(f"{1000 * seconds / displaced:.1f} ms" if displaced else "" for seconds in extra_s),
+                str(term),
+            ]
+
+        columns = [column(idle_shares)]
+        if options.client_cores:
+            stack.enter_context(cpu_limit(farm.pids, options.client_cores))
+        for _ in range(FROZEN_LEADERS):
+            leader = cluster.wait_until_healthy()
+            displaced = connection_count(cluster.nodes[leader])
+            with cluster.paused(leader):
+                columns.append(column(cpu_shares(pids, freeze_s), displaced))
+        columns.append(column(cpu_shares(pids, ttl_s + 2)))
+    titles = [
+        "locks held, according to the clients",
+        "locks held, according to the cluster",
+        "of these, SUSPENDED at some time so far",
+        "clients of the frozen node",
+        "CPU of the clients, in cores",
+        "CPU of the busiest process of clients",
+        "CPU of the nodes, in cores",
+        "CPU of the busiest node",
+        "clients' CPU time per reconnect",
+        "nodes' CPU time per reconnect",
+        "Raft term",
+    ]
+    head = [
+        f"{clients:,} clients in {processes} processes, TTL {ttl_s} s, frozen for {freeze_s:g} s",
+        "at first",
+        *(f"leader {number}" for number in range(1, FROZEN_LEADERS + 1)),
+        "a TTL later",
+    ]
+    return table(head, zip(titles, *columns, strict=True))
+
+
 def waiting(folder: Path, options: Options) -> str:
     """Runs a cluster with waiting clients beside one with idle clients, and then freezes a node of the first."""
     clients, ttl_s = options.clients or 1000, options.ttl
@@ -290,7 +359,7 @@ def single(folder: Path, options: Options) -> str:
         return rates(uvloop.run(in_rounds(services, tasks, options.rounds, 1.0, own_names)), services, tasks)
 
 
-PARTS = {"idle": idle, "failover": failover, "waiting": waiting, "breaks": breaks, "single": single}
+PARTS = {"idle": idle, "failover": failover, "frozen": frozen, "waiting": waiting, "breaks": breaks, "single": single}
 
 
 def main() -> int:
@@ -299,6 +368,8 @@ def main() -> int:
     )
     parser.add_argument("--part", choices=PARTS, action="append", help="may be given more than once; default: all")
     parser.add_argument("--clients", type=int, help="default: 4000 for failover, 1000 for waiting, otherwise 2000")
+    parser.add_argument("--processes", type=int, help=f"for the clients of frozen; default: {FROZEN_PROCESSES}")
+    parser.add_argument("--freeze", type=float, help="for how many seconds frozen stops a leader; default: TTL + 2")
     parser.add_argument("--client-cores", type=float, help="limit the CPU of all clients during the failovers")
     parser.add_argument("--ttl", type=int, default=30, help="in seconds; default: 30")
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
@@ -306,8 +377,10 @@ def main() -> int:
     options = parser.parse_args()
     if options.rounds < 1 or options.ttl < 2 or (options.clients is not None and options.clients < 1):
         parser.error("at least 1 round, 1 client and a TTL of 2 seconds")
+    if any(value is not None and value <= 0 for value in (options.processes, options.freeze)):
+        parser.error("--processes and --freeze must be positive")
     parts = options.part or list(PARTS)
-    if set(parts) - {"failover", "waiting", "breaks"} and shutil.which("etcd") is None:
+    if set(parts) - {"failover", "frozen", "waiting", "breaks"} and shutil.which("etcd") is None:
         parser.error("etcd is not installed; Debian has it in etcd-server")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
     for part in parts:

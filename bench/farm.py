@@ -7,6 +7,7 @@ nothing but the event loop and the thread that watches it.
 import asyncio
 import contextlib
 import gc
+import math
 import multiprocessing
 import resource
 import threading
@@ -59,13 +60,17 @@ async def etcd_holder(endpoints: Sequence[str], number: int, ttl_s: int) -> Cond
 
 @dataclass(frozen=True)
 class Plan:
-    """Describes a farm. Its clients start at even intervals within `start_s` seconds."""
+    """Describes a farm. Its clients start at even intervals within `start_s` seconds.
+
+    They are spread over `processes` workers, or by default over as few as can take them.
+    """
 
     holder: Callable[[Sequence[str], int, int], Awaitable[Condition]]
     endpoints: Sequence[str]
     clients: int
     ttl_s: int
     start_s: float
+    processes: int | None = None
 
 
 class Farm:
@@ -84,7 +89,8 @@ class Farm:
 @contextlib.contextmanager
 def running_farm(plan: Plan) -> Iterator[Farm]:
     """Starts the clients, yields once they all hold their locks, and kills them at the end."""
-    context, count = multiprocessing.get_context("spawn"), -(-plan.clients // CLIENTS_PER_WORKER)
+    context = multiprocessing.get_context("spawn")
+    count = plan.processes or math.ceil(plan.clients / CLIENTS_PER_WORKER)
     pids, pipes = [], []
     with contextlib.ExitStack() as stack:
         for first in range(count):

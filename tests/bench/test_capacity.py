@@ -14,6 +14,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("etcd"), rea
     [
         pytest.param("idle", ["locks kept", "elections"], marks=pytest.mark.long_bench),
         ("failover", ["locks held, according to the clients", "Raft term"]),
+        pytest.param("frozen", ["locks held, according to the clients", "Raft term"], marks=pytest.mark.long_bench),
         pytest.param("waiting", ["places kept when a node freezes"], marks=pytest.mark.long_bench),
         pytest.param("breaks", ["healthy", "killed", "frozen"], marks=pytest.mark.long_bench),
         pytest.param("single", ["lockd, single calls", "etcd, 3 nodes"], marks=pytest.mark.long_bench),
