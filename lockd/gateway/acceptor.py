@@ -10,6 +10,8 @@ import ssl
 from collections.abc import Callable
 from functools import partial
 
+from lockd.tcp import detect_dead_host
+
 BACKLOG = 2048
 """The number of connections that the kernel queues until they are accepted."""
 
@@ -18,6 +20,11 @@ BATCH = 64
 
 RETRY_S = 0.1
 """The number of seconds to wait after accept() fails, as it does when the system runs out of descriptors or memory."""
+
+PROBE_AFTER_S, DEAD_AFTER_S = 5, 15.0
+"""TCP probes a silent connection, and closes it if the client's host has not answered for DEAD_AFTER_S, as on the gRPC
+port. Otherwise a request from a host that has lost power would stay in its queue, and be granted the lock.
+"""
 
 ProtocolFactory = Callable[[Callable[[], None]], asyncio.BaseProtocol]
 """Creates the protocol of a connection. The protocol must call the given function when it loses the connection."""
@@ -48,6 +55,7 @@ class Acceptor:
 
     def start(self) -> None:
         self._listener.setblocking(False)
+        detect_dead_host(self._listener, probe_after_s=PROBE_AFTER_S, within_s=DEAD_AFTER_S)
         self._listener.listen(BACKLOG)
         self._resume()
 

@@ -15,9 +15,6 @@ from lockd.redis_port.connection import STALL_S, Connection
 
 CHECK_S = 1.0
 
-KEEPALIVE_S = 60
-"""TCP starts to probe an idle connection after this many seconds, so that those of dead hosts are closed."""
-
 LOGIN_GRACE_S, IDLE_GRACE_S = 2, 10
 """At the connection limit, a new connection replaces one that has not authenticated for LOGIN_GRACE_S, or else one that
 has been idle for IDLE_GRACE_S. Otherwise idle connections stay open, as Redis clients expect.
@@ -62,10 +59,7 @@ class RedisListener:
         except OSError as error:
             problem = f"cannot listen for Redis clients on {address(*self.address)}: {error.strerror or error}"
             raise OSError(error.errno, problem) from error
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Connections inherit these options.
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        if hasattr(socket, "TCP_KEEPIDLE"):
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Connections inherit this option.
         tls = self._certificates.context if self._certificates else None
         self._acceptor = Acceptor(
             sock, self._create_connection, self._evict, limit=self._connections_max, tls=tls, handshake_s=STALL_S

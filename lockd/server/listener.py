@@ -8,8 +8,7 @@ KEEPALIVE = (
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 5_000),
     ("grpc.http2.ping_timeout_ms", 5_000),
-    ("grpc.http2.min_recv_ping_interval_without_data_ms", 5_000),
-    ("grpc.http2.max_ping_strikes", 0),
+    ("grpc.http2.max_ping_strikes", 0),  # Clients may send pings as often as they like.
 )
 """These options close the connection of a vanished client within 15 s, which withdraws its waiting calls. Without
 ping_timeout_ms, gRPC waits a minute for the answer to a ping, regardless of keepalive_timeout_ms.

@@ -43,6 +43,7 @@ __version__ = "0.10.0"
 
 _ATTEMPT = 2.5  # A node may be silent for this long. Each round of retries allows this much more.
 _PROBE_EVERY = 10.0  # A waiting request checks this often that its node still works.
+_KEEPALIVE_AFTER, _KEEPALIVE_PROBES = 5, 10  # TCP then checks its connection once a second, this many times.
 _MIN_PAUSE, _MAX_PAUSE = 0.1, 5.0
 _MAX_SLEEP = 1.0  # Timers may stop while the machine sleeps, so deadlines are checked this often.
 _CANCEL_WITHIN = 300.0
@@ -501,6 +502,7 @@ class _Transport:
         self, url: SplitResult, connection: http.client.HTTPConnection, until: float, patience: float
     ) -> None:
         """Waits for a response to begin. A node is silent meanwhile, so a second connection checks that it works."""
+        _enable_keepalive(connection.sock)
         probe_at = _now() + _PROBE_EVERY
         until = max(until, _now()) + patience
         with selectors.DefaultSelector() as selector:
@@ -526,6 +528,21 @@ class _Transport:
         if not status.get("clusterId"):
             raise Unavailable("the node has no cluster ID: it is still joining, or older than lockd 0.5")
         return status
+
+
+def _enable_keepalive(sock: socket.socket) -> None:
+    """Makes TCP notice a connection that a firewall or a restarted host has forgotten, although the node works."""
+    options = {
+        "TCP_KEEPIDLE": _KEEPALIVE_AFTER,
+        "TCP_KEEPALIVE": _KEEPALIVE_AFTER,  # This is the same option on macOS.
+        "TCP_KEEPINTVL": 1,
+        "TCP_KEEPCNT": _KEEPALIVE_PROBES,
+        "TCP_USER_TIMEOUT": 1000 * (_KEEPALIVE_AFTER + _KEEPALIVE_PROBES),  # This covers an unacknowledged request.
+    }
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in options.items():
+        with suppress(AttributeError, OSError):  # Not every system has all of them.
+            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def _read(connection: http.client.HTTPConnection, expected: str) -> dict[str, Any]:
