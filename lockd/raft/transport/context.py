@@ -5,6 +5,7 @@ import contextlib
 import random
 import secrets
 import socket
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
@@ -13,7 +14,9 @@ import structlog
 from lockd.logs.rate_limit import RateLimitedLog
 from lockd.raft.ports import LinkEvents
 from lockd.raft.transport.resolver import Resolver
+from lockd.raft.transport.timeouts import PeerTimeouts
 from lockd.raft.transport.tls import Security
+from lockd.tcp import detect_dead_host
 
 log = structlog.get_logger("lockd.raft.transport.node")
 
@@ -31,7 +34,7 @@ class LinkLimits:
     handshake_bytes_max: int = 1024
     """The maximum size of a frame on an unauthenticated connection."""
     handshake_s: float = 2.0
-    """The timeout for connecting and completing the handshake, including that of TLS."""
+    """The timeout for connecting, and the initial one for the handshake, including that of TLS. See timeouts.py."""
     tls_bytes_max: int = 64 * 1024
     """The maximum number of TLS bytes, mostly certificates, accepted on an unauthenticated connection."""
     renewal_grace_s: float = 10.0
@@ -42,7 +45,7 @@ class LinkLimits:
     redial_s_max: float = 0.5
     """The delay between connection attempts doubles up to this maximum. Jitter shortens it by up to half."""
     silence_s: float = 3.0
-    """A connection is considered dead if the peer's kernel acknowledges nothing for this long."""
+    """A connection is considered dead if the peer's kernel acknowledges nothing for this long. See timeouts.py."""
     fetch_silence_s: float = 5.0
     """A snapshot download fails if no data arrives for this long."""
     serve_stall_s: float = 30.0
@@ -72,6 +75,11 @@ class LinkContext:
     process: int = field(default_factory=lambda: 1 + secrets.randbits(63))
     """A random number that tells this process from others with the same node ID."""
     resolver: Resolver = field(default_factory=Resolver)
+    timeouts: defaultdict[int, PeerTimeouts] = field(init=False)
+    """The current timeouts of the connections that this node opens, by peer."""
+
+    def __post_init__(self) -> None:
+        self.timeouts = defaultdict(lambda: PeerTimeouts(self.limits.handshake_s, self.limits.silence_s))
 
     @property
     def accepted_secrets(self) -> tuple[bytes, ...]:
@@ -81,19 +89,9 @@ class LinkContext:
 
 def tune(sock: socket.socket, silence_s: float) -> None:
     """Sets the TCP options that disable Nagle's algorithm and detect a dead peer within `silence_s`."""
-    options = {
-        "TCP_NODELAY": 1,
-        "TCP_KEEPIDLE": 1,
-        "TCP_KEEPINTVL": 1,
-        "TCP_KEEPCNT": max(1, round(silence_s) - 1),
-        # Keepalive covers only idle connections. This Linux option covers those with unacknowledged data.
-        "TCP_USER_TIMEOUT": round(silence_s * 1000),
-    }
     with contextlib.suppress(OSError):  # some systems refuse options on a connection that has just ended
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for name, value in options.items():
-            if hasattr(socket, name):
-                sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        detect_dead_host(sock, probe_after_s=1, within_s=silence_s)
 
 
 def describe(error: Exception) -> str:

@@ -13,6 +13,7 @@ from lockd.raft.errors import LinkError
 from lockd.raft.transport.context import LinkContext, describe, report_failure, tune
 from lockd.raft.transport.frames import FramedConnection, framed, parse
 from lockd.raft.transport.handshake import RAFT_NEXT, SECRET_REMOVED, SNAPSHOT, AcceptorHandshake, Claim, RefusedError
+from lockd.raft.transport.timeouts import HandshakeTimeout
 from lockd.raft.transport.tls import NO_TLS
 from lockd.raft.transport.tls_stream import TlsStream, has_certificate_of, mark_authenticated
 
@@ -38,6 +39,7 @@ class InboundConnection(FramedConnection):
         self._writable.set()
         self._serving: asyncio.Task[None] | None = None
         self._host = "?"
+        self._accepted_at = self._loop.time()
         self._is_duplicate = False
         self.claim: Claim | None = None
         """The dialler's identity, or None until it has been verified."""
@@ -61,8 +63,9 @@ class InboundConnection(FramedConnection):
         if not self._acceptor.add(self):
             self.end()
             return
-        self._tune(self._context.limits.silence_s)
-        self._deadline = self._loop.call_later(self._context.limits.handshake_s / 2, self._check_halfway)
+        timeout_s = self._acceptor.handshake_timeout(self._host).seconds
+        self._tune(max(self._context.limits.silence_s, timeout_s))
+        self._deadline = self._loop.call_later(timeout_s / 2, self._check_halfway, timeout_s / 2)
         self._transport.write(framed(self._handshake.challenge()))
 
     def eof_received(self) -> None:
@@ -73,6 +76,8 @@ class InboundConnection(FramedConnection):
             self._log_close(str(exc))
         self.ended = True
         self._stop_deadline()
+        if self.claim is None:
+            self._acceptor.handshake_timeout(self._host).note_failure()
         if self.previous is not None:
             self.previous.end()
         if self._serving is not None:
@@ -118,7 +123,7 @@ class InboundConnection(FramedConnection):
         if not self.ended:
             self._transport.write(framed(b""))
 
-    def _check_halfway(self) -> None:
+    def _check_halfway(self, left_s: float) -> None:
         """Runs halfway through the handshake timeout, and refuses a dialler that has not started TLS if it is
         required.
         """
@@ -127,7 +132,7 @@ class InboundConnection(FramedConnection):
             self.ended = True
             self._transport.refuse_plaintext()
             return
-        self._deadline = self._loop.call_later(self._context.limits.handshake_s / 2, self.fail, "no handshake in time")
+        self._deadline = self._loop.call_later(left_s, self.fail, "no handshake in time")
 
     def _log_close(self, reason: str) -> None:
         peer = self.claim.from_node if self.claim else None
@@ -159,6 +164,8 @@ class InboundConnection(FramedConnection):
         if snapshot and self._acceptor.snapshot_count(claim.from_node) >= self._context.limits.snapshots_per_peer_max:
             raise RefusedError("too many snapshots at once", claim.from_node)
         self.claim = claim
+        self._acceptor.handshake_timeout(self._host).note_success(self._loop.time() - self._accepted_at)
+        self._tune(self._context.limits.silence_s)
         self._transport.write(framed(self._handshake.welcome(claim)))
         mark_authenticated(self._transport)
         self._next = self._on_fetch_request if snapshot else self._on_early_frame
@@ -241,6 +248,7 @@ class Acceptor:
         self._numbers = itertools.count(1)
         self._refused_since: dict[int, tuple[int, float]] = {}
         """For each node, the last process that was refused in favour of another one, and when that began."""
+        self._handshake_timeouts: dict[str, HandshakeTimeout] = {}  # by host, the least recently used first
         self._is_closed = False
         self._grace_timers: list[asyncio.TimerHandle] = []
 
@@ -249,6 +257,14 @@ class Acceptor:
         if security is None:
             return accepted
         return TlsStream(accepted, security, server=True, host="", bytes_max=self.context.limits.tls_bytes_max)
+
+    def handshake_timeout(self, host: str) -> HandshakeTimeout:
+        """Returns the timeout of the handshakes that come from this host. Only the latest hosts are remembered."""
+        limits, timeouts = self.context.limits, self._handshake_timeouts
+        timeouts[host] = timeouts.pop(host, None) or HandshakeTimeout(limits.handshake_s)
+        if len(timeouts) > limits.unauthenticated_max:
+            del timeouts[next(iter(timeouts))]
+        return timeouts[host]
 
     def add(self, connection: InboundConnection) -> bool:
         """Registers an unauthenticated connection. Returns False if the link is stopping."""
@@ -294,7 +310,7 @@ class Acceptor:
         process, since = self._refused_since.get(claim.from_node, (0, now))
         if process != claim.process:
             self._refused_since[claim.from_node] = process, since = claim.process, now
-        return now - since > 1.5 * self.context.limits.silence_s
+        return now - since > 1.5 * self.context.timeouts[claim.from_node].silence_s
 
     def snapshot_count(self, peer: int) -> int:
         """Returns the number of snapshot connections that a peer has open."""

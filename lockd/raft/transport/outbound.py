@@ -4,6 +4,8 @@ import asyncio
 import errno
 import random
 import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, cast
 
@@ -33,13 +35,13 @@ async def dial(context: LinkContext, addresses: list[Address]) -> socket.socket:
     for numeric, port in addresses:
         try:
             async with asyncio.timeout(context.limits.handshake_s / len(addresses)):
-                return await _dial_numeric(numeric, port, context.limits.silence_s)
+                return await _dial_numeric(numeric, port)
         except OSError as error:
             failed.append(error)
     raise next((error for error in failed if not isinstance(error, ConnectionRefusedError)), failed[0])
 
 
-async def _dial_numeric(host: str, port: int, silence_s: float) -> socket.socket:
+async def _dial_numeric(host: str, port: int) -> socket.socket:
     sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)
     try:
         sock.setblocking(False)
@@ -47,27 +49,44 @@ async def _dial_numeric(host: str, port: int, silence_s: float) -> socket.socket
         if sock.getsockname() == sock.getpeername():
             # When dialling an unused ephemeral port, the kernel can pick it as the source port and connect to itself.
             raise ConnectionRefusedError(errno.ECONNREFUSED, "nothing listens there")
-        tune(sock, silence_s)
     except BaseException:
         sock.close()
         raise
     return sock
 
 
-async def connect(
+@asynccontextmanager
+async def connecting(
     context: LinkContext, peer: int, addresses: list[Address], protocol: asyncio.Protocol, security: Security | None
-) -> asyncio.Transport:
-    """Connects the protocol to the peer at the addresses from locate(), and returns its transport. Raises OSError.
+) -> AsyncIterator[asyncio.Transport]:
+    """Connects the protocol to the peer at the addresses from locate(), and yields its transport for the handshake.
 
-    With security the connection uses TLS, whose handshake may still be in progress when this returns.
+    The block runs under the handshake timeout, and the connection is aborted if the block fails. With `security` the
+    connection uses TLS, whose handshake may still be in progress when the block begins. Raises OSError.
     """
-    sock = await dial(context, addresses)
+    loop, timeouts = asyncio.get_running_loop(), context.timeouts[peer]
+    try:
+        sock = await dial(context, addresses)
+    except OSError:
+        timeouts.note_unreachable()
+        raise
+    tune(sock, max(timeouts.silence_s, timeouts.handshake.seconds))
     below = protocol
     if security is not None:
         host = context.addresses[peer][0]
         below = TlsStream(protocol, security, server=False, host=host, bytes_max=context.limits.tls_bytes_max)
-    transport, _ = await asyncio.get_running_loop().create_connection(lambda: below, sock=sock)
-    return below if isinstance(below, TlsStream) else transport
+    began = loop.time()
+    tcp, _ = await loop.create_connection(lambda: below, sock=sock)
+    transport = below if isinstance(below, TlsStream) else tcp
+    try:
+        async with asyncio.timeout(timeouts.handshake.seconds):
+            yield transport
+    except BaseException:
+        timeouts.handshake.note_failure()
+        transport.abort()
+        raise
+    timeouts.handshake.note_success(loop.time() - began)
+    tune(tcp.get_extra_info("socket"), timeouts.silence_s)
 
 
 class OutboundConnection(FramedConnection):
@@ -95,6 +114,8 @@ class OutboundConnection(FramedConnection):
         """Completes when this connection should be replaced by a new one."""
         self.is_untrusted = False
         """Whether the connection ended because the peer's certificate is not trusted."""
+        self.has_timed_out = False
+        """Whether the connection ended because the peer's kernel acknowledged nothing for too long."""
 
     @property
     def peer_process(self) -> int:
@@ -114,6 +135,7 @@ class OutboundConnection(FramedConnection):
     def connection_lost(self, exc: Exception | None) -> None:
         self.open = False
         self.is_untrusted = self.is_untrusted or isinstance(exc, UntrustedCertificateError)
+        self.has_timed_out = isinstance(exc, TimeoutError)
         if self._deadline is not None:
             self._deadline.cancel()
         if not self.opened.done():
@@ -247,8 +269,10 @@ class Dialler:
                 pause_s = self._failed(describe(error))
             else:
                 began = loop.time()
-                await self._maintain(connection)
-                pause_s = self._backoff.after_loss(loop.time() - began)
+                last = await self._maintain(connection)
+                lived_s = loop.time() - began
+                self._context.timeouts[self._peer].note_loss(lived_s, has_timed_out=last.has_timed_out)
+                pause_s = self._backoff.after_loss(lived_s)
             await asyncio.sleep(pause_s)
 
     async def _connect(self, purpose: str = RAFT) -> OutboundConnection:
@@ -256,24 +280,19 @@ class Dialler:
         addresses = await locate(self._context, self._peer)
         context, peer, security = self._context, self._peer, self._context.security
         connection, secrets = OutboundConnection(context, peer, purpose), context.accepted_secrets
-        async with asyncio.timeout(context.limits.handshake_s):
-            transport = await connect(context, peer, addresses, connection, security)
-            try:
-                await asyncio.shield(connection.opened)  # cancelling this task must not cancel the future
-            except asyncio.CancelledError:
-                transport.abort()
-                raise
-        if connection.open:
-            connection.close_if_secret_was_removed()
-        if not connection.open:
-            reason = await connection.closed
-            raise UntrustedCertificateError(reason) if connection.is_untrusted else LinkError(reason)
+        async with connecting(context, peer, addresses, connection, security):
+            await asyncio.shield(connection.opened)  # cancelling this task must not cancel the future
+            if connection.open:
+                connection.close_if_secret_was_removed()
+            if not connection.open:
+                reason = await asyncio.shield(connection.closed)
+                raise UntrustedCertificateError(reason) if connection.is_untrusted else LinkError(reason)
         if security is not context.security or secrets != context.accepted_secrets:
             connection.outdate()
         return connection
 
-    async def _maintain(self, connection: OutboundConnection) -> None:
-        """Reports the link as up, replaces the connection whenever it is outdated, and returns when it is lost."""
+    async def _maintain(self, connection: OutboundConnection) -> OutboundConnection:
+        """Reports the link as up, replaces the connection whenever it is outdated, and returns the one that is lost."""
         self._report_up()
         while (successor := await self._successor(connection)) is not None:
             if connection.closed.done():  # frames sent on the old connection may have been lost
@@ -285,6 +304,7 @@ class Dialler:
             connection = self._outbound[self._peer] = successor
         del self._outbound[self._peer]
         self._lost(connection)
+        return connection
 
     async def _successor(self, connection: OutboundConnection) -> OutboundConnection | None:
         """Waits until the connection is outdated and returns its replacement, or returns None if it closes first."""

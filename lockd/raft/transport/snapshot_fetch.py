@@ -9,7 +9,7 @@ from lockd.raft.errors import LinkError
 from lockd.raft.transport.context import LinkContext
 from lockd.raft.transport.frames import FrameDecoder, framed, parse
 from lockd.raft.transport.handshake import SNAPSHOT, DiallerHandshake
-from lockd.raft.transport.outbound import connect, locate
+from lockd.raft.transport.outbound import connecting, locate
 from lockd.raft.transport.tls_stream import mark_authenticated, require_certificate_of
 
 READ_BYTES: Final = 256 * 1024
@@ -34,16 +34,15 @@ class SnapshotFetch:
         handshake = DiallerHandshake(
             me=context.me, peer=peer, secret=context.secret, next_secret=context.next_secret, purpose=SNAPSHOT
         )
-        async with asyncio.timeout(context.limits.handshake_s):
-            loop = asyncio.get_running_loop()
-            self._reader = asyncio.StreamReader(limit=READ_BYTES, loop=loop)
-            protocol = asyncio.StreamReaderProtocol(self._reader, loop=loop)
-            transport = await connect(context, peer, addresses, protocol, context.security)
+        loop = asyncio.get_running_loop()
+        self._reader = asyncio.StreamReader(limit=READ_BYTES, loop=loop)
+        protocol = asyncio.StreamReaderProtocol(self._reader, loop=loop)
+        async with connecting(context, peer, addresses, protocol, context.security) as transport:
             self._writer = asyncio.StreamWriter(transport, protocol, self._reader, loop)
-            challenge = await self._frame()
+            challenge = await self._frame(None)
             require_certificate_of(transport, peer)
             self._writer.write(framed(handshake.hello(challenge)))
-            handshake.verify(await self._frame())
+            handshake.verify(await self._frame(None))
         mark_authenticated(transport)
         self._decoder.bytes_max = context.limits.frame_bytes_max
         request = peers_pb2.FetchSnapshot(sha256=sha256, offset=offset)
@@ -51,7 +50,7 @@ class SnapshotFetch:
 
     async def chunk(self) -> bytes:
         """Returns the next chunk, or empty bytes at the end. Raises OSError or LinkError."""
-        chunk = parse(peers_pb2.SnapshotChunk, await self._frame())
+        chunk = parse(peers_pb2.SnapshotChunk, await self._frame(self._context.limits.fetch_silence_s))
         if chunk.refused:
             raise LinkError(f"peer refuses: {chunk.refused}")
         return chunk.data
@@ -61,9 +60,10 @@ class SnapshotFetch:
         if self._writer is not None:
             self._writer.transport.abort()
 
-    async def _frame(self) -> bytes:
+    async def _frame(self, silence_s: float | None) -> bytes:
+        """Returns the next frame, or raises TimeoutError if nothing arrives for `silence_s` seconds."""
         while not self._ready:
-            async with asyncio.timeout(self._context.limits.fetch_silence_s):
+            async with asyncio.timeout(silence_s):
                 data = await self._reader.read(READ_BYTES)
             if not data or self._ended:
                 raise LinkError("connection closed early")
