@@ -416,7 +416,8 @@ class Node:
         logged_leader: int | None = None
         serving = False
         remind_at = poll_at = loop.time() + POLL_INTERVAL_S
-        leaderless = LeaderlessWarning(self.replica, self._config.timing.election_timeout_max_ms, loop.time())
+        election_max_ms = self._config.timing.election_timeout_max_ms
+        leaderless = LeaderlessWarning(self.replica, self.services.diagnosis.peer_leaders, election_max_ms, loop.time())
         while True:
             replica = self.replica
             if serving != (replica.reaches_leader and not self.services.health.needlessly_slow()):

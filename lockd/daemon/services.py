@@ -102,7 +102,7 @@ class Services:
             writes=self._writes,
             disk=self.disk,
         )
-        self._diagnosis = diagnosis = DiagnosisService(cluster)
+        self.diagnosis = diagnosis = DiagnosisService(cluster)
         replica.monitor.own_health, replica.monitor.note_health = diagnosis.own_health, diagnosis.note_health
         self.streams = Streams(self.admission, cluster, refusals, shared, calls)
         replica.event_buffer.notify = self.streams.notices.deliver
@@ -178,7 +178,7 @@ class Services:
             shared.limits,
             shared.calls,
             clock,
-            self._diagnosis.serving_peers,
+            self.diagnosis.serving_peers,
         )
 
     def _publish(self, events: Sequence[Event], revision: int) -> None:

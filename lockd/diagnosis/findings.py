@@ -78,6 +78,7 @@ def diagnose(
     statuses = [answer.status for answer in answers if answer.status is not None]
     yield from nodes(answers, suggest)
     yield from links(statuses)
+    yield from unheard_leader(statuses)
     yield from files(statuses)
     yield from priorities(statuses)
     yield from versions(statuses)
@@ -205,6 +206,22 @@ def links(statuses: Statuses) -> Iterator[Finding]:
                     f"node {peer.node_id} is {status.commit_index - peer.match_index} log entries behind",
                     "It does not count towards the quorum until it catches up. Check its disk and its network.",
                 )
+
+
+def unheard_leader(statuses: Statuses) -> Iterator[Finding]:
+    """Reports the members that have no leader, although the leader has answered."""
+    leader = next((status for status in statuses if status.role == "leader"), None)
+    if leader is None:
+        return
+    explained = {problem.node_id for problem in reported_problems(statuses)}
+    for status in statuses:
+        if not status.leader_id and status.role != "joining" and status.node_id not in explained:
+            yield Finding(
+                "links",
+                f"node {status.node_id} hears no leader, although node {leader.node_id} is the leader",
+                "If this persists, check the firewalls and the MTU between these two hosts, in both directions: see "
+                "docs/troubleshooting.md#network-problems.",
+            )
 
 
 def files(statuses: Statuses) -> Iterator[Finding]:

@@ -61,7 +61,11 @@ def is_in_grace(answers: tuple[StatusResult, ...]) -> bool:
 
 
 def why_no_leader(answers: tuple[StatusResult, ...]) -> str:
-    """Returns a message that explains why no node reports a leader."""
+    """Returns a message that explains why all nodes, or some of them, report no leader."""
+    statuses = [answer.status for answer in answers if answer.status is not None]
+    if leader := next((status.leader_id for status in statuses if status.leader_id), 0):
+        without = named_nodes(status.node_id for status in statuses if not status.leader_id)
+        return f"node {leader} is the leader, but {without} cannot hear it"
     up, total = _count(answers)
     if not total:
         return "no node answered: check that lockd is running, and that the addresses are right"

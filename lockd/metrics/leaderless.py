@@ -1,9 +1,11 @@
-"""Logs the likely cause when a cluster has had no leader for a while."""
+"""Logs the likely cause when a node has been without a leader for a while."""
 
-from collections.abc import Set
+from collections.abc import Callable, Mapping, Set
 from typing import Protocol
 
 import structlog
+
+from lockd.raft.safeguards.problems import name_nodes
 
 log = structlog.get_logger("lockd")
 
@@ -29,8 +31,11 @@ class Connectivity(Protocol):
 class LeaderlessWarning:
     """Tracks how long a node has been without a leader, and logs a warning with the likely cause."""
 
-    def __init__(self, member: Connectivity, election_max_ms: int, now: float) -> None:
-        self._member, self._election_max_ms = member, election_max_ms
+    def __init__(
+        self, member: Connectivity, peer_leaders: Callable[[], Mapping[int, int]], election_max_ms: int, now: float
+    ) -> None:
+        """`peer_leaders` returns the leader of each peer that this node has recently heard from, or 0 for none."""
+        self._member, self._peer_leaders, self._election_max_ms = member, peer_leaders, election_max_ms
         self._warn_at = now + FIRST_S
 
     def poll(self, now: float, *, votes: bool = True) -> None:
@@ -42,17 +47,33 @@ class LeaderlessWarning:
             self._warn_at = now + FIRST_S
         elif now >= self._warn_at:
             self._warn_at = now + REMIND_S
-            log.warning(f"no leader, so no lock is granted or released: {self._cause()}")
+            log.warning(self._message())
 
-    def _cause(self) -> str:
-        if ignored := ", ".join(map(str, sorted(self._member.ignored))):
-            return f"this node ignores node {ignored}, because one of them has the wrong data directory"
-        voters = self._member.others
-        reached, members = len(self._member.connected & voters) + 1, len(voters) + 1
-        if 2 * reached <= members:
-            down = ", ".join(map(str, sorted(voters - self._member.connected)))
-            return f"this node reaches {reached} of {members} nodes, which is not a quorum; unreachable: {down}"
+    def _message(self) -> str:
+        """Returns the warning. It speaks for the whole cluster only if the peers report no leader either."""
+        member, leaders = self._member, self._peer_leaders()
+        alone = "this node hears no leader, so it grants and releases no locks"
+        if member.ignored:
+            return f"{alone}: it ignores {name_nodes(member.ignored)}, because one side has the wrong data directory"
+        if served := [peer for peer, leader in leaders.items() if leader]:
+            leader = leaders[served[0]]
+            return (
+                f"{alone}: according to {name_nodes(served)}, node {leader} is the leader. Check the link between "
+                f"this node and node {leader} in both directions: the firewalls, the peer port and the MTU"
+            )
+        voters = member.others
+        reached, members = member.connected & voters, len(voters) + 1
+        if 2 * (len(reached) + 1) <= members:
+            down = ", ".join(map(str, sorted(voters - reached)))
+            count = f"{len(reached) + 1} of {members} nodes"
+            return f"{alone}: it reaches {count}, which is not a quorum; unreachable: {down}"
+        if silent := reached - leaders.keys():
+            return (
+                f"{alone}: it can connect to {name_nodes(silent)}, but receives nothing from there. Check that no "
+                "firewall blocks incoming connections to this node's peer port, and the MTU of the link"
+            )
         return (
-            f"{reached} of {members} nodes are connected but cannot elect a leader. If their latency exceeds "
-            f"a few tenths of a second, raise election_timeout_max_ms ({self._election_max_ms} now) on all nodes"
+            f"no leader, so no lock is granted or released: {len(reached) + 1} of {members} nodes are connected but "
+            "cannot elect a leader. If their latency exceeds a few tenths of a second, raise election_timeout_max_ms "
+            f"({self._election_max_ms} now) on all nodes"
         )

@@ -51,10 +51,11 @@ class Member:
     others: frozenset[int] = frozenset({2, 3})
     connected: frozenset[int] = field(default_factory=frozenset)
     ignored: frozenset[int] = frozenset()
+    peer_leaders: dict[int, int] = field(default_factory=dict)
 
 
 def said(member: Member, *moments: float) -> list[str]:
-    leaderless = LeaderlessWarning(member, 1000, now=0.0)
+    leaderless = LeaderlessWarning(member, lambda: member.peer_leaders, 1000, now=0.0)
     with capture_logs() as logs:
         for moment in moments:
             leaderless.poll(moment)
@@ -69,13 +70,28 @@ def test_a_connected_learner_does_not_make_a_quorum():
 def test_warning_about_a_missing_leader_explains_the_cause():
     (alone,) = said(Member(), FIRST_S - 1, FIRST_S, FIRST_S + 1)
     assert "reaches 1 of 3 nodes, which is not a quorum; unreachable: 2, 3" in alone
-    (slow,) = said(Member(connected=frozenset({2, 3})), FIRST_S)
+    (slow,) = said(Member(connected=frozenset({2, 3}), peer_leaders={2: 0, 3: 0}), FIRST_S)
     assert "raise election_timeout_max_ms (1000 now)" in slow
     assert said(Member(reaches_leader=True), FIRST_S, 2 * FIRST_S) == []
 
 
+def test_node_that_receives_nothing_from_its_peers_points_at_its_peer_port():
+    (line,) = said(Member(connected=frozenset({2, 3})), FIRST_S)
+    assert line.startswith("this node hears no leader")
+    assert "it can connect to nodes 2, 3, but receives nothing" in line
+    assert "incoming connections to this node's peer port" in line
+    assert "election_timeout" not in line
+
+
+@pytest.mark.parametrize("connected", [{2}, {2, 3}])
+def test_node_whose_peer_has_a_leader_points_at_its_link_to_that_leader(connected):
+    (line,) = said(Member(connected=frozenset(connected), peer_leaders={2: 3}), FIRST_S)
+    assert "according to node 2, node 3 is the leader. Check the link between this node and node 3" in line
+    assert "election_timeout" not in line
+
+
 def test_leaderless_warning_ignores_time_spent_joining():
-    leaderless = LeaderlessWarning(Member(), 1000, now=0.0)
+    leaderless = LeaderlessWarning(Member(), dict, 1000, now=0.0)
     with capture_logs() as logs:
         leaderless.poll(5 * FIRST_S, votes=False)
         leaderless.poll(5 * FIRST_S + 1)
@@ -84,4 +100,4 @@ def test_leaderless_warning_ignores_time_spent_joining():
 
 def test_leaderless_warning_attributes_an_ignored_peer_to_a_wrong_data_directory():
     (line,) = said(Member(connected=frozenset({2, 3}), ignored=frozenset({3})), 10.0)
-    assert "ignores node 3, because one of them has the wrong data directory" in line
+    assert "ignores node 3, because one side has the wrong data directory" in line

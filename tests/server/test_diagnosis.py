@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from lockd.diagnosis.findings import limits
+from lockd.diagnosis.findings import limits, unheard_leader
 from lockd.server.services import diagnosis
 from lockd.server.services.status import ClusterService
 from lockd_client._rpc.translate import status_of
@@ -79,6 +79,26 @@ def test_cluster_diagnosis_reports_a_peers_low_disk_space_expiring_certificate_a
         assert "no contact" not in found
 
     beside_a_peer(scenario)
+
+
+@pytest.mark.usefixtures("connected")
+def test_cluster_diagnosis_says_that_only_this_node_hears_no_leader() -> None:
+    async def scenario(node: Node) -> None:
+        hear(node, leader_id=2, role="leader")
+        assert (await diagnose(node)).summary == "node 2 is the leader, but node 1 cannot hear it"
+        assert node.daemon.services.diagnosis.peer_leaders() == {2: 2}
+
+    beside_a_peer(scenario)
+
+
+def test_doctor_reports_a_member_without_a_leader_only_if_the_leader_has_answered() -> None:
+    leader, deaf, joining = (
+        status_of(pb.StatusResponse(node_id=id, role=role, leader_id=leader_id))
+        for id, role, leader_id in ((1, "leader", 1), (2, "follower", 0), (3, "joining", 0))
+    )
+    (finding,) = unheard_leader([leader, deaf, joining])
+    assert finding.what == "node 2 hears no leader, although node 1 is the leader"
+    assert list(unheard_leader([deaf, joining])) == []
 
 
 @pytest.mark.usefixtures("connected")

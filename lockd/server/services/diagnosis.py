@@ -24,6 +24,9 @@ SILENT_AFTER_S = 10.0
 SERVING_FOR_S = 1.5
 """A peer counts as serving for this long after a status in which it had a leader."""
 
+CURRENT_FOR_S = 5.0
+"""A peer's status is taken to name its present leader for this long. Peers send one every second."""
+
 CLOCK_SAMPLES = 5
 CLOCK_UNCERTAINTY_S = 0.5
 
@@ -70,6 +73,11 @@ class DiagnosisService:
         """Returns the IDs of the peers that have recently reported a leader, or have just come back."""
         since = time.monotonic() - SERVING_FOR_S
         return {peer for peer, report in self._reports.items() if report.had_leader_at > since}
+
+    def peer_leaders(self) -> dict[int, int]:
+        """Returns the leader of each peer whose status has arrived recently, or 0 for a peer that has none."""
+        since = time.monotonic() - CURRENT_FOR_S
+        return {peer: report.status.leader_id for peer, report in self._reports.items() if report.received_at > since}
 
     async def Diagnose(self, message: pb.DiagnoseRequest, caller: Caller) -> pb.DiagnoseResponse:  # noqa: N802 - gRPC's name
         own = self._cluster.status(caller)
