@@ -457,6 +457,26 @@ def test_lease_is_renewed_through_another_node_if_the_connected_node_stops_respo
         assert ttl < 10 or not client.states, "it was not even suspended"
 
 
+@pytest.mark.parametrize("fault", ["paused", "cut off from its peers"])
+@pytest.mark.parametrize(("hung", "response_s"), [(VOTERS[:1], 0.7), (VOTERS[:2], 0.2)], ids=["one", "two"])
+@pytest.mark.parametrize("ttl", [10, 12, 15, 20, 30])
+def test_lease_is_renewed_past_hung_nodes_before_it_is_suspended(
+    ttl: float, hung: tuple[str, ...], response_s: float, fault: str
+) -> None:
+    """`lockd run` stops its command soon after that. Two hung nodes are the minority of a cluster of five."""
+    for seed in range(10):
+        client = Client(seed)
+        client.hold(ttl)
+        client.response_s = dict.fromkeys(NODES, response_s)
+        if fault == "paused":
+            client.response_s |= dict.fromkeys(hung, SILENT)
+        else:
+            client.partitioned = set(hung)
+        client.elect("c:1", after=ttl / 3 + 0.6)
+        client.run(ttl)
+        assert client.states == []
+
+
 # ---- a silent node
 
 
@@ -617,3 +637,21 @@ def test_client_on_an_overloaded_event_loop_fails_over_from_a_hung_node_and_keep
     run_lagging(client, 2 * ttl)
     assert client.node != hung
     assert not lease.has_expired(client.time)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_client_on_an_overloaded_event_loop_keeps_its_lock_if_each_node_that_it_tries_hangs(
+    seed: int,
+) -> None:
+    """This happens when three leaders freeze in a row, each as soon as the previous one has recovered."""
+    client = Client(seed)
+    lease = client.hold(30)
+    for _ in range(3):
+        hung = client.node
+        client.response_s = dict.fromkeys(NODES, 0.5) | {hung: SILENT}
+        while not lease.is_lost and (client.engine.links.current is None or client.node == hung):
+            client.engine.note_lag(0.5, client.time)
+            client.run(0.1)
+    client.response_s = dict.fromkeys(NODES, 0.5)
+    run_lagging(client, 30)
+    assert not lease.is_lost

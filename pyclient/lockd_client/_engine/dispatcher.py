@@ -366,7 +366,7 @@ class Dispatcher:
                 if failure.reason == NO_LEADER:
                     self.links.ask_status(link, time)  # find out how many nodes it reaches
             self._retry(operation, time, self.links.picker.not_before)
-            self._pause_reconnect(time)
+            self._pause_reconnect(failure, time)
         self._dispatch(time)
 
     def _unanswered(self, operation: Operation, link: Link | None, time: float) -> None:
@@ -396,13 +396,13 @@ class Dispatcher:
         if was_current and failure.code != "UNIMPLEMENTED":
             self._report_to_queue(failure, time)
             self._wake_at(self._listening.plan(self.links, time))  # A grant may not have its lease yet.
-            self._pause_reconnect(time)
+            self._pause_reconnect(failure, time)
         self._dispatch(time)
 
-    def _pause_reconnect(self, time: float) -> None:
+    def _pause_reconnect(self, failure: Failure, time: float) -> None:
         """Delays the next link by a random time if all calls can spare it, as renewals and long waits can."""
         if self.links.current is None:
-            self.links.picker.pause(time, least_slack(self._operations, time))
+            self.links.picker.pause(time, least_slack(self._operations, time), after_timeout=failure.is_timeout)
 
     def _requeue(self, operations: Sequence[Operation], failure: Failure, time: float) -> None:
         """Retries or fails the calls from a dropped link. Those that were never written cannot have taken effect."""

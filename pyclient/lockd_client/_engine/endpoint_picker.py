@@ -54,13 +54,15 @@ class EndpointPicker:
         self._order.sort(key=rank)
         self._index = 0
 
-    def pause(self, time: float, slack: float) -> None:
+    def pause(self, time: float, slack: float, *, after_timeout: bool) -> None:
         """Postpones the next attempt by a random part of `slack`, the time that all waiting calls can spare.
 
         This applies after the first failure and after each full round. In between, the next endpoint is tried at once.
+        A first timeout needs no pause either: it has cost time already, and does not hit a node's clients all at once.
         """
-        is_between_rounds = self._failures == 1 or self._failures % len(self.endpoints) == 0
-        self._paused_until = time + slack * self.rng() if slack and is_between_rounds else 0.0
+        is_first = self._failures <= 1 and not after_timeout
+        is_between_rounds = self._failures > 0 and self._failures % len(self.endpoints) == 0
+        self._paused_until = time + slack * self.rng() if slack and (is_first or is_between_rounds) else 0.0
 
     def hurry(self, time: float, slack: float) -> None:
         """Shortens the pause for a new call that can spare only `slack` seconds."""

@@ -260,9 +260,9 @@ class Engine(Dispatcher):
             return  # It is an error, and the renewal is being retried anyway.
         if link.closes_at:
             self.links.restore(link, time)
-        if link is self.links.current and link.endpoint != self.links.picker.last_working:
-            self.links.settle(link)
-        if renewal.result is None:
+        if renewal.result is None:  # Otherwise the next renewal may be awaited on a link that settling would close.
+            if link is self.links.current and link.endpoint != self.links.picker.last_working:
+                self.links.settle(link)
             self._finish(renewal, Answer(getattr(result, field), sent), time)
         self._dispatch(time)
 

@@ -15,7 +15,7 @@ lease, and the link carries calls again unless another one has opened meanwhile.
 """
 
 import math
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from itertools import count
 from typing import Any
@@ -127,7 +127,7 @@ class Links:
         link = self.current
         return link if link is not None and link.state is LinkState.OPEN else None
 
-    def ensure_link(self, waiting: Iterable[Operation], time: float) -> None:
+    def ensure_link(self, waiting: Collection[Operation], time: float) -> None:
         """Opens a link for the waiting calls, if there is none and the backoff has ended."""
         if self.current is None and time >= self.picker.not_before:
             endpoint, self._reconnect_to = self._reconnect_to or self.picker.endpoint, ""
@@ -136,6 +136,7 @@ class Links:
             else:
                 self.current = self._open(endpoint, time)
             self.current.slack = least_slack(waiting, time)
+            self.current.connect_s = min((operation.connect_s for operation in waiting), default=CONNECT_S)
 
     def hurry(self, operation: Operation, time: float) -> None:
         """Makes sure that a new call does not wait for a link as patiently as the earlier calls could."""
@@ -143,6 +144,7 @@ class Links:
         self.picker.hurry(time, slack)
         if self.current is not None:
             self.current.slack = min(self.current.slack, slack)
+            self.current.connect_s = min(self.current.connect_s, operation.connect_s)
 
     def refresh(self, time: float, *, may_open: bool) -> None:
         """Reloads the credential files, and opens a replacement link if they have changed. Call this periodically."""

@@ -9,6 +9,7 @@ from lockd_client._rpc.retry import ATTEMPT_S
 LAG_MIN_S, LAG_FACTOR, GRACE_SHARE = 0.05, 20, 0.5
 """If timers fire more than LAG_MIN_S late, attempts get LAG_FACTOR times that delay as extra time, because connecting
 takes many iterations of an event loop. The extra time is at most GRACE_SHARE of a call's timeout beyond one attempt.
+For an automatic renewal, only the rest of that timeout counts, so that there is time to get past several hung nodes.
 """
 LAG_HALF_LIFE_S = 2.0
 """A timer's delay is remembered with this half-life, because even a busy loop runs some timers on time."""
@@ -33,7 +34,8 @@ class LoopLag:
         """
         if (lag := self._recent(time)) < LAG_MIN_S:
             return 0.0
-        timeout = min((operation.timeout for operation in operations), default=math.inf)
+        timeouts = (each.deadline - time if each.call.is_scheduled else each.timeout for each in operations)
+        timeout = min(timeouts, default=math.inf)
         return max(0.0, min(LAG_FACTOR * lag, GRACE_SHARE * (timeout - ATTEMPT_S)))
 
     def _recent(self, time: float) -> float:

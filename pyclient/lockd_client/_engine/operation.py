@@ -39,6 +39,12 @@ NODE_SHARE = 0.8
 """The fraction of an attempt's time that the node is given, so that its timeout arrives before the client's."""
 RENEWAL_ATTEMPT_MIN_S = 1.0
 """The shortest time limit for one attempt to renew a lease."""
+RENEWAL_ATTEMPT_SHARE = 1 / 6
+"""An automatic renewal of a short lease waits for a silent node for this fraction of its timeout.
+
+That lets it get past two such nodes before the lease becomes SUSPENDED, and well before `lockd run` stops its command.
+Little is lost if the node was merely slow, because its late response still counts.
+"""
 SLACK_SHARE, SLACK_MAX_S, SLACK_RESERVE_S = 0.25, 10, 1.0
 """An automatic renewal may spend this fraction of its remaining time on one attempt or pause, up to the limit. The
 reserve does not count as remaining time.
@@ -145,7 +151,16 @@ class Operation:
 
     def limit_renewal_attempt(self, time: float) -> None:
         """Sets the time limit of a renewal's next attempt, so that there is time for another one."""
-        self.attempt_s = max(self.slack(time), min(ATTEMPT_S, max(RENEWAL_ATTEMPT_MIN_S, self.timeout / 2)))
+        self.attempt_s = max(self.slack(time), min(ATTEMPT_S, self._renewal_attempt_s))
+
+    @property
+    def connect_s(self) -> float:
+        """The time that the call allows a link to open, even if it has no slack."""
+        return min(CONNECT_S, self._renewal_attempt_s) if self.call.is_scheduled else CONNECT_S
+
+    @property
+    def _renewal_attempt_s(self) -> float:
+        return max(RENEWAL_ATTEMPT_MIN_S, self.timeout * (RENEWAL_ATTEMPT_SHARE if self.call.is_scheduled else 1 / 2))
 
     def write_attempt(
         self, message: Any, key: int, time: float, credentials_version: int, requests: RequestIds | None
@@ -308,6 +323,7 @@ class Link:
         self.outbox: deque[Operation] = deque()
         self.in_flight: dict[int, Operation] = {}
         self.opened = time
+        self.connect_s = CONNECT_S  # the time limit for opening the link
         self.slack = 0.0  # a longer time limit for opening the link, or for a ping that asks for the members
         self.late: dict[int, tuple[Operation, float]] = {}
         self.closes_at = 0.0  # set while the link is set aside
@@ -366,7 +382,7 @@ class Link:
         if self.closes_at:
             return self.closes_at
         if self.state is LinkState.OPENING:
-            return self.opened + max(CONNECT_S, self.slack)
+            return self.opened + max(self.connect_s, self.slack)
         if self.is_pinged:
             is_patient = self.is_under_review and all(each.call.is_scheduled for each in self.in_flight.values())
             return self.ping_sent + max(ATTEMPT_S, self.slack if is_patient else 0.0)
