@@ -1,16 +1,18 @@
-"""Checks when the client replaces a gRPC channel, so that the node's name is resolved again."""
+"""Checks when the client replaces a gRPC channel, and how long it lets a connection take."""
 
+import math
 from unittest.mock import patch
 
 import pytest
 
 from lockd_client._config.settings import Settings
 from lockd_client._rpc import channels
-from lockd_client._rpc.channels import RESOLVE_AGAIN_S, Channels
+from lockd_client._rpc.channels import CONNECT_TIMEOUTS_S, REPRIEVES_MAX, RESOLVE_AGAIN_S, Channels
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._rpc.retry import Failure
 
-UNREACHABLE = {"code": "UNAVAILABLE", "sent": False}
+REFUSED = "Failed to connect to remote host: Connection refused"
+UNREACHABLE = {"code": "UNAVAILABLE", "sent": False, "details": REFUSED}
 
 
 class Clock:
@@ -71,3 +73,45 @@ def test_channels_to_other_nodes_are_closed_once_their_calls_have_ended() -> Non
     pool.release(watching)
     assert pool.take_idle() == [watching.channel]
     assert pool.acquire("a:1") is kept
+
+
+def connect_timeouts(clock: Clock, details: str, give_up_after: float = math.inf) -> list[float]:
+    """Lets four connection attempts fail, and returns the timeouts of those and of one after a success."""
+    pool = Channels(Credentials(Settings(endpoints=("db1:2080",))), lambda _endpoint, _pem, connect_s: connect_s)
+    timeouts = []
+    for _ in range(4):
+        pooled = pool.acquire("db1:2080")
+        timeouts.append(pooled.channel)
+        failure = Failure(
+            endpoint="db1:2080", code="UNAVAILABLE", details=details, sent=False, give_up_after=give_up_after
+        )
+        clock.time += pooled.channel
+        pool.record_failure(pooled, failure)
+    pool.keep_only("db2:2080")
+    return [*timeouts, pool.acquire("db1:2080").channel]
+
+
+def test_connect_timeout_grows_while_handshakes_time_out_and_is_reset_by_a_success(clock: Clock) -> None:
+    assert connect_timeouts(clock, "Handshake read failed (Endpoint closing)") == [2, 8, 16, 16, 2]
+
+
+@pytest.mark.parametrize(("details", "give_up_after"), [("tcp handshaker shutdown", math.inf), ("Socket closed", 2.0)])
+def test_connect_timeout_stays_short_for_a_host_that_is_unreachable_or_hangs_up(
+    clock: Clock, details: str, give_up_after: float
+) -> None:
+    assert set(connect_timeouts(clock, details, give_up_after)) == {CONNECT_TIMEOUTS_S[0]}
+
+
+def test_each_replacement_of_an_unresponsive_connection_is_kept_through_one_more_timeout() -> None:
+    pool = Channels(Credentials(Settings(endpoints=("a:1",))), lambda *_: object())
+
+    def timeouts_until_replaced() -> int:
+        pooled = pool.acquire("a:1")
+        pooled.has_responded = True
+        while pool.acquire("a:1") is pooled:
+            pool.replace("a:1")
+        return pooled.timeouts
+
+    assert [timeouts_until_replaced() for _ in range(5)] == [1, 2, 3, REPRIEVES_MAX + 1, REPRIEVES_MAX + 1]
+    pool.keep_only("a:1")
+    assert timeouts_until_replaced() == 1

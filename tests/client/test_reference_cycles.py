@@ -80,3 +80,31 @@ def test_an_asyncio_stream_that_was_closed_is_freed(uncollected: None) -> None:
 
     with FakeNode() as node:
         asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True], ids=["closed", "cancelled"])
+def test_asyncio_watch_that_has_ended_is_freed(uncollected: None, is_cancelled: bool) -> None:
+    """Otherwise its connection stays open until the node closes it as idle, which gRPC reports on stderr."""
+
+    def watches() -> set[int]:
+        return {id(each) for each in gc.get_objects() if issubclass(type(each), grpc.aio.UnaryStreamCall)}
+
+    async def follow(client: AsyncLockdClient, has_event: asyncio.Event) -> None:
+        async for _ in client.watch(from_revision=1):
+            has_event.set()
+            if not is_cancelled:
+                return
+
+    async def main() -> None:
+        before, has_event = watches(), asyncio.Event()
+        async with AsyncLockdClient(port=node.port) as client:
+            task = asyncio.create_task(follow(client, has_event))
+            await has_event.wait()
+            task.cancel()
+            await asyncio.wait([task])
+            del task
+            await async_eventually(lambda: watches() <= before)
+
+    with FakeNode() as node:
+        node.state.events.append(lockd_pb2.Event(revision=1))
+        asyncio.run(main())

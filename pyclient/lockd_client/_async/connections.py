@@ -16,7 +16,7 @@ from lockd_client._engine.links import Action, CancelCall, Close, KeepOnly, Open
 from lockd_client._engine.operation import Link, LinkState
 from lockd_client._rpc import channels, methods
 from lockd_client._rpc.channels import Channels, PooledChannel, grpc
-from lockd_client._rpc.credentials import Credentials, Pem
+from lockd_client._rpc.credentials import Credentials
 from lockd_client._rpc.retry import Failure
 from lockd_client._runtime.background_log import BackgroundLog
 from lockd_client.clock import grpc_timeout, now
@@ -65,7 +65,7 @@ class LoopConnections:
         on_activity: Callable[[], None],
     ) -> None:
         self.loop = loop
-        self.channels = Channels(credentials, _make_channel)
+        self.channels = Channels(credentials, partial(channels.make, grpc.aio))
         self._locked_engine = locked_engine
         self._credentials = credentials
         self._on_activity = on_activity
@@ -211,10 +211,6 @@ class LoopConnections:
         cancelled = channels.closed(ask.endpoint, sent=True)
         with self._locked_engine as engine:
             engine.returned(ask.key, cancelled if task.cancelled() else task.result(), now())
-
-
-def _make_channel(endpoint: str, pem: Pem | None) -> Any:
-    return channels.make(grpc.aio, endpoint, pem)
 
 
 def grpc_tasks() -> list[asyncio.Task[Any]]:

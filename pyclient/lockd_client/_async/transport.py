@@ -35,7 +35,7 @@ from lockd_client._async.watchdog import SLEEP_MAX_S, Watch
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.operation import Answer, Operation
 from lockd_client._rpc.calls import Call, single_call
-from lockd_client._rpc.channels import PooledChannel, closed
+from lockd_client._rpc.channels import PooledChannel, closed, read_responses
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._rpc.methods import RENEWALS
 from lockd_client._rpc.retry import Failure
@@ -227,7 +227,7 @@ class AioTransport:
     def responses(self, call: Any) -> AsyncIterator[Any]:
         """Iterates over the responses of a streaming call."""
         if hasattr(call, "__aiter__"):
-            return aiter(call)
+            return read_responses(call)
         assert self.threads is not None
         return _read_in_threads(self.threads.responses(call))
 

@@ -1,8 +1,9 @@
 """Creates and replaces gRPC channels for both transports, and translates gRPC's errors to Failure values."""
 
+import math
 import os
-from collections import deque
-from collections.abc import Callable
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "1")
@@ -19,6 +20,14 @@ RESOLVE_AGAIN_S = 1.0
 """The minimum time between two DNS lookups of an unreachable node."""
 GIVE_UP_AFTER_S = 2.0
 """A server that closes connections during the handshake is retried for this long, since it may be starting."""
+CONNECT_TIMEOUTS_S = (2.0, 8.0, 16.0)
+"""gRPC gives up a connection attempt after the first of these times, and after the next one if handshakes time out.
+
+On a path that silently drops large packets, the kernel's MTU probing stalls a new connection for about three seconds in
+each direction. No call waits longer because of this: it tries other nodes while the handshake goes on.
+"""
+REPRIEVES_MAX = 3
+"""A connection that has replaced an unresponsive one is kept through at most this many timeouts of its own."""
 RECONNECTS_WHILE_IDLE = tuple(map(int, grpc.__version__.split(".")[:2])) >= (1, 85)
 """Whether gRPC is known to reconnect without a call in flight. Older versions, such as 1.73, poll an idle blocking
 channel so rarely that every TLS handshake times out."""
@@ -27,7 +36,6 @@ OPTIONS = (
     ("grpc.enable_http_proxy", 0),  # connect directly, whatever http_proxy says
     ("grpc.use_local_subchannel_pool", 1),  # clients do not share connections or backoff
     ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", 2000),  # despite its name, the timeout of one connection attempt
     ("grpc.max_reconnect_backoff_ms", 500),
     ("grpc.client_idle_timeout_ms", 10_000),  # an unused channel disconnects, and stops reconnecting to a dead node
     ("grpc.max_receive_message_length", ANSWER_BYTES_MAX),
@@ -47,6 +55,8 @@ _NEVER_SENT = (
     "errors resolving",
     "DNS resolution failed",
 )
+# Fragments of gRPC's errors for an attempt that ended before its handshake, without a TCP connection.
+_NO_CONNECTION = ("tcp handshaker shutdown", "Failed to connect to remote host", "resolving", "DNS resolution failed")
 
 # Fragments of gRPC's TLS errors (in grpcio 1.73.1 and 1.85.1), each with a remedy. The first match applies.
 _HANDSHAKES = (
@@ -98,7 +108,7 @@ def failure_of(endpoint: str, error: Any, pem: Pem | None) -> Failure:
 
 def _never_sent(endpoint: str, details: str, pem: Pem | None) -> Failure:
     """Returns the failure of a call that found no connection, with a remedy if the cause is recognized."""
-    give_up_after = float("inf")
+    give_up_after = math.inf
     remedy = next((remedy for word, remedy in _HANDSHAKES if word in details), "") if pem is not None else ""
     if any(word in details for word in _HTTP):
         give_up_after, details = GIVE_UP_AFTER_S, HTTP_PORT
@@ -123,6 +133,16 @@ def restore_lost_status(failure: Failure) -> Failure:
     if failure.code != "INTERNAL" or failure.reason or failure.details != _STATUS_LOST:
         return failure
     return Failure(endpoint=failure.endpoint, code="UNAVAILABLE", reason=RECONNECT, details="the node ended the stream")
+
+
+async def read_responses(call: Any) -> AsyncIterator[Any]:
+    """Yields the responses of a grpc.aio streaming call.
+
+    The call's own iterator would put it into a reference cycle. That keeps its connection open until the next garbage
+    collection, or until the node closes it as idle, which gRPC reports on stderr.
+    """
+    while (response := await call.read()) is not grpc.aio.EOF:
+        yield response
 
 
 def ended(endpoint: str) -> Failure:
@@ -162,13 +182,25 @@ class PooledChannel:
     The code that reads a response sets `has_responded`.
     """
 
-    def __init__(self, endpoint: str, channel: Any, pem: Pem | None) -> None:
+    def __init__(self, endpoint: str, channel: Any, pem: Pem | None, connect_s: float) -> None:
         self.endpoint = endpoint
         self.channel = channel
         self.pem = pem
+        self.connect_s = connect_s
         self.created = now()
         self.calls = 0
         self.has_responded = False
+        self.timeouts = 0  # how often it has been found unresponsive
+
+    def has_slow_handshake(self, failure: Failure) -> bool:
+        """Returns whether a failure suggests that the node accepted a connection, but the handshake timed out.
+
+        gRPC's words for that vary between its versions, so this rules out the other causes instead.
+        """
+        is_unreachable = failure.code == "UNAVAILABLE" and not failure.sent
+        is_explained = failure.give_up_after < math.inf or any(word in failure.details for word in _NO_CONNECTION)
+        has_had_time = now() - self.created >= 0.9 * self.connect_s  # gRPC's clock is coarse.
+        return is_unreachable and has_had_time and not is_explained
 
     def needs_replacing(self, failure: Failure) -> bool:
         """Returns whether a new channel may reach a node that this one cannot.
@@ -184,15 +216,19 @@ class Channels:
     """A client's pool of gRPC channels, with one current channel for each node.
 
     Closing a channel would end its calls, so a replaced channel is kept until they have finished. `make` creates a
-    channel, and `has_changed` says whether `take_idle()` may find one to close. Only `release()` is thread-safe.
+    channel with a connect timeout, and `has_changed` says whether `take_idle()` may find one to close. Only `release()`
+    is thread-safe.
     """
 
-    def __init__(self, credentials: Credentials, make: Callable[[str, Pem | None], Any]) -> None:
+    def __init__(self, credentials: Credentials, make: Callable[[str, Pem | None, float], Any]) -> None:
         self._credentials = credentials
         self._make = make
         self._current: dict[str, PooledChannel] = {}
         self._retired: list[PooledChannel] = []
         self._released: deque[PooledChannel] = deque()
+        # These count, for each endpoint, what has happened since the client last settled on a working node.
+        self._slow_handshakes = Counter[str]()
+        self._replacements = Counter[str]()
         self.has_changed = False
 
     def acquire(self, endpoint: str) -> PooledChannel:
@@ -202,7 +238,9 @@ class Channels:
             if pooled is not None:
                 self._retire(pooled)
             pem = self._credentials.pem
-            pooled = self._current[endpoint] = PooledChannel(endpoint, self._make(endpoint, pem), pem)
+            connect_s = CONNECT_TIMEOUTS_S[min(self._slow_handshakes[endpoint], len(CONNECT_TIMEOUTS_S) - 1)]
+            pooled = PooledChannel(endpoint, self._make(endpoint, pem, connect_s), pem, connect_s)
+            self._current[endpoint] = pooled
         pooled.calls += 1
         return pooled
 
@@ -212,13 +250,16 @@ class Channels:
         self.has_changed = True
 
     def record_failure(self, pooled: PooledChannel, failure: Failure) -> None:
-        """Retires a channel if a failure shows that it is unusable, or that its node wants a reconnect or may have
-        moved.
+        """Retires a channel if a failure shows that it is unusable or needs more time for its handshake, or that its
+        node wants a reconnect or may have moved.
         """
         pooled.has_responded |= failure.from_node
-        is_over = failure.reason == RECONNECT or failure.is_unusable or pooled.needs_replacing(failure)
+        is_slow = pooled.has_slow_handshake(failure)
+        is_over = is_slow or failure.reason == RECONNECT or failure.is_unusable or pooled.needs_replacing(failure)
         if is_over and self._current.get(pooled.endpoint) is pooled:
             del self._current[pooled.endpoint]
+            if is_slow:
+                self._slow_handshakes[pooled.endpoint] += 1
             if failure.is_unusable:
                 _leak(pooled.channel)
             else:
@@ -229,14 +270,23 @@ class Channels:
 
         A channel that has never connected is kept until gRPC reports a failure. It may still be resolving the host
         name, which takes seconds if a name server is down, and each new channel would start that again.
+
+        If new connections become unresponsive too, each is kept through one more timeout than the last. It may be
+        stalled by the kernel's MTU probing, which every new connection would start again.
         """
         pooled = self._current.get(endpoint)
-        if pooled is not None and pooled.has_responded:
+        if pooled is None or not pooled.has_responded:
+            return
+        pooled.timeouts += 1
+        if pooled.timeouts > min(self._replacements[endpoint], REPRIEVES_MAX):
+            self._replacements[endpoint] += 1
             del self._current[endpoint]
             self._retire(pooled)
 
     def keep_only(self, endpoint: str) -> None:
-        """Retires the channels to all other endpoints."""
+        """Retires the channels to all other endpoints, because this one works."""
+        self._slow_handshakes.clear()
+        self._replacements.clear()
         for other in self._current.keys() - {endpoint}:
             self._retire(self._current.pop(other))
 
@@ -262,9 +312,11 @@ class Channels:
         return [pooled.channel for pooled in every]
 
 
-def make(api: Any, endpoint: str, pem: Pem | None) -> Any:
+def make(api: Any, endpoint: str, pem: Pem | None, connect_s: float = CONNECT_TIMEOUTS_S[0]) -> Any:
     """Creates a channel to an endpoint, with TLS if `pem` is given. `api` is the module `grpc` or `grpc.aio`."""
+    # Despite its name, this option is the timeout of one connection attempt.
+    options = (*OPTIONS, ("grpc.min_reconnect_backoff_ms", round(1000 * connect_s)))
     if pem is None:
-        return api.insecure_channel(endpoint, options=OPTIONS)
+        return api.insecure_channel(endpoint, options=options)
     credentials = grpc.ssl_channel_credentials(pem.cacert, pem.key, pem.cert)
-    return api.secure_channel(endpoint, credentials, options=OPTIONS)
+    return api.secure_channel(endpoint, credentials, options=options)

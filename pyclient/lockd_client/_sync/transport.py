@@ -389,8 +389,8 @@ class Transport(Forkable):
         self._wakes_at = -math.inf
         self._changed.notify_all()
 
-    def _make_channel(self, endpoint: str, pem: Pem | None) -> Any:
-        channel = channels.make(grpc, endpoint, pem)
+    def _make_channel(self, endpoint: str, pem: Pem | None, connect_s: float) -> Any:
+        channel = channels.make(grpc, endpoint, pem, connect_s)
         forks.join(self, channel)
         return channel
 
