@@ -104,9 +104,24 @@ newest:  ## test with the newest Python and dependencies, and list those that di
 integration: $(STAMP)  ## crash, pause and restart real nodes, and print figures; ARGS: names of scenarios
 	@$(BIN)/python scripts/integration $(ARGS)
 
+FAULTS = $(BIN)/python -m tests.soak.run
+
+.PHONY: faults
+faults: $(STAMP)  ## inject every kind of fault while every kind of client works; ARGS: --list --fault NAME --workload NAME --nodes 5 --seed N
+	@$(FAULTS) everything $(ARGS)
+
+.PHONY: partitions
+partitions: $(STAMP)  ## drop packets in eight ways, with TLS, on three and on five nodes; ARGS: as for faults
+	@$(FAULTS) network --nodes 3 $(ARGS)
+	@$(FAULTS) network --nodes 5 $(ARGS)
+
+.PHONY: failovers
+failovers: $(STAMP)  ## cut off or pause the leader 50 times, and check that holders with a TTL of 10 s keep their locks; ARGS: as for faults
+	@$(FAULTS) failovers $(ARGS)
+
 .PHONY: losses
-losses: $(STAMP)  ## check that 100 paused and 100 disconnected holders notice their loss in time; ARGS: --runs N
-	@$(BIN)/python -m tests.integration.losses $(ARGS)
+losses: $(STAMP)  ## check that 100 paused and 125 disconnected holders stop before their locks pass on; ARGS: as for faults
+	@$(FAULTS) losses $(ARGS)
 
 .PHONY: blocked-logs
 blocked-logs: $(STAMP)  ## check a failover and the memory of three nodes whose logs are blocked for 5 minutes; ARGS: --seconds N
@@ -162,8 +177,8 @@ stalls: $(STAMP) mysql57 mysql8  ## fill the disk and block the tables of MariaD
 	@ALL_STALLS=1 $(BIN)/python -m pytest -rP tests/workflows/handover/test_stalls.py $(ARGS)
 
 .PHONY: trial
-trial: $(STAMP)  ## perform operators' tasks in random order while callers take 500 locks a second; ARGS: --minutes N --seed N
-	@$(BIN)/python -m tests.soak.run $(ARGS)
+trial: $(STAMP)  ## perform operators' tasks in random order while callers take 500 locks a second; ARGS: --minutes N, or as for faults
+	@$(FAULTS) operations $(ARGS)
 
 .PHONY: drill
 drill: $(STAMP)  ## upgrade, roll back, replace the peer secret, repair a node, restore and remove a lost leader while locks are held, about four minutes
@@ -195,6 +210,10 @@ mutants: $(STAMP)  ## disable each defence in turn, and check that the simulator
 .PHONY: fuzz
 fuzz: $(STAMP)  ## send bad input to each interface for ten minutes; ARGS: --surface rpc|redis|peers|disk|connections --seconds N --seed N
 	@$(BIN)/python -m tests.fuzz.run $(ARGS)
+
+.PHONY: nightly
+nightly: $(STAMP)  ## run all long suites at full size, and print a table of their results; ARGS: --list, names of suites, --part 1/3, --seed N
+	@$(BIN)/python -m tests.nightly.run --make 'make PYTHON=$(PYTHON) VENV=$(VENV)' $(ARGS)
 
 .PHONY: bench
 bench: $(STAMP)  ## measure one lock, fail-over, and what HTTP costs, about two minutes; ARGS: for bench/one_lock.py, such as --rounds
@@ -285,6 +304,10 @@ site:  ## build the manual as a site in build/site; it needs no server and, once
 .PHONY: release
 release:  ## make wheels, an SBOM and requirements.lock in dist/, and test the wheels; ARGS: --no-tests, or for pytest
 	@$(PYTHON) scripts/release $(ARGS)
+
+.PHONY: publish
+publish:  ## make and test a release, then upload it to INDEX: pypi, testpypi, a name in ~/.pypirc, or a URL; ARGS: as for release
+	@$(PYTHON) scripts/release --upload '$(INDEX)' $(ARGS)
 
 .PHONY: deb
 deb:  ## make the Debian packages lockd and lockd-client in dist/, for this machine's release of Debian

@@ -8,6 +8,7 @@ from pathlib import Path
 from tests.drill.hosts import Hosts
 from tests.holders import work
 from tests.holders.journal import Journal
+from tests.soak.workloads.holders import HELD
 from tests.support.cluster import ROOT
 from tests.support.eventually import TIMEOUT_S, eventually
 
@@ -23,7 +24,7 @@ class Contest:
 
     def __init__(self, hosts: Hosts, name: str, processes: ExitStack, *, is_old: bool = False) -> None:
         """Starts both, and waits until the holder is working. `processes` ends them when it is closed."""
-        self.name, self._hosts, self._processes = name, hosts, processes
+        self.name, self._hosts, self._processes = HELD + name, hosts, processes
         self._folder = hosts.folder / name
         self._folder.mkdir()
         self._journal = Journal(self._folder)
@@ -31,7 +32,7 @@ class Contest:
         eventually(lambda: self._journal.writers("started"))
         self._rival = self._start("rival", not is_old)
         with hosts.client() as client:
-            eventually(lambda: client.get(name).waiters, every_s=0.1)
+            eventually(lambda: client.get(self.name).waiters, every_s=0.1)
         processes.callback((self._folder / "finish").touch)
 
     def _start(self, role: str, is_old: bool) -> subprocess.Popen[bytes]:

@@ -9,14 +9,15 @@ import sys
 from pathlib import Path
 
 from tests.compatibility.released import as_released
-from tests.support.cluster import ROOT, Cluster
+from tests.soak.cluster import FullCluster
+from tests.support.cluster import ROOT
 from tests.support.eventually import TIMEOUT_S
 
 COMPACT_ENTRIES = 1_000_000
 """The nodes never compact their logs, because a snapshot would overwrite a diverged state before it is noticed."""
 
 
-class Hosts(Cluster):
+class Hosts(FullCluster):
     """A cluster with TLS, in which each node reads only the files that were copied to its host.
 
     `released` is the folder with the code of the previous release. `file` is the operator's copy of cluster.yml.

@@ -12,6 +12,7 @@ import tempfile
 import time
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 import click
@@ -20,11 +21,15 @@ from tests.compatibility.released import NEWEST, unpack_code
 from tests.drill import procedures
 from tests.drill.holders import TTL_S, Contest
 from tests.drill.hosts import Hosts
-from tests.integration.checks import check_holds, held_through, milliseconds
+from tests.integration.checks import held_through
+from tests.soak.trial import Trial
+from tests.soak.workloads.catalog import WORKLOADS
+from tests.soak.workloads.holders import HELD
+from tests.soak.workloads.host import RELIABLE
 from tests.support.load import LoadProcesses
-from tests.support.workloads import STEADY_PROCESSES, steady, steady_interval_s
 
-LOCKS_PER_SECOND = 30
+LOAD = [name for name in WORKLOADS if name != "holders"]
+"""The drill has holders of its own, which outlive the other workloads, and half of which run the old release."""
 
 STEPS = {
     "upgrade with the version held": procedures.try_upgrade,
@@ -38,24 +43,22 @@ STEPS = {
 
 def maintain(hosts: Hosts, contests: list[Contest], steps: Mapping[str, Callable[[Hosts], None]]) -> None:
     """Runs the steps during which no call may fail, no lock may be lost, and no sound node may diverge."""
-    held = held_through(hosts, 1)
-    environments = hosts.client_environments(STEADY_PROCESSES)
-    with LoadProcesses(steady, environments, interval_s=steady_interval_s(LOCKS_PER_SECOND)) as load:
+
+    def check_health() -> None:
+        hosts.lockd("backup", str(hosts.folder / "step.backup"))  # It makes the nodes compare their state.
+        assert [problem for status in hosts.statuses().values() for problem in status.problems] == []
+        for contest in contests:
+            contest.check_held()
+
+    held = held_through(hosts, 1, HELD)
+    with LoadProcesses(None, hosts.client_environments(len(RELIABLE))) as load:
+        trial = Trial(hosts, load, check_health)
+        addresses = {id: node.host for id, node in hosts.nodes.items()}
+        trial.start_workloads(LOAD, addresses, seed=1, rate=30, pace=10, ttl=TTL_S)
         for name, step in steps.items():
-            click.echo(f"{name}: ", nl=False)
-            began, grants = time.monotonic(), load.ledger.grants
-            step(hosts)
-            hosts.lockd("backup", str(hosts.folder / "step.backup"))  # It makes the nodes compare their state.
-            assert [problem for status in hosts.statuses().values() for problem in status.problems] == []
-            tally, _ = load.check()
-            for contest in contests:
-                contest.check_held()
-            click.echo(
-                f"{time.monotonic() - began:.0f} s, {load.ledger.grants - grants} locks, "
-                f"the longest call took {milliseconds(tally.longest_s)}"
-            )
-        load.stop()
-        check_holds(hosts, held | load.held)
+            trial.do(name, partial(step, hosts))
+        trial.end()
+    assert all(held_through(hosts, id, HELD) == held for id in hosts.nodes)
 
 
 def recover(hosts: Hosts, contests: list[Contest], processes: ExitStack) -> None:

@@ -1,6 +1,5 @@
 """Helpers with which the scenarios check a cluster's locks and format their measurements."""
 
-import statistics
 from collections.abc import Iterable, Mapping
 
 from lockd_client import Holder
@@ -27,10 +26,3 @@ def check_holds(cluster: Cluster, expected: Mapping[str, int]) -> None:
 
 def milliseconds(seconds: float) -> str:
     return f"{1000 * seconds:.0f} ms"
-
-
-def spread(seconds: list[float]) -> str:
-    return (
-        f"median {milliseconds(statistics.median(seconds))}, "
-        f"{milliseconds(min(seconds))} to {milliseconds(max(seconds))}"
-    )

@@ -3,45 +3,27 @@
 A scenario is given an empty folder. It raises AssertionError if it fails, and otherwise describes what it measured.
 """
 
-import itertools
-import signal
+import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 
-from lockd_client import LockdClient
-from tests.integration.checks import check_holds, held_through, milliseconds, spread, tokens_of
-from tests.integration.contender import Contenders
+from lockd_client import CycleLink, DeadlockError, LockdClient
+from tests.integration.checks import held_through, milliseconds, tokens_of
 from tests.integration.leases import leases_end_in_time, leases_outlive_their_leader
-from tests.integration.losses import holders_that_are_paused_past_their_lease, holders_without_a_network
 from tests.integration.repeats import a_lost_answer_is_asked_for_again, a_withdrawn_call_frees_nothing_of_another
-from tests.integration.turns import (
-    a_ring_is_refused,
-    readers_let_writers_through,
-    singles_let_sets_through,
-    tasks_and_threads_of_one_client,
-    waiters_take_turns,
-)
+from tests.soak.network import run_isolated
 from tests.support.cluster import Cluster, running
-from tests.support.load import LoadProcesses
-from tests.support.tally import Tally
-from tests.support.workloads import contending
+from tests.support.eventually import TIMEOUT_S, eventually
 
 Scenario = Callable[[Path], str]
 
 POLL_S = 0.002
 """The polling interval for conditions whose time is measured."""
 
-KILLS = 5
-KILLS_UNDER_LOAD = 2
-TRANSFERS = 2
-ACKNOWLEDGED = 300
-ROUNDS = 25
-ROUND_OF_THE_KILL = 12
-CONTENDERS = 8
-LOAD_PROCESSES = 3
+RING = 5
 
 COMPACT_ENTRIES = 100  # This is the lowest value that a cluster file allows.
 PAST_COMPACTION = 3 * COMPACT_ENTRIES
@@ -70,16 +52,11 @@ def pass_entries(client: LockdClient, count: int) -> None:
         assert client.unlock(answer.token).released
 
 
-@contextmanager
-def under_load(cluster: Cluster) -> Iterator[LoadProcesses]:
-    """Runs client processes that take and release locks, and waits until they are at work."""
-    with LoadProcesses(contending, cluster.client_environments(LOAD_PROCESSES)) as load:
-        load.wait_for_grants(10 * LOAD_PROCESSES)
-        yield load
-
-
-def describe_calls(tally: Tally) -> str:
-    return f"{tally.calls} calls, the longest took {milliseconds(tally.longest_s)}"
+def run_preset(preset: str) -> str:
+    """Runs one round of a preset of the fault runner with a fixed seed, and returns the runner's output."""
+    done = run_isolated("tests.soak.run", [preset, "--rounds", "1", "--seed", "1", "--isolated"], capture=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return "".join(f"\n       {line}" for line in done.stdout.splitlines())
 
 
 # ---- the scenarios
@@ -110,45 +87,14 @@ def a_lock_through_each_node(folder: Path) -> str:
         return f"{len(clients)} nodes, each seen through all of them; tokens {tokens}"
 
 
-def the_leader_is_killed_under_load(folder: Path) -> str:
-    """When the leader is killed under load, every call gets a reply, and every reply turns out to be true."""
-    with running(folder) as cluster, under_load(cluster) as load:
-        for _ in range(KILLS_UNDER_LOAD):
-            leader = cluster.wait_for_leader()
-            cluster.kill(leader)
-            cluster.wait_for_leader(*cluster.others(leader))
-            load.wait_for_grants(100)
-            cluster.start(leader)
-            cluster.wait_until_healthy()
-            load.wait_for_grants(50)
-        load.stop()
-        check_holds(cluster, load.held)
-        return (
-            f"{KILLS_UNDER_LOAD} kills, {LOAD_PROCESSES} processes: {describe_calls(load.total)}; "
-            f"{load.ledger.grants} grants, of which {len(load.held)} were kept and are still held; "
-            f"retries: {load.total.unknown} after an unknown outcome, {load.total.unavailable} while unavailable"
-        )
+def crashes_under_load(_folder: Path) -> str:
+    """Every kind of client carries on when the leader is killed or stopped, and when all nodes are killed."""
+    return run_preset("crashes")
 
 
-def all_are_killed_at_once(folder: Path) -> str:
-    """Acknowledged locks survive when all three nodes are killed and then restarted in another order."""
-    with running(folder) as cluster:
-        with cluster.client() as client:
-            acknowledged = take(client, [f"kept/{number:03}" for number in range(ACKNOWLEDGED)])
-        cluster.kill(*cluster.nodes)
-        began = time.monotonic()
-        cluster.start(*reversed(cluster.nodes))
-        leader = cluster.wait_until_healthy(every_s=0.02)
-        back_after = time.monotonic() - began
-        for id in cluster.nodes:
-            assert held_through(cluster, id) == acknowledged, f"through node {id}"
-        with cluster.client() as client:
-            later = client.try_lock("later", ttl=0)
-            assert later.token > max(acknowledged.values())
-        return (
-            f"{len(acknowledged)} locks, the same through each node after kill -9 of all; "
-            f"node {leader} leads {milliseconds(back_after)} after the start in the order 3, 2, 1"
-        )
+def holders_lose_their_locks(_folder: Path) -> str:
+    """Holders that are paused or cut off past their leases stop before the next client gets their locks."""
+    return run_preset("losses")
 
 
 def a_follower_falls_behind_compaction(folder: Path) -> str:
@@ -201,87 +147,41 @@ def catches_up_by_snapshot(cluster: Cluster, id: int) -> tuple[float, dict[str, 
     return took, line
 
 
-def one_winner_a_round(folder: Path) -> str:
-    """When processes race for one lock, exactly one wins each round, even if the leader is killed during it."""
-    with running(folder) as cluster, Contenders(CONTENDERS, cluster.endpoints()) as contenders:
-        tokens: list[int] = []
-        in_flight = 0
-        for number in range(1, ROUNDS + 1):
-            leader = cluster.wait_for_leader()
-            contenders.ask_all("attempt", name="the-prize")
-            if number == ROUND_OF_THE_KILL:
-                killed_at = time.monotonic()
-                cluster.kill(leader)
-            answers = contenders.answers()
-            winners = [index for index, answer in enumerate(answers) if answer["token"]]
-            assert len(winners) == 1, f"round {number}: {answers}"
-            tokens.append(answers[winners[0]]["token"])
-            assert contenders.processes[winners[0]].call("release") is True, f"round {number}"
-            if number == ROUND_OF_THE_KILL:
-                in_flight = sum(answer["answered"] > killed_at for answer in answers)
-                cluster.start(leader)
-        assert all(before < after for before, after in itertools.pairwise(tokens)), tokens
-        cluster.wait_until_healthy()
-        assert all(held_through(cluster, id) == {} for id in cluster.nodes)
-        contenders.ask_all("tally")
-        unknown = sum(Tally.from_json(answer).unknown for answer in contenders.answers())
-        return (
-            f"{ROUNDS} rounds of {CONTENDERS} processes, one grant in each, also in round {ROUND_OF_THE_KILL} with its "
-            f"kill -9 of the leader while {in_flight} calls were under way; tokens {tokens[0]} to {tokens[-1]}, "
-            f"rising; retries after an unknown outcome: {unknown}"
-        )
+def a_ring_is_refused(folder: Path) -> str:
+    """When each agent wants the next one's lock, the wait that closes the cycle is refused and lists that cycle."""
+    names = [f"ring/{index}" for index in range(RING)]
+    may_ask = [threading.Event() for _ in names]
 
+    def hold_and_ask(index: int) -> tuple[CycleLink, ...]:
+        """Holds one lock and waits for the next. Returns the cycle if that is refused."""
+        client, session = clients[index], sessions[index]
+        with client.lock(names[index], session=session):
+            may_ask[index].wait(TIMEOUT_S)
+            try:
+                with client.lock(names[(index + 1) % RING], session=session):
+                    return ()
+            except DeadlockError as error:
+                assert [client.get(name).waiters_count for name in names] == [0, *[1] * (RING - 1)]
+                return error.cycle
 
-def leaders_are_killed(folder: Path) -> str:
-    """Measures how long the cluster has no leader after the leader is killed. No limit is asserted."""
-    with running(folder) as cluster:
-        until_leader, until_lock = [], []
-        with cluster.client() as client:
-            for number in range(KILLS):
-                cluster.wait_until_healthy()
-                leader = cluster.wait_for_leader()
-                others = cluster.others(leader)
-                cluster.statuses(others)  # Connect now, so that the first poll is not slower.
-                process = cluster.nodes[leader].process
-                assert process is not None
-                began = time.monotonic()
-                process.send_signal(signal.SIGKILL)
-                cluster.wait_for_leader(*others, every_s=POLL_S)
-                until_leader.append(time.monotonic() - began)
-                assert client.try_lock(f"after-kill/{number}", ttl=0).acquired
-                until_lock.append(time.monotonic() - began)
-                cluster.wait_for_exit(leader)
-                cluster.start(leader)
-        return (
-            f"{KILLS} kills: a new leader after {spread(until_leader)}; a lock acknowledged after {spread(until_lock)}"
-        )
+    def waiters() -> int:
+        return len(list(clients[0].waiters()))
 
-
-def the_leader_is_told_to_stop_under_load(folder: Path) -> str:
-    """On SIGTERM the leader transfers leadership and exits with 0, and no client's call fails."""
-    with running(folder) as cluster, under_load(cluster) as load:
-        stopped = []
-        for _ in range(TRANSFERS):
-            leader = cluster.wait_for_leader()
-            others = cluster.others(leader)
-            process = cluster.nodes[leader].process
-            assert process is not None
-            began = time.monotonic()
-            process.send_signal(signal.SIGTERM)
-            cluster.wait_for_leader(*others, every_s=POLL_S)
-            stopped.append(time.monotonic() - began)
-            assert cluster.wait_for_exit(leader) == 0
-            load.wait_for_grants(50)
-            cluster.start(leader)
-            cluster.wait_until_healthy()
-        load.stop()
-        retries = load.total.unknown + load.total.unavailable
-        assert retries == 0, f"{retries} calls had to be retried"
-        check_holds(cluster, load.held)
-        return (
-            f"{TRANSFERS} leadership transfers, {spread(stopped)} to the next leader; "
-            f"{describe_calls(load.total)}, none failed; exit code 0"
-        )
+    with running(folder) as cluster, ThreadPoolExecutor(RING) as pool, ExitStack() as stack:
+        clients = [stack.enter_context(cluster.client(index % 3 + 1)) for index in range(RING)]
+        sessions = [client.open_session() for client in clients]
+        agents = [pool.submit(hold_and_ask, index) for index in range(RING)]
+        eventually(lambda: len(list(clients[0].list())) == RING)
+        for event in may_ask[:-1]:
+            event.set()
+        eventually(lambda: waiters() == RING - 1)
+        may_ask[-1].set()
+        *granted, cycle = [agent.result(TIMEOUT_S) for agent in agents]
+        assert granted == [()] * (RING - 1)
+        assert [link.name for link in cycle] == names
+        assert [link.session_id for link in cycle] == [session.id for session in (sessions[-1], *sessions[:-1])]
+        assert len({link.agent for link in cycle}) == RING
+        return " -> ".join(f"session {link.session_id} waits for {link.name}" for link in cycle)
 
 
 def the_leader_stands_still(folder: Path) -> str:
@@ -310,22 +210,13 @@ SCENARIOS: dict[str, Scenario] = {
     scenario.__name__.replace("_", "-"): scenario
     for scenario in (
         a_lock_through_each_node,
-        one_winner_a_round,
-        the_leader_is_killed_under_load,
-        all_are_killed_at_once,
+        crashes_under_load,
+        holders_lose_their_locks,
         a_follower_falls_behind_compaction,
-        leaders_are_killed,
-        the_leader_is_told_to_stop_under_load,
         the_leader_stands_still,
-        waiters_take_turns,
-        readers_let_writers_through,
-        singles_let_sets_through,
         a_ring_is_refused,
-        tasks_and_threads_of_one_client,
         leases_end_in_time,
         leases_outlive_their_leader,
-        holders_that_are_paused_past_their_lease,
-        holders_without_a_network,
         a_lost_answer_is_asked_for_again,
         a_withdrawn_call_frees_nothing_of_another,
     )

@@ -8,24 +8,22 @@ A client that releases with DEL is safe only while its work ends within its TTL,
 sometimes late on purpose.
 """
 
-import contextlib
 import itertools
 import random
-import subprocess
-import sys
-import threading
 import time
-from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from collections.abc import AsyncIterator, Sequence
+from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
-from typing import Any
 
 from tests.redis_clients.libraries import LIBRARIES, PREFIX, Library
-from tests.redis_clients.nodes import RedisCluster, running_with_redis
-from tests.redis_clients.observer import Hold, overlaps
-from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
+from tests.soak.cluster import FullCluster
+from tests.soak.trial import Trial
+from tests.soak.workloads.commands import Command
+from tests.soak.workloads.host import ClientHost
+from tests.support.eventually import sleep_in_real_time
 from tests.support.json_process import JsonProcess
+from tests.support.load import Caller, LoadProcesses, Workload
+from tests.support.tally import Hold, Tally
 
 KINDS = (
     "redis-py newest",
@@ -42,153 +40,108 @@ KINDS = (
 TTLS_MS = (500, 2_000, 3_000)
 UNCHECKED_TTL_MS = 10_000
 POLL_S = 0.1
-
-WORK = """
-import time
-for _ in range(10):
-    print(time.monotonic(), flush=True)
-    time.sleep(0.005)
-"""
+COMMAND_S = 0.05
 
 
-class Contender:
-    """Takes turns at the locks until it is stopped, and records its holds."""
+class RedisClient:
+    """Takes turns at the locks through one library, and records its holds."""
 
-    def __init__(self, title: str, names: Sequence[str], seed: int, stopping: threading.Event) -> None:
-        self.title, self._names, self._stopping = title, names, stopping
+    def __init__(self, title: str, driver: JsonProcess, library: Library, names: Sequence[str], seed: int) -> None:
+        self._title, self._driver, self._library, self._names = title, driver, library, names
         self._random = random.Random(f"{seed}/{title}")
-        self.holds: list[Hold] = []
-        self.errors: Counter[str] = Counter()
-        self.asked_for_last_grant = 0.0
+        self._tries_left = 0
 
-    def run(self) -> None:
-        while not self._stopping.is_set():
-            self._take_turn()
+    def take_turn(self, tally: Tally) -> None:
+        """Polls until it gets a lock. It reuses each lock object, because some libraries then send the same value."""
+        while not tally.holds:
+            if not self._tries_left:
+                self._new_lock(tally)
+            self._tries_left -= 1
+            asked = time.monotonic()
+            if self._call(tally, "acquire"):
+                hold = self._hold if self._library.checks_value else self._hold_unchecked
+                hold(tally, asked + self._ttl / 1000)
+            sleep_in_real_time(POLL_S * self._random.uniform(0.5, 1.5))
 
-    def _take_turn(self) -> None:
-        raise NotImplementedError
+    def _new_lock(self, tally: Tally) -> None:
+        self._wanted = self._random.sample(self._names, self._random.randint(1, min(2, self._library.names_max)))
+        self._ttl = self._random.choice(TTLS_MS) if self._library.checks_value else UNCHECKED_TTL_MS
+        self._tries_left = 5
+        self._call(tally, "new", names=self._wanted, ttl=self._ttl, db=0)
 
-
-class RedisClient(Contender):
-    def __init__(self, driver: JsonProcess, library: Library, *common: Any) -> None:
-        super().__init__(*common)
-        self._driver, self._library = driver, library
-
-    def _call(self, do: str, **arguments: object) -> bool:
+    def _call(self, tally: Tally, do: str, **arguments: object) -> bool:
         answer = self._driver.call(do, client=0, **arguments)
-        if isinstance(answer, dict):
-            self.errors[answer["error"]] += 1
+        tally.calls += 1
+        tally.unavailable += isinstance(answer, dict)  # The library raised an error.
         return answer is True
 
-    def _take_turn(self) -> None:
-        """Uses one lock object several times, because some libraries then send the same value again."""
-        names = self._random.sample(self._names, self._random.randint(1, min(2, self._library.names_max)))
-        ttl = self._random.choice(TTLS_MS) if self._library.checks_value else UNCHECKED_TTL_MS
-        self._call("new", names=names, ttl=ttl, db=0)
-        for _ in range(5):
-            asked = time.monotonic()
-            if self._call("acquire"):
-                self.asked_for_last_grant = asked
-                hold = self._hold if self._library.checks_value else self._hold_unchecked
-                hold(names, asked + ttl / 1000)
-            self._stopping.wait(POLL_S * self._random.uniform(0.5, 1.5))
-
-    def _hold_unchecked(self, names: Sequence[str], until: float) -> None:
+    def _hold_unchecked(self, tally: Tally, until: float) -> None:
         """Sends its DEL only if that is answered or given up before the lock can expire."""
         start = time.monotonic()
-        self._stopping.wait(self._random.uniform(0, 0.05))
-        self.holds += [Hold(name, self.title, start, min(until, time.monotonic())) for name in names]
+        sleep_in_real_time(self._random.uniform(0, 0.05))
+        tally.holds.append(Hold(self._wanted, 0, start, min(until, time.monotonic()), owner=self._title))
         if until - time.monotonic() > UNCHECKED_TTL_MS / 2000:
-            self._call("release")
+            self._call(tally, "release")
 
-    def _hold(self, names: Sequence[str], until: float) -> None:
+    def _hold(self, tally: Tally, until: float) -> None:
         start = time.monotonic()
         for _ in range(self._random.choice((0, 0, 1, 2))):
-            self._stopping.wait(self._random.uniform(0, 0.05))
+            sleep_in_real_time(self._random.uniform(0, 0.05))
             ttl, asked = self._random.choice(TTLS_MS), time.monotonic()
-            if not self._call("extend", ttl=ttl):
+            if not self._call(tally, "extend", ttl=ttl):
                 until = min(until, asked + ttl / 1000)  # A failed call may have shortened the lock all the same.
                 break
             until = asked + ttl / 1000
         is_late = self._random.random() < 0.05
-        self._stopping.wait(until + 0.5 - time.monotonic() if is_late else self._random.uniform(0, 0.05))
-        self.holds += [Hold(name, self.title, start, min(until, time.monotonic())) for name in names]
-        self._call("release")
+        sleep_in_real_time(until + 0.5 - time.monotonic() if is_late else self._random.uniform(0, 0.05))
+        tally.holds.append(Hold(self._wanted, 0, start, min(until, time.monotonic()), owner=self._title))
+        self._call(tally, "release")
 
 
-class RunLoop(Contender):
-    def __init__(self, environment: Mapping[str, str], *common: Any) -> None:
-        super().__init__(*common)
-        self._environment = environment
+@asynccontextmanager
+async def libraries(
+    index: int, ports: list[int], seed: int, clients: int, loops: int, locks: int
+) -> AsyncIterator[Workload]:
+    """Opens the workload of the Redis clients and the loops of `lockd run`."""
+    names, rng = [f"{PREFIX}{number}" for number in range(locks)], random.Random(seed)
+    host = ClientHost(index, count=1, seed=seed, rate=0, pace=1, ttl=30, http_endpoints=[], redis_endpoints=[])
 
-    def _take_turn(self) -> None:
-        name, asked = self._random.choice(self._names), time.monotonic()
-        command = [sys.executable, "-m", "lockd", "run", "--wait", "10", name, "--", sys.executable, "-SEc", WORK]
-        done = subprocess.run(command, env=self._environment, capture_output=True, text=True, timeout=2 * TIMEOUT_S)
-        if times := [float(line) for line in done.stdout.split()]:
-            self.holds.append(Hold(name, self.title, times[0], times[-1]))
-            self.asked_for_last_grant = asked
-        if done.returncode:
-            self.errors[f"lockd run exited with {done.returncode}"] += 1
-        self._stopping.wait(self._random.uniform(0, 1))
+    def run_command(tally: Tally) -> None:
+        Command(host, rng.choice(names), COMMAND_S).wait(tally)
+        sleep_in_real_time(rng.uniform(0, 1))
 
-
-def _kill(cluster: RedisCluster, id: int, meanwhile: Callable[[], None]) -> None:
-    cluster.kill(id)
-    meanwhile()
-    cluster.start(id)
-
-
-def _freeze(cluster: RedisCluster, id: int, meanwhile: Callable[[], None]) -> None:
-    with cluster.paused(id):
-        meanwhile()
+    callers: dict[str, Caller] = {f"lockd run #{number}": run_command for number in range(loops)}
+    with ExitStack() as stack:
+        for number, kind in zip(range(clients), itertools.cycle(KINDS)):
+            title, driver = f"{kind} #{number}", stack.enter_context(LIBRARIES[kind].start(*ports, sentinel=True))
+            callers[title] = RedisClient(title, driver, LIBRARIES[kind], names, seed).take_turn
+        yield Workload(callers)
 
 
 def trial(folder: Path, seed: int, *, clients: int, loops: int, locks: int, faults: int, calm_s: float = 0.0) -> str:
-    """Runs the trial, and returns a summary. Every contender must get a lock while each failed leader is still away."""
-    names, stopping = [f"{PREFIX}{number}" for number in range(locks)], threading.Event()
-    with running_with_redis(folder) as cluster, contextlib.ExitStack() as stack:
+    """Runs the trial, and returns a summary. Every caller must get a lock while each failed leader is still away."""
+
+    def freeze() -> None:
+        with cluster.paused(cluster.wait_for_leader()):
+            load.wait_for_every_caller()
+
+    def kill() -> None:
         leader = cluster.wait_for_leader()
+        cluster.kill(leader)
+        load.wait_for_every_caller()
+        cluster.start(leader)
+
+    for kind in KINDS[:clients]:
+        LIBRARIES[kind].interpreter()  # This installs the library, or reports that it is missing.
+    with FullCluster(folder) as cluster, LoadProcesses(None, cluster.client_environments(1)) as load:
+        cluster.start()
+        leader = cluster.wait_until_healthy()
         ports = [cluster.redis_ports[id] for id in (leader, *cluster.others(leader))]  # The first fault hits everyone.
-        contenders: list[Contender] = []
-        for number, kind in zip(range(clients), itertools.cycle(KINDS)):
-            driver = stack.enter_context(LIBRARIES[kind].start(*ports, sentinel=True))
-            common = (f"{kind} #{number}", names, seed, stopping)
-            contenders.append(RedisClient(driver, LIBRARIES[kind], *common))
-        for number, environment in enumerate(cluster.client_environments(loops)):
-            contenders.append(RunLoop(environment, f"lockd run #{number}", names, seed, stopping))
-        threads = stack.enter_context(ThreadPoolExecutor(len(contenders)))
-        stack.callback(stopping.set)
-        running = [threads.submit(contender.run) for contender in contenders]
-        _wait_for_everyone(contenders, running)
-        for _, fault in zip(range(faults), itertools.cycle((_freeze, _kill))):
+        load.start(libraries, 0, ports=ports, seed=seed, clients=clients, loops=loops, locks=locks)
+        load.wait_for_every_caller()
+        checked = Trial(cluster, load, cluster.wait_until_healthy)
+        for _, fault in zip(range(faults), itertools.cycle((freeze, kill))):
             sleep_in_real_time(calm_s)
-            fault(cluster, cluster.wait_until_healthy(), lambda: _wait_for_everyone(contenders, running))
-        cluster.wait_until_healthy()
-        _wait_for_everyone(contenders, running)
-        stopping.set()
-        for each in running:
-            each.result()
-        tracebacks = [id for id, node in cluster.nodes.items() if "Traceback" in node.log.read_text()]
-        assert tracebacks == [], f"nodes {tracebacks} logged a traceback"
-    holds = [hold for contender in contenders for hold in contender.holds]
-    assert overlaps(holds) == [], f"two holders: {overlaps(holds)[:5]}"
-    by_run = sum(len(contender.holds) for contender in contenders if isinstance(contender, RunLoop))
-    with_del = sum(len(contender.holds) for contender in contenders if "DEL" in contender.title)
-    errors = sum((contender.errors for contender in contenders), Counter[str]())
-    kinds = f"{by_run} of them by lockd run and {with_del} released with DEL"
-    return f"{len(holds)} holds, {kinds}, {faults} faults, no overlap; errors: {dict(errors)}"
-
-
-def _wait_for_everyone(contenders: Sequence[Contender], running: Sequence[Future[None]]) -> None:
-    """Waits until each contender has been granted a lock that it asked for after this call."""
-    since = time.monotonic()
-
-    def waiting() -> list[str]:
-        for each in filter(Future.done, running):
-            each.result()
-        return [contender.title for contender in contenders if contender.asked_for_last_grant < since]
-
-    with contextlib.suppress(AssertionError):
-        eventually(lambda: not waiting(), 2 * TIMEOUT_S)
-    assert waiting() == [], f"these got no lock: {waiting()}"
+            checked.do(fault.__name__, fault)
+        checked.end()
+    return checked.report()

@@ -4,13 +4,6 @@ import pytest
 
 from tests.redis_clients import crowds
 from tests.redis_clients.contention import trial
-from tests.redis_clients.observer import Hold, overlaps
-
-
-def test_observer_finds_each_hold_that_begins_during_another_of_the_same_lock():
-    long, first, second = Hold("a", "long", 0, 10), Hold("a", "first", 1, 2), Hold("a", "second", 3, 4)
-    harmless = [Hold("a", "next", 10, 11), Hold("b", "other", 1, 2), Hold("a", "answered after its TTL", 6, 5)]
-    assert overlaps([second, *harmless, first, long]) == [(long, first), (long, second)]
 
 
 @pytest.mark.external

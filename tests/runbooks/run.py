@@ -15,9 +15,9 @@ from pathlib import Path
 
 from tests.compatibility.released import as_released, unpack_code
 from tests.conventions.sources import ROOT
-from tests.integration.losses import OWN_NETWORK
 from tests.runbooks.machines import CURRENT, Machines, shell
 from tests.runbooks.transcripts import Page
+from tests.soak.network import OWN_NETWORK
 from tests.support.eventually import TIMEOUT_S
 from tests.support.examples import DOCS, blocks
 

@@ -1,20 +1,61 @@
-"""Runs a short `make trial`, with each operation at least once."""
-
-from collections.abc import Callable
-from pathlib import Path
+"""Runs a seeded share of the fault runner, and tests its command line. `make integration` runs two more presets."""
 
 import pytest
+from click.testing import CliRunner
 
-from tests.soak.hosts import Clock
-from tests.soak.operations import RELEASE
-from tests.soak.run import started
+from tests.soak.faults.catalog import FAULTS
+from tests.soak.faults.hosts import Clock
+from tests.soak.faults.tasks import RELEASE
+from tests.soak.network import missing_packages, run_isolated
+from tests.soak.plans import PRESETS, Plan
+from tests.soak.run import main
+from tests.soak.workloads.catalog import WORKLOADS
+
+
+def run_trial(*, faults: str, workloads: str) -> str:
+    if missing := missing_packages():
+        pytest.skip(f"needs {', '.join(missing)}")
+    options = [f"--fault={name}" for name in faults.split()] + [f"--workload={name}" for name in workloads.split()]
+    done = run_isolated("tests.soak.run", [*options, "--seed=1", "--pace=20", "--isolated"], capture=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
 
 
 @pytest.mark.external
-def test_no_lock_is_lost_during_maintenance_operations(tmp_path: Path, code_of: Callable[[str], Path]) -> None:
+@pytest.mark.linux
+def test_clients_carry_on_through_every_task_and_mistake_of_an_operator(code_of):
     if Clock.library() is None:
         pytest.skip("libfaketime is not installed")
-    with started(tmp_path, seed=1, locks_per_second=30, released=code_of(RELEASE)) as trial:
-        trial.run()
-        trial.end()
-    assert trial.load.ledger.grants
+    code_of(RELEASE)  # This skips the test in a shallow clone.
+    output = run_trial(faults="pause tasks members hosts mistakes", workloads="steady blocking semaphores redis")
+    assert "19 faults in" in output
+
+
+@pytest.mark.external
+@pytest.mark.linux
+def test_clients_carry_on_when_the_kernel_drops_packets():
+    workloads = "watches blocking asyncio http runs holders"
+    assert "2 faults in" in run_trial(faults="one-way-loss silent-reboot", workloads=workloads)
+
+
+def test_plan_expands_groups_and_adds_the_workloads_that_its_faults_need():
+    plan = Plan(["clients", "fill-disk", "pause-clients", "renew-certificates"], ["redis"], tls=False)
+    assert plan.fault_names == ["pause-clients", "isolate-clients", "fill-disk"]
+    assert plan.workload_names == ["steady", "redis", "holders"]
+
+
+def test_list_describes_every_preset_fault_and_workload():
+    lines = CliRunner().invoke(main, ["--list"]).output.splitlines()
+    described = dict(line.split(maxsplit=1) for line in lines if line.startswith("  "))
+    assert described.keys() == {*PRESETS, *FAULTS, *WORKLOADS}
+    assert all(described[name].endswith(".") for name in (*FAULTS, *WORKLOADS))
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [([], "name a preset or a --fault"), (["--fault", "fire"], "'fire' is not one of"), (["--nodes", "2"], "3<=x<=5")],
+)
+def test_wrong_arguments_are_a_usage_error(arguments, message):
+    result = CliRunner().invoke(main, arguments)
+    assert result.exit_code == 2
+    assert message in result.output

@@ -18,14 +18,18 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, n
 from dataclasses import asdict, dataclass, field
 from typing import Any, Self, TypeVar
 
-from tests.support.eventually import eventually
+from tests.support.checker import Checker, check_exclusion
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.json_process import JsonProcess, serve
-from tests.support.tally import Ledger, Tally
+from tests.support.tally import Tally
 
 T = TypeVar("T")
 
 Caller = Callable[[Tally], Awaitable[None] | None]
 """A function or coroutine function that does one round of work, records it in the tally, and raises if it fails."""
+
+Listener = Callable[[Callable[[Tally], None]], None]
+"""A function that runs until its process ends, and passes what it observes to the function that it is given."""
 
 PROGRESS_ROUNDS = 5
 PAUSE_AFTER_FAILURE_S = 1.0
@@ -40,6 +44,16 @@ class Workload:
 
     callers: Mapping[str, Caller]
     kept: Mapping[str, int] = field(default_factory=dict)
+    interval_s: float | None = None
+    """The interval between a caller's rounds, if it differs from that of the load."""
+    listeners: Mapping[str, Listener] = field(default_factory=dict)
+    """The listeners by name. Nothing stops them, so they are only for `LoadProcesses`."""
+    tolerated: tuple[type[Exception], ...] = ()
+    """The errors that end a round without being a failure."""
+
+
+Opener = Callable[..., AbstractAsyncContextManager[Workload]]
+"""A module-level function that is given the index of its process, and opens the clients of a workload."""
 
 
 class Load:
@@ -48,6 +62,7 @@ class Load:
     `workload` is either the callers by name, or a context manager that opens their clients on the load's event loop.
     Coroutine functions run as tasks on that loop, and each other caller runs in a thread of its own. A caller starts a
     round every `interval_s` seconds, or as fast as it can. `on_failure` is called as soon as a round fails.
+    Leaving the block checks the holds that the callers have recorded.
     """
 
     def __init__(
@@ -66,6 +81,9 @@ class Load:
         self._mutex = threading.Lock()
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
+        self._woken = asyncio.Event()
+        self._hurried_at = 0.0
+        self._last_success: dict[str, float] = defaultdict(float)  # When each caller's last good round began.
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
@@ -84,6 +102,7 @@ class Load:
 
     def __exit__(self, *_: object) -> None:
         self._cleanup.close()
+        check_exclusion(self.tally.holds)
 
     @property
     def failures(self) -> list[str]:
@@ -98,6 +117,15 @@ class Load:
 
         eventually(has_progressed)
         assert self.failures == [], self.failures
+
+    def hurry(self) -> None:
+        """Makes every caller start its next round at once."""
+        self._hurried_at = time.monotonic()
+        self._loop.call_soon_threadsafe(self._wake)
+
+    def lagging(self) -> list[str]:
+        """Returns the callers that have not both begun and finished a good round since `hurry()`."""
+        return [name for name in self.workload.callers if self._last_success[name] < self._hurried_at]
 
     def take_tally(self) -> Tally:
         """Returns the tally of the finished rounds, and starts a new one."""
@@ -120,23 +148,47 @@ class Load:
 
     async def _start(self, clients: AsyncExitStack) -> None:
         self.workload: Workload = await clients.enter_async_context(self._opening)
+        if self.workload.interval_s is not None:
+            self._interval_s = self.workload.interval_s
         self._tasks = [asyncio.create_task(self._repeat(*each)) for each in self.workload.callers.items()]
+        for name, listener in self.workload.listeners.items():
+            threading.Thread(target=self._listen, args=(name, listener), name=name, daemon=True).start()
+
+    def _listen(self, name: str, listener: Listener) -> None:
+        try:
+            listener(self._record)
+        except Exception as error:
+            self._record(Tally(failed=[f"{name}: {error!r}: {error}"]))
+
+    def _record(self, tally: Tally) -> None:
+        with self._mutex:
+            self.tally.add(tally)
+
+    def _wake(self) -> None:
+        self._woken.set()
+        self._woken = asyncio.Event()
 
     async def _stop(self) -> None:
         self._stopping.set()
+        self._wake()
         await asyncio.gather(*self._tasks)
 
     async def _repeat(self, name: str, caller: Caller) -> None:
         kind, due = name.rstrip("0123456789/ "), time.monotonic() + self._interval_s * random.random()
         with ThreadPoolExecutor(1, name) as thread:
-            while await self._wait_until(due):
-                tally, began = Tally(), time.monotonic()
-                due = max(due + self._interval_s, began - CATCH_UP_S)
+            began = 0.0
+            while await self._wait_until(due, began):
+                tally, began, is_good = Tally(), time.monotonic(), False
+                due = max(min(due, began) + self._interval_s, began - CATCH_UP_S)
                 try:
                     if inspect.iscoroutinefunction(caller):
                         await caller(tally)
                     else:
                         await self._loop.run_in_executor(thread, caller, tally)
+                    is_good = True
+                except self.workload.tolerated:
+                    tally.tolerated += 1
+                    due = time.monotonic() + PAUSE_AFTER_FAILURE_S
                 except Exception as error:
                     tally.failed.append(f"{name}, round {self.rounds[name]}: {error!r}: {error}")
                     self._on_failure(tally.failed[-1])
@@ -144,45 +196,52 @@ class Load:
                 with self._mutex:
                     self.tally.add(tally)
                     self.rounds[name] += 1
+                    if is_good:
+                        self._last_success[name] = began
                     self._longest_s[kind] = max(self._longest_s[kind], time.monotonic() - began)
 
-    async def _wait_until(self, due: float) -> bool:
-        """Waits until `due`, and returns whether the load is still running."""
-        if (remaining := due - time.monotonic()) > 0:
+    async def _wait_until(self, due: float, last_began: float) -> bool:
+        """Waits until `due` or until the caller is hurried, and returns whether the load is still running."""
+        remaining = due - time.monotonic()
+        if remaining > 0 and last_began >= self._hurried_at and not self._stopping.is_set():
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._stopping.wait(), remaining)
+                await asyncio.wait_for(self._woken.wait(), remaining)
         return not self._stopping.is_set()
 
 
 class LoadProcesses:
-    """Runs a `Load` in each of several child processes, and checks their grants against each other.
+    """Runs loads in several child processes, and checks what their clients observe against each other.
 
     There is one process for each environment, which tells its clients where the cluster is. Each process calls
-    `workload` with its index. Leaving the `with` block kills the processes without releasing their locks.
+    `workload` with its index, and `start()` adds further workloads. `under` returns the wrapper command for an index.
+    Leaving the `with` block kills the processes without releasing their locks.
     """
 
     def __init__(
         self,
-        workload: Callable[[int], AbstractAsyncContextManager[Workload]],
+        workload: Opener | None,
         environments: Sequence[Mapping[str, str]],
         *,
         interval_s: float = 0.0,
+        under: Callable[[int], Sequence[str]] = lambda _: (),
     ) -> None:
-        self._workload = f"{workload.__module__}:{workload.__name__}"
-        self._environments, self._interval_s = environments, interval_s
-        self.ledger = Ledger()
+        self._workload, self._environments = workload, environments
+        self._interval_s, self._under = interval_s, under
+        self.checker = Checker()
         self.total = Tally()
-        """The sum of all tallies that have been checked, without their grants."""
+        """The counts of all tallies that have been checked."""
         self._kept: dict[str, int] = {}
+        self._slowest = (0.0, "nobody")
 
     def __enter__(self) -> Self:
-        command = [sys.executable, "-m", "tests.support.load"]
         with ExitStack() as stack:
-            self._processes = [
-                stack.enter_context(JsonProcess(command, environment=each)) for each in self._environments
-            ]
-            for index, process in enumerate(self._processes):
-                self._kept |= process.call("start", workload=self._workload, index=index, interval_s=self._interval_s)
+            self.processes = []
+            for index, environment in enumerate(self._environments):
+                command = [*self._under(index), sys.executable, "-m", "tests.support.load"]
+                self.processes.append(stack.enter_context(JsonProcess(command, environment=environment)))
+            if self._workload:
+                for index in range(len(self.processes)):
+                    self.start(self._workload, index)
             self._cleanup = stack.pop_all()
         return self
 
@@ -192,26 +251,62 @@ class LoadProcesses:
     @property
     def held(self) -> dict[str, int]:
         """The fencing tokens, by name, of the locks that the callers must still hold after `stop()`."""
-        return self._kept | self.ledger.held
+        return self._kept | self.checker.held
+
+    def start(self, workload: Opener, index: int, **options: object) -> None:
+        """Starts a workload in one process. It is called with the index and the options, which must fit in JSON."""
+        name = f"{workload.__module__}:{workload.__name__}"
+        arguments = {"workload": name, "index": index, "interval_s": self._interval_s, "options": options}
+        self._kept |= self.processes[index].call("start", **arguments)
 
     def wait_for_grants(self, count: int) -> None:
         """Waits until the callers have been granted `count` more locks."""
         goal = sum(self._call_all("count_grants")) + count
         eventually(lambda: sum(self._call_all("count_grants")) >= goal)
 
-    def check(self) -> tuple[Tally, float]:
-        """Asserts that since the last check no call has failed, and no lock was lost or had two holders.
+    def wait_for_every_caller(self) -> None:
+        """Waits until every caller has begun and finished a round without an error. A failure ends the wait."""
 
-        Returns the tally of that period, and the longest interval in which no lock was granted.
+        began, lagging, slowest = time.monotonic(), list[str](), "nobody"
+        self._call_all("hurry")
+
+        def has_ended() -> bool:
+            nonlocal lagging, slowest
+            lagging = [name for names in self._call_all("lagging") for name in names]
+            slowest = lagging[0] if lagging else slowest
+            return not lagging or any(self._call_all("has_failed"))
+
+        with suppress(AssertionError):  # The assertion below names the callers.
+            eventually(has_ended, 2 * TIMEOUT_S, every_s=0.05)
+        if lagging:
+            self.check()
+        assert not lagging, f"these callers make no progress: {lagging}"
+        self._slowest = max(self._slowest, (time.monotonic() - began, slowest))
+
+    def take_slowest(self) -> tuple[float, str]:
+        """Returns the longest `wait_for_every_caller()` since the last call, and the caller that ended it."""
+        slowest = self._slowest
+        self._slowest = (0.0, "nobody")
+        return slowest
+
+    def check(self, *, with_notices: bool = False) -> Tally:
+        """Asserts that no round has failed and that the checker finds nothing. Returns the tally since the last check.
+
+        `with_notices` also requires that holders were notified of a lost lock before anyone else was granted it.
         """
-        collected_at, tally = time.monotonic(), Tally()
+        tally = Tally()
         for fields in self._call_all("take_tally"):
             tally.add(Tally.from_json(fields))
-        assert tally.failed == [], tally.failed[:10]
-        gap_s = self.ledger.check(tally.grants, collected_at)
-        tally.grants = []
-        self.total.add(tally)
-        return tally, gap_s
+        if with_notices:
+            tally.holds += tally.notices
+        try:
+            self.checker.add(tally)
+        except AssertionError as violation:
+            violation.add_note(f"failed rounds: {tally.failed[:10]}")
+            raise
+        assert tally.failed == [], "\n".join(tally.failed[:10])
+        self.total.add_counts(tally)
+        return tally
 
     def stop(self) -> None:
         """Lets every caller finish its round, and checks what is left to check."""
@@ -219,26 +314,44 @@ class LoadProcesses:
         self.check()
 
     def _call_all(self, method: str) -> list[Any]:
-        for process in self._processes:
+        for process in self.processes:
             process.ask(method)
-        return [process.answer() for process in self._processes]
+        return [process.answer() for process in self.processes]
 
 
 class _Child:
     """The methods that `LoadProcesses` calls in each child process."""
 
-    def start(self, workload: str, index: int, interval_s: float) -> Mapping[str, int]:
-        self._load = Load(pkgutil.resolve_name(workload)(index), interval_s=interval_s).__enter__()
-        return self._load.workload.kept
+    def __init__(self) -> None:
+        self._loads: list[Load] = []
+
+    def start(self, workload: str, index: int, interval_s: float, options: dict[str, Any]) -> Mapping[str, int]:
+        load = Load(pkgutil.resolve_name(workload)(index, **options), interval_s=interval_s).__enter__()
+        self._loads.append(load)
+        return load.workload.kept
 
     def count_grants(self) -> int:
-        return len(self._load.tally.grants)
+        return sum(len(load.tally.holds) for load in self._loads)
+
+    def hurry(self) -> None:
+        for load in self._loads:
+            load.hurry()
+
+    def lagging(self) -> list[str]:
+        return [name for load in self._loads for name in load.lagging()]
+
+    def has_failed(self) -> bool:
+        return any(load.failures for load in self._loads)
 
     def take_tally(self) -> dict[str, Any]:
-        return asdict(self._load.take_tally())
+        tally = Tally()
+        for load in self._loads:
+            tally.add(load.take_tally())
+        return asdict(tally)
 
     def stop(self) -> None:
-        self._load.stop()
+        with ThreadPoolExecutor(len(self._loads) or 1) as threads:
+            list(threads.map(Load.stop, self._loads))
 
 
 if __name__ == "__main__":

@@ -31,16 +31,16 @@ class Proxy:
     The proxy listens on `port`, or on any free port. If nothing listens on `to_port`, it closes each new connection.
     """
 
-    def __init__(self, to_port: int, *, port: int = 0) -> None:
+    def __init__(self, to_port: int, *, port: int = 0, host: str = HOST) -> None:
         self.lost_replies = 0
-        self._to_port = to_port
+        self._to = (host, to_port)
         self._delay_s = 0.0
         self._is_blocked = self._is_refusing = self._drops_replies = False
         self._loses_reply_to: Callable[[bytes], bool] | None = None
         self._closed = threading.Event()
-        self._listener = socket.create_server((HOST, port))
+        self._listener = socket.create_server((host, port))
         self.port: int = self._listener.getsockname()[1]
-        self.endpoint = f"{HOST}:{self.port}"
+        self.endpoint = f"{host}:{self.port}"
         self._connections: list[_Connection] = []
         self._threads = [threading.Thread(target=self._accept, daemon=True)]
         self._threads[0].start()
@@ -116,7 +116,7 @@ class Proxy:
             except OSError:
                 return
             try:
-                server = socket.create_connection((HOST, self._to_port))
+                server = socket.create_connection(self._to)
             except OSError:
                 client.close()
                 continue

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from lockd_client import CallFailed, LockdClient, LockdError, OutcomeUnknown, RequestId, Unavailable
-from tests.support.tally import Grant, Tally
+from tests.support.tally import Hold, Tally
 
 T = TypeVar("T")
 
@@ -57,18 +57,18 @@ def _request_for_retry(error: LockdError, request: RequestId | None, began: floa
     return request
 
 
-def try_lock(client: LockdClient, tally: Tally, name: str) -> Grant | None:
-    """Tries to take a lock without a TTL, and records the grant. Returns None if the lock is already held."""
+def try_lock(client: LockdClient, tally: Tally, name: str) -> Hold | None:
+    """Tries to take a lock without a TTL, and records the hold. Returns None if the lock is already held."""
     asked = time.monotonic()
     answer = retried(tally, lambda request: client.try_lock(name, request=request, ttl=0))
     if not answer.acquired:
         tally.refusals += 1
         return None
-    tally.grants.append(Grant(name, answer.token, time.monotonic(), asked=asked))
-    return tally.grants[-1]
+    tally.holds.append(Hold([name], answer.token, time.monotonic(), asked=asked))
+    return tally.holds[-1]
 
 
-def unlock(client: LockdClient, tally: Tally, grant: Grant) -> bool:
+def unlock(client: LockdClient, tally: Tally, hold: Hold) -> bool:
     """Releases a lock, and returns whether it was still held."""
-    grant.released = time.monotonic()
-    return retried(tally, lambda request: client.unlock(grant.token, request=request)).released
+    hold.end = time.monotonic()
+    return retried(tally, lambda request: client.unlock(hold.token, request=request)).released

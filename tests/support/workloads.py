@@ -1,8 +1,6 @@
 """Ready-made sets of callers for the load generator in `load.py`."""
 
 import asyncio
-import itertools
-import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -12,7 +10,7 @@ from random import Random
 from lockd_client import AsyncLockdClient, LockdClient
 from tests.support import retry
 from tests.support.load import Caller, Workload
-from tests.support.tally import Grant, Tally
+from tests.support.tally import Hold, Tally
 
 QUEUE = "ci/queue"
 TTL_S, SESSION_TTL_S = 20.0, 12.0
@@ -22,25 +20,13 @@ SHARED_LOCKS = 3
 STEADY_PROCESSES, STEADY_TASKS = 2, 64
 STEADY_TTL_S, KEPT_TTL_S = 60.0, 30.0
 
-CONTENDING_THREADS = 2
 
-
-class _CriticalSection:
-    """Asserts that the callers in this process hold one lock one at a time, with rising fencing tokens."""
-
-    def __init__(self) -> None:
-        self._inside = threading.Lock()
-        self._last_token = 0
-
-    @contextmanager
-    def entered(self, token: int) -> Iterator[None]:
-        assert self._inside.acquire(blocking=False), "two callers hold one lock"
-        try:
-            assert token > self._last_token
-            self._last_token = token
-            yield
-        finally:
-            self._inside.release()
+@contextmanager
+def _recorded(tally: Tally, token: int) -> Iterator[None]:
+    """Records the block as a hold of QUEUE."""
+    start = time.monotonic()
+    yield
+    tally.holds.append(Hold([QUEUE], token, start, time.monotonic()))
 
 
 @asynccontextmanager
@@ -52,7 +38,6 @@ async def mixed(
     Six callers queue for one lock, four use locks of their own, and one checks a lock that a session keeps alive. All
     names begin with `ci/`.
     """
-    section = _CriticalSection()
 
     def alone(name: str, tally: Tally) -> None:
         answer = client.try_lock(name, ttl=TTL_S)
@@ -62,7 +47,7 @@ async def mixed(
         tally.calls += 3
 
     def queued(owner: str, tally: Tally) -> None:
-        with client.lock(QUEUE, TTL_S, owner=owner) as lock, section.entered(lock.token):
+        with client.lock(QUEUE, TTL_S, owner=owner) as lock, _recorded(tally, lock.token):
             tally.calls += 2
 
     def by_name(tally: Tally) -> None:
@@ -86,7 +71,7 @@ async def mixed(
 
     async def task_queued(owner: str, tally: Tally) -> None:
         async with async_client.lock(QUEUE, TTL_S, owner=owner) as lock:
-            with section.entered(lock.token):
+            with _recorded(tally, lock.token):
                 await asyncio.sleep(0)
         tally.calls += 2
 
@@ -104,27 +89,6 @@ async def mixed(
 
 
 @asynccontextmanager
-async def contending(index: int) -> AsyncIterator[Workload]:
-    """Runs threads that take and release locks without a TTL, retrying each call until its outcome is known.
-
-    Each thread alternates between new names and two names that all threads want. It never releases the lock of every
-    tenth round, so that a test can check afterwards that the cluster has lost none of those locks.
-    """
-
-    def caller(thread: int, rounds: Iterator[int], tally: Tally) -> None:
-        number = next(rounds)
-        keeps = number % 10 == 0
-        name = f"own/{index}-{thread}/{number}" if number % 2 or keeps else f"{SHARED}{(number // 2 + thread) % 2}"
-        grant = retry.try_lock(client, tally, name)
-        if grant and not keeps:
-            assert retry.unlock(client, tally, grant), f"{grant} was lost before it was released"
-
-    threads = range(CONTENDING_THREADS)
-    with LockdClient() as client:
-        yield Workload({f"thread {thread}": partial(caller, thread, itertools.count(1)) for thread in threads})
-
-
-@asynccontextmanager
 async def steady(index: int) -> AsyncIterator[Workload]:
     """Runs tasks that take, renew and release locks, retrying each call until its outcome is known.
 
@@ -137,13 +101,13 @@ async def steady(index: int) -> AsyncIterator[Workload]:
         asked = time.monotonic()
         answer = await retry.async_retried(tally, lambda id: client.try_lock(name, request=id, ttl=STEADY_TTL_S))
         if answer.acquired:
-            grant = Grant(name, answer.token, time.monotonic(), asked=asked)
-            tally.grants.append(grant)
-            renewal = await retry.async_retried(tally, lambda _: client.renew(grant.token, STEADY_TTL_S))
-            grant.released = time.monotonic()
-            release = await retry.async_retried(tally, lambda id: client.unlock(grant.token, request=id))
-            assert renewal.renewed, f"{grant} was lost before it was renewed"
-            assert release.released, f"{grant} was lost before it was released"
+            hold = Hold([name], answer.token, time.monotonic(), asked=asked)
+            tally.holds.append(hold)
+            renewal = await retry.async_retried(tally, lambda _: client.renew(hold.token, STEADY_TTL_S))
+            hold.end = time.monotonic()
+            release = await retry.async_retried(tally, lambda id: client.unlock(hold.token, request=id))
+            assert renewal.renewed, f"{hold} was lost before it was renewed"
+            assert release.released, f"{hold} was lost before it was released"
         else:
             tally.refusals += 1
         assert kept.owned, f"{KEPT}{index} was lost"

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.conventions.sources import ROOT
-from tests.integration.losses import OWN_NETWORK
+from tests.soak.network import OWN_NETWORK
 
 WITHOUT_A_NETWORK = {"PIP_NO_INDEX": "1", "PIP_NO_DEPS": "1", "PIP_NO_BUILD_ISOLATION": "false"}
 PYTHON3 = """\

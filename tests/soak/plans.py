@@ -1,0 +1,105 @@
+"""Defines what a trial consists of, lists the presets behind the make targets, and carries a plan out."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from random import Random
+
+from tests.compatibility.released import unpack_code
+from tests.soak.control import MEMBERS_MAX, Operator
+from tests.soak.faults.catalog import FAULTS, GROUPS, UPGRADE
+from tests.soak.faults.tasks import RELEASE, check_quotas
+from tests.soak.network import Network
+from tests.soak.trial import Trial
+from tests.soak.workloads.catalog import WORKLOADS
+from tests.soak.workloads.host import RELIABLE
+from tests.support.load import LoadProcesses
+
+
+@dataclass(frozen=True)
+class Plan:
+    """The faults, the workloads and the cluster of a trial. `faults` may include the names of groups."""
+
+    faults: Sequence[str]
+    workloads: Sequence[str] = tuple(WORKLOADS)
+    nodes: int = 3
+    tls: bool = True
+    rounds: int = 1
+    minutes: float = 0.0
+    rate: float = 30.0
+    pace: float = 10.0
+    ttl: float = 30.0
+
+    @property
+    def fault_names(self) -> list[str]:
+        """The single faults. Without TLS, there are no certificates to renew."""
+        names = dict.fromkeys(name for each in self.faults for name in GROUPS.get(each, [each]))
+        return [name for name in names if self.tls or name != "renew-certificates"]
+
+    @property
+    def workload_names(self) -> list[str]:
+        """The chosen workloads, and those that the faults need."""
+        wanted = {*self.workloads, *(FAULTS[name].needs for name in self.fault_names)}
+        return [name for name in WORKLOADS if name in wanted]
+
+
+PRESETS = {
+    "operations": Plan(["processes", "tasks", "members", "hosts", "mistakes"], minutes=5, rate=500),
+    "network": Plan(["network"]),
+    "crashes": Plan(["kill-leader", "stop-leader", "kill-all"], tls=False, rounds=2),
+    "failovers": Plan(["leader"], ["holders"], rounds=25, ttl=10),
+    "losses": Plan(["clients"], ["holders"], tls=False, rounds=25),
+    "everything": Plan([*GROUPS]),
+}
+
+
+def carry_out(plan: Plan, seed: int, folder: Path) -> Trial:
+    """Runs a trial to its end, and raises AssertionError if it fails. Call it under `run_isolated()`."""
+    faults, workloads = plan.fault_names, plan.workload_names
+    has_unlucky_host = any(name in GROUPS["clients"] for name in faults)
+    network = Network(MEMBERS_MAX if "add" in faults else plan.nodes, len(RELIABLE) + has_unlucky_host)
+    operator = Operator(folder / "cluster", network, Random(seed), tls=plan.tls, ttl=plan.ttl)
+    addresses = {id: host.address for id, host in network.nodes.items()}
+    with operator.cluster as cluster:
+        endpoints = cluster.endpoints()  # The clients also know the nodes that may be added, and where they may move.
+        if "move" in faults or "lose-host" in faults:
+            endpoints += [f"{addresses[id]}:{port}" for id, (port, _) in operator.spare_ports.items()]
+        environments = cluster.client_environments(len(network.clients), endpoints)
+        try:
+            with LoadProcesses(None, environments, under=lambda index: network.clients[index].under) as load:
+                operator.load = load
+                operator.begin(plan.nodes, unpack_code(RELEASE, folder / RELEASE) if UPGRADE in faults else None)
+                trial = Trial(cluster, load, operator.check_health)
+                start = partial(trial.start_workloads, seed=seed, rate=plan.rate, pace=plan.pace, ttl=plan.ttl)
+                if UPGRADE in faults:  # The old release lacks what the other workloads use.
+                    start(["steady"], addresses)
+                    trial.do(UPGRADE, partial(FAULTS[UPGRADE].inject, operator))
+                    workloads.remove("steady")
+                start(workloads, addresses)
+                for name in _schedule(plan, trial, operator, Random(f"order/{seed}")):
+                    trial.do(name, partial(FAULTS[name].inject, operator), FAULTS[name].promises)
+                assert not (left := {*faults} - {*trial.done}), f"the cluster never had the right size for {left}"
+                trial.end()
+                check_quotas(operator)
+        finally:
+            cluster.nodes = operator.nodes  # Leaving the block must end every node, and show every log.
+    return trial
+
+
+def _schedule(plan: Plan, trial: Trial, operator: Operator, rng: Random) -> Iterator[str]:
+    """Yields rounds of all faults in random order, until there were enough rounds and the time is up.
+
+    A fault that does not suit the size of the cluster waits until it does, or else is left out of its round.
+    """
+    rounds = 0
+    while rounds < plan.rounds or trial.took_s < 60 * plan.minutes:
+        rounds += 1
+        pending = rng.sample(plan.fault_names, len(plan.fault_names))
+        if not any(FAULTS[name].is_possible(operator) for name in pending):
+            return
+        while possible := [name for name in pending if FAULTS[name].is_possible(operator)]:
+            if rounds > plan.rounds and trial.took_s >= 60 * plan.minutes:
+                return
+            pending.remove(possible[0])
+            yield possible[0]
