@@ -1,0 +1,46 @@
+"""Lists the long suites that `make nightly` runs."""
+
+from typing import NamedTuple
+
+
+class Suite(NamedTuple):
+    """A make target that runs a long suite at full size."""
+
+    target: str
+    minutes: float
+    """Roughly how long it takes on two cores. This is used to divide the suites into parts, and to stop a hung one."""
+    seed_option: str = ""
+    """The option that sets the suite's seed. It is empty if the suite always uses the same seeds."""
+
+
+HYPOTHESIS = "--hypothesis-seed"
+
+SUITES = [
+    Suite("simulate", 10, "--first"),
+    Suite("simulate-damage", 10, "--first"),
+    Suite("mutants", 20),
+    Suite("integration", 3),
+    Suite("faults", 8, "--seed"),
+    Suite("trial", 6, "--seed"),
+    Suite("partitions", 7, "--seed"),
+    Suite("failovers", 12, "--seed"),
+    Suite("losses", 7, "--seed"),
+    Suite("drill", 5),
+    Suite("blocked-logs", 6),
+    Suite("holders", 15, "--seed"),
+    Suite("slurm", 20, "--seed"),
+    Suite("one-build", 2),
+    Suite("schedules", 2),
+    Suite("crontabs", 16, "--seed"),
+    Suite("redis-clients", 15, "--seed"),
+    Suite("frameworks", 10),
+    Suite("fuzz", 50, "--seed"),
+    Suite("kills", 10, "--seed"),
+    Suite("copies", 10, HYPOTHESIS),
+    Suite("pauses", 10),
+    Suite("retries", 5),
+    Suite("stalls", 20),
+    Suite("test-bench", 5),
+    Suite("floor", 30),
+    Suite("newest", 30),
+]
