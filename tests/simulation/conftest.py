@@ -23,9 +23,9 @@ def is_detected() -> Iterator[object]:
 
         def search(simulate: Simulate, mutants: Mutants, name: str, first: int) -> bool:
             for seed in range(first, first + SEEDS_MAX):
-                if failure := pool.submit(simulate, seed, mutants[name][1], name).result().failure:
-                    # These errors mean that the mutant's patches no longer fit the code.
-                    assert not any(error in failure for error in ("AttributeError", "TypeError")), failure
+                result = pool.submit(simulate, seed, mutants[name][1], name).result()
+                if result.failure:
+                    assert not result.is_misfit, result.failure
                     click.echo(f"{name}: first exposed by seed {seed}")  # `pytest -rP` shows this, for FIRST_SEEDS
                     return True
             return False

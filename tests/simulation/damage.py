@@ -141,7 +141,7 @@ def _fill_log(node: SimNode) -> None:
 def simulate(seed: int, nodes: int = 3, mutant: str = "", *, is_control: bool = False) -> Result:
     """Runs one seed, with the rule that `mutant` names disabled."""
     with mutated(MUTANTS, mutant, is_control=is_control), patch("lockd.raft.compaction.RETAIN_S", 0.3):
-        return run_simulation(DamagedSimulation, seed, nodes)
+        return run_simulation(DamagedSimulation, seed, nodes, uses_python=False)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,8 @@ A numbered mutant disables all defences against that fault in docs/engine.md. Us
 their target is missing, or a mutant could silently disable nothing after a rename.
 
 Only the mutants of mutants_of_mistakes.py run with operators' mistakes. Those of this file, mutants_of_rules.py and
-mutants_of_members.py run on machine version 4, whose lack of pre-vote allows the elections that expose them.
+mutants_of_members.py run on machine version 4, whose lack of pre-vote allows the elections that expose them. Python
+clients take part only for the mutants of the client, of modes and of runs.
 """
 
 import contextlib
@@ -31,6 +32,7 @@ from lockd.raft.pipeline import Pipeline
 from lockd.raft.replica import Replica
 from lockd.raft.snapshot import LoadedSnapshot
 from tests.simulation.disk import CarelessDisk
+from tests.simulation.mutants_of_client import CLIENT
 from tests.simulation.mutants_of_mistakes import MISTAKES, writes_are_not_compared
 from tests.simulation.mutants_of_modes import MODES
 from tests.simulation.mutants_of_rules import RULES
@@ -316,6 +318,7 @@ MUTANTS: Mutants = {
     **MODES,
     **RUNS,
     **STOPS,
+    **CLIENT,
 }
 
 HARMLESS: Mutants = {"delayed-begin-epoch": (_begin_epoch_is_delayed, 3)}

@@ -1,7 +1,6 @@
-"""Switches off single rules of the state machine, of a leader's clock and of the client, one at a time."""
+"""Switches off single rules of the state machine and of a leader's clock, one at a time."""
 
 import contextlib
-import dataclasses
 from collections.abc import Callable, Iterator
 from typing import Any
 from unittest.mock import patch
@@ -18,7 +17,6 @@ from lockd.machine.tables import Record, Waiter
 from lockd.machine.transaction import Transaction
 from lockd.raft.leader_term import LeaderTerm
 from lockd.raft.replica import Replica
-from tests.simulation.client import SimClient
 
 Off = Iterator[None]
 
@@ -158,18 +156,6 @@ def quotas_are_ignored() -> Off:
         yield
 
 
-@contextlib.contextmanager
-def the_client_counts_from_the_answer() -> Off:
-    """A client counts its lease from when the answer arrived, instead of from when it sent the request."""
-    deadline = SimClient._deadline
-
-    def later(self: SimClient, answer: Any, *told: int) -> float:
-        return deadline(self, dataclasses.replace(answer, sent=self._world.now), *told)
-
-    with patch.object(SimClient, "_deadline", later):
-        yield
-
-
 RULES = {
     "repeated-grant-full-ttl": (a_repeated_grant_tells_the_whole_ttl, 3),
     "withdrawal-ignores-call": (a_withdrawal_names_no_call, 3),
@@ -180,6 +166,5 @@ RULES = {
     "grant-records-dropped": (records_of_grants_are_dropped, 3),
     "early-cancel-forgotten": (a_cancel_of_the_unseen_is_forgotten, 3),
     "quotas-ignored": (quotas_are_ignored, 3),
-    "lease-from-answer": (the_client_counts_from_the_answer, 3),
 }
 """These mutants are merged into MUTANTS in mutants.py."""

@@ -92,8 +92,8 @@ def another_client_undoes_one_entry() -> Off:
     """Another client's release only lowers the count of a stopping hold, so that an inner release confirms."""
     release = locking._release_once
 
-    def counting(txn: Transaction, hold: Hold, key: c.Key, *, reason: str = "") -> int:
-        return release(txn, hold, hold.key if hold.count > 1 else key, reason=reason)
+    def counting(txn: Transaction, hold: Hold, key: c.Key, **how: Any) -> int:
+        return release(txn, hold, hold.key if hold.count > 1 else key, **how)
 
     with patch.object(locking, "_release_once", counting):
         yield

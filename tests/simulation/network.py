@@ -14,6 +14,7 @@ from tests.simulation.referee import Violation
 from tests.simulation.world import World
 
 if TYPE_CHECKING:
+    from tests.simulation.channels import Call
     from tests.simulation.node import SimNode
 
 
@@ -43,6 +44,8 @@ class Network:
         """The kind of peer message of which half are delayed, or an empty string for none."""
         self.distance_s = 0.0
         """The time that every message between two nodes takes in addition."""
+        self.calls: dict[Call, None] = {}
+        """The open gRPC calls of Python clients, oldest first."""
         self._connections = 0
         self._stalled: dict[tuple[int, int], Stalled] = {}
 
@@ -81,6 +84,8 @@ class Network:
         for peer in self.nodes.values():
             if peer is not node and peer.process.alive:
                 self._world.later(self._rng.uniform(0.001, 0.2), self._disconnect, peer, node)
+        for call in [call for call in self.calls if call.node is node]:
+            call.node_died()
 
     def _connect(self, node: "SimNode", peer: "SimNode") -> None:
         if node.process.alive and peer.process.alive and node.knows(peer) and peer.knows(node):

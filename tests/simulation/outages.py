@@ -1,104 +1,80 @@
 """Simulates an outage that lasts just longer than the TTL, during which every kind of hold is lost.
 
 The cluster clock stands still meanwhile, so the cluster still has those holds when it returns. Each must get its lock
-delay all the same, whether its holder releases it late or not at all.
+delay all the same, whether its holder releases it late or not at all. The holders run the real Python client.
 """
 
-import asyncio
+import contextlib
 from collections import Counter
 from typing import Any
 
-from lockd_client.proto import lockd_pb2 as pb
-from tests.simulation.client import Answer, SimClient
-from tests.simulation.referee import RHO, LeaseView, Violation
+from lockd_client import AsyncLock, LockLost
+from tests.simulation.python_client import LONG_TTL, PythonProcess
+from tests.simulation.referee import RHO, Violation
 from tests.simulation.run import PATIENCE_S, Simulation
 
-TTL_MS, DELAY_MS = 3_000, 5_000
+TTL_S, DELAY_S = 3, 5
 
-KINDS: dict[str, dict[str, Any]] = {
-    "exclusive": {},
-    "shared": {"mode": pb.SHARED},
-    "slots": {"mode": pb.SLOTS, "slots": 2},
-    "tree": {"mode": pb.EXCLUSIVE_TREE},
-    "shared tree": {"mode": pb.SHARED_TREE},
-    "run": {"mode": pb.ONCE, "key": "v1"},
-    "set": {},
-    "re-entrant": {"reentrant": True},
-    "converted": {"mode": pb.SHARED},
-    "taken over": {},
-}
-"""The fields of the Lock request with which each kind of hold begins."""
+KINDS = ("exclusive", "shared", "slots", "tree", "shared tree", "set", "converted", "taken over")
+"""These kinds of hold are tried both with a TTL of their own and in a session."""
+KINDS_WITHOUT_SESSION = ("run", "re-entrant")
 
 
-class Contender(SimClient):
-    """A client that has one hold of one kind, and a rival's thread that waits for the same lock."""
+class Contender(PythonProcess):
+    """A program that has one hold of one kind, and a rival's task that waits for the same lock."""
 
     def __init__(self, simulation: Simulation, kind: str, *, in_session: bool) -> None:
         self._kind, self._in_session = kind, in_session
-        self._lock = f"{kind} {'in a session' if in_session else 'alone'}/"
         self.is_holding = False
         self._lost_at = float("inf")
-        super().__init__(simulation.world, simulation.network, simulation.referee, self._lock)
+        name = f"{kind} {'in a session' if in_session else 'alone'}/"
+        super().__init__(simulation.world, simulation.network, simulation.referee, name)
 
-    def _start(self) -> None:
-        self.process.start(self._hold_until_lost())
+    async def _program(self) -> None:
+        options: dict[str, Any] = {"ttl": TTL_S, "lock_delay": DELAY_S}
+        if self._in_session:
+            options["session"] = await self._client.open_session(TTL_S)
+        lock = await self._take(options)
+        rival = self.process.start(self._wait_as_rival())
+        self.is_holding = True
+        await lock.lost.wait()
+        self._lost_at = self._world.now
+        if self._rng.random() < 0.5:  # The work ends, and the program leaves its `with` blocks.
+            for _ in range(2 if self._kind == "re-entrant" else 1):
+                with contextlib.suppress(LockLost):
+                    await lock.release()
+        if self._in_session:
+            await options["session"].close()
+        await rival
 
-    async def _call(self, method: str, **fields: Any) -> Answer:
-        answer = await self._ask(method, getattr(pb, f"{method}Request")(**fields, request=self._request()))
-        if not isinstance(answer, Answer):
-            raise Violation(f"{self.name}: {method} is refused: {answer.reason.name}")
-        return answer
-
-    async def _hold_until_lost(self) -> None:
-        session = (await self._call("OpenSession", ttl_ms=TTL_MS)).message.session_id if self._in_session else 0
-        token, count = await self._take(session)
-        self.process.start(self._wait_as_rival())
-        lease = LeaseView(self.clock, session)
-        while lease.stands():
-            renewal = (
-                pb.KeepAliveRequest(session_id=session) if session else pb.RenewRequest(token=token, ttl_ms=TTL_MS)
-            )
-            answer = await self._attempt("KeepAlive" if session else "Renew", renewal, 1.0)
-            if isinstance(answer, Answer) and lease.stands():
-                lease.extend(self._deadline(answer, answer.message.lease_remaining_ms))
-                self.is_holding = True
-            await asyncio.sleep(0.3)
-        assert lease.deadline is not None
-        self._lost_at = lease.deadline / self._rate
-        await self._after_loss(session, token, count)
-
-    async def _take(self, session: int) -> tuple[int, int]:
-        """Takes the hold, and returns its fencing token and how often it was acquired."""
-        lease = {"session_id": session} if session else {"ttl_ms": TTL_MS}
-        how = {**lease, "agent": "holder", "lock_delay_ms": DELAY_MS}
-        wants = [pb.Want(name=self._lock), pb.Want(name=f"{self._lock}2")]
-        what = {"wants": wants} if self._kind == "set" else {"name": self._lock, **KINDS[self._kind]}
-        answer = await self._call("Lock", **what, **how)
-        if self._kind == "re-entrant":
-            answer = await self._call("Lock", **what, **how)
-        elif self._kind == "converted":
-            answer = await self._call("Convert", token=answer.message.token, wants=wants)
-        elif self._kind == "taken over":
-            answer = await self._call("TakeOver", token=answer.message.token, **how)
-        assert answer.message.acquired, answer.message
-        return answer.message.token, answer.message.count
-
-    async def _after_loss(self, session: int, token: int, count: int) -> None:
-        """Does what the Python client does: it leaves the session alone, and releases the hold if the work ends."""
-        if self._rng.random() < 0.5:
-            self._referee.released_as_lost(token)
-            for _ in range(count):
-                answer = await self._call("Unlock", token=token, lost=True)
-                self._referee.counts["late releases"] += answer.message.released
+    async def _take(self, options: dict[str, Any]) -> AsyncLock:
+        client, kind, name = self._client, self._kind, self.name
+        pair = [name, f"{name}2"]
+        if kind == "slots":
+            lock = client.semaphore(name, slots=2, **options)
+        elif kind == "run":
+            lock = client.run_lock(name, "v1", **options)
+        elif kind == "set":
+            lock = client.lock_all(pair, **options)
+        else:
+            is_shared = kind in ("shared", "shared tree", "converted")
+            lock = client.lock(name, shared=is_shared, tree="tree" in kind, reentrant=kind == "re-entrant", **options)
+        await lock.acquire()
+        if kind == "re-entrant":
+            await lock.acquire()
+        elif kind == "converted":
+            assert await lock.convert(pair)
+        elif kind == "taken over":
+            lock = client.take_over(await lock.detach(TTL_S), **options)
+            await lock.acquire()
+        return lock
 
     async def _wait_as_rival(self) -> None:
-        session = (await self._call("OpenSession", ttl_ms=600_000)).message.session_id
-        answer = await self._call("Lock", name=self._lock, session_id=session, agent="rival", wait_ms=-1)
-        after_s = self._world.now - self._lost_at
-        if not answer.message.acquired or after_s < DELAY_MS / 1000 / (1 + RHO):
-            raise Violation(f"{self._lock} passed on {after_s:.1f} s after its holder lost it, within its lock delay")
+        async with self._client.lock(self.name, LONG_TTL):
+            after_s = self._world.now - self._lost_at
+        if after_s < DELAY_S / (1 + RHO):
+            raise Violation(f"{self.name} passed on {after_s:.1f} s after its holder lost it, within its lock delay")
         self._referee.counts["delays kept"] += 1
-        self.is_done = True
 
 
 class OutageSimulation(Simulation):
@@ -110,13 +86,13 @@ class OutageSimulation(Simulation):
         self.clear_faults()
         self.world.run(3.0)
         contenders = [Contender(self, kind, in_session=True) for kind in KINDS]
-        contenders += [Contender(self, kind, in_session=False) for kind in KINDS if kind != "re-entrant"]
+        contenders += [Contender(self, kind, in_session=False) for kind in (*KINDS, *KINDS_WITHOUT_SESSION)]
         self.clients += contenders
         while not all(contender.is_holding for contender in contenders):
             assert self.world.now < PATIENCE_S, "some holds were never granted"
             self.world.run(self.world.now + 0.5)
         self.world.run(self.world.now + self.rng.uniform(0.5, 1.5))
-        self._interrupt(TTL_MS / 1000 + self.rng.uniform(0.0, 0.5))
+        self._interrupt(TTL_S + self.rng.uniform(0.0, 0.5))
         self._await_clients(self.clients)
         return self.referee.counts
 

@@ -8,7 +8,7 @@ import logging
 import sys
 import traceback
 from collections import Counter
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
@@ -26,15 +26,18 @@ from lockd.raft import codec
 from lockd.raft.journal import NO_OP
 from lockd.raft.pipeline import Pipeline
 from tests.simulation.client import HASTY_SEEDS, Operator, SimClient
+from tests.simulation.library import simulated_library
 from tests.simulation.mistakes import Mistakes
 from tests.simulation.modes_client import ModesClient, SizeOperator
 from tests.simulation.mutants import HARMLESS, MUTANTS, Mutants
+from tests.simulation.mutants_of_client import CLIENT
 from tests.simulation.mutants_of_mistakes import MISTAKES
 from tests.simulation.mutants_of_modes import MODES
 from tests.simulation.mutants_of_runs import RUNS
 from tests.simulation.mutants_of_stops import STOPS
 from tests.simulation.network import Network
 from tests.simulation.node import SimNode
+from tests.simulation.python_client import PythonClient, PythonProcess
 from tests.simulation.quota_operator import QuotaOperator
 from tests.simulation.referee import Referee, Violation
 from tests.simulation.reference import Reference, tiny_limits
@@ -143,10 +146,12 @@ class Simulation:
             node.disk.on_death = partial(self._crash_node, node)
         self.referee.nodes = self.network.nodes
         self.referee.founders = members
-        self.clients: list[SimClient] = []
+        self.clients: list[SimClient | PythonProcess] = []
         self.dead: set[str] = set()
         self.uses_modes = self.uses_runs = self.uses_stops = False
         self.uses_model = True
+        self.uses_python = False
+        """Whether some clients run the real Python client. The others use the protocol directly."""
         self._ledger = Ledger()
         self._tickets: list[int] = []
         self.calm = False
@@ -183,12 +188,13 @@ class Simulation:
 
     def _new_client(self) -> None:
         parts = self.world, self.network, self.referee, f"client{len(self.clients) + 1}"
-        if self.uses_stops:
-            self.clients.append(StopsClient(*parts))
+        period = 4 if self.uses_modes else 2  # Only the Python clients use every mode, so more of them are needed.
+        if not self.uses_python or (len(self.clients) + 1) % period == 0:
+            self.clients.append(StopsClient(*parts) if self.uses_stops else SimClient(*parts))
         elif self.uses_runs:
             self.clients.append(RunsClient(*parts, self._tickets, self._ledger))
         else:
-            self.clients.append(ModesClient(*parts, self._tickets) if self.uses_modes else SimClient(*parts))
+            self.clients.append(ModesClient(*parts, self._tickets) if self.uses_modes else PythonClient(*parts))
 
     def _degrade_network(self) -> None:
         self.network.loss, self.network.repeats = self.fault_mix.loss, self.fault_mix.repeats
@@ -221,7 +227,7 @@ class Simulation:
         self.calm = True
         self.clear_faults()
 
-    def _await_clients(self, clients: list[SimClient]) -> None:
+    def _await_clients(self, clients: list[SimClient | PythonProcess]) -> None:
         """Waits until each client has released what it holds. What remains has no TTL, or no living client."""
         until = self.world.now + PATIENCE_S
         while any(client.process.alive and not client.is_done for client in clients):
@@ -505,6 +511,11 @@ class Result:
     counts: Counter[str]
     failure: str = ""
 
+    @property
+    def is_misfit(self) -> bool:
+        """Whether the failure suggests that a mutant's patches no longer fit the code."""
+        return any(error in self.failure for error in ("AttributeError", "TypeError"))
+
 
 @contextlib.contextmanager
 def mutated(mutants: Mutants, name: str, *, is_control: bool) -> Iterator[None]:
@@ -525,13 +536,17 @@ def simulate(seed: int, nodes: int = 3, mutant: str = "", *, is_control: bool = 
     with mutated({**MUTANTS, **HARMLESS}, mutant, is_control=is_control):
         if mutant in MODES or mutant in RUNS:
             return run_simulation(Simulation, seed, nodes, uses_modes=True, uses_runs=mutant in RUNS)
-        if mutant in STOPS:  # the referee must notice these without the model's help
-            return run_simulation(Simulation, seed, nodes, uses_stops=True, uses_model=False)
-        if mutant and mutant not in MISTAKES:
-            return run_simulation(Simulation, seed, nodes, WITHOUT_PRE_VOTE)
-        if not mutant and seed % WITH_STOPS == 0:
+        if mutant in STOPS:  # The referee must notice these without the model's help, in holders that get no notices.
+            return run_simulation(Simulation, seed, nodes, uses_stops=True, uses_model=False, uses_python=False)
+        if mutant in CLIENT:
+            return run_simulation(Simulation, seed, nodes)
+        if mutant in MISTAKES:
+            return run_simulation(SimulationWithMistakes, seed, nodes, uses_python=False)
+        if mutant:
+            return run_simulation(Simulation, seed, nodes, WITHOUT_PRE_VOTE, uses_python=False)
+        if seed % WITH_STOPS == 0:
             return run_simulation(SimulationWithMistakes, seed, nodes, uses_stops=True)
-        workload = 0 if mutant else seed % WITHOUT_MODES
+        workload = seed % WITHOUT_MODES
         return run_simulation(SimulationWithMistakes, seed, nodes, uses_modes=workload > 0, uses_runs=workload > 1)
 
 
@@ -555,18 +570,26 @@ def run_simulation(
     uses_runs: bool = False,
     uses_stops: bool = False,
     uses_model: bool = True,
+    uses_python: bool = True,
 ) -> Result:
     """Runs one simulation. If a machine version is given, its nodes know no newer one."""
     simulation = kind(seed, nodes)
     simulation.uses_modes, simulation.uses_runs = uses_modes, uses_runs
     simulation.uses_stops, simulation.uses_model = uses_stops, uses_model
+    simulation.uses_python = uses_python
     for node in simulation.network.nodes.values():
         node.machine_version = machine_version or node.machine_version
         node.priority_max, node.is_truce = simulation.fault_mix.priority_max, lambda: simulation.is_truce
     hasty_clients = patch("tests.simulation.client.HASTY_SEEDS", 1 if simulation.fault_mix.is_hasty else HASTY_SEEDS)
     gap = (lambda _: 0.0) if simulation.fault_mix.always_pipelines else Pipeline._gap_s
     try:
-        with tiny_limits(seed), hasty_clients, _hasty_transfers(), patch.object(Pipeline, "_gap_s", gap):
+        with (
+            tiny_limits(seed),
+            hasty_clients,
+            _hasty_transfers(),
+            patch.object(Pipeline, "_gap_s", gap),
+            simulated_library(simulation.world, simulation.network),
+        ):
             return Result(seed, simulation.run())
     except Exception as error:
         where = f"seed {seed}, {nodes} nodes, at {simulation.world.now:.3f} s: {type(error).__name__}: {error}"
@@ -586,7 +609,7 @@ Simulate = Callable[..., Result]
 
 
 def many(
-    seeds: range, nodes: int, jobs: int, mutant: str = "", simulate: Simulate = simulate
+    seeds: Iterable[int], nodes: int, jobs: int, mutant: str = "", simulate: Simulate = simulate
 ) -> Generator[Result, None, None]:
     if jobs == 1:
         silence()
@@ -610,7 +633,7 @@ def hunt(first: int, seeds: int, jobs: int, only: str, mutants: Mutants, simulat
         results = many(range(first, first + seeds), nodes, jobs, name, simulate)
         caught = next((result for result in results if result.failure), None)
         results.close()
-        found &= caught is not None
+        found &= caught is not None and not caught.is_misfit
         seed, what = (str(caught.seed), caught.failure.splitlines()[0]) if caught else ("-", "NOT FOUND")
         click.echo(f"{name:<26}{nodes:<7}{seed:<7}{what.split(' s: ', 1)[-1][:120]}")
         if caught and (failure := simulate(caught.seed, nodes, name, is_control=True).failure):

@@ -1,17 +1,28 @@
-"""Simulates clients that run work once, and checks what they are told without relying on the model."""
+"""Simulates programs that run work once, and checks what they are told without relying on the model."""
 
 from collections import defaultdict
-from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
 
-from lockd_client.proto import lockd_pb2 as pb
-from tests.simulation.client import Answer
+from lockd_client import (
+    AlreadyDone,
+    AsyncLock,
+    AttemptsExhausted,
+    HoldBusy,
+    OutcomeUnknown,
+    RunRecord,
+    SuccessNotRecorded,
+)
 from tests.simulation.modes_client import ModesClient
 from tests.simulation.network import Network
-from tests.simulation.referee import Belief, LeaseView, Referee, Violation
+from tests.simulation.python_client import LONG_TTL, SHORT_TTLS, LockBelief
+from tests.simulation.referee import Referee, Violation
 from tests.simulation.world import World
 
 LASTING, BRIEF = "d/1", "a"
 """The records of the first lock outlast the simulation. Those of the second expire, and are forgotten."""
+
+SCHEDULES: tuple[dict[str, Any], ...] = ({"every": 1, "keep": 2}, {"every": 2, "keep": 4}, {"cron": "* * * * *"})
 
 
 class Ledger:
@@ -25,21 +36,26 @@ class Ledger:
         self._successes: dict[str, int] = {}
         self._last_grants: defaultdict[str, int] = defaultdict(int)
 
-    def check(self, run: pb.Run) -> None:
-        if run.name != LASTING:
+    def check(self, name: str, key: str, token: int, *, has_succeeded: bool) -> None:
+        """Checks what a client was told about the attempt with this fencing token."""
+        if name != LASTING:
             return
-        last = self._last_grants[run.key] = max(self._last_grants[run.key], run.token)
-        if run.succeeded:
-            if run.token not in self.finished or run.token in self.lost:
-                raise Violation(f"run {run.key} succeeded with token {run.token}, which failed or was lost")
-            if self._successes.setdefault(run.key, run.token) != run.token:
-                raise Violation(f"run {run.key} succeeded twice")
-        if last > self._successes.get(run.key, last):
-            raise Violation(f"run {run.key} was granted token {last} after it had succeeded")
+        last = self._last_grants[key] = max(self._last_grants[key], token)
+        if has_succeeded:
+            if token not in self.finished or token in self.lost:
+                raise Violation(f"run {key} succeeded with token {token}, which failed or was lost")
+            if self._successes.setdefault(key, token) != token:
+                raise Violation(f"run {key} succeeded twice")
+        if last > self._successes.get(key, last):
+            raise Violation(f"run {key} was granted token {last} after it had succeeded")
+
+    def check_record(self, record: RunRecord | None) -> None:
+        if record is not None:
+            self.check(record.name, record.key, record.token, has_succeeded=record.succeeded)
 
 
 class RunsClient(ModesClient):
-    """A client whose requests mostly have a key. All clients move on to a new key every two seconds."""
+    """A program whose locks mostly have a key. All programs move on to a new key every two seconds."""
 
     def __init__(
         self, world: World, network: Network, referee: Referee, name: str, tickets: list[int], ledger: Ledger
@@ -47,74 +63,50 @@ class RunsClient(ModesClient):
         self._ledger = ledger
         super().__init__(world, network, referee, name, tickets)
 
-    async def _hold(self, thread: str, held: tuple[str, ...]) -> None:
+    async def _new_lock(self, held: tuple[str, ...]) -> AsyncLock:
         rng = self._rng
-        if rng.random() < 0.2:
-            await super()._hold(thread, held)
-            return
-        name, key = rng.choice((LASTING, LASTING, BRIEF)), str(int(self.clock() / 2))
-        if name == BRIEF and rng.random() < 0.3:
-            await self._forget(key)
-        ask = await self._new_ask(thread, [name])
-        if ask is None:
-            return
-        del ask.wants[:]
-        ask.name, ask.mode, ask.key, ask.max_attempts = name, pb.ONCE, key, rng.choice((0, 0, 1, 2))
-        if name == BRIEF:
-            ask.keep_ms = ask.period_ms = rng.choice((1, 1_000))
-        elif rng.random() < 0.5:
-            ask.schedule, ask.due_in_ms, ask.allowance_ms = "every two seconds", 2_000, rng.choice((0, 500))
-        if belief := await self._acquire(ask):
-            if rng.random() < 0.1:
-                await self._give_back(belief)
-                return
-            await self._keep(belief, ask.ttl_ms)
-            if not (belief.stands() and rng.random() < 0.1 and await self._hand_over(belief)):
-                await self._release(belief, ask)
+        if held or rng.random() < 0.2:
+            return await super()._new_lock(held)
+        key = str(int(self.process.time() / 2))
+        options: dict[str, Any] = {"ttl": rng.choice((LONG_TTL, *SHORT_TTLS)), "attempts": rng.choice((None, 1, 2, 3))}
+        if rng.random() < 0.6:
+            return self._client.run_lock(LASTING, key, **options)
+        if rng.random() < 0.6:
+            return self._client.run_lock(BRIEF, timezone="UTC", **rng.choice(SCHEDULES), **options)
+        if rng.random() < 0.5:
+            async with self._trying(3):
+                with suppress(HoldBusy):  # The work is running.
+                    self._referee.counts["runs forgotten"] += await self._client.forget_run(BRIEF, key)
+        return self._client.run_lock(BRIEF, key, keep=rng.choice((0.001, 1)), **options)
 
-    def _believe(self, ask: pb.LockRequest, answer: Answer) -> Belief | None:
-        self._ledger.check(answer.message.run)
-        return super()._believe(ask, answer)
+    async def _acquire(self, lock: AsyncLock, *, is_nested: bool) -> AsyncLock | None:
+        try:
+            acquired = await super()._acquire(lock, is_nested=is_nested)
+        except (AlreadyDone, AttemptsExhausted) as refusal:
+            self._referee.counts["done" if isinstance(refusal, AlreadyDone) else "attempts_exhausted"] += 1
+            self._ledger.check_record(refusal.record)
+            return None
+        if acquired and lock.key:
+            self._ledger.check(lock.names[0][0], lock.key, lock.token, has_succeeded=False)
+        return acquired
 
-    def _belief(self, wants: Iterable[pb.Want], message: pb.LockResponse, lease: LeaseView) -> Belief:
-        return super()._belief([pb.Want(name=message.run.name)] if message.run.name else wants, message, lease)
-
-    async def _release(self, belief: Belief, ask: pb.LockRequest, keeps: Belief | None = None) -> None:
-        """Releases a hold, and half of the time reports a success, even if the hold has expired."""
-        if self._rng.random() < 0.5:
-            await super()._release(belief, ask, keeps)
+    async def _release(self, belief: LockBelief) -> None:
+        """Releases a lock, and half of the time reports that its run has succeeded, even if the lock was lost."""
+        lock = belief.lock
+        if not lock.key or self._rng.random() < 0.5:
+            await super()._release(belief)
             return
-        self._referee.given_up(belief)
+        name, key = lock.names[0][0], lock.key
         self._ledger.finished.add(belief.token)
-        unlock = pb.UnlockRequest(token=belief.token, succeeded=True, request=self._request())
-        self._tell(unlock.request)
-        answer = await self._ask("Unlock", unlock)
-        self._is_answered(unlock.request)
-        if isinstance(answer, Answer):
-            self._referee.released(belief, answer.message.released)
-            self._referee.counts["runs succeeded"] += answer.message.run.succeeded
-            self._ledger.check(answer.message.run)
-            if ask.key and not answer.message.released:
-                self._referee.counts["successes too late"] += 1
-                self._ledger.lost.add(belief.token)
-                if found := await self._ask_once("ListRuns", pb.ListRunsRequest(name=ask.name)):
-                    for run in found.message.runs:
-                        self._ledger.check(run)
-
-    async def _give_back(self, belief: Belief) -> None:
-        """Releases a hold without having worked under it."""
-        self._referee.given_up(belief)
-        unlock = pb.UnlockRequest(token=belief.token, unused=True, request=self._request())
-        self._tell(unlock.request)
-        answer = await self._ask("Unlock", unlock)
-        self._is_answered(unlock.request)
-        if isinstance(answer, Answer):
-            self._referee.released(belief, answer.message.released)
-            self._referee.counts["grants given back"] += answer.message.released
-
-    async def _forget(self, key: str) -> None:
-        ask = pb.ForgetRunRequest(name=BRIEF, key=key, request=self._request())
-        self._tell(ask.request)
-        answer = await self._ask("ForgetRun", ask)
-        self._is_answered(ask.request)
-        self._referee.counts["runs forgotten"] += isinstance(answer, Answer) and answer.message.forgotten
+        self._stall(0.2)
+        async with self._trying(0.01, 20, 20, 20):
+            try:
+                await lock.release(succeeded=True)
+            except SuccessNotRecorded as error:
+                if error.reason != OutcomeUnknown.default_reason:
+                    self._referee.counts["successes too late"] += 1
+                    self._ledger.lost.add(belief.token)
+                self._ledger.check_record(await self._client.run_record(name, key))
+            else:
+                self._referee.counts["runs succeeded"] += 1
+                self._ledger.check(name, key, belief.token, has_succeeded=True)

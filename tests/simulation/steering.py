@@ -28,6 +28,12 @@ def only_mistake(mistake: str) -> dict[str, Any]:
 RETRIES = only("client_sleeps", loss=0.1, lateness=0.2, late_s=1.0, repeats=0.3, distance_s=0.0)
 """Keeps the nodes up, but makes clients retry and wait for late answers."""
 
+BUSY = only("heal", distance_s=0.0, repeats=0.0)
+"""Leaves the cluster in peace, so that the clients get through as many locks as possible."""
+
+FAILOVERS = only("restart", "crash_leader", "pause_leader", loss=0.1, distance_s=0.03, between_faults_s=1.5)
+"""Breaks connections while calls are being committed, so that Python clients retry them through other nodes."""
+
 DEPOSED_LEADERS = only("depose_leader", "overtake_leader", distance_s=0.0)
 
 STEERING: dict[str, dict[str, Any]] = {
@@ -46,8 +52,25 @@ STEERING: dict[str, dict[str, Any]] = {
     "early-cancel-forgotten": only("heal", lateness=0.4, late_s=4.0, repeats=0.0, clients=4, is_hasty=True),
     "quotas-ignored": only("heal", has_quotas=True),
     "lease-from-answer": RETRIES,
+    "drift-ignored": BUSY,
+    "retry-gets-new-id": FAILOVERS,
+    "release-not-retried": FAILOVERS,
+    "release-overtaken": BUSY | {"lateness": 0.2, "late_s": 0.1, "loss": 0.02},
+    "abandoned-not-cancelled": BUSY | {"clients": 2},
+    "slots-not-reserved": BUSY,
+    "waiting-tree-ignored": BUSY,
+    "replacement-in-two-steps": BUSY,
+    "cancel-undoes-replacement": BUSY,
+    "holders-never-pass": BUSY,
+    "expired-hold-succeeds": BUSY,
+    "success-in-two-steps": BUSY,
+    "waiters-ignore-success": BUSY,
+    "backlog-ignores-success": BUSY,
+    "unused-grant-counts": BUSY | {"clients": 2},
+    "failure-postpones-report": BUSY,
     "grant-records-dropped": RETRIES,
     "grant-includes-stop-time": RETRIES | {"loss": 0.2},
+    "session-hides-taken": only("heal"),
     "any-release-confirms": only("heal"),
     "closed-session-confirms": only("heal"),
     "inner-release-confirms": only("heal"),

@@ -1,54 +1,26 @@
-"""Simulates operators who tell holders to stop, and holders that confirm quickly, slowly or not at all."""
+"""Simulates operators who tell holders to stop, and holders that learn of it only when they renew their leases."""
 
 import asyncio
 import math
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable
 
 from lockd_client.proto import lockd_pb2 as pb
-from tests.simulation.client import NAMES, Answer, SimClient
+from tests.simulation.client import NAMES, Answer, Hold, LeaseView, SimClient
 from tests.simulation.network import Network
-from tests.simulation.referee import RHO, Belief, LeaseView, Referee, Violation
+from tests.simulation.referee import RHO, Referee, Violation
 from tests.simulation.world import World
-
-
-@dataclass(eq=False)
-class Stream:
-    """The part of a client's stream that carries notices."""
-
-    push: Callable[[pb.StreamResponse], None]
 
 
 class StopsClient(SimClient):
     """A client that works under its locks. Once it learns that one is being taken away, it winds that work down.
 
-    Some clients never listen for notices. They only stop when they can no longer renew a hold.
+    Unlike the Python client, it has no stream for notices, so it depends on what the answers to its renewals say.
     """
 
     def __init__(self, world: World, network: Network, referee: Referee, name: str) -> None:
         self._taken: set[int] = set()
-        self._working: list[Belief] = []
+        self._working: list[Hold] = []
         super().__init__(world, network, referee, name)
-        if self._sequences is not None and self._rng.random() < 0.8:
-            self.process.start(self._listen(self._sequences.client))
-
-    async def _listen(self, client: bytes) -> None:
-        while not self.stopping:
-            await self._listen_to_one_node(client)
-
-    async def _listen_to_one_node(self, client: bytes) -> None:
-        node = self._rng.choice([node for node in self._network.nodes.values() if node.in_service])
-
-        def push(message: pb.StreamResponse) -> None:
-            self._network.carry(node.name, self.name, lambda: self.process.call(self._on_message, message))
-
-        stream, open_s = Stream(push), self._rng.uniform(0.5, 4.0)
-        self._network.carry(self.name, node.name, lambda: node.listen(stream, client, open_s))
-        await asyncio.sleep(open_s)
-
-    def _on_message(self, message: pb.StreamResponse) -> None:
-        self._referee.counts["notices"] += len(message.notices)
-        self._on_taken([notice.token for notice in message.notices])
 
     def _on_taken(self, tokens: Iterable[int]) -> None:
         for token in [token for token in tokens if token not in self._taken]:
@@ -64,8 +36,8 @@ class StopsClient(SimClient):
         copy.deadline = deadline
         return copy
 
-    def _belief(self, wants: Iterable[pb.Want], message: pb.LockResponse, lease: LeaseView) -> Belief:
-        if message.token in self._taken:  # the notice has overtaken the grant
+    def _belief(self, wants: Iterable[pb.Want], message: pb.LockResponse, lease: LeaseView) -> Hold:
+        if message.token in self._taken:  # the answer to a renewal has overtaken the grant
             lease = self._lease_until(lease, -math.inf)
         self._working.append(super()._belief(wants, message, lease))
         return self._working[-1]
@@ -75,7 +47,7 @@ class StopsClient(SimClient):
         if ask is None:
             return
         ask.in_use = True
-        if self._sequences is None and not ask.session_id:  # without a lease, nothing could tell this client
+        if not ask.session_id:  # without a lease, nothing could tell this client
             ask.ttl_ms = ask.ttl_ms or 2_000
         await self._work(ask, may_reenter=bool(ask.session_id) and len(ask.wants) == 1)
 

@@ -1,4 +1,4 @@
-"""Checks that the simulator detects mutants of the rules for locks, leases and clients. `make mutants` tries all."""
+"""Checks that the simulator detects mutants of the rules for locks and leases. `make mutants` tries all."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from tests.simulation.mutants import MUTANTS
 from tests.simulation.run import simulate
 
 FIRST_SEEDS = {
-    "repeated-grant-full-ttl": 3,
+    "repeated-grant-full-ttl": 5,
     "withdrawal-ignores-call": 5,
     "reelected-keeps-clock": 1,
     "queue-jumping": 1,
@@ -14,27 +14,26 @@ FIRST_SEEDS = {
     "waiting-set-overtaken": 1,
     "grant-records-dropped": 5,
     "quotas-ignored": 1,
-    "lease-from-answer": 1,
-    "slots-not-reserved": 5,
-    "waiting-tree-ignored": 3,
-    "replacement-in-two-steps": 2,
+    "slots-not-reserved": 1,
+    "waiting-tree-ignored": 1,
+    "replacement-in-two-steps": 1,
     "cancel-undoes-replacement": 1,
-    "holders-never-pass": 5,
-    "expired-hold-succeeds": 31,
-    "success-in-two-steps": 3,
-    "waiters-ignore-success": 3,
-    "backlog-ignores-success": 12,
+    "holders-never-pass": 1,
+    "expired-hold-succeeds": 3,
+    "success-in-two-steps": 1,
+    "waiters-ignore-success": 1,
+    "backlog-ignores-success": 1,
     "unused-grant-counts": 2,
     "failure-postpones-report": 1,
     "stop-ends-early": 1,
-    "stopping-hold-renewed": 6,
+    "stopping-hold-renewed": 1,
     "any-release-confirms": 1,
-    "closed-session-confirms": 2,
+    "closed-session-confirms": 3,
 }
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("mutant", "first"), FIRST_SEEDS.items())
-def test_simulator_detects_a_bug_injected_into_lock_lease_or_client_logic(is_detected, mutant: str, first: int) -> None:
+def test_simulator_detects_a_bug_injected_into_lock_or_lease_logic(is_detected, mutant: str, first: int) -> None:
     assert is_detected(simulate, MUTANTS, mutant, first)

@@ -3,8 +3,8 @@
 import pytest
 
 from lockd.machine.versions import LATE_RELEASES
-from lockd_client.proto import lockd_pb2 as pb
-from tests.simulation.outages import KINDS, Contender, OutageSimulation
+from lockd_client._holds.session_state import SessionState
+from tests.simulation.outages import KINDS, KINDS_WITHOUT_SESSION, OutageSimulation
 from tests.simulation.run import run_simulation
 
 pytestmark = pytest.mark.slow
@@ -17,15 +17,11 @@ RESTART = 1
 def test_every_kind_of_hold_gets_its_lock_delay_after_an_outage(seed: int):
     result = run_simulation(OutageSimulation, seed, 3)
     assert not result.failure
-    assert result.counts["delays kept"] == 2 * len(KINDS) - 1
+    assert result.counts["delays kept"] == 2 * len(KINDS) + len(KINDS_WITHOUT_SESSION)
 
 
 def test_simulator_detects_a_client_that_closes_its_lost_session(monkeypatch: pytest.MonkeyPatch):
-    async def close_session(self: Contender, session: int, _token: int, _count: int) -> None:
-        if session:
-            await self._ask("CloseSession", pb.CloseSessionRequest(session_id=session))
-
-    monkeypatch.setattr(Contender, "_after_loss", close_session)
+    monkeypatch.setattr(SessionState, "_end_lease", lambda *_: True)
     assert "within its lock delay" in run_simulation(OutageSimulation, RESTART, 3).failure
 
 

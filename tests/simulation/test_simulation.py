@@ -26,7 +26,6 @@ def test_invariants_hold_in_three_node_simulations() -> None:
     assert min(totals[what] for what in mistakes) > 0
     modes = (
         "conversions",
-        "late cancels",
         "tickets taken",
         "tickets refused",
         "passing waiters",
@@ -37,6 +36,17 @@ def test_invariants_hold_in_three_node_simulations() -> None:
     assert min(totals[what] for what in ("runs succeeded", "done", "attempts_exhausted")) > 0
     stops = ("notices", "stops confirmed", "stops unconfirmed", "holders that worked on")
     assert min(totals[what] for what in stops) > 0
+    assert min(totals[what] for what in ("Python grants", "releases without waiting")) > 200
+    python = ("Python LockLost", "Python OutcomeUnknown", "Python re-entries", "releases across a failover")
+    assert min(totals[what] for what in python) > 0
+
+
+@pytest.mark.slow
+def test_seed_with_python_clients_repeats_exactly_in_another_process(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PYTHONHASHSEED", "random")
+    first, second = many([2, 2], nodes=3, jobs=2)
+    assert first.counts["Python grants"] > 0
+    assert first == second
 
 
 @pytest.mark.slow

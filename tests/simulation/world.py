@@ -13,7 +13,7 @@ import contextvars
 import heapq
 import itertools
 import random
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
 
@@ -27,6 +27,8 @@ class World:
         self._order = itertools.count()
         self.failure: BaseException | None = None
         self.processes: list[Process] = []
+        self.current: Process
+        """The process that is running, or that ran last."""
 
     def at(self, when: float, process: "Process | None", handle: Any) -> None:
         heapq.heappush(self._due, (max(when, self.now), next(self._order), process, handle))
@@ -55,12 +57,14 @@ class World:
 
 
 class Process:
-    """A process with an event loop, which can be paused and killed."""
+    """A process with an event loop, which can be paused and killed. `rate` is the speed of the loop's clock."""
 
-    def __init__(self, world: World, name: str) -> None:
-        self.world, self.name = world, name
+    def __init__(self, world: World, name: str, rate: float = 1.0) -> None:
+        self.world, self.name, self.rate = world, name, rate
         self.alive = True
         self.paused_until = 0.0
+        self.warnings: list[str] = []
+        """The warnings that the Python client has logged in this process."""
         self.loop: Any = _Loop(self)
         world.processes.append(self)
 
@@ -74,7 +78,22 @@ class Process:
         if not task.cancelled() and task.exception():
             self.world.failure = self.world.failure or task.exception()
 
+    def time(self) -> float:
+        """Returns the time on the process's own clock."""
+        return self.world.now * self.rate
+
+    @contextlib.contextmanager
+    def as_current(self) -> Iterator[None]:
+        """Lets code outside of this process inspect its objects, which then read this process's clock."""
+        previous = self.world.current
+        self.world.current = self
+        try:
+            yield
+        finally:
+            self.world.current = previous
+
     def step(self, handle: asyncio.Handle) -> None:
+        self.world.current = self
         asyncio._set_running_loop(self.loop)
         try:
             handle._run()
@@ -110,7 +129,7 @@ class _Loop:
         """Keeps the tasks of a killed process from the garbage collector until it is buried."""
 
     def time(self) -> float:
-        return self._process.world.now
+        return self._process.time()
 
     def get_debug(self) -> bool:
         return False
@@ -123,14 +142,18 @@ class _Loop:
 
     def call_soon(self, callback: Any, *args: Any, context: contextvars.Context | None = None) -> asyncio.Handle:
         handle = asyncio.Handle(callback, args, self._itself, context)
-        self._process.world.at(self.time(), self._process, handle)
+        self._process.world.at(self._process.world.now, self._process, handle)
         return handle
+
+    call_soon_threadsafe = call_soon
 
     def call_at(
         self, when: float, callback: Any, *args: Any, context: contextvars.Context | None = None
     ) -> asyncio.TimerHandle:
         handle = asyncio.TimerHandle(when, callback, args, self._itself, context)
-        self._process.world.at(when, self._process, handle)
+        rate = self._process.rate
+        real = when if rate == 1.0 else when / rate + 1e-9  # Rounding must not make a timer fire early.
+        self._process.world.at(real, self._process, handle)
         return handle
 
     def call_later(
