@@ -11,7 +11,7 @@ from typing import Any
 from unittest.mock import patch
 
 from lockd_client import clock
-from lockd_client._async import connections, transport
+from lockd_client._async import transport
 from lockd_client._async.forks import FORKS
 from lockd_client._async.watchdog import Watchdog
 from lockd_client._engine.engine import Engine
@@ -45,7 +45,7 @@ def simulated_library(world: World, network: Network) -> Iterator[None]:
     with (
         patch.multiple(clock, _CLOCK=source, _unix_offset=UNIX_START),
         patch.multiple(transport, Engine=seeded_engine, monotonic=source.read),
-        patch.object(connections, "_make_channel", lambda address, _pem: Channel(world, network, address)),
+        patch("grpc.aio.insecure_channel", lambda address, **_options: Channel(world, network, address)),
         patch.multiple(agents, _prefix=lambda: world.current.name, _numbers=itertools.count(1)),
         patch.object(calls, "_owner_of", lambda _pid: world.current.name),
         patch.object(transport.AioTransport, "_shutdown_hook", _no_shutdown_hook),  # A simulated loop never ends.
