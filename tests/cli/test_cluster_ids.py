@@ -79,7 +79,8 @@ def test_status_shows_each_nodes_cluster_id_and_reports_a_shared_problem_once(no
     nodes[1].problems = nodes[2].problems = [DIVERGED]
     nodes[1].restored_from = [B]
     result = run(endpoints(*nodes), "status")
-    assert [line.split()[-1] for line in result.stdout.splitlines()] == ["CLUSTER", B, A, A]
+    headings, *rows = map(str.split, result.stdout.splitlines())
+    assert [row[headings.index("CLUSTER")] for row in rows] == [B, A, A]
     assert (result.stderr.count(DIVERGED.message), f"cluster {B} at {nodes[0].endpoint}" in result.stderr) == (1, True)
     (status,) = json.loads(run(nodes[1], "status", "-o", "json").stdout)
     assert (status["cluster_id"], status["restored_from"]) == (A, [B])
