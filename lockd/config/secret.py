@@ -79,7 +79,8 @@ def users_secret(folder: Path) -> bytes:
             with suppress(FileExistsError):
                 write_new(NewFile(path, new_secret()))
         with path.open("rb") as file:
-            text, mode = file.read(), stat.S_IMODE(os.fstat(file.fileno()).st_mode)
+            text = file.read()
+            mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
     except OSError as error:
         raise ConfigError(
             FIELD, f"is not configured, and {path} cannot be used: {error.strerror}; name a file in cluster.yml"

@@ -225,7 +225,8 @@ class History:
         earliest_ms = max(clock_ms - LONG_HOLD_MS + 1, self._last_outage_ms)
         for ended in all_ended:
             request, event = ended.row, ended.event
-            size, token = put_row(ended, filing.records), event.token
+            size = put_row(ended, filing.records)
+            token = event.token
             if (
                 type(request) is Hold
                 and event.kind is _RELEASED

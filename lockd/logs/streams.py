@@ -48,7 +48,8 @@ class Diversion:
         os.set_blocking(write_end, False)
         with suppress(AttributeError, OSError):  # Only Linux can enlarge a pipe.
             fcntl.fcntl(write_end, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
-        sys.stdout, sys.stderr = _Stream(STDOUT), _Stream(STDERR)
+        sys.stdout = _Stream(STDOUT)
+        sys.stderr = _Stream(STDERR)
         for fd in self._originals:
             os.dup2(write_end, fd)
         start_thread(self._run, "lockd-stderr")  # `write_end` stays open, so that the pipe never ends.

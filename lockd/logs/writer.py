@@ -97,7 +97,8 @@ class LogQueue:
                 self._changed.notify_all()
                 self._changed.wait_for(self._has_work)
                 self._is_writing = True
-                data, dropped = self._take_lines(), self._take_unreported()
+                data = self._take_lines()
+                dropped = self._take_unreported()
             self._write(data)
             if dropped:
                 self._write(self._report(dropped))
@@ -116,7 +117,9 @@ class LogQueue:
         now = time.monotonic()
         if not self._unreported or (any(self._lines) and now - self._reported_at < REPORT_EVERY_S):
             return Counter()
-        dropped, self._unreported, self._reported_at = self._unreported, Counter(), now
+        dropped = self._unreported
+        self._unreported = Counter()
+        self._reported_at = now
         return dropped
 
     def _write(self, data: bytes) -> None:

@@ -75,7 +75,9 @@ def read(
     unsuitable.
     """
     now = datetime.now(UTC) if now is None else now
-    pem_ca, pem_cert, (pem_key, warnings) = _content(ca, CA), _content(cert, CERT), _private_content(key)
+    pem_ca = _content(ca, CA)
+    pem_cert = _content(cert, CERT)
+    pem_key, warnings = _private_content(key)
     cas, certificates = _certificates(pem_ca, ca, CA), _certificates(pem_cert, cert, CERT)
     own = certificates[0]
     _check_key_matches(own, cert, pem_key, key)

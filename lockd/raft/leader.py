@@ -120,7 +120,9 @@ class Leader:
         active_term, members, now = self.active_term, self._members, self._clock.monotonic()
         if active_term is None or not active_term.has_begun:
             return
-        stamp_ms, version, pipeline = active_term.read_clock(now), state.scalars.version, self.pipeline
+        stamp_ms = active_term.read_clock(now)
+        version = state.scalars.version
+        pipeline = self.pipeline
         is_busy = bool(pipeline.entries)
         if is_busy and (not self.queue.queues or now < pipeline.opens_at()):
             return

@@ -37,7 +37,8 @@ class ChildSearch:
     def _possible_ids(self) -> range:
         """Returns the IDs that were handed out after this process's own, or all of them if they may have wrapped."""
         limit = int(_read("/proc/sys/kernel/pid_max") or _PID_MAX)
-        last, forks = int(_read("/proc/loadavg").rpartition(" ")[2] or 0), _count_forks()
+        last = int(_read("/proc/loadavg").rpartition(" ")[2] or 0)
+        forks = _count_forks()
         if forks and forks - self._forks_before < limit // 2 and last > os.getpid():
             return range(os.getpid() + 1, last + 1)
         return range(1, limit)

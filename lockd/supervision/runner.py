@@ -58,7 +58,9 @@ class _Runner:
         self._leftovers: list[str] = []
         for number in (*STOPPING, signal.SIGUSR1, signal.SIGUSR2, signal.SIGCHLD):
             signal.signal(number, self._on_signal)
-        (stdin, self._stdin), stdout, stderr = os.pipe(), os.pipe(), os.pipe()
+        stdin, self._stdin = os.pipe()
+        stdout = os.pipe()
+        stderr = os.pipe()
         streams = stdin, stdout[1], stderr[1]
         self._child = Child(request["command"], streams=streams, has_witness=True, ends_daemons=True)
         for fd in streams:

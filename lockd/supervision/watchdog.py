@@ -74,8 +74,10 @@ class Watchdog:
     """
 
     def __init__(self, run_child: Callable[[int], NoReturn], *, ends_daemons: bool) -> None:
-        (self._reports, reports), (deadlines, self._deadlines) = os.pipe(), os.pipe()
-        self._tripwire, self._sent = kernel.Tripwire(), (math.inf, math.inf)
+        self._reports, reports = os.pipe()
+        deadlines, self._deadlines = os.pipe()
+        self._tripwire = kernel.Tripwire()
+        self._sent = (math.inf, math.inf)
         parent = os.getpid()
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         self.pid = os.fork()
@@ -134,7 +136,8 @@ class Watchdog:
             number = signal.SIGKILL
         if self.pid:
             kernel.signal_until_exit(self.pid, number)
-        self.pid, reports = 0, self.reports()
+        reports = self.reports()
+        self.pid = 0
         os.close(self._reports)
         os.close(self._deadlines)
         return reports
@@ -148,7 +151,8 @@ def _start(run_child: Callable[[int], NoReturn]) -> int:
     os.setpgid(0, 0)
     kernel.become_subreaper()
     kernel.signal_when_parent_dies(signal.SIGCONT)  # This signal also wakes a watchdog that has been stopped.
-    own, command = os.getpid(), os.fork()
+    own = os.getpid()
+    command = os.fork()
     if command == 0:
         run_child(own)
     with contextlib.suppress(OSError):  # The child has already done this, or has exited.

@@ -92,7 +92,8 @@ class Witness:
             with contextlib.suppress(ProcessLookupError):  # It has been killed.
                 os.setpgid(self.pid, self.pid)
             self.was_killed = os.WIFSIGNALED(kernel.signal_until_exit(self.pid, _FLUSH))
-        self.pid, found = 0, self.sightings()
+        found = self.sightings()
+        self.pid = 0
         os.close(self._fd)
         return found
 

@@ -92,7 +92,8 @@ def _check_file(file: Path, answers: tuple[StatusResult, ...]) -> Iterator[Findi
     from lockd.config.load import inspect_config
 
     up = {answer.status.node_id for answer in answers if answer.status}
-    nodes, hosts = parse(read_cluster(file), str(file)).nodes, HostLookups()
+    nodes = parse(read_cluster(file), str(file)).nodes
+    hosts = HostLookups()
     hosts.prefetch(node.host for node in nodes)
     for node in nodes:
         if not hosts.is_local(node.host):

@@ -123,7 +123,8 @@ def replace_command(node: int, wait_s: float, cluster: Cluster, timeout: float) 
       lockd member replace 3
     """
     with connected(cluster, timeout) as client:
-        status, deadline = _status(client), time.monotonic() + wait_s
+        status = _status(client)
+        deadline = time.monotonic() + wait_s
         if not _is_member(status, node):
             exits.fail(
                 f"node {node} is not a member. To add it: {command_line('member add', str(node))}", exits.ANSWER_IS_NO
@@ -148,7 +149,8 @@ def remove_command(node: int, wait_s: float, cluster: Cluster, timeout: float) -
       lockd member remove 3
     """
     with connected(cluster, timeout) as client:
-        status, deadline = _status(client), time.monotonic() + wait_s
+        status = _status(client)
+        deadline = time.monotonic() + wait_s
         if not _is_member(status, node):
             reported = ", ".join(str(member.node_id) for member in status.members if member.part != "waits")
             exits.fail(f"node {node} is not a member (members: {reported})", exits.ANSWER_IS_NO)

@@ -28,7 +28,8 @@ class Watcher:
 
         A change counts only when two polls in a row agree, because half of a line can be a different command.
         """
-        before, self._seen = self._seen, read(self._file)
+        before = self._seen
+        self._seen = read(self._file)
         if self._seen != before or self._seen == self._reported:
             return None
         self._reported = self._seen

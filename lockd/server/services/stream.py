@@ -149,7 +149,8 @@ class _Stream:
     async def run(self) -> None:
         """Serves the stream until it ends. Raises the Refused or the connection error that ended it, if any."""
         loop = asyncio.get_running_loop()
-        reader, writer = loop.create_task(self._read_all()), loop.create_task(self._write_all())
+        reader = loop.create_task(self._read_all())
+        writer = loop.create_task(self._write_all())
         try:
             await writer
         finally:

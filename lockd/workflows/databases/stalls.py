@@ -119,7 +119,8 @@ def _explain(wait: Wait, ask: Callable[[Address], Mapping[int, Process] | Except
     """Says why a slow request is stalled and what to do, or returns "" if the server is working on it."""
     if isinstance(wait.server, str) or not wait.connection_id:
         return f"the server does not answer. {_CHECK_SERVER}"
-    answer, is_short = ask(wait.server.location), _SHORT_WRITE.match(_text_of(wait)) is not None
+    answer = ask(wait.server.location)
+    is_short = _SHORT_WRITE.match(_text_of(wait)) is not None
     if isinstance(answer, Exception):
         if isinstance(answer, OSError) or answer.args[0] in CLIENT_CODES:
             return f"the server does not answer. {_CHECK_SERVER}"

@@ -294,7 +294,8 @@ class JobRun:
 
     def _wait_for(self, wanted: dict[str, bool], slots: int) -> None:
         """Marks the job WAITING and blocks until it has the locks. Raises LocksLost, Deadlock or Stopped."""
-        self._owners, self._wants_slots = self._locks.blockers(wanted), bool(slots)
+        self._owners = self._locks.blockers(wanted)
+        self._wants_slots = bool(slots)
         waits = {"state": State.WAITING, "waits_for": list(self._owners)}
         self._write_trace(
             Trace(self._trace.steps, tuple(sorted(wanted))), waits, [self._wait_report(wanted, self._owners)]

@@ -61,9 +61,11 @@ def _finish(run: JobRun, job: Job, failure: str | None, workflow: Workflow, outa
     kind = workflow.kind.capitalize()
     if failure == CANCEL_REQUESTED:
         level = Level.ERROR if rollback_note else Level.WARN
-        state, report = State.CANCELLED, run.new_report(f"{kind} cancelled.{rollback_note}", level)
+        state = State.CANCELLED
+        report = run.new_report(f"{kind} cancelled.{rollback_note}", level)
     else:
-        state, report = State.FAILED, run.new_report(f"{kind} failed: {failure}{rollback_note}", Level.ERROR)
+        state = State.FAILED
+        report = run.new_report(f"{kind} failed: {failure}{rollback_note}", Level.ERROR)
     return run.write({"state": state, "waits_for": [], "ended_ms": now_ms()}, [report])
 
 

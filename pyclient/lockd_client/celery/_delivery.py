@@ -99,7 +99,9 @@ class Delivery:
         self.state: str | None = None
         """The state in which Celery has left the task."""
         self._unrelated_error = sys.exc_info()[1]  # The worker may be running inside an except block.
-        self._task, self._request, self._client = task, weakref.proxy(request), get_client(task.app)
+        self._task = task
+        self._request = weakref.proxy(request)
+        self._client = get_client(task.app)
         self._label = f"{task.name}[{request.id}]"
         self._headers = request.headers or {}
         self._is_copy = bool(self._headers.get(IS_COPY) or (request.delivery_info or {}).get("redelivered"))

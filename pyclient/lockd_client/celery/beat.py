@@ -138,7 +138,8 @@ class SingleScheduler(PersistentScheduler):  # type: ignore[misc]  # Celery has 
         """Continues the schedule from the recorded times, and records those of new entries."""
         try:
             limits = {entry.name: _latest_credible(entry) for entry in self.schedule.values()}
-            recorded, new = self._last_runs.read(maybe_make_aware(self.app.now()), limits), []
+            recorded = self._last_runs.read(maybe_make_aware(self.app.now()), limits)
+            new = []
             for entry in self.schedule.values():
                 if time := recorded.get(entry.name):
                     self._set_last_run(entry, max(time, self._sent.get(entry.name, time)))

@@ -131,7 +131,8 @@ class UniqueTask(LockedTask):
         for header in (TICKET, TICKET_NAME):
             options["headers"].pop(header, None)
         marker = self._marker_for(args, kwargs, options.get("serializer") or self.serializer)
-        message, ticket = self._describe(args, kwargs, options), 0
+        message = self._describe(args, kwargs, options)
+        ticket = 0
         try:
             with circuit_breaker(marker.client, marker.name):
                 try:

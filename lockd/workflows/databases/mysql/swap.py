@@ -273,7 +273,8 @@ def _install(execute: Execute, target: Address, note: bytes) -> list[StoredObjec
 
 def _check_objects(execute: Execute, target: Address, expected: Sequence[StoredObject]) -> None:
     """Compares the target's objects with the expected ones, except for events, which may have run and expired."""
-    found, collations = _read_objects(execute, target.name), default_collations(execute)
+    found = _read_objects(execute, target.name)
+    collations = default_collations(execute)
     expected, found = ([item for item in items if item.kind != "EVENT"] for items in (expected, found))
     if differences := list(object_differences(expected, found, collations, same_version=False)):
         raise Failed(f"{target}: {listed(differences)}")
