@@ -26,7 +26,7 @@ from lockd.machine.commands import Role
 from lockd.machine.outcomes import Refusal
 from lockd.machine.quotas import list_quotas
 from lockd.machine.state import State
-from lockd.machine.tables import Credential, Hold, Link
+from lockd.machine.tables import Credential, CycleLink, Hold
 from lockd.machine.wants import TREE_MODES
 
 _TOKEN, _FILE, _CERT = "token:", "file:", "cert:"
@@ -75,7 +75,7 @@ class Grant:
         )
 
 
-_HIDDEN_LINK = Link(owner="", session=0, agent="", name="")
+_HIDDEN_LINK = CycleLink(owner="", session=0, agent="", name="")
 
 
 class AccessPolicy:

@@ -75,7 +75,7 @@ class BackupHeader:
     is_complete: bool = True
     """Whether the backup is known to contain every change acknowledged before it began.
 
-    That requires a leader, and a witness that has the same state.
+    That requires a leader, and an independent node that has the same state.
     """
     clock_ms: int = 0
     index: int = 0

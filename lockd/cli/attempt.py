@@ -46,7 +46,7 @@ def wanted_locks(names: tuple[str, ...], ticket: int | None, modes: Mapping[str,
     if others:
         raise click.UsageError(f"--take-over and {others[0]} cannot be combined: the ticket says which locks are held")
     if is_given("wait"):
-        raise click.UsageError("--take-over and --wait cannot be combined: a take-over never waits")
+        raise click.UsageError("--take-over and --wait cannot be combined: a takeover never waits")
     return tuple(Want(name, False) for name in names)
 
 
@@ -107,7 +107,7 @@ class Attempt:
             return
         except TooFewSlots:
             exits.fail(describe_too_few_slots(client, self.wants), exits.DATA)
-        except LockLost:  # Only a take-over raises this.
+        except LockLost:  # Only a takeover raises this.
             return
         if acquired:
             self.token, self.held_slots = lock.token, lock.held_slots

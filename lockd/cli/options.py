@@ -133,7 +133,9 @@ _ADDRESS_OPTIONS = (
         shell_complete=candidates.endpoints,
         help="Address of a node. Repeatable. Default: 127.0.0.1:2080. [env: LOCKD_ENDPOINTS]",
     ),
-    _file_option("--cluster", "Read the addresses, the CA certificate and an admin token from this cluster.yml."),
+    _file_option(
+        "--cluster", "Read the addresses, the CA certificate and an admin's access token from this cluster.yml."
+    ),
 )
 
 _CERTIFICATE_OPTIONS = (

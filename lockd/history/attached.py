@@ -8,7 +8,7 @@ from lockd.history.recorder import History
 from lockd.history.retention import Retention
 from lockd.machine.state import State
 from lockd.raft.journal import WriteBatch
-from lockd.raft.ports import Link, Offload, Store
+from lockd.raft.ports import Offload, PeerLink, Store
 
 
 class AttachedHistory(History):
@@ -17,7 +17,7 @@ class AttachedHistory(History):
     def __init__(
         self,
         store: Store,
-        link: Link,
+        link: PeerLink,
         offload: Offload,
         retention: Retention,
         state: State,

@@ -45,7 +45,7 @@ from lockd.history.records import (
 from lockd.history.summary import Summary, common_gaps, decode_summary, first_complete_revision
 from lockd.history.view import HistoryView
 from lockd.raft.errors import CodecError
-from lockd.raft.ports import Link
+from lockd.raft.ports import PeerLink
 
 log = structlog.get_logger("lockd.raft.history.inheriting")
 
@@ -54,7 +54,7 @@ class PeerBehind(Exception):
     """The peer has not reached the end of this node's gaps yet."""
 
 
-async def backfill(history: History, link: Link, peer: int) -> AsyncIterator[None]:
+async def backfill(history: History, link: PeerLink, peer: int) -> AsyncIterator[None]:
     """Copies what this node lacks from a peer, and yields after each change so that the caller can write it.
 
     Raises LinkError, CodecError or PeerBehind.
@@ -125,7 +125,7 @@ class _Copy:
         history.summary.gaps[: len(self._gaps)] = common_gaps(self._gaps, self._theirs.gaps)
         history.needs_write = True
 
-    def add(self, chunk: bytes) -> jobs.Job:
+    def add(self, chunk: bytes) -> jobs.Steps:
         refused: list[tuple[int, int, int]] = []
         for key, data in decode_chunk(chunk).items():
             if key.startswith(ROWS):

@@ -11,7 +11,8 @@ from functools import partial
 from lockd.history.recorder import History
 
 Change = Callable[[History], None]
-Job = Iterator[Change | None]
+Steps = Iterator[Change | None]
+"""The generator that does a job's work."""
 
 STEP_WORK = 400
 """A step ends after this many pieces of work. Large writes need the same thread, and have to wait for it."""
@@ -23,7 +24,7 @@ STEP_RECORDS = 1_000
 """The approximate number of records that a job adds to one write."""
 
 
-async def run(history: History, job: Job) -> AsyncIterator[None]:
+async def run(history: History, job: Steps) -> AsyncIterator[None]:
     """Runs a job to its end, and yields after each change so that the caller can write it."""
     while (changes := await history.offload(partial(_step, job))) is not None:
         for change in changes:
@@ -32,7 +33,7 @@ async def run(history: History, job: Job) -> AsyncIterator[None]:
             yield
 
 
-def _step(job: Job) -> list[Change] | None:
+def _step(job: Steps) -> list[Change] | None:
     """Continues a job, and returns the change that it produced, if any. Returns None when the job has ended."""
     for work, change in enumerate(job, 1):
         if change or work >= STEP_WORK:

@@ -13,7 +13,7 @@ from lockd.history.recorder import History
 from lockd.history.sorting import sort
 from lockd.raft.errors import CodecError, LinkError
 from lockd.raft.journal import WriteBatch
-from lockd.raft.ports import Link
+from lockd.raft.ports import PeerLink
 
 log = structlog.get_logger("lockd.raft.history.upkeep")
 
@@ -33,7 +33,7 @@ RETRY_DAMAGED_S = 3600.0
 class Maintenance:
     """Schedules the history's background jobs, and has the replica write their changes."""
 
-    def __init__(self, history: History, link: Link, batch: WriteBatch, wake: Callable[[], None]) -> None:
+    def __init__(self, history: History, link: PeerLink, batch: WriteBatch, wake: Callable[[], None]) -> None:
         self._history, self._link = history, link
         self._batch, self._wake = batch, wake
         self._pruning = Pruning(history)

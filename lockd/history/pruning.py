@@ -81,14 +81,14 @@ class Pruning:
             async for _ in self._run(self._incidents_job):
                 yield
 
-    async def _run(self, job: Callable[[HistoryView, Retention], jobs.Job]) -> AsyncIterator[None]:
+    async def _run(self, job: Callable[[HistoryView, Retention], jobs.Steps]) -> AsyncIterator[None]:
         await self._history.write_done.wait()  # opening a view during a slow write would block the event loop
         with HistoryView(self._history) as view:
             self._history.filing.close_blocks()
             async for _ in jobs.run(self._history, job(view, self._retention)):
                 yield
 
-    def _incidents_job(self, view: HistoryView, retention: Retention) -> jobs.Job:
+    def _incidents_job(self, view: HistoryView, retention: Retention) -> jobs.Steps:
         state = self._history.state
         current = reading.current(view, list(state.holds.values()), list(state.waiters.values()), view.head.clock_ms)
         return _drop_incidents(view, retention, current)
@@ -150,7 +150,7 @@ class _Removal:
 # -- routine rows
 
 
-def _count_routine(view: HistoryView, retention: Retention) -> jobs.Job:
+def _count_routine(view: HistoryView, retention: Retention) -> jobs.Steps:
     """Replaces the oldest routine rows of each part by totals, as far as the limits require."""
     summary, removal, share = view.summary, _Removal(), FOREVER
     if summary.routine_bytes > retention.routine_bytes:
@@ -178,7 +178,7 @@ def _count_routine(view: HistoryView, retention: Retention) -> jobs.Job:
 # -- notable rows
 
 
-def _drop_incidents(view: HistoryView, retention: Retention, current: Iterable[Row]) -> jobs.Job:
+def _drop_incidents(view: HistoryView, retention: Retention, current: Iterable[Row]) -> jobs.Steps:
     """Reads all notable rows twice: first to choose incidents, and then to delete their rows."""
     incidents, numbers, parts = Incidents(), array("i"), list[str]()
     removal = _DroppedRows(view, retention.parts)
@@ -234,7 +234,7 @@ class _DroppedRows(_Removal):
 # -- age
 
 
-def _expire(view: HistoryView, retention: Retention) -> jobs.Job:
+def _expire(view: HistoryView, retention: Retention) -> jobs.Steps:
     """Deletes everything that ended before the time for notable rows."""
     before_ms = max(view.summary.expired_ms, view.head.clock_ms - retention.notable_ms)
     if not before_ms:

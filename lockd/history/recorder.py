@@ -45,7 +45,7 @@ from lockd.raft.ports import Offload, Store
 WALL_DRIFT_MS = 2_000
 """The wall clock is recorded every hour, and whenever it jumps by more than this relative to the cluster's clock."""
 
-HANDOVER_MS = 100
+LEADER_CHANGE_MS = 100
 """A change of leader that delays the next entry by no more than this is not an outage."""
 
 NUMBER_RECORD_BYTES = 19
@@ -182,7 +182,7 @@ class History:
         """Explains a reading of the wall clock. If the leader may only have been idle, the outage has no length."""
         interval_ms = self.summary.entry_interval_ms
         is_certain = is_new_leader and interval_ms != FOREVER
-        if lost_ms <= (interval_ms + HANDOVER_MS if is_certain else WALL_DRIFT_MS):
+        if lost_ms <= (interval_ms + LEADER_CHANGE_MS if is_certain else WALL_DRIFT_MS):
             lost_ms = 0
         elif is_certain:
             self._last_outage_ms = clock_ms

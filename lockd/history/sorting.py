@@ -50,7 +50,7 @@ async def sort(history: History) -> AsyncIterator[None]:
             yield
 
 
-def _sort_obvious(view: HistoryView) -> jobs.Job:
+def _sort_obvious(view: HistoryView) -> jobs.Steps:
     """Files the rows that are notable by themselves. That puts all the waits in time order for the second pass."""
     records: Changes = {key: None for key, _ in view.scan(SIZES)}
     notable: list[Row] = []
@@ -75,7 +75,7 @@ def _sort_obvious(view: HistoryView) -> jobs.Job:
         yield partial(_file, records, notable, [])
 
 
-def _sort_short_holds(view: HistoryView, revision: int, holds: list[Hold], waiters: list[Waiter]) -> jobs.Job:
+def _sort_short_holds(view: HistoryView, revision: int, holds: list[Hold], waiters: list[Waiter]) -> jobs.Steps:
     """Files the remaining rows up to this revision."""
     if not any(reading.unsorted(view)):
         return
@@ -100,7 +100,7 @@ def _sort_short_holds(view: HistoryView, revision: int, holds: list[Hold], waite
     yield from _sort_batch(view, batch, later)
 
 
-def _sort_batch(view: HistoryView, batch: list[_Entry], later: list[Row]) -> jobs.Job:
+def _sort_batch(view: HistoryView, batch: list[_Entry], later: list[Row]) -> jobs.Steps:
     rows = [row for _, each in reversed(batch) for row in each]
     contended, filed = (yield from _compare(view, rows, later)) if rows else (set(), set())
     records: Changes = {}

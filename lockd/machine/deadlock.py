@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from lockd.machine.commands import Agent, Key, Mode, Want
 from lockd.machine.constants import CYCLE_SEARCH_MAX, CYCLE_SEARCH_MIN
 from lockd.machine.state import State
-from lockd.machine.tables import Hold, Link, Waiter
+from lockd.machine.tables import CycleLink, Hold, Waiter
 from lockd.machine.wants import CONFLICTS
 
 
@@ -62,7 +62,7 @@ class Budget:
             raise SearchTooLong
 
 
-def find_cycle(state: State, request: Waiter, budget: Budget, special: set[Key]) -> tuple[Link, ...]:
+def find_cycle(state: State, request: Waiter, budget: Budget, special: set[Key]) -> tuple[CycleLink, ...]:
     """Returns the deadlock cycle that a new request would close by waiting, or an empty tuple if there is none.
 
     The first link is the request's own. Raises SearchTooLong if the search exceeds its limit, or NotPlain.
@@ -77,14 +77,14 @@ class _Search:
 
     def __init__(self, state: State, requester: Agent, budget: Budget, special: set[Key]) -> None:
         self._state, self._requester = state, requester
-        self._reached: dict[Agent, tuple[Agent, Link]] = {}
+        self._reached: dict[Agent, tuple[Agent, CycleLink]] = {}
         """For each visited agent, this holds the agent and the wait through which the search first reached it."""
         self._todo: list[Agent] = []
         self._queues: dict[str, tuple[list[Key], dict[Key, int]]] = {}
-        self._closing: tuple[Agent, Link] | None = None
+        self._closing: tuple[Agent, CycleLink] | None = None
         self._budget, self._special = budget, special
 
-    def run(self, request: Waiter) -> tuple[Link, ...]:
+    def run(self, request: Waiter) -> tuple[CycleLink, ...]:
         if self._follow(self._requester, request, request.key if request.key in self._state.waiters else None):
             return self._cycle()
         while self._todo:
@@ -102,7 +102,7 @@ class _Search:
             for blocker in self._blockers(want, key):
                 self._budget.spend(1)
                 other = blocker.agent_id
-                link = Link(waiter.owner, waiter.session, agent.name, want.name)
+                link = CycleLink(waiter.owner, waiter.session, agent.name, want.name)
                 if other == self._requester and isinstance(blocker, Hold):
                     self._closing = agent, link
                     return True
@@ -141,7 +141,7 @@ class _Search:
             self._queues[name] = keys, {key: position for position, key in enumerate(keys)}
         return self._queues[name]
 
-    def _cycle(self) -> tuple[Link, ...]:
+    def _cycle(self) -> tuple[CycleLink, ...]:
         """Builds the cycle that was found, by walking back from its closing link to the requesting agent."""
         assert self._closing is not None
         agent, link = self._closing

@@ -45,7 +45,7 @@ from lockd.machine.outcomes import (
     recorded_numbers,
 )
 from lockd.machine.refusals import blockers
-from lockd.machine.tables import Client, Link, Mark, MarkKey, QuotaKey, Record, Waiter
+from lockd.machine.tables import Client, CycleLink, Mark, MarkKey, QuotaKey, Record, Waiter
 from lockd.machine.transaction import Transaction, granted, split_names
 
 
@@ -171,7 +171,12 @@ def record_release(txn: Transaction, request: Request, outcome: Released) -> Out
 
 
 def record_outcome(
-    txn: Transaction, request: Request, outcome: Outcome, *, names: tuple[str, ...] = (), cycle: tuple[Link, ...] = ()
+    txn: Transaction,
+    request: Request,
+    outcome: Outcome,
+    *,
+    names: tuple[str, ...] = (),
+    cycle: tuple[CycleLink, ...] = (),
 ) -> Outcome:
     """Records the final outcome of a request for RECORD_KEEP_MS, so that retries can be answered, and returns it."""
     kind, (token, count) = type(outcome).__name__, recorded_numbers(outcome)

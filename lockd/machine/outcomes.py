@@ -9,7 +9,7 @@ from typing import Any
 from msgspec import Struct
 
 from lockd.machine.commands import CallId, Key, Mode, QuotaResource, RegistryKind, Role, Slots, Want
-from lockd.machine.tables import Asked, Hold, Job, Link, Run, Stop, Waiter
+from lockd.machine.tables import Asked, CycleLink, Hold, Job, Run, Stop, Waiter
 from lockd.machine.versions import FIRST, MODES, QUOTAS, RUNS, SCHEDULES, STOPS
 
 
@@ -124,7 +124,7 @@ class TimedOut(Struct, frozen=True, gc=False):
 class Deadlock(Struct, frozen=True, gc=False):
     """The request was refused because its wait would have closed this cycle. The first link is the request's own."""
 
-    cycle: tuple[Link, ...]
+    cycle: tuple[CycleLink, ...]
 
 
 class UpgradeRefused(Struct, frozen=True, gc=False):

@@ -10,11 +10,11 @@ from collections.abc import Iterable
 from lockd.machine.tables import (
     Asked,
     Credential,
+    CycleLink,
     Delay,
     Hold,
     Job,
     Lease,
-    Link,
     Mark,
     Record,
     RegistryEntry,
@@ -116,7 +116,7 @@ def _of_run_row(run: Run | None) -> int:
     return _RUN + _string_bytes((run.name, run.key, run.owner, run.identity, run.schedule)) if run else 0
 
 
-def _of_link(link: Link) -> int:
+def _of_link(link: CycleLink) -> int:
     return _LINK + _string_bytes((link.owner, link.agent, link.name))
 
 

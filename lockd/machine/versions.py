@@ -92,7 +92,7 @@ VERSIONS = {
         Version(IDENTITY),
         Version(
             MODES,
-            "semaphores, tree locks, conversions, hand-overs or asks",
+            "semaphores, tree locks, conversions, takeovers or asks",
             is_on_demand=True,
             marker="!upgrade this node: it does not know semaphores and tree locks",
         ),

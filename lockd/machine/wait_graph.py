@@ -26,7 +26,7 @@ from lockd.machine.excerpt import Excerpt
 from lockd.machine.index.locks import Locks
 from lockd.machine.outcomes import Deadlock
 from lockd.machine.state import State
-from lockd.machine.tables import Hold, Link, Waiter
+from lockd.machine.tables import CycleLink, Hold, Waiter
 from lockd.machine.transaction import Transaction
 from lockd.machine.wants import CONFLICTS, TREE_MODES, conflict, is_plain, overlap, slots_of
 
@@ -43,7 +43,7 @@ class Verdict:
 
     passes: dict[Key, int] = field(default_factory=dict)
     """The new horizon of each waiter that has to pass others. The request itself may be one of them."""
-    cycle: tuple[Link, ...] = ()
+    cycle: tuple[CycleLink, ...] = ()
     """The deadlock that remains after passing, if there is one."""
     is_unchecked: bool = False
     """True if the search reached its limit, so that there may be a deadlock after all."""
@@ -267,7 +267,7 @@ class WaitGraph:
             self._waiters[waiter.key] = self._parties[self._party_of(waiter)].waiters[waiter.key] = waiter
             self._remove_finishers()
 
-    def cycle(self, key: Key, *, through_queues: bool = False) -> tuple[Link, ...]:
+    def cycle(self, key: Key, *, through_queues: bool = False) -> tuple[CycleLink, ...]:
         """Returns a deadlock that leads from this waiter to a hold of its own agent, or an empty tuple.
 
         With `through_queues`, the cycle may also end at one of the agent's waiters. Waiters without an agent cannot
@@ -284,10 +284,10 @@ class WaitGraph:
         reached_by: dict[Key, tuple[Waiter, str]] = {}
         for waiter, name, blocker in self._search(start, {}):
             if self._party_of(blocker) == start.agent_id and (through_queues or isinstance(blocker, Hold)):
-                links = [Link(waiter.owner, waiter.session, waiter.agent, name)]
+                links = [CycleLink(waiter.owner, waiter.session, waiter.agent, name)]
                 while waiter.key != key:
                     waiter, name = reached_by[waiter.key]  # walks back along the path
-                    links.append(Link(waiter.owner, waiter.session, waiter.agent, name))
+                    links.append(CycleLink(waiter.owner, waiter.session, waiter.agent, name))
                 return tuple(reversed(links))
             for other in self._parties[self._party_of(blocker)].waiters:
                 reached_by.setdefault(other, (waiter, name))

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from lockd.machine.versions import IDENTITY
 from lockd.raft.journal import Journal
 from lockd.raft.peer_messages import Content, Envelope, Origin, PeerStatus, encode
-from lockd.raft.ports import Link
+from lockd.raft.ports import PeerLink
 from lockd.raft.version_gate import VersionGate
 
 
@@ -15,7 +15,7 @@ class Outbox:
 
     def __init__(
         self,
-        link: Link,
+        link: PeerLink,
         connected: set[int],
         version_gate: VersionGate,
         journal: Journal,

@@ -86,7 +86,7 @@ class Testimony(NamedTuple):
     copied_at: int = 0
     """The index of the last snapshot that the node installed."""
     confirmed_at: int = 0
-    """The last checkpoint at which an independent witness had the same state."""
+    """The last checkpoint at which an independent node had the same state."""
     is_outvoted: bool = False
     is_disputed: bool = False
     wanted_checkpoint: int = 0

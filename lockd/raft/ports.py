@@ -75,7 +75,7 @@ class LinkEvents(Protocol):
         """Returns the bytes of the snapshot that a peer asked for, from `offset`, or None if it does not exist."""
 
 
-class Link(Protocol):
+class PeerLink(Protocol):
     """Carries frames between authenticated peers, in order and at most once.
 
     No frame from an old connection is delivered after a frame from a newer one.

@@ -18,7 +18,7 @@ from lockd.machine.state import State
 from lockd.raft.codec import STATE, decode_records, stored_version
 from lockd.raft.errors import CodecError, JournalCorrupt, LinkError
 from lockd.raft.peer_messages import SnapshotManifest
-from lockd.raft.ports import Link, Offload, SnapshotFiles, Store, View
+from lockd.raft.ports import Offload, PeerLink, SnapshotFiles, Store, View
 from lockd.raft.version_gate import check_version
 
 log = structlog.get_logger("lockd.raft.snapshot")
@@ -115,7 +115,9 @@ class Snapshots:
 
     # -- fetching
 
-    def fetch(self, link: Link, peer: int, manifest: SnapshotManifest) -> Coroutine[None, None, LoadedSnapshot | None]:
+    def fetch(
+        self, link: PeerLink, peer: int, manifest: SnapshotManifest
+    ) -> Coroutine[None, None, LoadedSnapshot | None]:
         """Returns a coroutine that downloads and verifies a snapshot.
 
         Its result is None if the download failed. The next call resumes an interrupted download.
@@ -124,7 +126,7 @@ class Snapshots:
         self.is_fetching = True
         return self._fetch(link, peer, manifest)
 
-    async def _fetch(self, link: Link, peer: int, manifest: SnapshotManifest) -> LoadedSnapshot | None:
+    async def _fetch(self, link: PeerLink, peer: int, manifest: SnapshotManifest) -> LoadedSnapshot | None:
         name = _fetched_name(manifest)
         abandoned, self._partial = self._partial, None
         try:
@@ -153,7 +155,7 @@ class Snapshots:
     async def _remove_fetched(self, manifest: SnapshotManifest) -> None:
         await self._offload(lambda: self._files.remove(_fetched_name(manifest)))
 
-    async def _receive(self, link: Link, peer: int, manifest: SnapshotManifest, name: str) -> None:
+    async def _receive(self, link: PeerLink, peer: int, manifest: SnapshotManifest, name: str) -> None:
         offset = await self._offload(lambda: self._files.size(name))
         if offset >= manifest.size:
             return

@@ -9,7 +9,7 @@ from lockd.machine.commands import Acquire, CallId, Command, Key
 from lockd.machine.constants import RECORD_KEEP_MS
 from lockd.machine.outcomes import Answer, Queued
 
-RECONNECT_GRACE_S = 2.0
+RECONNECT_WITHIN_S = 2.0
 """After a disconnection, a request is withdrawn this much later, so that its client can retry on another node."""
 
 FORGET_S = RECORD_KEEP_MS / 1000
@@ -55,7 +55,7 @@ class Withdrawals:
             del self._abandoned[oldest]
         self._abandoned[call] = AbandonedCall(key, now, awaits_reconnect=disconnected)
         if disconnected:
-            asyncio.get_running_loop().call_later(RECONNECT_GRACE_S, self._withdraw_delayed, call)
+            asyncio.get_running_loop().call_later(RECONNECT_WITHIN_S, self._withdraw_delayed, call)
         else:
             self._withdraw(call)
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 from lockd.redis_port.resp import NO_REPLY, Reply
-from lockd.redis_port.session import Job, Session
+from lockd.redis_port.session import Deferred, Session
 
 CHECK_S = 0.1
 
@@ -33,7 +33,7 @@ class Availability:
 
     def if_serving(
         self, handler: Callable[[Session, list[bytes]], Reply], session: Session, arguments: list[bytes]
-    ) -> Reply | Job:
+    ) -> Reply | Deferred:
         """Answers a command by which clients judge a server, or closes the connection if there is no leader."""
 
         async def after_election() -> Reply:
@@ -44,4 +44,4 @@ class Availability:
                 await asyncio.sleep(CHECK_S / 2)
             return handler(session, arguments)
 
-        return handler(session, arguments) if self.is_serving() else Job(after_election)
+        return handler(session, arguments) if self.is_serving() else Deferred(after_election)

@@ -28,7 +28,7 @@ from lockd.redis_port.locks import Locks
 from lockd.redis_port.resp import ARGUMENTS_MAX, NO_REPLY, Reply
 from lockd.redis_port.scans import Scans
 from lockd.redis_port.sentinel import Sentinel
-from lockd.redis_port.session import Job, Session
+from lockd.redis_port.session import Deferred, Session
 
 log = structlog.get_logger("lockd.redis")
 
@@ -46,7 +46,7 @@ _PROBES = frozenset(b"HELLO CLIENT COMMAND CONFIG CLUSTER READONLY READWRITE PIN
 class Command(NamedTuple):
     """Describes a command by its handler, and by the fewest and the most arguments that it takes."""
 
-    handler: Callable[[Session, list[bytes]], Reply | Job]
+    handler: Callable[[Session, list[bytes]], Reply | Deferred]
     fewest: int = 0
     most: int = ARGUMENTS_MAX
 
@@ -84,8 +84,8 @@ class Commands:
         self._log = RateLimitedLog(log)
         self._labels = {name: f"Redis.{name.decode()}" for name in self._table}
 
-    def start(self, session: Session, name: bytes, arguments: list[bytes]) -> Reply | Job:
-        """Returns the reply to a command, which may be an error, or the job that finish() has to run for it.
+    def start(self, session: Session, name: bytes, arguments: list[bytes]) -> Reply | Deferred:
+        """Returns the reply to a command, which may be an error, or the deferred part that finish() has to run.
 
         `name` must be in upper case.
         """
@@ -93,7 +93,7 @@ class Commands:
             result = self._command(session, name, len(arguments)).handler(session, arguments)
         except Exception as error:  # noqa: BLE001  # only this command fails
             return self.failed(session, name, error)
-        if not isinstance(result, Job):
+        if not isinstance(result, Deferred):
             self._calls.count(self._labels[name], OK)
         return result
 
@@ -110,11 +110,11 @@ class Commands:
             self.limits.send_buffers.check(session.caller.key)
         return command
 
-    async def finish(self, session: Session, name: bytes, job: Job) -> Reply:
-        """Runs a command's job and returns its reply, which may be an error."""
+    async def finish(self, session: Session, name: bytes, deferred: Deferred) -> Reply:
+        """Runs the deferred part of a command and returns its reply, which may be an error."""
         label, started = self._labels[name], monotonic()
         try:
-            reply = await job.run()
+            reply = await deferred.run()
         except asyncio.CancelledError:
             self._calls.count(label, LEFT, monotonic() - started)
             raise

@@ -18,7 +18,7 @@ from lockd.gateway.web_server import certificate_of
 from lockd.redis_port.commands import Commands
 from lockd.redis_port.errors import DISCONNECTED, ProtocolError, RedisError
 from lockd.redis_port.resp import COMMAND_BYTES_MAX, Parser, Reply, encode
-from lockd.redis_port.session import Job, Session
+from lockd.redis_port.session import Deferred, Session
 
 PIPELINE_MAX = 128
 """A connection may have this many unanswered commands. The node reads no further until some are answered."""
@@ -55,7 +55,7 @@ class Connection(asyncio.BufferedProtocol):
         self._id, self._commands, self._on_open, self._on_closed = id, commands, on_open, on_closed
         self._parser, self._input = Parser(), memoryview(b"")
         self._slots: deque[_Slot] = deque()
-        self._jobs: dict[asyncio.Task[None], Job] = {}
+        self._deferred: dict[asyncio.Task[None], Deferred] = {}
         self._latest: dict[str, asyncio.Task[None]] = {}
         """The last unfinished command on each lock."""
         self._changed = asyncio.Event()
@@ -113,8 +113,8 @@ class Connection(asyncio.BufferedProtocol):
     def _end_input(self) -> None:
         """Stops the acquisitions in flight, whose client no longer waits. Other commands that have arrived go on."""
         self._has_input_ended = True
-        for task, job in self._jobs.items():
-            if job.is_acquire:
+        for task, deferred in self._deferred.items():
+            if deferred.is_acquire:
                 task.cancel()
         self._changed.set()
 
@@ -158,7 +158,7 @@ class Connection(asyncio.BufferedProtocol):
             self._reply(messages)
 
     def cancel_commands(self) -> None:
-        for task in (self.task, *self._jobs):
+        for task in (self.task, *self._deferred):
             task.cancel()
 
     def check(self) -> None:
@@ -191,9 +191,9 @@ class Connection(asyncio.BufferedProtocol):
     async def _wait_for_turn(self) -> None:
         current = asyncio.current_task()
         assert current is not None
-        if any(self._latest[lock] is not current for lock in self._jobs[current].names):
+        if any(self._latest[lock] is not current for lock in self._deferred[current].names):
             return  # The client has gone on to use the lock without the reply, and waiting would stall its pipeline.
-        earlier = takewhile(lambda task: task is not current, self._jobs)
+        earlier = takewhile(lambda task: task is not current, self._deferred)
         if unfinished := [task for task in earlier if not task.done()]:
             await asyncio.wait(unfinished)
 
@@ -245,8 +245,10 @@ class Connection(asyncio.BufferedProtocol):
             return
         name = words[0].upper()
         result = commands.start(session, name, words[1:])
-        await commands.limits.scheduler.take(RENEWALS if isinstance(result, Job) and result.is_renewal else self._key)
-        if not isinstance(result, Job):
+        await commands.limits.scheduler.take(
+            RENEWALS if isinstance(result, Deferred) and result.is_renewal else self._key
+        )
+        if not isinstance(result, Deferred):
             self._reply(result)
         elif not result.names:
             self._reply(await commands.finish(session, name, result))
@@ -256,17 +258,17 @@ class Connection(asyncio.BufferedProtocol):
             earlier = {self._latest[lock] for lock in result.names if lock in self._latest}
             task = asyncio.get_running_loop().create_task(self._run(name, result, slot, earlier))
             task.add_done_callback(partial(self._on_done, slot))
-            self._jobs[task] = result
+            self._deferred[task] = result
             self._latest.update(dict.fromkeys(result.names, task))
 
-    async def _run(self, name: bytes, job: Job, slot: _Slot, earlier: "set[asyncio.Task[None]]") -> None:
+    async def _run(self, name: bytes, deferred: Deferred, slot: _Slot, earlier: "set[asyncio.Task[None]]") -> None:
         if earlier:
             await asyncio.wait(earlier)
-        slot.data = encode(await self._commands.finish(self.session, name, job), slot.protocol)
+        slot.data = encode(await self._commands.finish(self.session, name, deferred), slot.protocol)
         self._flush()
 
     def _on_done(self, slot: _Slot, task: "asyncio.Task[None]") -> None:
-        for lock in self._jobs.pop(task).names:
+        for lock in self._deferred.pop(task).names:
             if self._latest.get(lock) is task:
                 del self._latest[lock]
         if slot.data is None:

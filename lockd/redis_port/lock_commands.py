@@ -15,14 +15,14 @@ from lockd.redis_port.own_scripts import LearnedScripts, ScriptCall
 from lockd.redis_port.recognition import Form
 from lockd.redis_port.resp import OK, Reply, integer
 from lockd.redis_port.scripts import DIGESTS, OPERATIONS, Call, positive_ttl
-from lockd.redis_port.session import Job, Session
+from lockd.redis_port.session import Deferred, Session
 
 _DIGEST = re.compile(r"[0-9a-f]{40}")
 _MILLISECONDS = {b"EX": 1000, b"PX": 1}
 
 
 class LockCommands:
-    """Turns each command into a job. Its methods take the arguments after the command's name."""
+    """Turns each command into a `Deferred`. Its methods take the arguments after the command's name."""
 
     def __init__(self, locks: Locks, settings: Callable[[], RedisSettings]) -> None:
         self._locks, self._settings = locks, settings
@@ -35,7 +35,7 @@ class LockCommands:
 
     # -- acquiring
 
-    def set(self, session: Session, arguments: list[bytes]) -> Job:
+    def set(self, session: Session, arguments: list[bytes]) -> Deferred:
         key, value, *options = arguments
         condition, ttl_ms = _set_options(options)
         if not condition:
@@ -43,55 +43,55 @@ class LockCommands:
         target = self._target(session, [key])
         if condition == b"NX":
             acquire = partial(self._locks.acquire, target, value, ttl_ms)
-            return Job(partial(_ok_or_nil, acquire), target.names, is_acquire=True)
+            return Deferred(partial(_ok_or_nil, acquire), target.names, is_acquire=True)
         self._check_is_allowed("SET with XX")
         if not ttl_ms:
             raise unsupported("SET with XX but without EX or PX")
-        return Job(partial(_ok_or_nil, partial(self._locks.replace, target, value, ttl_ms)), target.names)
+        return Deferred(partial(_ok_or_nil, partial(self._locks.replace, target, value, ttl_ms)), target.names)
 
-    def setnx(self, session: Session, arguments: list[bytes]) -> Job:
+    def setnx(self, session: Session, arguments: list[bytes]) -> Deferred:
         target = self._target(session, arguments[:1])
-        return Job(partial(self._locks.acquire, target, arguments[1], 0), target.names, is_acquire=True)
+        return Deferred(partial(self._locks.acquire, target, arguments[1], 0), target.names, is_acquire=True)
 
     # -- reading
 
-    def get(self, session: Session, arguments: list[bytes]) -> Job:
+    def get(self, session: Session, arguments: list[bytes]) -> Deferred:
         target = self._target(session, arguments)
-        return Job(partial(self._locks.get, target), target.names)
+        return Deferred(partial(self._locks.get, target), target.names)
 
-    def exists(self, session: Session, arguments: list[bytes]) -> Job:
+    def exists(self, session: Session, arguments: list[bytes]) -> Deferred:
         target = self._target(session, arguments)
 
         async def run() -> int:
             holders = dict(zip(dict.fromkeys(arguments), await self._locks.holders(target), strict=True))
             return sum(holders[key] is not None for key in arguments)
 
-        return Job(run, target.names)
+        return Deferred(run, target.names)
 
-    def ttl(self, session: Session, arguments: list[bytes], *, unit_ms: int) -> Job:
+    def ttl(self, session: Session, arguments: list[bytes], *, unit_ms: int) -> Deferred:
         target = self._target(session, arguments)
 
         async def run() -> int:
             remaining_ms = await self._locks.remaining_ms(target)
             return remaining_ms if remaining_ms < 0 else (remaining_ms + unit_ms // 2) // unit_ms
 
-        return Job(run, target.names)
+        return Deferred(run, target.names)
 
     # -- writes that do not compare the value
 
-    def delete(self, session: Session, arguments: list[bytes]) -> Job:
+    def delete(self, session: Session, arguments: list[bytes]) -> Deferred:
         self._check_is_allowed("DEL")
         target = self._target(session, arguments)
 
         async def run() -> int:
             return (await self._locks.release(target, None)).locks
 
-        return Job(run, target.names)
+        return Deferred(run, target.names)
 
-    def expire(self, session: Session, arguments: list[bytes], *, unit_ms: int) -> Job:
+    def expire(self, session: Session, arguments: list[bytes], *, unit_ms: int) -> Deferred:
         self._check_is_allowed("EXPIRE" if unit_ms > 1 else "PEXPIRE")
         target, ttl_ms = self._target(session, arguments[:1]), unit_ms * integer(arguments[1])
-        return Job(partial(self._locks.expire, target, None, ttl_ms), target.names, is_renewal=True)
+        return Deferred(partial(self._locks.expire, target, None, ttl_ms), target.names, is_renewal=True)
 
     def _check_is_allowed(self, command: str) -> None:
         if not self._settings().allow_unchecked_writes:
@@ -103,10 +103,10 @@ class LockCommands:
 
     # -- scripts
 
-    def eval(self, session: Session, arguments: list[bytes]) -> Job:
+    def eval(self, session: Session, arguments: list[bytes]) -> Deferred:
         return self._script(session, self._load(_digest(arguments[0]), arguments[0]), arguments[1:])
 
-    def evalsha(self, session: Session, arguments: list[bytes]) -> Job:
+    def evalsha(self, session: Session, arguments: list[bytes]) -> Deferred:
         digest = arguments[0].decode("latin-1").lower()
         if (script := self._known(digest)) is None:
             is_lasting = _DIGEST.fullmatch(digest) and self._learned.note_miss(digest)
@@ -137,7 +137,7 @@ class LockCommands:
                 cause=Cause.UNKNOWN_SCRIPT,
             ) from None
 
-    def _script(self, session: Session, script: RedisOperation | Form, arguments: list[bytes]) -> Job:
+    def _script(self, session: Session, script: RedisOperation | Form, arguments: list[bytes]) -> Deferred:
         """Parses the number of keys, the keys and the arguments of a known script."""
         if not isinstance(script, Form):
             return self._operation(session, script, arguments)
@@ -146,9 +146,9 @@ class LockCommands:
             raise RedisError(f"the number of keys is {count}, but {len(arguments) - 1} arguments follow")
         call = ScriptCall(script, {"KEYS": arguments[1 : count + 1], "ARGV": arguments[count + 1 :]})
         target = self._target(session, [call.key])
-        return Job(partial(call.run, self._locks, target), target.names, call.takes, call.extends)
+        return Deferred(partial(call.run, self._locks, target), target.names, call.takes, call.extends)
 
-    def _operation(self, session: Session, name: RedisOperation, arguments: list[bytes]) -> Job:
+    def _operation(self, session: Session, name: RedisOperation, arguments: list[bytes]) -> Deferred:
         operation, count = OPERATIONS[name], integer(arguments[0])
         if count < 1 or (count > 1 and not operation.takes_sets):
             expected = "at least one key" if operation.takes_sets else "one key"
@@ -161,7 +161,7 @@ class LockCommands:
         call = Call(self._target(session, keys), count, rest[0], rest[1:])
         is_acquire = name == "acquire"
         is_renewal = operation.arguments > 1 and not is_acquire
-        return Job(partial(operation.run, self._locks, call), call.target.names, is_acquire, is_renewal)
+        return Deferred(partial(operation.run, self._locks, call), call.target.names, is_acquire, is_renewal)
 
 
 def _digest(text: bytes) -> str:

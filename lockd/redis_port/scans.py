@@ -9,7 +9,7 @@ from lockd.redis_port import mapping
 from lockd.redis_port.errors import RedisError, unsupported
 from lockd.redis_port.locks import Locks
 from lockd.redis_port.resp import Reply, integer
-from lockd.redis_port.session import Job, Session
+from lockd.redis_port.session import Deferred, Session
 
 CURSORS_MAX = 1024
 
@@ -24,7 +24,7 @@ class Scans:
         self._cursors: OrderedDict[int, str] = OrderedDict()
         """The lock name after which each of the latest scans continues. Clients expect a cursor to be a number."""
 
-    def scan(self, session: Session, arguments: list[bytes]) -> Job:
+    def scan(self, session: Session, arguments: list[bytes]) -> Deferred:
         cursor = integer(arguments[0])
         options = dict(zip(map(bytes.upper, arguments[1::2]), arguments[2::2], strict=False))
         pattern = options.get(b"MATCH", b"*")
@@ -33,7 +33,7 @@ class Scans:
         if cursor and cursor not in self._cursors:
             raise RedisError("invalid cursor; a scan must stay on one node")
         prefix = mapping.name_prefix(pattern[:-1], session.database)
-        return Job(partial(self._page, session, prefix, self._cursors[cursor] if cursor else ""))
+        return Deferred(partial(self._page, session, prefix, self._cursors[cursor] if cursor else ""))
 
     async def _page(self, session: Session, prefix: str, after: str) -> Reply:
         names, last = await self._locks.names(session, prefix, after)

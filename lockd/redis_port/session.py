@@ -21,7 +21,7 @@ class Session:
     is_connected: Callable[[], bool]
     """This function returns False once the client has closed the connection, even if input remains to be read."""
     wait_for_turn: Callable[[], Awaitable[None]]
-    """A job awaits this to wait until no earlier command of the connection can hold up its reply."""
+    """A deferred command awaits this to wait until no earlier command of the connection can hold up its reply."""
     certificate: Certificate | None = None
     caller: Caller | None = None
     """The authenticated caller, or None until the client has authenticated."""
@@ -51,11 +51,11 @@ class Session:
         return f"redis:{self.address}"
 
 
-class Job(NamedTuple):
+class Deferred(NamedTuple):
     """Describes the part of a command that has to wait."""
 
     run: Callable[[], Awaitable[Reply]]
     names: tuple[str, ...] = ()
-    """The locks that it uses. Jobs on different locks run at once. One without locks delays all later commands."""
+    """The locks that it uses. Commands on different locks run at once. One without locks delays all later ones."""
     is_acquire: bool = False
     is_renewal: bool = False

@@ -13,7 +13,7 @@ from lockd.config import Limits, address
 from lockd.redis_port.errors import RedisError, shown, unsupported
 from lockd.redis_port.mapping import with_room_for_drift
 from lockd.redis_port.resp import OK, Reply, Status, integer
-from lockd.redis_port.session import Job, Session
+from lockd.redis_port.session import Deferred, Session
 
 REDIS_VERSION = "7.0.0"
 """Clients choose their commands by this version. It has RESP3, and none of the newer conditional commands."""
@@ -54,11 +54,11 @@ class Handshake:
         session.caller = Caller(session.peer, None, identity.name, identity.credential, self._limits)
         return OK
 
-    def auth(self, session: Session, arguments: list[bytes]) -> Job:
+    def auth(self, session: Session, arguments: list[bytes]) -> Deferred:
         """Takes the password as an access token. The token names its identity, so a user name is ignored."""
-        return Job(partial(self._authenticate, session, arguments[-1]))
+        return Deferred(partial(self._authenticate, session, arguments[-1]))
 
-    def hello(self, session: Session, arguments: list[bytes]) -> Job:
+    def hello(self, session: Session, arguments: list[bytes]) -> Deferred:
         protocol = integer(arguments[0]) if arguments else session.protocol
         if protocol not in (2, 3):
             raise RedisError("unsupported protocol version", "NOPROTO")
@@ -81,7 +81,7 @@ class Handshake:
             about: dict[str, Reply] = {"server": "redis", "version": REDIS_VERSION, "proto": protocol, "id": session.id}
             return about | {"mode": "standalone", "role": "master", "modules": []}
 
-        return Job(run)
+        return Deferred(run)
 
     def client(self, session: Session, arguments: list[bytes]) -> Reply:
         match [arguments[0].upper(), *arguments[1:]]:

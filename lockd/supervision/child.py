@@ -149,8 +149,10 @@ class Child:
             pipe.write(text + _packed(""))
         is_readable(self._started_fd, _START_WAIT_S)  # Until then, it would ignore the signal of --when-wanted.
 
-    def enforce(self, time_left: Callable[[], float], grace: float) -> float:
-        """Sends SIGTERM once `grace` seconds are left, and SIGKILL once none are. Returns how soon to call it again.
+    def enforce(self, time_left: Callable[[], float], stop_timeout: float) -> float:
+        """Sends SIGTERM once `stop_timeout` seconds are left, and SIGKILL once none are.
+
+        Returns how soon to call it again.
 
         `time_left` returns the seconds until someone else may get the lock. If this is not called again in time, the
         watchdog sends the signals. If a helper has died, the work is killed at once.
@@ -161,13 +163,14 @@ class Child:
             self.is_killed = True
             self.may_kill = self.kill()
             return POLL_S
-        is_due = left <= grace and not self.is_terminated
-        self._watchdog.set_deadlines(math.inf if is_due or self.is_terminated else now + left - grace / 2, now + left)
+        is_due = left <= stop_timeout and not self.is_terminated
+        terminate_at = math.inf if is_due or self.is_terminated else now + left - stop_timeout / 2
+        self._watchdog.set_deadlines(terminate_at, now + left)
         if is_due:
             self.is_terminated = True
             killing.terminate(self._group(), self._survivors)
         # The watchdog must learn of a renewal well before the old deadline.
-        return min(POLL_S, max(_POLL_MIN_S, left / 2), left if self.is_terminated else left - grace)
+        return min(POLL_S, max(_POLL_MIN_S, left / 2), left if self.is_terminated else left - stop_timeout)
 
     def close(self) -> None:
         """Ends the supervision, and lets whatever the command has left behind keep running.

@@ -26,7 +26,7 @@ from lockd.supervision.witness import STOPPING
 
 OUTPUT_MAX = 64 * 1024
 """This many bytes are kept from the end of each output stream."""
-GRACE_S = 5.0
+STOP_TIMEOUT_S = 5.0
 """The time between SIGTERM and SIGKILL, unless the deadline comes first."""
 TERM_MARGIN_S, KILL_MARGIN_S = 1.0, 0.4
 """Each signal is sent at least this long before the deadline."""
@@ -107,8 +107,8 @@ class _Runner:
 
     def _step(self, longest: float = math.inf) -> None:
         """Enforces the deadline, and then waits for the next event and handles it."""
-        grace = TERM_MARGIN_S - KILL_MARGIN_S if self._stop_by == math.inf else math.inf
-        for key, _ in self._selector.select(min(longest, self._child.enforce(self._time_left, grace))):
+        stop_timeout = TERM_MARGIN_S - KILL_MARGIN_S if self._stop_by == math.inf else math.inf
+        for key, _ in self._selector.select(min(longest, self._child.enforce(self._time_left, stop_timeout))):
             if key.fd == self._stdin:
                 self._feed()
             else:
@@ -122,7 +122,7 @@ class _Runner:
     def _stop(self, why: str = "") -> None:
         """Begins to end the work. `why` is empty if only what a finished command has left behind is ended."""
         self._interruption = self._interruption or why
-        self._stop_by = min(self._stop_by, clock() + GRACE_S)
+        self._stop_by = min(self._stop_by, clock() + STOP_TIMEOUT_S)
 
     def _on_signal(self, number: int, _frame: object = None) -> None:
         if number in STOPPING:

@@ -1,4 +1,7 @@
-"""Ensembl's handover and event services, which run long jobs under lockd's locks as ordinary clients.
+"""Ensembl's handover and event services, which run long jobs under lockd's locks.
+
+They take their locks through the public client. Only serving/ builds on the node's own code, for its listeners,
+authentication and metrics. The import contracts in pyproject.toml list those modules.
 
 handover/, event/    the two workflows
 steps                the interface between a workflow and the job engine; start reading here

@@ -128,7 +128,7 @@ def _wait(process: "subprocess.Popen[bytes]", pause: Callable[[float], object]) 
         process.terminate()
         process.send_signal(signal.SIGCONT)
         with suppress(subprocess.TimeoutExpired):
-            process.wait(runner.GRACE_S * 2)
+            process.wait(runner.STOP_TIMEOUT_S * 2)
 
 
 def _clean_up(process: "subprocess.Popen[bytes]") -> None:

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from lockd.cli.cron.crontab import Job
+from lockd.cli.cron.crontab import CrontabJob
 from lockd.cli.cron.timetable import Due, Timetable
 from lockd_client import PeriodicJob, RunRecord
 from lockd_client._schedules.cron import checked_cron
@@ -18,7 +18,7 @@ def at(time):
 
 
 def job(expression, command="true"):
-    return Job(name="a", line=1, schedule=checked_cron(expression, "UTC"), command=command)
+    return CrontabJob(name="a", line=1, schedule=checked_cron(expression, "UTC"), command=command)
 
 
 def loaded(expression, time, catch_up=900):

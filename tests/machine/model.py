@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine import tables as t
-from lockd.machine.tables import Link
+from lockd.machine.tables import CycleLink
 from tests.machine.model_leases import ModelLeases
 from tests.machine.model_rules import (
     TREES,
@@ -36,7 +36,7 @@ class Model(ModelLeases):
         super().__init__(limits)
         self.names_left = self.waiters_left = 0
         self.cut_short: tuple[o.Answer, ...] | None = None
-        self.edges: dict[c.Key, set[tuple[Link, c.Agent | None]]] = {}
+        self.edges: dict[c.Key, set[tuple[CycleLink, c.Agent | None]]] = {}
         """The wait-for edges at the time each request was refused as a deadlock, including the request's own."""
 
     # -- entries
@@ -433,7 +433,7 @@ class Model(ModelLeases):
         """Returns the stuck waiters that have agents, and notes their edges for the request with this key."""
         knot = world.knot(agents_only=True)
         self.edges[key] = {
-            (Link(waiter.owner, waiter.session, waiter.agent, name), blocker.agent_id)
+            (CycleLink(waiter.owner, waiter.session, waiter.agent, name), blocker.agent_id)
             for waiter in world.waiters
             for name, blocker in knot.get(waiter.key, ())
         }
@@ -452,7 +452,7 @@ class Model(ModelLeases):
         """Returns whether the request's blockers wait, directly or indirectly, for a hold of the requesting agent."""
         if not any(hold.agent_id == asking.agent_id for hold in self.holds.values()):
             return False
-        edges: set[tuple[Link, c.Agent | None]] = set()
+        edges: set[tuple[CycleLink, c.Agent | None]] = set()
         followed, closes = [asking], False
         for waiter in followed:
             for _, blocker in self.in_the_way_of(waiter):
@@ -463,7 +463,9 @@ class Model(ModelLeases):
             for want in waiter.wants:  # a reported cycle may skip some of the waiters in a queue
                 rows: list[t.Hold | t.Waiter] = [*self.holds.values(), *self.world().ahead(waiter)]
                 rows = [row for row in rows if clash(want, row.wants)]
-                edges |= {(Link(waiter.owner, waiter.session, waiter.agent, want.name), row.agent_id) for row in rows}
+                edges |= {
+                    (CycleLink(waiter.owner, waiter.session, waiter.agent, want.name), row.agent_id) for row in rows
+                }
         self.edges[asking.key] = edges
         return closes
 

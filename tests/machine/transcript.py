@@ -22,7 +22,7 @@ from enum import Enum
 
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Applied, Event, Refusal
-from lockd.machine.tables import Change, DelayKey, Link, MarkKey, NodeKey
+from lockd.machine.tables import Change, CycleLink, DelayKey, MarkKey, NodeKey
 from tests.machine.driver import FOREVER, LIFE, Machine
 
 LINE = "----"
@@ -136,7 +136,7 @@ class Play:
                 return self._calls[value]
             case c.Want():
                 return value.name + "+" * (value.mode is c.Mode.SHARED)
-            case Link():
+            case CycleLink():
                 return f"{value.agent} waits for {value.name}"
             case DelayKey(name, mode, 0):
                 return f"{name} {mode.name}"

@@ -168,7 +168,7 @@ def test_outvoted_node_stays_outvoted_when_its_state_matches_again():
     assert conditions(damaged) == ["outvoted"]
 
 
-def test_copy_becomes_a_witness_once_an_unrelated_voter_has_confirmed_it():
+def test_copy_becomes_independent_once_an_unrelated_voter_has_confirmed_it():
     cluster = start()
     source, (copy, other) = cluster.leader, cluster.followers
     leave_behind(cluster, copy)

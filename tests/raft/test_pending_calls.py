@@ -10,7 +10,7 @@ from lockd.machine import commands as c
 from lockd.machine.outcomes import Answer, Granted, Queued
 from lockd.raft.errors import NoLeader, OutcomeUnknown
 from lockd.raft.pending_calls import REDIRECTED_MAX, RESENT_MAX, CallResult, PendingCalls, Timeout
-from lockd.raft.withdrawals import RECONNECT_GRACE_S
+from lockd.raft.withdrawals import RECONNECT_WITHIN_S
 from tests.raft.cluster import Cluster, Member, acquire
 
 NAME = "wanted"
@@ -40,7 +40,7 @@ def test_cancelled_lock_call_leaves_the_wait_queue_after_the_reconnect_grace_per
     waiting = start(node, 2, wait_ms=-1)
     cluster.until(lambda: node.replica.state.waiters)
     node.process.call(waiting.cancel)
-    cluster.run(RECONNECT_GRACE_S / 2)
+    cluster.run(RECONNECT_WITHIN_S / 2)
     assert node.replica.state.waiters  # its client may come back through another node
     cluster.until(lambda: not node.replica.state.waiters)
     cluster.until(lambda: not len(node.replica.calls))

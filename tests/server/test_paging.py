@@ -10,7 +10,7 @@ import pytest
 from lockd.config import Auth, DeclaredToken
 from lockd.machine import outcomes as o
 from lockd.machine.commands import RegistryKind, Role
-from lockd.machine.tables import Link
+from lockd.machine.tables import CycleLink
 from lockd.server.services import paging, registry, tokens, translate
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.credentials import CI, ask, bearer, hashed
@@ -88,7 +88,7 @@ def test_access_token_and_registry_lists_are_paginated_by_size():
 
 
 def test_long_deadlock_cycle_is_truncated_to_fit_the_response():
-    cycle = tuple(Link(owner="o" * 256, session=1, agent="a" * 128, name="n" * 512) for _ in range(10_000))
+    cycle = tuple(CycleLink(owner="o" * 256, session=1, agent="a" * 128, name="n" * 512) for _ in range(10_000))
     answer = pb.LockResponse(**translate.lock_response(o.Deadlock(cycle), 1))
     assert answer.ByteSize() < BYTES_MAX
     assert answer.cycle

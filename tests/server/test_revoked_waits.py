@@ -15,9 +15,9 @@ OLD, NEW = "o" * 40, "n" * 40
 
 
 @pytest.fixture(autouse=True)
-def long_reconnect_grace(monkeypatch: pytest.MonkeyPatch) -> None:
+def long_time_to_reconnect(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keeps an abandoned waiter in the queue, so that only the revocation can remove it."""
-    monkeypatch.setattr("lockd.raft.withdrawals.RECONNECT_GRACE_S", 3600)
+    monkeypatch.setattr("lockd.raft.withdrawals.RECONNECT_WITHIN_S", 3600)
 
 
 async def wait_for(node: Node, name: str, secret: str = OLD, **fields: Any) -> "asyncio.Task[Any]":

@@ -9,7 +9,7 @@ from lockd.access.admission import ERROR_OUTCOMES
 from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.machine.tables import Asked, Job, Link, Run
+from lockd.machine.tables import Asked, CycleLink, Job, Run
 from lockd.server.api import BY_FIELD, METHODS, NAMES, RPCS
 from lockd.server.services import translate, unary
 from lockd.server.services.unary import Method
@@ -75,7 +75,7 @@ ANSWERS = (
     o.Queued(position=4),
     o.HeldByOther(o.Conflict(waiters=1, delayed_until_ms=9)),
     o.TimedOut(o.Conflict()),
-    o.Deadlock((Link("ann", 5, "t1", "a"),)),
+    o.Deadlock((CycleLink("ann", 5, "t1", "a"),)),
     o.UpgradeRefused(token=7),
     o.Cancelled(),
     o.Lost(token=7),

@@ -5,14 +5,14 @@ from collections.abc import Iterator
 from unittest.mock import patch
 
 from lockd.raft.safeguards.divergence import Divergence
-from lockd.raft.safeguards.lineage import Witness
+from lockd.raft.safeguards.lineage import Lineage
 from tests.simulation.mutants import Mutants
 
 
 @contextlib.contextmanager
 def copies_are_witnesses() -> Iterator[None]:
     """A node that has installed a snapshot has a vote of its own."""
-    with patch.object(Witness, "is_related_to", lambda _self, _other: False):
+    with patch.object(Lineage, "is_related_to", lambda _self, _other: False):
         yield
 
 

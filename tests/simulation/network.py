@@ -124,7 +124,7 @@ def kind_of(data: bytes) -> str:
 
 
 class SimLink:
-    """A node's end of the network. It implements lockd.raft.ports.Link."""
+    """A node's end of the network. It implements lockd.raft.ports.PeerLink."""
 
     def __init__(self, network: Network, node: "SimNode") -> None:
         self._network, self._node = network, node

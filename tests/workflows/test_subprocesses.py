@@ -100,8 +100,8 @@ def test_job_subprocess_is_not_started_if_its_lease_has_expired(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("on_sigterm", ["", "exit 0"], ids=["ignores SIGTERM", "exits with 0"])
 def test_job_subprocess_is_stopped_and_retried_if_its_lease_is_not_renewed(tmp_path, monkeypatch, on_sigterm):
-    """The grace period is made endless, so that only the lease's deadline can cause SIGKILL."""
-    patient = subprocesses._SUPERVISOR.replace("main()", "main.__globals__['GRACE_S'] = 1e9; main()")
+    """The stop_timeout period is made endless, so that only the lease's deadline can cause SIGKILL."""
+    patient = subprocesses._SUPERVISOR.replace("main()", "main.__globals__['STOP_TIMEOUT_S'] = 1e9; main()")
     monkeypatch.setattr(subprocesses, "_SUPERVISOR", patient)
     command = ["sh", "-c", f"trap '{on_sigterm}' TERM; sleep 1000 & wait"]
     expiry = time.monotonic() + 2
@@ -180,8 +180,8 @@ def test_work_of_a_job_subprocess_has_ended_when_its_killed_supervisor_is_report
 
 
 def test_job_subprocess_that_is_being_terminated_is_killed_when_its_lease_is_cut_short(tmp_path, monkeypatch):
-    """A break stops the job and shortens its lease. The grace period is endless, so only that can cause SIGKILL."""
-    patient = subprocesses._SUPERVISOR.replace("main()", "main.__globals__['GRACE_S'] = 1e9; main()")
+    """A break stops the job and shortens its lease. The stop timeout is endless, so only that can cause SIGKILL."""
+    patient = subprocesses._SUPERVISOR.replace("main()", "main.__globals__['STOP_TIMEOUT_S'] = 1e9; main()")
     monkeypatch.setattr(subprocesses, "_SUPERVISOR", patient)
     started, terminated, cut_short = tmp_path / "started", tmp_path / "terminated", []
 

@@ -16,7 +16,7 @@ from lockd.cli.params import DurationRange
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd.cli.cron.crontab import Crontab, Job
+    from lockd.cli.cron.crontab import Crontab, CrontabJob
 
 CATCH_UP_S = 15 * 60.0
 
@@ -83,7 +83,7 @@ def _report(file: Path, crontab: "Crontab") -> None:
         print_stderr(f"{escaped(str(file))} has no jobs")
 
 
-def _row(job: "Job") -> tuple[str, ...]:
+def _row(job: "CrontabJob") -> tuple[str, ...]:
     first = job.schedule.next(int(time.time()))
     second = job.schedule.next(first.moment)
     return job.name, job.schedule.label, first.key, second.key, escaped(job.command.rstrip(), keep="\\")

@@ -31,7 +31,7 @@ _WITHOUT_EFFECT = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Job:
+class CrontabJob:
     """One line of a crontab, with the options in its comment and the variables that are set above it."""
 
     name: str
@@ -62,7 +62,7 @@ class Problem(NamedTuple):
 class Crontab:
     """The result of parsing a crontab. A job that lacks a valid comment has an empty name, and an error."""
 
-    jobs: list[Job] = field(default_factory=list)
+    jobs: list[CrontabJob] = field(default_factory=list)
     problems: list[Problem] = field(default_factory=list)
 
     @property
@@ -163,7 +163,7 @@ class _Parser:
         except InvalidArgument as error:
             self._report(number, re.sub("^cron", "the schedule", error.last_error) + files.paste_hint(parts[1]))
             return
-        job = Job(
+        job = CrontabJob(
             name=comment.name,
             line=number,
             schedule=schedule,

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from lockd.cli.cron.crontab import Crontab, Job, Problem, parse
+from lockd.cli.cron.crontab import Crontab, CrontabJob, Problem, parse
 
 _USER_AND_COMMAND = re.compile(r"([a-z_][a-z0-9_.-]*)[ \t]+(\S+)")
 _BUILTINS = re.compile(
@@ -36,12 +36,12 @@ def load(file: Path, content: bytes, *, is_check: bool = False) -> Crontab:
     return crontab
 
 
-def home_of(job: Job) -> str:
+def home_of(job: CrontabJob) -> str:
     """Returns the directory in which a job runs."""
     return job.variables.get("HOME") or os.path.expanduser("~")
 
 
-def variables_of(job: Job) -> dict[str, str]:
+def variables_of(job: CrontabJob) -> dict[str, str]:
     """Returns the variables that a job gets in addition to the scheduler's environment."""
     defaults = {}
     with suppress(KeyError):  # A container can run as a user who has no name.
@@ -49,14 +49,14 @@ def variables_of(job: Job) -> dict[str, str]:
     return defaults | dict(job.variables) | {"HOME": home_of(job), "SHELL": job.shell}
 
 
-def _missing_places(job: Job) -> Iterator[str]:
+def _missing_places(job: CrontabJob) -> Iterator[str]:
     if not (os.path.isabs(job.shell) and shutil.which(job.shell)):
         yield f"SHELL is {job.shell!r}, which is not the full path of a program on this host"
     if not (os.path.isabs(home_of(job)) and os.path.isdir(home_of(job))):
         yield f"the job would run in {home_of(job)!r}, which is not a directory on this host. Set HOME above the job"
 
 
-def _check_first_word(job: Job, *, is_system_file: bool) -> Iterator[Problem]:
+def _check_first_word(job: CrontabJob, *, is_system_file: bool) -> Iterator[Problem]:
     """Yields a problem if a command seems to begin with a user's name, as the lines in /etc/cron.d do."""
     found = _USER_AND_COMMAND.match(job.command)
     if found is None or _BUILTINS.fullmatch(found[1]):

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from lockd.cli.cron.crontab import Job
+from lockd.cli.cron.crontab import CrontabJob
 from lockd.cli.output.text import duration
 from lockd_client import PeriodicJob
 from lockd_client._schedules.cron import Occurrence
@@ -17,20 +17,20 @@ ON_TIME_S = 60
 class Due(NamedTuple):
     """A run to start now."""
 
-    job: Job
+    job: CrontabJob
     time: Occurrence
 
 
 class Note(NamedTuple):
     """A message about a job, such as why one of its runs is not started."""
 
-    job: Job
+    job: CrontabJob
     text: str
 
 
 @dataclass(slots=True)
 class _Entry:
-    job: Job
+    job: CrontabJob
     next: Occurrence
     earlier: Occurrence | None
     """The latest time from before the job was loaded, until the cluster has said whether to make up for it."""
@@ -46,7 +46,7 @@ class Timetable:
         self._now = 0.0
 
     @property
-    def jobs(self) -> dict[str, Job]:
+    def jobs(self) -> dict[str, CrontabJob]:
         return {name: entry.job for name, entry in self._entries.items()}
 
     @property
@@ -59,7 +59,7 @@ class Timetable:
         """The Unix time at which the next run is due."""
         return min((entry.next.moment for entry in self._entries.values()), default=float("inf"))
 
-    def replace(self, jobs: Iterable[Job], now: float) -> Iterator[Note]:
+    def replace(self, jobs: Iterable[CrontabJob], now: float) -> Iterator[Note]:
         """Replaces all jobs. One that keeps its name and its schedule also keeps its place."""
         before, self._entries = self._entries, {}
         for job in jobs:
@@ -125,7 +125,7 @@ class Timetable:
             yield Note(job, f"{time.key} is not made up for, because it is {age} old. It {what}")
 
 
-def _span(job: Job, first: Occurrence, end: Occurrence) -> str:
+def _span(job: CrontabJob, first: Occurrence, end: Occurrence) -> str:
     """Names the scheduled times from `first` up to, but not including, `end`."""
     last = job.schedule.latest(end.moment - 1)
     return first.key if last.moment <= first.moment else f"the times from {first.key} to {last.key}"

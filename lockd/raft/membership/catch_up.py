@@ -7,7 +7,7 @@ from lockd.raft.membership.join import Joiner
 from lockd.raft.membership.members import Members
 from lockd.raft.membership.restore_bootstrap import RestoreBootstrap, Send
 from lockd.raft.peer_messages import Content, LogQuery, LogReport, SnapshotManifest
-from lockd.raft.ports import Link
+from lockd.raft.ports import PeerLink
 from lockd.raft.safeguards.divergence import Divergence
 from lockd.raft.safeguards.peer_monitor import PeerMonitor
 from lockd.raft.snapshot import LoadedSnapshot
@@ -24,7 +24,7 @@ class CatchUp:
         compaction: Compaction,
         monitor: PeerMonitor,
         divergence: Divergence,
-        link: Link,
+        link: PeerLink,
         send: Send,
         tasks: Tasks,
         now: float,

@@ -2,10 +2,10 @@
 
 A node is in one of three conditions, all of which survive a restart:
 
-- It is *outvoted* if most of the independent witnesses (lineage.py) agree on another state. It serves no clients, and
+- It is *outvoted* if most of the independent nodes (lineage.py) agree on another state. It serves no clients, and
   its digest no longer counts. Only an empty store or an operator ends that.
-- It is *disputed* if its state differs from a peer's and the witnesses do not show which is right, or if it is an
-  unconfirmed copy of an outvoted node. It serves clients until more witnesses or an operator decide.
+- It is *disputed* if its state differs from a peer's and their votes do not show which is right, or if it is an
+  unconfirmed copy of an outvoted node. It serves clients until more nodes or an operator decide.
 - Otherwise it is *trusted*. Only a trusted node gives out snapshots, backups and history.
 
 Every node votes in elections and replicates the log, because neither depends on its state.
@@ -22,7 +22,7 @@ from lockd.raft.journal import WriteBatch
 from lockd.raft.membership.members import Members
 from lockd.raft.peer_messages import PeerStatus, SnapshotManifest, Testimony
 from lockd.raft.ports import Store
-from lockd.raft.safeguards.lineage import UNRECORDED, Witness, outvotes, votes
+from lockd.raft.safeguards.lineage import UNRECORDED, Lineage, outvotes, votes
 from lockd.raft.safeguards.problems import REPAIR, UNDECIDED, Problem, ProblemKind
 from lockd.raft.safeguards.standing import KEY, Mismatch, Standing, encode_standing, load_standing
 
@@ -84,7 +84,7 @@ class Divergence:
 
     @property
     def is_outvoted(self) -> bool:
-        """Whether the other witnesses or an operator have rejected this node's state."""
+        """Whether the other nodes or an operator have rejected this node's state."""
         return self._journal.is_diverged
 
     @property
@@ -119,9 +119,9 @@ class Divergence:
 
     def can_be_confirmed_by(self, peers: set[int]) -> bool:
         """Returns whether a match with these peers would confirm this node's state, to judge by their last reports."""
-        me = Witness(self._members.me, self.standing.sources)
+        me = Lineage(self._members.me, self.standing.sources)
         counted = {peer for peer in peers if not self._report_of(peer).testimony.is_outvoted}
-        voters = [Witness(peer, self._report_of(peer).digest.sources) for peer in counted & self._members.others]
+        voters = [Lineage(peer, self._report_of(peer).digest.sources) for peer in counted & self._members.others]
         return counted >= self._members.followers or not all(map(me.is_related_to, voters))
 
     def successors(self, connected: set[int]) -> frozenset[int]:
@@ -204,15 +204,15 @@ class Divergence:
 
     def _compare_at(self, own: Digest, reports: Mapping[int, _Report]) -> None:
         """Draws the conclusions from one checkpoint, given the reports of the members that have answered it."""
-        members, me = self._members, Witness(self._members.me, own.sources)
+        members, me = self._members, Lineage(self._members.me, own.sources)
         voters = {voter for voter in members.config.voters if not self._report_of(voter).testimony.is_outvoted}
-        sides: defaultdict[bytes, list[Witness]] = defaultdict(list)
+        sides: defaultdict[bytes, list[Lineage]] = defaultdict(list)
         for peer in sorted(voters & reports.keys()):
-            sides[reports[peer].digest.value].append(Witness(peer, reports[peer].digest.sources))
+            sides[reports[peer].digest.value].append(Lineage(peer, reports[peer].digest.sources))
         allies = sides.pop(own.value, [])
         rivals = list(sides.values())
-        has_witness = not all(map(me.is_related_to, allies))
-        prevails = has_witness and all(votes([me, *allies]) > votes(side) for side in rivals)
+        has_independent_ally = not all(map(me.is_related_to, allies))
+        prevails = has_independent_ally and all(votes([me, *allies]) > votes(side) for side in rivals)
         for peer, report in reports.items():
             self._note_comparison(peer, report, own, prevails=prevails)
         alike = {peer for peer, report in reports.items() if report.digest.value == own.value}
@@ -221,7 +221,7 @@ class Divergence:
         is_unanimous = alike - outvoted == members.followers
         if prevails or is_unanimous:
             self._confirmed_at = max(self._confirmed_at, own.log_index)
-        if self.standing.sources and (has_witness or is_unanimous):
+        if self.standing.sources and (has_independent_ally or is_unanimous):
             self._save(replace(self.standing, sources=frozenset(), independent_from=own.log_index, outvoted_source=0))
         elif sources := outvoted & self.standing.sources:
             self._save(replace(self.standing, outvoted_source=min(sources)))

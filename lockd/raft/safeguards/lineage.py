@@ -1,4 +1,4 @@
-"""Counts the independent witnesses among nodes that have the same state. It uses no I/O and no clock.
+"""Counts the independent nodes among those that have the same state. It uses no I/O and no clock.
 
 A node that has installed a snapshot repeats any damage in its sender's state, so their agreement proves nothing. The
 *sources* of a state are the nodes from which it was copied, directly or through other copies. Two states are *related*
@@ -18,29 +18,29 @@ UNKNOWN = 0
 UNRECORDED = frozenset({UNKNOWN})
 
 
-class Witness(NamedTuple):
+class Lineage(NamedTuple):
     """A node, with the sources that its state had at one checkpoint."""
 
     node: int
     sources: frozenset[int] = frozenset()
 
-    def is_related_to(self, other: "Witness") -> bool:
+    def is_related_to(self, other: "Lineage") -> bool:
         """Returns whether damage to one state could have reached both."""
         if self.sources and other.sources and UNKNOWN in self.sources | other.sources:
             return True
         return not (self.sources | {self.node}).isdisjoint(other.sources | {other.node})
 
 
-def votes(witnesses: Collection[Witness]) -> int:
-    """Returns the size of the largest group of these witnesses in which no two are related."""
-    for size in range(len(witnesses), 0, -1):
-        for group in combinations(witnesses, size):
+def votes(nodes: Collection[Lineage]) -> int:
+    """Returns the size of the largest group of these nodes in which no two are related."""
+    for size in range(len(nodes), 0, -1):
+        for group in combinations(nodes, size):
             if not any(one.is_related_to(other) for one, other in combinations(group, 2)):
                 return size
     return 0
 
 
-def outvotes(side: Collection[Witness], sides: Collection[Collection[Witness]], voters: int) -> bool:
+def outvotes(side: Collection[Lineage], sides: Collection[Collection[Lineage]], voters: int) -> bool:
     """Returns whether one of the `sides` has at least two votes, and most of the votes that the voters can have.
 
     Each side consists of the voters that have the same digest. A voter that is on no side counts as one vote against.

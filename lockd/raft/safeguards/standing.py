@@ -19,7 +19,7 @@ class Mismatch(Struct, frozen=True):
     index: int
     storage_id: int
     is_settled: bool = False
-    """Whether other witnesses or an operator have shown that the fault is the peer's."""
+    """Whether other nodes or an operator have shown that the fault is the peer's."""
 
 
 class Standing(Struct, frozen=True, omit_defaults=True):

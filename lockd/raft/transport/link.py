@@ -1,4 +1,4 @@
-"""Implements the Link interface over TCP."""
+"""Implements the PeerLink interface over TCP."""
 
 import asyncio
 import random

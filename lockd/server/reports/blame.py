@@ -324,7 +324,7 @@ class Blame:
                     holds_before.setdefault(pool, pool.holds)
                     pool.holds += change
                     span.caused -= change * (pool.offset + pool.rate * now_ms)
-            # Attribution waits for the last event of a millisecond, so that a hand-over from one holder to the next
+            # Attribution waits for the last event of a millisecond, so that a change from one holder to the next
             # leaves the queue's attribution as it is.
             if not events or events[0] >> bits + 1 > now_ms:
                 changed = [(pool, holds) for pool, holds in holds_before.items() if pool.holds != holds]

@@ -19,7 +19,7 @@ T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
 
 STEP_S = 0.004
-"""A step ends at the first pause after this time. Each hand-over between the threads costs about half a millisecond."""
+"""A step ends at the first pause after this time. Each switch between the threads costs about half a millisecond."""
 
 BATCH = 256
 """A computation handles about this many items between two pauses."""

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from lockd.access.errors import Reason, Refused
 from lockd.machine import outcomes as o
-from lockd.machine.tables import Link, Run
+from lockd.machine.tables import CycleLink, Run
 
 LIMIT, LIMIT_MAX = 100, 1000
 """These are the default and the largest page size of History, ListAwaited and ListSessions."""
@@ -92,7 +92,7 @@ def of_one_lock(entries: Iterable[EntryT]) -> Sequence[EntryT]:
     return _fitting(tuple(entries), _entry_bytes)[0]
 
 
-def cycle(links: Sequence[Link]) -> Sequence[Link]:
+def cycle(links: Sequence[CycleLink]) -> Sequence[CycleLink]:
     """Returns as many links from the start of a deadlock cycle as fit in a response."""
     return _fitting(links, lambda link: _text_bytes((link.owner, link.agent, link.name)))[0]
 

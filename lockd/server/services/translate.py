@@ -19,7 +19,7 @@ from lockd.access.idless_calls import generate_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.constants import DAY_MS, NAMES_PER_REQUEST_MAX, RUN_KEEP_MAX_MS
-from lockd.machine.tables import Asked, Link, Run, Stop
+from lockd.machine.tables import Asked, CycleLink, Run, Stop
 from lockd.machine.wants import EXCLUSIVE_MODES, TREE_MODES, slots_of
 from lockd.server.services import paging
 from lockd_client.proto import lockd_pb2 as pb
@@ -650,5 +650,5 @@ def _conflict(conflict: o.Conflict) -> Fields:
     }
 
 
-def _link(link: Link) -> Fields:
+def _link(link: CycleLink) -> Fields:
     return {"owner": link.owner, "session_id": link.session, "agent": link.agent, "name": link.name}

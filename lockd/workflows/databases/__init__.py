@@ -3,7 +3,7 @@
 address           parses database URIs
 connections       connects to, queries and drops databases
 identity          tells whether different addresses lead to one database
-watchdog          ends a statement before the lease of its job expires
+kill_switch       ends a statement before the lease of its job expires
 waits, stalls     report a server that keeps a job waiting
 processlist       tells what a server's connections are doing
 preflight         checks that a copy can be made

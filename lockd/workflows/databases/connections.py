@@ -22,9 +22,9 @@ from sqlalchemy.pool import NullPool
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.interruption import current_scope, interrupting, shut_down
+from lockd.workflows.databases.kill_switch import KillSwitch
 from lockd.workflows.databases.processlist import Process, processes
 from lockd.workflows.databases.waits import Wait, waiting
-from lockd.workflows.databases.watchdog import Watchdog
 from lockd.workflows.steps import Failed, TryAgain, current_run
 
 CONNECT_S = 10
@@ -64,7 +64,7 @@ class _MySQLConnection(pymysql.connections.Connection):  # type: ignore[misc]  #
 
     _default_context: ClassVar[Any] = None
     address: Address
-    watchdog: Watchdog | None = None
+    kill_switch: KillSwitch | None = None
 
     @property
     def id(self) -> int:
@@ -72,7 +72,7 @@ class _MySQLConnection(pymysql.connections.Connection):  # type: ignore[misc]  #
         return int(getattr(self, "server_thread_id", [0])[0])
 
     def query(self, sql: str | bytes, unbuffered: bool = False) -> Any:
-        if self.watchdog:
+        if self.kill_switch:
             _check_lease()
         with waiting(Wait(self.address, self.id, sql)):
             return super().query(sql, unbuffered)
@@ -82,12 +82,12 @@ class _MySQLConnection(pymysql.connections.Connection):  # type: ignore[misc]  #
             super().commit()
 
     def close(self) -> None:
-        watchdog, self.watchdog = self.watchdog, None
+        kill_switch, self.kill_switch = self.kill_switch, None
         try:
             super().close()
         finally:
-            if watchdog:
-                watchdog.close()
+            if kill_switch:
+                kill_switch.close()
 
     def _create_ssl_ctx(self, options: Any) -> Any:
         if options:
@@ -260,7 +260,7 @@ def raw_connection(address: Address, *, write: bool = False, is_interruptible: b
     if write and (run := current_run.get()):
         connect = partial(raw_connection, address.location, is_interruptible=False)
         try:
-            connection.watchdog = Watchdog(connection, connect, run.lease_remaining)
+            connection.kill_switch = KillSwitch(connection, connect, run.lease_remaining)
         except BaseException:
             connection.close()
             raise

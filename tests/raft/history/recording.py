@@ -19,7 +19,7 @@ from lockd.machine.apply import apply
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
 from lockd.persistence.memory import MemoryStore
-from lockd.raft.ports import Link
+from lockd.raft.ports import PeerLink
 from tests.machine.driver import Machine, Wanted, lock, unlock
 
 START_UNIX_MS = 1_700_000_000_000
@@ -66,7 +66,7 @@ class Node:
 
     def fill_from(self, peer: "Node", most: int = FOREVER) -> None:
         link = SimpleNamespace(fetch=lambda _peer, _id, offset: export(peer.history, offset))
-        self.run(backfill(self.history, cast(Link, link), 2), most)
+        self.run(backfill(self.history, cast(PeerLink, link), 2), most)
 
     def restart(self) -> None:
         asyncio.run(self._write())

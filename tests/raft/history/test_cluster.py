@@ -18,7 +18,7 @@ from lockd.machine.outcomes import EventKind, Granted, Opened
 from lockd.machine.state import State
 from lockd.persistence.memory import MemoryStore
 from lockd.raft import journal
-from lockd.raft.ports import Link
+from lockd.raft.ports import PeerLink
 from tests.raft.cluster import Cluster, Member
 
 EXCLUSIVE, SHARED = Mode.EXCLUSIVE, Mode.SHARED
@@ -264,7 +264,7 @@ def test_lock_history_restarts_at_a_snapshot_installed_while_fetching_older_hist
             mine.restart_at(state(9))
 
     async def take() -> None:
-        async for _ in backfill(mine, cast(Link, Peer()), 2):
+        async for _ in backfill(mine, cast(PeerLink, Peer()), 2):
             pass
 
     asyncio.run(take())

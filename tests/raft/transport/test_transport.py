@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from structlog.testing import capture_logs
 
 from lockd.raft.errors import LinkError
-from lockd.raft.ports import Link
+from lockd.raft.ports import PeerLink
 from lockd.raft.transport import LinkLimits, TcpLink
 from lockd.raft.transport.frames import FrameDecoder, framed
 from lockd.raft.transport.handshake import AcceptorHandshake
@@ -39,7 +39,7 @@ from tests.support.eventually import async_eventually
 
 
 def test_tcp_link_implements_the_link_protocol():
-    link: Link = TcpLink(1, addresses_of(1), SECRET)
+    link: PeerLink = TcpLink(1, addresses_of(1), SECRET)
     assert link
 
 

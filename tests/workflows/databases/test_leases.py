@@ -13,7 +13,7 @@ from typing import cast
 import pytest
 
 from lockd.workflows import databases
-from lockd.workflows.databases import connections, metadata, watchdog
+from lockd.workflows.databases import connections, kill_switch, metadata
 from lockd.workflows.databases.mysql.connection import open_session
 from lockd.workflows.databases.sqlite import swap as sqlite_swap
 from lockd.workflows.event import ehive
@@ -76,7 +76,7 @@ class Job:
     def pause(self):
         """Makes the lease short, and then stops every thread that reads it, so the job tells the server nothing."""
         self._renewed.clear()
-        self.remaining = watchdog.MARGIN_S + 1
+        self.remaining = kill_switch.MARGIN_S + 1
         assert self._renewed.wait(TIMEOUT_S)
         self.is_awake.clear()
 
@@ -185,7 +185,7 @@ def test_swap_waits_for_a_reader_as_long_as_its_lease_is_renewed(request, kind, 
     with reading(target):
         result = job.start(databases.replace, target, TOKEN)
         eventually(lambda: waiting(target))
-        sleep_in_real_time(3 * watchdog.RENEWAL_INTERVAL_S)
+        sleep_in_real_time(3 * kill_switch.RENEWAL_INTERVAL_S)
         assert not result.done()
     result.result(TIMEOUT_S)
     assert rows(target, "SELECT id FROM gene") == [(2,)]
@@ -198,13 +198,13 @@ def test_server_ends_the_statement_of_a_job_that_cannot_renew_its_lease(mariadb,
         result = job.start(databases.replace, target, TOKEN)
         eventually(lambda: waiting(target))
         job.pause()
-        job.resume(watchdog.MARGIN_S)
+        job.resume(kill_switch.MARGIN_S)
         assert isinstance(result.exception(TIMEOUT_S), TryAgain)
         assert not waiting(target)
 
 
 def test_no_statement_is_left_waiting_when_a_job_that_was_cut_off_raises(mariadb, new_name, job, monkeypatch):
-    monkeypatch.setattr(watchdog, "READ_TIMEOUT_S", 2)
+    monkeypatch.setattr(kill_switch, "READ_TIMEOUT_S", 2)
     monkeypatch.setattr(connections, "INTERRUPT_TIMEOUT_S", 1)
     database = create(mariadb.with_name(new_name()), TABLES.format(1))
     with Proxy(mariadb.port) as proxy, reading(database):
@@ -213,7 +213,7 @@ def test_no_statement_is_left_waiting_when_a_job_that_was_cut_off_raises(mariadb
         job.pause()
         with proxy.blocked():
             job.halted = True
-            job.resume(watchdog.MARGIN_S + 1)
+            job.resume(kill_switch.MARGIN_S + 1)
             assert isinstance(result.exception(TIMEOUT_S), TryAgain)
             eventually(lambda: not waiting(database))
     assert databases.tables(database) == ["gene"]

@@ -51,7 +51,7 @@ function gaps({ completeSinceMs, completeSinceUnixMs }) {
   return `${before} is incomplete, so holds and waits may be missing.`;
 }
 
-/** Describes one side of a conversion or a hand-over. `other` is the hold on the other side, if it is on this page. */
+/** Describes one side of a conversion or a takeover. `other` is the hold on the other side, if it is on this page. */
 function replacement(entry, token, other, direction) {
   const why = (direction === "to" ? entry : other)?.why; // Only the earlier hold records which of the two it was.
   const which = other ? ` (token ${token})` : `token ${token}`;

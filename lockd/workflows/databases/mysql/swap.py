@@ -259,7 +259,7 @@ def _install(execute: Execute, target: Address, note: bytes) -> list[StoredObjec
     """Replaces the target's objects with those of a note, and returns them if the note lists them."""
     drop_objects(execute, target.name)
     if not note.startswith(b"{"):  # Up to version 0.4.5, the note was an SQL script.
-        tools.run(target, b"SET SESSION lock_wait_timeout = 1;\n" + note)  # The client has no watchdog.
+        tools.run(target, b"SET SESSION lock_wait_timeout = 1;\n" + note)  # The client has no kill switch.
         return []
     content = json.loads(note)
     objects = [StoredObject(**fields) for fields in content["objects"]]

@@ -2,7 +2,7 @@
 
 A statement that waits for a busy table is carried out whenever that table becomes free, even if its client has been
 paused or cut off since. Timeouts cannot prevent that: MySQL has none for a whole RENAME or DROP, and lock_wait_timeout
-starts again for each table. So two more connections form a dead man's switch that runs on the server:
+starts again for each table. So two more connections form a kill switch that runs on the server:
 
     the keeper    holds a named lock, and keeps setting its own wait_timeout to a little less than the lease has left
     the killer    has sent a request that waits for the named lock, and then kills the watched connection
@@ -43,7 +43,7 @@ _KILL = (
 _NOW = "UNIX_TIMESTAMP(NOW(6))"
 
 
-class Watchdog:
+class KillSwitch:
     """Watches one connection until close() is called."""
 
     def __init__(self, watched: Any, connect: Callable[..., Any], lease_remaining: Callable[[], float]) -> None:
@@ -70,7 +70,7 @@ class Watchdog:
             self._killer.execute("; ".join(request))  # This returns with the result of the first statement.
             if not self._renew():
                 raise TryAgain("the job's locks were not renewed in time")
-            self._thread = threading.Thread(target=self._keep, name="database-watchdog", daemon=True)
+            self._thread = threading.Thread(target=self._keep, name="database-kill-switch", daemon=True)
             self._thread.start()
             self._connections = stack.pop_all()
 
