@@ -100,7 +100,7 @@ def test_job_subprocess_is_not_started_if_its_lease_has_expired(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("on_sigterm", ["", "exit 0"], ids=["ignores SIGTERM", "exits with 0"])
 def test_job_subprocess_is_stopped_and_retried_if_its_lease_is_not_renewed(tmp_path, monkeypatch, on_sigterm):
-    """The stop_timeout period is made endless, so that only the lease's deadline can cause SIGKILL."""
+    """The stop timeout is made endless, so that only the lease's deadline can cause SIGKILL."""
     patient = subprocesses._SUPERVISOR.replace("main()", "main.__globals__['STOP_TIMEOUT_S'] = 1e9; main()")
     monkeypatch.setattr(subprocesses, "_SUPERVISOR", patient)
     command = ["sh", "-c", f"trap '{on_sigterm}' TERM; sleep 1000 & wait"]

@@ -17,8 +17,8 @@ from celery.utils.threads import LocalStack
 from celery.worker import state
 from celery.worker.control import Panel
 from celery.worker.request import Request
-from kombu import Connection
 from kombu.asynchronous.timer import Timer
+from kombu.connection import Connection
 from kombu.transport import redis
 
 from lockd_client.celery import LockedTask, SingleScheduler, UniqueTask
