@@ -591,6 +591,16 @@ class Notice(Struct, frozen=True, gc=False):
 
     hold: Hold
     has_ended: bool
+    reason: str = ""
+    """Why the hold was broken. It is empty, like the next two fields, if another client merely released it."""
+    by: str = ""
+    by_identity: str = ""
+
+    @classmethod
+    def of(cls, hold: Hold, *, has_ended: bool) -> "Notice":
+        """Returns a notice that names whoever has told the holder to stop, if anyone has."""
+        stop = hold.stop
+        return cls(hold, has_ended, stop.reason, stop.by, stop.by_identity) if stop else cls(hold, has_ended)
 
 
 class Applied(Struct, frozen=True, gc=False):

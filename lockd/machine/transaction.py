@@ -203,12 +203,15 @@ class Transaction:
         self.emit(EventKind.ASKED, hold, hold.token, asked.reason, hold.acquired_ms)
         self._amend_event(by=asked.by, by_identity=asked.by_identity)
 
-    def notify_holder(self, hold: Hold, *, has_ended: bool) -> None:
+    def notify_holder(self, hold: Hold, *, has_ended: bool, by: Release | None = None) -> None:
         """Tells a holder that someone else takes its hold away. Its session, if any, keeps reporting that."""
         state = self.state
         if state.scalars.version < STOPS:
             return
-        self._notices.append(Notice(hold, has_ended))
+        if by:
+            self._notices.append(Notice(hold, has_ended, by.reason, by.owner, by.request.key.caller))
+        else:
+            self._notices.append(Notice.of(hold, has_ended=has_ended))
         if hold.session and hold.token not in (session := state.leases[hold.session]).taken:
             state.put_lease(replace(session, taken=(*session.taken, hold.token)[-TAKEN_TOKENS_MAX:]))
 
@@ -236,7 +239,7 @@ class Transaction:
         """
         state, stop = self.state, hold.stop
         if is_taken:
-            self.notify_holder(hold, has_ended=True)
+            self.notify_holder(hold, has_ended=True, by=by)
         if stop:
             outcome = Confirmed if is_confirmed else Unconfirmed
             for record in state.stop_records_of(hold):

@@ -357,6 +357,7 @@ class InProcessLockd:
                 self._node.call(proxy.heal)
         for client in (*self._clients, self._inspector):
             client.close()
+            client._transport.close()  # A decorated function that is still running would keep it open.
         for async_client in self._async_clients:
             self._close_async(async_client)
 

@@ -17,7 +17,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from lockd_client._api.current_run import current_run
+    from lockd_client._api.current_run import current_lock, current_run
     from lockd_client._async.threads import run_in_thread
     from lockd_client.aio_client import AsyncLockdClient
     from lockd_client.aio_locks import AsyncLock, AsyncSession
@@ -49,6 +49,7 @@ if TYPE_CHECKING:
         Unavailable,
         Unsupported,
         UpgradeRefused,
+        WaitCancelled,
     )
     from lockd_client.history import History, HistoryEntry
     from lockd_client.locks import Lock, Session
@@ -163,8 +164,10 @@ __all__ = [
     "UnlockAnswer",
     "Unsupported",
     "UpgradeRefused",
+    "WaitCancelled",
     "Waiter",
     "WaitingHolder",
+    "current_lock",
     "current_run",
     "now",
     "run_in_thread",
@@ -189,6 +192,7 @@ _ELSEWHERE = {
     "RunRecord": "runs",
     "Session": "locks",
     "Span": "reports",
+    "current_lock": "_api.current_run",
     "current_run": "_api.current_run",
     "now": "clock",
     "run_in_thread": "_async.threads",

@@ -4,7 +4,7 @@ import threading
 from collections.abc import Generator, Iterator
 from typing import Any, NamedTuple
 
-from lockd_client._rpc import channels, methods
+from lockd_client._rpc import channels, methods, runs
 from lockd_client._rpc.calls import Call
 from lockd_client._rpc.channels import grpc
 from lockd_client._rpc.retry import AttemptLog, Failure, Repeat
@@ -120,3 +120,8 @@ def shorten_grace(client: LockdClient, endpoint: str, remaining: float) -> float
             endpoint=endpoint,
         )
     )
+
+
+def forget_runs(client: LockdClient, prefix: str) -> tuple[int, int]:
+    """Removes the run records under a prefix, and returns how many were removed and how many were kept."""
+    return client._transport.run(runs.forget_prefix(prefix))

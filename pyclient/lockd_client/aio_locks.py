@@ -2,14 +2,12 @@
 
 import asyncio
 import math
-import weakref
 from collections.abc import Callable, Iterable
-from concurrent.futures import Future
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
-from typing import Any, ParamSpec, TypeVar
+from typing import ParamSpec, TypeVar
 
 from lockd_client._arguments import acquire_timeout, time_limit
 from lockd_client._async import generators, threads
@@ -22,16 +20,18 @@ from lockd_client._holds.deadlocks import RETRY_WAIT_S, collect_abandoned_holder
 from lockd_client._holds.hold_changes import ChangeableLockState
 from lockd_client._holds.lock_base import _Lock, _Session
 from lockd_client._holds.lock_items import in_mode, lock_items
-from lockd_client._holds.lock_state import LockSpec
+from lockd_client._holds.lock_spec import LockSpec
 from lockd_client._holds.lock_timeout import lock_timeout
 from lockd_client._holds.minimum_hold import state_class
 from lockd_client._holds.run_state import warn_of_clean_exit
 from lockd_client._holds.session_state import SessionState
 from lockd_client._holds.wanted import WantedMonitor
 from lockd_client._rpc.calls import Flow
+from lockd_client._runtime.finalizers import Finalizer
+from lockd_client._slips import explaining_wrong_statement
 from lockd_client.clock import now
 from lockd_client.errors import DeadlockError, HoldBusy, LockdError, NotOwned
-from lockd_client.values import Asked, CycleLink, Slots, State, Tree
+from lockd_client.values import CycleLink, Slots, Tree
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -47,6 +47,7 @@ class _WantedEvent(Event):
             self.clear()
 
 
+@explaining_wrong_statement
 class AsyncLock(_Lock):
     """A lock or a set of locks, created by `AsyncLockdClient.lock()`, `lock_all()`, `semaphore()` or `take_over()`.
 
@@ -90,14 +91,11 @@ class AsyncLock(_Lock):
             session=session,
             progress_within=progress_within,
         )
-        self._mutex = TaskMutex()  # held by the task that holds or is acquiring the lock
-        self._threads: set[Future[Any]] = set()  # the unfinished calls of run_in_thread()
+        self._finalizer = Finalizer(self._holding.abandon)
+        self._mutex: TaskMutex = TaskMutex()  # held by the task that holds or is acquiring the lock
+        self._threads = threads.HoldThreads()
         self.in_session: AsyncSession | None = None
         """The session of the lock, if any. This reference keeps the session alive."""
-
-    def __del__(self) -> None:
-        if hasattr(self, "_holding"):  # it is missing if the constructor raised
-            self._holding.abandon()
 
     async def acquire(self, blocking: bool = True, timeout: float | timedelta = -1) -> bool:
         """Acquire the lock, and return whether it was acquired.
@@ -111,7 +109,8 @@ class AsyncLock(_Lock):
 
         Raises:
             DeadlockError: Waiting would cause a deadlock.
-            LockLost: This task held the lock re-entrantly and has lost it.
+            LockLost: This task has lost the lock, and must first release it or leave its block.
+            WaitCancelled: The client's `cancel_waits()` has ended the wait.
             SessionLost: The lock's session has ended.
         """
         return await self._acquire(acquire_timeout(blocking, timeout))
@@ -135,12 +134,16 @@ class AsyncLock(_Lock):
         try:
             if not again:
                 self.lost.clear()
+                self._begin_hold(is_block=must_succeed)
+                self._threads = threads.HoldThreads()
             acquired = await self._transport.run(self._holding.acquire(agent, end, must_succeed=must_succeed))
         except BaseException:
             self._unlock_mutex(again)
             raise
         if not acquired:
             self._unlock_mutex(again)
+        elif must_succeed:
+            self._threads.enter_block()
         return acquired
 
     async def release(self, *, succeeded: bool = False, wait: bool | None = None) -> None:
@@ -162,9 +165,9 @@ class AsyncLock(_Lock):
             SuccessNotRecorded: The success was not recorded, or may not have been. This replaces other errors.
         """
         wait = self._holding.waits_for_release(wait)
-        if self._threads and self._holding.count == 1 and not self._is_inherited():
+        if self._threads.calls and self._holding.count == 1 and not self._is_inherited():
             try:
-                await threads.wait_for_calls(self._threads)
+                await threads.wait_for_calls(self._threads.calls)
             except asyncio.CancelledError:
                 with suppress(LockdError):
                     await self._release(succeeded=False, wait=wait)
@@ -177,6 +180,8 @@ class AsyncLock(_Lock):
             raise NotOwned
         if not wait:
             self._transport.expect_releases()
+        if self._holding.count == 1:
+            self._threads.is_open = False
         try:
             await self._transport.run(holding.release_succeeded(wait=wait) if succeeded else holding.release(wait=wait))
         finally:
@@ -192,6 +197,7 @@ class AsyncLock(_Lock):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         run = self._holding.run
+        self._leave_block(error)
         try:
             await (self.release() if run is None else self.release(succeeded=error is None))
         except LockdError as failure:
@@ -214,29 +220,24 @@ class AsyncLock(_Lock):
             **kwargs: Its keyword arguments.
 
         Raises:
+            InvalidArgument: The function is a coroutine function.
             NotOwned: This object does not hold the lock. The function was not called.
             LockLost: The lock was lost before the function could start.
         """
+        blocking = threads.checked_blocking(function)
 
         def checked() -> T:
             self.check()  # The call may have waited a long time for a thread.
-            return function(*args, **kwargs)
+            return blocking(*args, **kwargs)
 
         self.check()
         call = threads.start_call(checked)
         self._threads.add(call)
-        call.add_done_callback(self._threads.discard)
         return await threads.result_of(call)
 
     async def locked(self) -> bool:
         """Ask the cluster whether anyone holds the lock, or any lock in the set."""
         return await self._transport.run(self._holding.locked())
-
-    def on_lost(self, callback: Callable[[], object]) -> None:
-        super().on_lost(self._transport.on_loop(callback))
-
-    def on_state(self, callback: Callable[[State], object]) -> None:
-        super().on_state(self._transport.on_loop(callback))
 
     async def upgrade(self) -> bool:
         """Make a shared lock exclusive without releasing it, and return whether that was possible. It never waits.
@@ -305,11 +306,12 @@ class AsyncLock(_Lock):
         self._monitor()
         return self._wanted
 
-    def on_wanted(self, callback: Callable[[], object]) -> None:
-        super().on_wanted(self._transport.on_loop(callback))
+    def _adapted(self, callback: Callable[..., object]) -> Callable[..., object]:
+        return self._transport.on_loop(callback)
 
-    def on_asked(self, callback: Callable[[Asked], object]) -> None:
-        super().on_asked(self._transport.on_loop(callback))
+    def _leave_block(self, error: BaseException | None) -> None:
+        if self._holding.count == 1:
+            self._threads.leave_block(error)
 
     def _create_monitor(self, engine: Engine, on_ended: Callable[[Engine, int], None]) -> WantedMonitor:
         self._wanted = _WantedEvent()
@@ -317,7 +319,7 @@ class AsyncLock(_Lock):
         return WantedMonitor(self._transport, engine, event=self._wanted, run_watch=run_watch, on_ended=on_ended)
 
     def _has_threads(self) -> bool:
-        return any(not call.done() for call in list(self._threads))
+        return any(not call.done() for call in list(self._threads.calls))
 
     def _is_inherited(self) -> bool:
         """Returns whether the hold is that of a parent process, whose threads do not exist in this one."""
@@ -335,20 +337,27 @@ class AsyncLock(_Lock):
         mutex = self._mutex
         if mutex.reset_if_inherited():
             self._holding.forget_inherited_hold()
-            self._threads = set()
+            self._threads = threads.HoldThreads()
+        if mutex.agent:
+            self._review_lost_hold(agent, wait)
         if mutex.agent == agent:
             if self._reentrant:
                 return True
             if wait:
                 own = CycleLink(owner="", session_id=0, agent=agent, name=self._first_name())
                 raise DeadlockError("This task already holds the lock through the same object.", cycle=[own])
-        return mutex.try_acquire(agent) or (wait > 0 and await mutex.acquire(agent, wait))
+        return mutex.try_acquire(agent) or (wait > 0 and await mutex.acquire(agent, wait, self._while_waiting))
+
+    def _free_mutex(self, acquisitions: int) -> None:
+        self._threads.is_open = False
+        self._mutex.release()
 
     def _unlock_mutex(self, is_held: bool) -> None:
         if not is_held:
             self._mutex.release()
 
 
+@explaining_wrong_statement
 class AsyncSession(_Session):
     """A lease that many locks can share, created by `AsyncLockdClient.open_session()`.
 
@@ -362,13 +371,10 @@ class AsyncSession(_Session):
         """An `asyncio.Event` that is set when the session is lost."""
         self._transport = transport
         self.hold = SessionState(transport, ttl, owner, lost.notify)
-        weakref.finalize(self, self.hold.abandon).atexit = False
+        self._finalizer = Finalizer(self.hold.abandon)
 
-    def on_lost(self, callback: Callable[[], object]) -> None:
-        super().on_lost(self._transport.on_loop(callback))
-
-    def on_state(self, callback: Callable[[State], object]) -> None:
-        super().on_state(self._transport.on_loop(callback))
+    def _adapted(self, callback: Callable[..., object]) -> Callable[..., object]:
+        return self._transport.on_loop(callback)
 
     async def close(self) -> None:
         """End the session and release all its locks. It is safe to call this twice.

@@ -2,12 +2,12 @@
 
 """Defines the blocking client, which is the entry point for all calls to a cluster."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+import weakref
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
-from functools import partial, wraps
+from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import ParamSpec, TypeVar
 
 from lockd_client import locks
 from lockd_client._api import registry
@@ -16,12 +16,9 @@ from lockd_client._api.copies import _Picklable, portable_arguments
 from lockd_client._api.issued_tokens import IssuedTokens
 from lockd_client._api.options import (
     ElectionOptions,
-    LockOptions,
-    check_decorated,
-    checked_result,
-    name_of,
 )
 from lockd_client._api.queries import _Queries
+from lockd_client._api.running_calls import RunningCalls
 from lockd_client._api.runs import _Runs
 from lockd_client._arguments import check_type, seconds
 from lockd_client._compat import Self, Unpack
@@ -31,11 +28,13 @@ from lockd_client._holds import freezes
 from lockd_client._holds.elections import VALUE, concerns, leader_in
 from lockd_client._holds.hold_changes import checked_ticket, convert_token
 from lockd_client._holds.lock_items import checked_slots, checked_tree, lock_items
-from lockd_client._holds.lock_state import LockSpec, checked_progress, try_lock_flow
-from lockd_client._holds.session_state import ManagedSessions
+from lockd_client._holds.lock_spec import LockSpec
+from lockd_client._holds.lock_state import checked_progress, try_lock_flow
+from lockd_client._holds.session_state import ManagedSessions, cancel_waits
 from lockd_client._rpc import asks, calls, methods
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._runtime.agents import ThreadAgents, independent_label
+from lockd_client._slips import explaining_keywords, explaining_wrong_statement
 from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
 from lockd_client.errors import Compacted, InvalidArgument
@@ -51,19 +50,18 @@ from lockd_client.values import (
     UnlockAnswer,
 )
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 LINGER_S = 1.0
 """The time for which `close()` waits for background calls to finish."""
 
 
+@explaining_wrong_statement
 class LockdClient(_Runs, _Queries, _Administration, _Picklable):
     """The blocking client, which connects to a lockd cluster.
 
     The client connects on its first call. It moves to the leader while it is busy, fails over between nodes, and does
-    not use HTTP proxies. Close it when you are done, or use it as a context manager. A call that is interrupted or
-    cancelled is abandoned, so a lock that it was waiting for is not acquired.
+    not use HTTP proxies. Close it when you are done, or use it as a context manager. Otherwise it disconnects once it
+    has been garbage-collected and holds nothing. A call that is interrupted or cancelled is abandoned, so a lock that
+    it was waiting for is not acquired.
 
     If the endpoints lead to more than one cluster, the client logs a warning and uses only one of them, or raises
     `ClusterMismatch`. It follows a restored cluster, and reports its locks as lost if a new cluster replaces its own.
@@ -136,6 +134,9 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
         self._agents = ThreadAgents()
         self._sessions = ManagedSessions(self._transport)
         self._issued = IssuedTokens()
+        self._running = RunningCalls()
+        # Copies of the client share that object, so it lasts as long as any of them.
+        weakref.finalize(self._running, self._transport.disconnect_when_idle).atexit = False
         self._arguments = portable_arguments(given, settings, self._timeout)
         self._own_attributes = frozenset(vars(self).keys() - inherited)
         registry.add(self)
@@ -184,6 +185,7 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
 
     # ---- locks that are renewed automatically
 
+    @explaining_keywords
     def lock(
         self,
         name: str,
@@ -247,6 +249,7 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
             wants.set_wait_for_release(wait_for_release)
         return self._lock(wants, wait, auto_renew, progress_within, session, independent)
 
+    @explaining_keywords
     def lock_all(
         self,
         names: Iterable[str | tuple[str, bool] | Slots | Tree],
@@ -300,6 +303,7 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
             wants.set_wait_for_release(wait_for_release)
         return self._lock(wants, wait, auto_renew, progress_within, session, independent)
 
+    @explaining_keywords
     def semaphore(
         self,
         name: str,
@@ -409,38 +413,6 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
         if not wants.ttl and session is None:
             raise InvalidArgument("ttl must be more than 0 seconds, because a lock that is taken over needs a lease")
         return self._lock(wants, 0, auto_renew, progress_within, session, independent)
-
-    def synchronized(
-        self, name: str | Callable[..., str], ttl: float | timedelta = 30, **options: Unpack[LockOptions]
-    ) -> Callable[[Callable[P, T]], Callable[P, T]]:
-        """Return a decorator that holds a lock during each call of a function.
-
-        The decorated function raises `LockTimeout`, without running, if the lock is not acquired within `wait`. It
-        raises `LockLost` if the lock was lost before the function returned.
-
-        Args:
-            name: The name of the lock, or a function that computes it from the arguments of the call.
-            ttl: How many seconds the lock lasts without renewal.
-            **options: Any keyword argument of `lock()` except `session`.
-
-        Raises:
-            InvalidArgument: An argument is invalid, or the function would run after the lock is released, as a
-                generator does.
-        """
-        if not callable(name):
-            self.lock(name, ttl, **options)
-
-        def decorate(function: Callable[P, T]) -> Callable[P, T]:
-            check_decorated(function, is_async=False)
-
-            @wraps(function)
-            def locked(*arguments: P.args, **keywords: P.kwargs) -> T:
-                with self.lock(name_of(name, arguments, keywords), ttl, **options):
-                    return checked_result(function, function(*arguments, **keywords), is_async=False)
-
-            return locked
-
-        return decorate
 
     # ---- elections
 
@@ -661,6 +633,17 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
         """
         return self._transport.ask(calls.renew(token, ttl).issued_at(self._issued.time_of(token)))
 
+    def mark_finished(self, token: int) -> None:
+        """Tell the cluster that the work under a hold has ended, although the lock stays held until its lease ends.
+
+        A break then need not wait for the holder, and the end of the lease counts as a release. If a break has already
+        begun, this releases the hold. The lock is safe without this call, so its errors are ignored.
+
+        Args:
+            token: The fencing token of the hold.
+        """
+        self._transport.run(calls.leave_to_expire(token))
+
     def convert(
         self, token: int, names: Iterable[str | tuple[str, bool] | Slots | Tree], *, request: RequestId | None = None
     ) -> LockAnswer:
@@ -694,6 +677,16 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
         """
         self._transport.ask(cancel(request))
 
+    def cancel_waits(self) -> None:
+        """End all waits for locks, now and from now on, so that the program can exit once its running work has ended.
+
+        Each waiting call raises `WaitCancelled`, and so does any later one that would have to wait. Held locks are
+        renewed and released as usual, and a lock that is free can still be acquired. A function that is running under
+        `synchronized()` or `run_once()` can still wait for further locks, because it may need them to finish.
+        """
+        self._transport.run(cancel_waits(self._transport))
+        self._transport.linger(LINGER_S)
+
     def close(self) -> None:
         """Stop renewing locks and close the connections. It is safe to call this twice.
 
@@ -701,10 +694,19 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
         its `timeout` for locks that were released with `wait=False`, and up to a second for other pending messages.
         Calls in other threads raise `ClientClosed`.
 
+        If functions are running under `synchronized()` or `run_once()`, this only calls `cancel_waits()` and refuses
+        new calls of such functions. They keep their locks, and the client closes when the last one has returned.
+
         This does nothing for an unpickled client, which shares its connection with the other copies in its process.
         """
         if self._is_copy:
             return
+        if self._running.postpone_close():
+            self.cancel_waits()
+        else:
+            self._close()
+
+    def _close(self) -> None:
         try:
             self._sessions.close()
             self._transport.linger(LINGER_S)
@@ -766,5 +768,6 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
             progress_within=checked_progress(progress_within, renews=auto_renew and wants.ttl > 0 and held_in is None),
         )
         lock.in_session = session
+        lock._lifetime = self._agents.lifetime
         lock._recipe = self, (wants, wait, auto_renew, progress_within, session, independent)
         return lock

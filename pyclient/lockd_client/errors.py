@@ -193,6 +193,15 @@ class ForkError(ClientClosed):
     """
 
 
+class WaitCancelled(ClientClosed):
+    """The lock was not acquired, because this client is shutting down and no longer waits for locks.
+
+    `cancel_waits()` causes this, and so does a `close()` that lets running work finish.
+    """
+
+    default_reason = "WAIT_CANCELLED"
+
+
 class LockTimeout(LockdError):
     """The lock was not acquired in time.
 
@@ -234,11 +243,29 @@ class LockLost(LockdError):
 
     If `take_over()` is given a ticket that has been used, has expired, is for another identity or another lock, or is
     the token of a lock in use, `reason` is `INVALID_TICKET`.
+
+    Attributes:
+        broken_by: The label of whoever broke the lock. It is empty if nobody did, or if no node has told the client.
+        broken_by_identity: Their authenticated identity, if the cluster has authentication.
+        broken_because: The reason that they gave.
     """
 
     default_reason = "LOST"
+    broken_by = ""
+    broken_by_identity = ""
+    broken_because = ""
+
+    def _break(self) -> str:
+        """Returns a sentence that says who broke the lock and why, or an empty string if that is not known."""
+        if not (self.broken_by or self.broken_by_identity or self.broken_because):
+            return ""
+        identity = f" as {self.broken_by_identity}" if self.broken_by and self.broken_by_identity else ""
+        why = f" ({self.broken_because})" if self.broken_because else ""
+        return f"It was broken by {self.broken_by or self.broken_by_identity or 'an admin'}{identity}{why}."
 
     def _opening(self) -> str:
+        if how := self._break():
+            return f"The lock was lost. {how} Another holder may have changed the protected resource since then."
         if self.reason == "INVALID_TICKET":
             return (
                 "The lock was not taken over, because its ticket has already been used or has expired, is for "

@@ -3,12 +3,11 @@
 import math
 import os
 import threading
-import weakref
 from collections.abc import Callable, Iterable
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
-from typing import Any
+from typing import Any, NoReturn
 
 from lockd_client._arguments import acquire_timeout, time_limit
 from lockd_client._compat import Self, add_note
@@ -16,7 +15,7 @@ from lockd_client._engine.engine import Engine
 from lockd_client._holds.deadlocks import RETRY_WAIT_S, collect_abandoned_holders, has_released_since
 from lockd_client._holds.lock_base import _Lock, _Session
 from lockd_client._holds.lock_items import in_mode, lock_items
-from lockd_client._holds.lock_state import LockSpec
+from lockd_client._holds.lock_spec import LockSpec
 from lockd_client._holds.lock_timeout import lock_timeout
 from lockd_client._holds.minimum_hold import state_class
 from lockd_client._holds.run_state import warn_of_clean_exit
@@ -24,8 +23,10 @@ from lockd_client._holds.session_state import SessionState
 from lockd_client._holds.wanted import WantedMonitor
 from lockd_client._rpc.calls import Call, Flow
 from lockd_client._runtime import greenlets
+from lockd_client._runtime.finalizers import Finalizer
 from lockd_client._runtime.frameworks import database_in_transaction
 from lockd_client._runtime.signals import defer_signals
+from lockd_client._slips import describe, explaining_wrong_statement
 from lockd_client._sync import reentrant_holds
 from lockd_client._sync.early_release import warn_if_before_commit
 from lockd_client._sync.fifo_mutex import FifoMutex
@@ -72,7 +73,8 @@ class _WantedEvent(threading.Event):
 
     def clear(self) -> None:
         if self._process != os.getpid():  # Another thread may have held the event's lock at the fork.
-            self._process, self._run_callback = os.getpid(), greenlets.callback_runner()
+            self._process = os.getpid()
+            self._run_callback = greenlets.callback_runner()
             self._at_fork_reinit()  # type: ignore[attr-defined]  # threading does the same
         self._is_wanted = False
         super().clear()
@@ -84,6 +86,7 @@ class _WantedEvent(threading.Event):
             super().clear()
 
 
+@explaining_wrong_statement
 class Lock(_Lock):
     """A lock or a set of locks, created by `LockdClient.lock()`, `lock_all()`, `semaphore()` or `take_over()`.
 
@@ -125,8 +128,8 @@ class Lock(_Lock):
             session=session,
             progress_within=progress_within,
         )
-        weakref.finalize(self, self._holding.abandon).atexit = False
-        self._mutex = FifoMutex()  # held by the thread that holds or is acquiring the lock
+        self._finalizer = Finalizer(self._holding.abandon)
+        self._mutex: FifoMutex = FifoMutex()  # held by the thread that holds or is acquiring the lock
         self._process = os.getpid()
         self.in_session: Session | None = None
         """The session of the lock, if any. This reference keeps the session alive."""
@@ -143,7 +146,8 @@ class Lock(_Lock):
 
         Raises:
             DeadlockError: Waiting would cause a deadlock.
-            LockLost: This thread held the lock re-entrantly and has lost it.
+            LockLost: This thread has lost the lock, and must first release it or leave its block.
+            WaitCancelled: The client's `cancel_waits()` has ended the wait.
             SessionLost: The lock's session has ended.
         """
         wait = acquire_timeout(blocking, timeout)
@@ -227,6 +231,20 @@ class Lock(_Lock):
                 add_note(error, f"releasing the lock also failed: {type(failure).__name__}: {failure}")
         if run is not None:
             warn_of_clean_exit(error, run.name)
+
+    def run_in_thread(self, function: Callable[..., object], /, *args: object, **kwargs: object) -> NoReturn:
+        """Raise `InvalidArgument`, because only an `AsyncLock` can wait for a thread.
+
+        This method lets type checkers accept `await current_lock().run_in_thread(...)`.
+
+        Args:
+            function: The function, which is not called.
+            *args: Its positional arguments.
+            **kwargs: Its keyword arguments.
+        """
+        raise InvalidArgument(
+            f"run_in_thread() needs a lock of AsyncLockdClient: with this lock, call {describe(function)} directly"
+        )
 
     def locked(self) -> bool:
         """Ask the cluster whether anyone holds the lock, or any lock in the set."""
@@ -336,6 +354,7 @@ class Lock(_Lock):
             count = holding.count
             if not count:
                 self.lost.clear()
+                self._begin_hold(is_block=must_succeed)
             acquired = self._transport.run(holding.acquire(agent, end, must_succeed=must_succeed))
         finally:
             if not acquired:
@@ -357,6 +376,8 @@ class Lock(_Lock):
 
     def _lock_mutex(self, agent: str, wait: float) -> bool:
         """Waits until no other thread is using this object. Returns False if `wait` seconds pass first."""
+        if self._mutex.agent:
+            self._review_lost_hold(agent, wait)
         if self._mutex.agent == agent:
             if self._reentrant:
                 self._mutex.reenter()
@@ -365,9 +386,14 @@ class Lock(_Lock):
                 name = self._first_name()
                 own = CycleLink(owner="", session_id=0, agent=agent, name=name)
                 raise DeadlockError("This thread already holds the lock through the same object.", cycle=[own])
-        return self._mutex.acquire(agent, wait)
+        return self._mutex.acquire(agent, wait, self._while_waiting)
+
+    def _free_mutex(self, acquisitions: int) -> None:
+        for _ in range(acquisitions):
+            self._mutex.release()
 
 
+@explaining_wrong_statement
 class Session(_Session):
     """A lease that many locks can share, created by `LockdClient.open_session()`.
 
@@ -380,7 +406,7 @@ class Session(_Session):
         """A `threading.Event` that is set when the session is lost."""
         self._transport = transport
         self.hold = SessionState(transport, ttl, owner, self.lost.notify)
-        weakref.finalize(self, self.hold.abandon).atexit = False
+        self._finalizer = Finalizer(self.hold.abandon)
 
     def close(self) -> None:
         """End the session and release all its locks. It is safe to call this twice.

@@ -19,8 +19,8 @@ class RunRecord:
         began: The Unix time at which the last attempt got the lock.
         ended: The Unix time at which it ended, or None while it is running.
         expires_in: The seconds until the record expires, or None while the work is running.
-        every: The period of a periodic job in seconds, or 0.
-        schedule: The cron expression of a periodic job that has one. Otherwise it is empty.
+        every: The period of a scheduled job in seconds, or 0.
+        schedule: The cron expression of a scheduled job that has one. Otherwise it is empty.
     """
 
     name: str

@@ -413,8 +413,8 @@ class Event:
         trees: The prefixes of the tree locks among `wants`.
         take: The number of requested slots of each semaphore among `wants`.
         held_slots: The numbers of the held slots of each semaphore among `wants`.
-        replaces: For a grant by a conversion or a hand-over, the fencing token of the previous hold, or else 0.
-        replaced_by: For a release by a conversion or a hand-over, the fencing token of the next hold, or else 0.
+        replaces: For a grant by a conversion or a takeover, the fencing token of the previous hold, or else 0.
+        replaced_by: For a release by a conversion or a takeover, the fencing token of the next hold, or else 0.
     """
 
     revision: int

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import math
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -74,10 +75,11 @@ def test_the_clients_of_one_loop_share_a_watchdog_thread(node: FakeNode) -> None
 
 
 @pytest.mark.slow
-def test_async_client_on_a_blocked_event_loop_falls_back_to_threads_only_when_a_renewal_is_due(
-    node: FakeNode, client_clock: ClientClock
+def test_async_client_on_a_blocked_event_loop_falls_back_to_threads_in_order_of_urgency(
+    node: FakeNode, client_clock: ClientClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first lease is not due, the second is due but has an hour left, and the third is about to expire."""
+    monkeypatch.setattr(watchdog, "DEAF_MAX_S", math.inf)
 
     async def main() -> None:
         async with AsyncExitStack() as stack:

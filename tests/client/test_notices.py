@@ -169,3 +169,19 @@ def test_minimum_hold_confirms_a_stop_that_it_had_not_heard_of(lockd_client, bre
         answer = break_hold(lock.token, math.inf)
         eventually(lambda: lockd_client.holders("a")[0].stopping)
     assert answer.result(TIMEOUT_S).confirmed is True
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ttl", [TTL_S, 0])
+@pytest.mark.anyio
+async def test_coroutine_that_blocks_its_loop_hears_of_a_break(lockd_server, break_hold, ttl):
+    async with lockd_server.async_client() as client:
+        lock = client.lock("a", ttl=ttl)
+        await lock.acquire()
+        answer = break_hold(lock.token, TTL_S)
+        eventually(lock.lost.is_set)  # This blocks the loop.
+        with pytest.raises(LockLost, match="stuck"):
+            lock.check()
+        with pytest.raises(LockLost):
+            await lock.release()
+    assert answer.result(TIMEOUT_S).confirmed

@@ -114,7 +114,7 @@ def test_implicit_lock_sessions_expire_once_the_client_and_its_locks_are_garbage
         lock.release()
         del lock
         eventually(lambda: gc.collect() >= 0 and sessions() is None)  # Collecting at every step below is too slow.
-        client_clock.advance_until(lambda: lease.is_lost)
+        client_clock.advance_until(lambda: lease.has_expired(now()))
         assert not another.is_locked("a")
         transport.close()
 

@@ -28,6 +28,7 @@ from lockd_client import (
     LockTimeout,
     Unavailable,
     clock,
+    current_lock,
     distributed_lock,
     redis_lock,
 )
@@ -164,6 +165,15 @@ def test_atomic_lock_refuses_to_decorate_a_coroutine_or_generator_function() -> 
         atomic_lock("a")(coroutine)
     with pytest.raises(InvalidArgument, match="is a generator"):
         atomic_lock("a")(generator)
+
+
+def test_atomic_lock_without_parentheses_is_refused() -> None:
+    with pytest.raises(InvalidArgument, match="@atomic_lock on print needs parentheses"):
+        atomic_lock(print)  # type: ignore[arg-type]  # This is the mistake.
+
+
+def test_function_under_atomic_lock_finds_its_lock(server: InProcessLockd) -> None:
+    assert atomic_lock("a")(lambda: current_lock().token == server.holders("a")[0].token)()
 
 
 def test_django_atomic_lock_is_released_if_the_database_commit_fails(server: InProcessLockd) -> None:

@@ -15,7 +15,7 @@ from tests.support.cluster import ROOT, Cluster, running
 README, CLIENTS = ROOT / "README.md", ROOT / "pyclient" / "README.md"
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 MIGRATING = ROOT / "docs" / "migrating.md"
-SHOWN = {README: (0, 1), CLIENTS: (0, 5), MIGRATING: (1, 7)}
+SHOWN = {README: (0, 1), CLIENTS: (0, 7), MIGRATING: (1, 7)}
 """The number of interpreter sessions and of code examples that each file must have."""
 
 
@@ -65,22 +65,28 @@ def test_readme_example_runs_and_releases_its_lock(here: None, capsys: pytest.Ca
 def test_client_example_of_blocking_work_returns_the_functions_result(here: None) -> None:
     async def main() -> object:
         async with AsyncLockdClient() as client:
+            given["async_client"] = client
+            exec(code(CLIENTS)[3], given)
+            await given["export_both"](written.append)
             return await given["export"](client, lambda path, fence: (path, fence > 0))
 
     given: dict[str, Any] = {}
+    written: list[str] = []
     exec(code(CLIENTS)[2], given)
     assert asyncio.run(main()) == ("export.csv", True)
+    assert sorted(written) == ["a.csv", "b.csv"]
 
 
 def test_client_examples_run_and_release_their_locks(here: None, capsys: pytest.CaptureFixture[str]) -> None:
-    first, functions, _, progress, no_wait = code(CLIENTS)
+    first, functions, _, _, lost, progress, no_wait = code(CLIENTS)
     exec(first, {})
     loaded: list[int] = []
     with LockdClient() as client:
         given: dict[str, Any] = {"client": client, "batches": [1, 2], "load": loaded.append}
+        exec(lost, given)
         exec(progress, given)
         exec(functions, given)
         exec(no_wait, given)
         assert not list(client.list())
-    assert loaded == [1, 2]
+    assert loaded == [1, 2, 1, 2]
     assert capsys.readouterr().out.splitlines()[-2:] == ["host1:8080", "False"]

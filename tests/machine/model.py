@@ -523,7 +523,7 @@ class Model(ModelLeases):
         if meant and ask.stop_ms and self.can_stop(meant[0]):
             return self.stop(ask, meant[0])
         if meant and ask.force:
-            self.notify(meant[0], has_ended=True)
+            self.notify(meant[0], has_ended=True, by=ask)
             self.free(meant[0], o.EventKind.BROKEN, ask.reason, ask)
             return self.settle(ask.request.key, "Released", token=meant[0].token)
         if meant and meant[0].once and ask.succeeded:

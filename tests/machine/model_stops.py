@@ -47,10 +47,15 @@ class ModelStops(ModelRuns):
         self.note(ask.request.key, "Stopping", token=hold.token)
         return o.Stopping(hold.token, is_new=True)
 
-    def notify(self, hold: t.Hold, *, has_ended: bool) -> None:
+    def notify(self, hold: t.Hold, *, has_ended: bool, by: c.Release | None = None) -> None:
         if self.scalars.version < 9:
             return
-        self.notices.append(o.Notice(hold, has_ended))
+        who = ("", "", "")
+        if by:
+            who = (by.reason, by.owner, by.request.key.caller)
+        elif hold.stop:
+            who = (hold.stop.reason, hold.stop.by, hold.stop.by_identity)
+        self.notices.append(o.Notice(hold, has_ended, *who))
         if session := self.leases.get(hold.session):
             taken = tuple(dict.fromkeys([*session.taken, hold.token]))
             self.leases[session.id] = replace(session, taken=taken[-self.limits.taken :])

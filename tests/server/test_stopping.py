@@ -68,7 +68,7 @@ async def test_holder_gets_a_notice_and_its_release_lets_the_waiter_in():
         waiter, stop = await waiting(node, "a", 1), stop_of(token, reason="it hangs", owner="ann")
         first = await node.unlock(**stop)
         assert (first.outcome, first.released, first.told_to_stop) == (pb.STOPPING, False, True)
-        assert await received(stream) == [pb.Notice(token=token, stop_ms=LONG_MS)]
+        assert await received(stream) == [pb.Notice(token=token, stop_ms=LONG_MS, reason="it hangs", by="ann")]
         (holder,) = (await node.get("a")).holders
         assert (holder.token, holder.in_use) == (token, True)
         assert (holder.stopping.by, holder.stopping.reason) == ("ann", "it hangs")
@@ -110,7 +110,7 @@ async def test_notice_goes_to_every_stream_of_the_holders_client_and_identity_an
     ):
         token = await work(node, "ci/a", CI, ttl_ms=0)
         await ask(node, "Unlock", ADMIN, **stop_of(token, stop_ms=-1))
-        assert await received(one) == await received(two) == [pb.Notice(token=token, stop_ms=-1)]
+        assert await received(one) == await received(two) == [pb.Notice(token=token, stop_ms=-1, by_identity="ops")]
         assert await received(other_client) == await received(other_identity) == []
 
 

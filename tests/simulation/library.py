@@ -50,6 +50,7 @@ def simulated_library(world: World, network: Network) -> Iterator[None]:
         patch.object(calls, "_owner_of", lambda _pid: world.current.name),
         patch.object(transport.AioTransport, "_shutdown_hook", _no_shutdown_hook),  # A simulated loop never ends.
         patch.object(transport.AioTransport, "expect_releases", _do_nothing),
+        patch.object(transport.AioTransport, "disconnect_when_idle", _do_nothing),  # Collection ignores the seed.
         patch.object(Watchdog, "wake", _do_nothing),  # A pause stops the whole process, so no thread could step in.
         patch.object(BackgroundLog, "warning", lambda _log, message: world.current.warnings.append(message)),
         patch.object(FORKS, "begin", _do_nothing),

@@ -59,7 +59,7 @@ class LockBelief:
                     raise Violation(f"{self.client} has regained token {self.token} after losing it")
                 return True
             self._was_lost = True
-            self._has_stopped |= not self.lock._time_to_stop()
+            self._has_stopped |= not self.lock.time_to_stop()
             return not self._has_stopped
 
 
@@ -199,7 +199,7 @@ class PythonClient(PythonProcess):
 
     async def _use(self, belief: LockBelief, held: tuple[str, ...]) -> None:
         """Perhaps takes another lock or re-enters this one, and then works for a while."""
-        spec = belief.lock._spec
+        spec = belief.lock._holding.wants
         if spec.reentrant and self._rng.random() < 0.5:
             await self._reenter(belief)
         elif self._rng.random() < 0.3 and len(held) < 2 and not self.stopping:
@@ -208,7 +208,7 @@ class PythonClient(PythonProcess):
 
     async def _reenter(self, outer: LockBelief) -> None:
         ((name, is_shared),) = outer.lock.names
-        again = self._client.lock(name, outer.lock._spec.ttl, shared=is_shared, reentrant=True)
+        again = self._client.lock(name, outer.lock.ttl, shared=is_shared, reentrant=True)
         lock = await self._acquire(again, is_nested=True)
         if lock is None:
             return
@@ -228,7 +228,7 @@ class PythonClient(PythonProcess):
             if self._rng.random() < 0.1:
                 await self._read(belief)
             await asyncio.sleep(min(until - self._world.now, self._rng.uniform(0.05, 0.5)) + 0.001)
-        if belief.lock._time_to_stop() is not None:
+        if belief.lock.time_to_stop() is not None:
             self._referee.counts["notices"] += 1
 
     def _check_lease(self, belief: LockBelief) -> None:
@@ -255,7 +255,7 @@ class PythonClient(PythonProcess):
     async def _release(self, belief: LockBelief) -> None:
         """Releases a lock with or without waiting, and sometimes checks that the client's next call sees that."""
         lock = belief.lock
-        names = [] if lock._spec.reentrant else _plain_names(lock)
+        names = [] if lock._holding.wants.reentrant else _plain_names(lock)
         waits = bool(lock.key) or self._rng.random() < 0.5
         self._stall(0.02)
         async with self._trying(0.01, 20, 20, 20):

@@ -292,7 +292,7 @@ def _skip(
             f"To try again, raise --attempts or forget the record: {forget_line(record)}",
             exits.ANSWER_IS_NO,
         )
-    missed = lock._missed_period
+    missed = lock.missed_period
     if missed:  # Even --quiet prints this, because a hung job must reach cron's mail.
         exits.fail(f"{what} was not run, because {missed}\n{attempt.refusal()}", conflict_code)
     if attempt.deadlock or not quiet:

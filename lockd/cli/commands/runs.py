@@ -156,9 +156,9 @@ def _forget_prefix(prefix: str, cluster: Cluster, timeout: float, *, as_data: bo
     if not prefix:
         raise click.UsageError("--prefix is empty, which would forget all records and let all work run again")
     with connected(cluster, timeout) as client:
-        from lockd_client._rpc import runs
+        from lockd_client._operator import forget_runs
 
-        forgotten, kept = client._transport.run(runs.forget_prefix(prefix))
+        forgotten, kept = forget_runs(client, prefix)
     if as_data:
         click.echo(as_json({"prefix": prefix, "forgotten": forgotten, "kept": kept}))
     elif forgotten:

@@ -111,7 +111,7 @@ class Execution:
         """Runs the command with these added variables, until it and its background processes have exited."""
         lock, settings = self._lock, self._settings
         self._supervisor.grace, self._supervisor.break_grace = self._graces()  # The cluster may have lowered the TTL.
-        self._minimum.begin(lock._spec.ttl)
+        self._minimum.begin(lock.ttl)
         lock.on_lost(self._signals.wake)
         self._notices.listen(self._signals.wake)
         self._child.needs_witness = bool(lock.key) and not settings.trusts_exit_code
@@ -153,7 +153,7 @@ class Execution:
 
     def _graces(self) -> tuple[float, float]:
         """Returns the seconds between SIGTERM and SIGKILL if the lock cannot be renewed, and if it is being broken."""
-        ttl, given = self._lock._spec.ttl, self._settings.grace
+        ttl, given = self._lock.ttl, self._settings.grace
         grace = min(GRACE_MAX_S, ttl / GRACE_DIVISOR) if given is None else min(given, ttl / 2)
         return grace, min(grace, BREAK_GRACE_S) if given is None else grace
 
@@ -165,13 +165,13 @@ class Execution:
             names=supervisor.names(),
             code=child.code,
             at=log_time(),
-            work=describe_work(lock._run_record) if lock._run_record else "",
+            work=describe_work(lock.record) if lock.record else "",
             runs_command=command_line("runs list", lock.names[0][0]),
             trusts_exit_code=self._settings.trusts_exit_code,
             waits_for_background=self._settings.waits_for_background,
             has_minimum_left=self._minimum.left() > 0,
             has_lock_delay=self._settings.has_lock_delay,
-            is_being_broken=lock._time_to_stop() is not None,
+            is_being_broken=lock.time_to_stop() is not None,
             termination=supervisor.termination,
             exceeded_limit=supervisor.exceeded_limit,
             lost_helper=child.lost_helper,

@@ -60,11 +60,9 @@ class MinimumHold:
 
         Either way it first tells the cluster that the work has finished, so that a break need not wait for it.
         """
-        from lockd_client._rpc import calls
-
         if not self.left():
             return False
-        self.client._transport.run(calls.leave_to_expire(self.lock.token))
+        self.client.mark_finished(self.lock.token)
         left = self.left()
         leaves = self.may_expire and left >= self.lock.remaining()
         if is_terminal(sys.stderr):

@@ -151,7 +151,8 @@ def default_ttl(once: dict[str, Any] | None) -> float:
 
 def configure_run(lock: "Lock", timeout: float) -> None:
     """Tells a run with a record which options were given, and how to suggest commands that reach the same cluster."""
-    if run := lock._spec.run:
-        run.has_default_ttl = not is_given("ttl")
-        run.outage_limit = timeout if is_given("timeout") else None
-        run.forget_command = command_line("runs forget")
+    lock.configure(
+        fit_ttl=not is_given("ttl"),
+        outage_limit=timeout if is_given("timeout") else None,
+        forget_command=command_line("runs forget"),
+    )

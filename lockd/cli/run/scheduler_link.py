@@ -83,8 +83,7 @@ class SchedulerLink:
             if not lock.token:
                 raise _WaitEnded
 
-        assert lock._spec.run is not None
-        lock._spec.run.scheduled_at = self._order.due
+        lock.configure(scheduled_at=self._order.due)
         try:
             try:
                 signal.signal(signal.SIGIO, end_wait)

@@ -98,7 +98,7 @@ class Supervisor:
 
     def _enforce(self) -> float:
         """Signals the command if its time is up or the lock is about to pass on. Returns how soon to check again."""
-        self._is_broken = self._is_broken or self.lock._time_to_stop() is not None
+        self._is_broken = self._is_broken or self.lock.time_to_stop() is not None
         if self.time_limit and clock() >= self._limit_ends:
             self._limit_ends = math.inf
             self.exceeded_limit = self.time_limit
@@ -114,8 +114,8 @@ class Supervisor:
         return min(self._lock_time_left(), self._grace_ends - clock())
 
     def _lock_time_left(self) -> float:
-        if (to_stop := self.lock._time_to_stop()) is None:
-            return self.lock.remaining() - min(MARGIN_MAX_S, self.lock._spec.ttl / MARGIN_DIVISOR)
+        if (to_stop := self.lock.time_to_stop()) is None:
+            return self.lock.remaining() - min(MARGIN_MAX_S, self.lock.ttl / MARGIN_DIVISOR)
         return to_stop - CONFIRM_S
 
     def _note_termination(self) -> None:

@@ -11,7 +11,7 @@ from typing import Protocol
 
 from lockd.access.validation import CLIENT_BYTES, invalid
 from lockd.machine.outcomes import Notice
-from lockd.machine.tables import Client, Hold
+from lockd.machine.tables import Client
 from lockd.raft.replica import Replica
 from lockd.server.services.stall import stall_of
 from lockd_client.proto import lockd_pb2 as pb
@@ -36,8 +36,8 @@ class Notices:
         self._replica = replica
         self._clients: dict[Listener, Client] = {}
         self._listeners: dict[Client, list[Listener]] = {}
-        self._missed: dict[Client, dict[int, int]] = {}
-        """The fencing tokens of each client's holds that others have ended lately, with their sessions."""
+        self._missed: dict[Client, dict[int, pb.Notice]] = {}
+        """The notices about each client's holds that others have ended lately, by fencing token."""
         self._missed_order: deque[tuple[Client, int]] = deque()
         self._warned: set[Listener] = set()
         """The streams that have been told of the present stall."""
@@ -54,10 +54,10 @@ class Notices:
         self._clients[listener] = wanted
         self._listeners.setdefault(wanted, []).append(listener)
         self._timer = self._timer or asyncio.get_running_loop().call_later(REVIEW_S, self._review)
-        if missed := [pb.Notice(token=token, session_id=id) for token, id in self._missed.get(wanted, {}).items()]:
+        if missed := list(self._missed.get(wanted, {}).values()):
             listener.push(pb.StreamResponse(notices=missed))
         stopping = (state.holds[token] for token in state.stopping)
-        self.deliver(Notice(hold, has_ended=False) for hold in stopping if hold.key.client == client)
+        self.deliver(Notice.of(hold, has_ended=False) for hold in stopping if hold.key.client == client)
 
     def forget(self, listener: Listener) -> None:
         client = self._clients.pop(listener, None)
@@ -77,23 +77,33 @@ class Notices:
         for notice in notices:
             hold = notice.hold
             if (client := (hold.key.caller, hold.key.client)) in self._listeners:
-                messages[client].notices.add(token=hold.token, session_id=hold.session, stop_ms=self._stop_ms(notice))
+                messages[client].notices.append(self._message(notice))
             if notice.has_ended and hold.key.client:  # a stream that looks open may be dead
-                self._remember(client, hold)
+                self._remember(client, self._message(notice))
         for client, message in messages.items():
             for listener in self._listeners[client]:
                 listener.push(message)
 
-    def _remember(self, client: Client, hold: Hold) -> None:
+    def _remember(self, client: Client, notice: pb.Notice) -> None:
         missed = self._missed.setdefault(client, {})
-        if hold.token not in missed:
-            missed[hold.token] = hold.session
-            self._missed_order.append((client, hold.token))
+        if notice.token not in missed:
+            missed[notice.token] = notice
+            self._missed_order.append((client, notice.token))
         if len(self._missed_order) > MISSED_MAX:
             oldest, token = self._missed_order.popleft()
             del self._missed[oldest][token]
             if not self._missed[oldest]:
                 del self._missed[oldest]
+
+    def _message(self, notice: Notice) -> pb.Notice:
+        return pb.Notice(
+            token=notice.hold.token,
+            session_id=notice.hold.session,
+            stop_ms=self._stop_ms(notice),
+            reason=notice.reason,
+            by=notice.by,
+            by_identity=notice.by_identity,
+        )
 
     def _stop_ms(self, notice: Notice) -> int:
         stop = notice.hold.stop
@@ -107,7 +117,7 @@ class Notices:
         if stall_of(self._replica) is None:
             self._warned.clear()
             state = self._replica.state
-            self.deliver(Notice(state.holds[token], has_ended=False) for token in state.stopping)
+            self.deliver(Notice.of(state.holds[token], has_ended=False) for token in state.stopping)
             return
         for listener in [listener for listener in self._clients if listener not in self._warned]:
             self._warned.add(listener)

@@ -79,7 +79,7 @@ class JobLocks:
         remaining = self._session.remaining()
         for held in self._holds.copy():
             is_lost = held.lock.state is State.LOST
-            if (to_stop := held.lock._time_to_stop()) is not None:
+            if (to_stop := held.lock.time_to_stop()) is not None:
                 remaining = min(remaining, to_stop)
             elif is_lost:
                 return 0.0
@@ -175,7 +175,7 @@ class JobLocks:
                 return
             self._is_closed = True
         for held in self._holds.copy():
-            if held.lock._time_to_stop():  # only a release confirms that a job whose lock is broken has stopped
+            if held.lock.time_to_stop():  # only a release confirms that a job whose lock is broken has stopped
                 with suppress(LockdError):
                     self._client.unlock(held.lock.token)
         try:

@@ -174,4 +174,4 @@ class _Queries:
             prefix, from_revision, EndpointPicker(self._endpoints, random.random), self._timeout, now()
         )
         cursor.request()
-        return stream_events(self._transport, cursor)
+        return stream_events(self._transport, cursor, self)

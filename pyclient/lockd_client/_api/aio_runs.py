@@ -1,4 +1,4 @@
-"""Defines the methods of the client for asyncio that run work once, and that manage its run records."""
+"""Defines the methods of the client for asyncio that decorate functions, run work once and manage run records."""
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
@@ -9,19 +9,24 @@ from typing import Any, ParamSpec, TypeVar
 from lockd_client import aio_locks
 from lockd_client._api.current_run import running_under
 from lockd_client._api.options import (
+    LockOptions,
     RunOnceOptions,
     check_decorated,
     check_once_arguments,
     checked_result,
     name_of,
+    refusing_bare_use,
     run_once_ttl,
 )
+from lockd_client._api.running_calls import RunningCalls
 from lockd_client._async.transport import AioTransport
 from lockd_client._compat import Unpack
-from lockd_client._holds.lock_state import LockSpec
+from lockd_client._holds.decorated import working_under
+from lockd_client._holds.lock_spec import LockSpec
 from lockd_client._holds.minimum_hold import allowing_retries
 from lockd_client._rpc import runs
 from lockd_client._schedules.run_spec import RunSpec
+from lockd_client._slips import explaining_keywords
 from lockd_client.errors import AlreadyDone, LockTimeout
 from lockd_client.runs import PeriodicJob, RunRecord
 
@@ -33,12 +38,53 @@ TIMEOUT_S = 10.0
 
 
 class _Runs:
-    """A base class of the client that adds the methods for run records. The client provides the attributes."""
+    """A base class of the client that adds decorators and run records. The client provides the attributes."""
 
     _transport: AioTransport
     _timeout: float
+    _running: RunningCalls
+    _close: Callable[[], Awaitable[None]]
     lock: Callable[..., aio_locks.AsyncLock]
     _lock: Callable[..., aio_locks.AsyncLock]
+
+    def synchronized(
+        self, name: str | Callable[..., str], ttl: float | timedelta = 30, **options: Unpack[LockOptions]
+    ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[None, None, T]]]:
+        """Return a decorator that holds a lock during each call of a function.
+
+        The decorated function raises `LockTimeout`, without running, if the lock is not acquired within `wait`. It
+        raises `LockLost` if the lock was lost before the function returned. Inside the function, `current_lock()`
+        returns the lock object.
+
+        Args:
+            name: The name of the lock, or a function that computes it from the arguments of the call.
+            ttl: How many seconds the lock lasts without renewal.
+            **options: Any keyword argument of `lock()` except `session`.
+
+        Raises:
+            InvalidArgument: An argument is invalid, or the function would run after the lock is released, as a
+                generator does.
+        """
+        self.lock("name" if callable(name) else name, ttl, **options)  # Report bad arguments now.
+
+        def decorate(function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[None, None, T]]:
+            check_decorated(function, is_async=True)
+
+            @wraps(function)
+            async def locked(*arguments: P.args, **keywords: P.kwargs) -> T:
+                lock = self.lock(name_of(name, arguments, keywords), ttl, **options)
+                try:
+                    self._running.begin(lock)
+                    async with lock:
+                        with working_under(lock):
+                            return checked_result(function, await function(*arguments, **keywords), is_async=True)
+                finally:
+                    if self._running.end(lock):
+                        await self._close()
+
+            return locked
+
+        return refusing_bare_use(name, decorate)
 
     def run_once(
         self,
@@ -111,8 +157,10 @@ class _Runs:
             @wraps(function)
             async def once(*arguments: P.args, **keywords: P.kwargs) -> T | None:
                 own_key = None if key is None else name_of(key, arguments, keywords)
-                lock, has_started = new_lock(name_of(name, arguments, keywords), own_key), False
+                lock = new_lock(name_of(name, arguments, keywords), own_key)
+                has_started = False
                 try:
+                    self._running.begin(lock)
                     async with lock:
                         has_started = True
                         with running_under(lock), allowing_retries(lock._holding):
@@ -123,11 +171,15 @@ class _Runs:
                         raise
                     logging.getLogger("lockd_client").info("Skipping a call: %s", reason)
                     return None
+                finally:
+                    if self._running.end(lock):
+                        await self._close()
 
             return once
 
         return decorate
 
+    @explaining_keywords
     def run_lock(
         self,
         name: str,
@@ -256,7 +308,7 @@ class _Runs:
         return await self._transport.run(runs.periodic_jobs(prefix))
 
     async def forget_job(self, name: str) -> bool:
-        """Stop reporting a retired periodic job as overdue, and return whether there was one. Its records remain.
+        """Stop reporting a retired scheduled job as overdue, and return whether there was one. Its records remain.
 
         The permissions and errors are those of `forget_run()`.
 

@@ -29,9 +29,6 @@ class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
         self._transport, self.in_session = self._first._transport, self._first.in_session
         self._lanes: dict[int, TaskMutex] = {}
 
-    def __del__(self) -> None:
-        """Does nothing, because the lock object of each acquisition has its own finalizer."""
-
     @property
     def lost(self) -> asyncio.Event:  # type: ignore[override]  # Nothing assigns it in this class.
         own = self._own()
@@ -82,7 +79,8 @@ class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
         return self._exact()._to_give_up()
 
     async def _take(self, caller: str, wait: float, block: Block | str | None) -> AsyncLock | None:
-        acquisition, acquired = self._start(caller, block), False
+        acquisition = self._start(caller, block)
+        acquired = False
         try:
             acquired = await self._acquire_in_lane(acquisition, wait)
         finally:
@@ -110,5 +108,6 @@ class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
         with noting_release_failure(error):
             async with AsyncExitStack() as releases:
                 for acquisition in self._take_for_release(caller, block):
+                    acquisition.lock._leave_block(error)
                     releases.callback(self._finish, acquisition)
                     releases.push_async_callback(acquisition.lock.release, wait=wait)

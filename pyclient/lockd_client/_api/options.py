@@ -1,6 +1,8 @@
 """Supports `synchronized()`, `run_once()` and `elect()`, which create lock objects on the caller's behalf."""
 
+import sys
 from collections.abc import Callable, Iterable
+from contextlib import AsyncContextDecorator, ContextDecorator
 from datetime import timedelta
 from inspect import (
     isasyncgen,
@@ -10,13 +12,16 @@ from inspect import (
     iscoroutinefunction,
     isgenerator,
     isgeneratorfunction,
+    unwrap,
 )
-from typing import Any, TypedDict, TypeVar
+from typing import Any, NoReturn, TypedDict, TypeVar, cast
 
 from lockd_client._arguments import seconds
+from lockd_client._slips import describe
 from lockd_client.errors import InvalidArgument
 
 T = TypeVar("T")
+D = TypeVar("D", bound=Callable[..., object])
 
 
 class ElectionOptions(TypedDict, total=False):
@@ -76,9 +81,58 @@ def name_of(name: str | Callable[..., str], arguments: tuple[Any, ...], keywords
     return name(*arguments, **keywords) if callable(name) else name
 
 
+def missing_name(decorator: str, function: object) -> InvalidArgument:
+    """Returns the error for a decorator that was applied to a function without being called first."""
+    return InvalidArgument(
+        f'@{decorator} on {describe(function)} needs parentheses and the name of a lock, as in @{decorator}("name")'
+    )
+
+
+def refusing_bare_use(name: str | Callable[..., str], decorate: D) -> D:
+    """Returns the decorator of `synchronized(name)`, guarded against `@client.synchronized` without parentheses.
+
+    Without them, the decorated function arrives as `name`, and the decorator takes its place.
+    """
+    if not callable(name):
+        return decorate
+    if iscoroutinefunction(name) or isgeneratorfunction(name) or isasyncgenfunction(name):
+        raise missing_name("client.synchronized", name)
+    return cast("D", _GuardedDecorator(name, decorate))
+
+
+class _GuardedDecorator:
+    """A decorator that raises InvalidArgument if it is called in place of the function that computes its lock names."""
+
+    def __init__(self, name: Callable[..., str], decorate: Callable[..., object]) -> None:
+        self._name, self._decorate = name, decorate
+
+    def __call__(self, /, *arguments: object, **keywords: object) -> object:
+        given = [*arguments, *keywords.values()]
+        if len(given) != 1 or not callable(given[0]) or keywords.keys() - {"function"} or self._has_replaced_name():
+            self._refuse()
+        return self._decorate(given[0])
+
+    def __get__(self, instance: object, owner: type | None = None) -> "_GuardedDecorator":
+        if instance is not None:  # It is being used as a method.
+            self._refuse()
+        return self
+
+    def _has_replaced_name(self) -> bool:
+        """Returns whether the function's own name in its module now refers to this object."""
+        module = sys.modules.get(getattr(self._name, "__module__", ""))
+        return getattr(module, describe(self._name), None) is self
+
+    def _refuse(self) -> NoReturn:
+        raise missing_name("client.synchronized", self._name)
+
+
 def check_decorated(function: Callable[..., object], *, is_async: bool, decorator: str = "synchronized") -> None:
     """Raises InvalidArgument if a function cannot be decorated, because its body would run outside the lock."""
-    what = getattr(function, "__qualname__", repr(function))
+    what = describe(function)
+    if not callable(function):
+        raise InvalidArgument(
+            f"{decorator}() must decorate a function, not {what}: put it beneath the other decorators"
+        )
     if isgeneratorfunction(function) or isasyncgenfunction(function):
         raise InvalidArgument(f"{what} is a generator, which runs after the lock is released: take the lock inside it")
     if iscoroutinefunction(function) and not is_async:
@@ -93,9 +147,14 @@ def checked_result(function: Callable[..., object], result: T, *, is_async: bool
     Such a result would start to run only after the lock is released. A coroutine function may return one, unless its
     success `is_recorded`.
     """
+    if isinstance(result, ContextDecorator | AsyncContextDecorator) and _wraps_generator(function):
+        raise InvalidArgument(
+            f"{describe(function)} is a context manager, whose block runs after the lock is released: "
+            "take the lock inside it"
+        )
     is_lazy = isgenerator(result) or isasyncgen(result) or (iscoroutine(result) if is_async else isawaitable(result))
     if is_lazy and (is_recorded or not is_async):
-        what = getattr(function, "__qualname__", repr(function))
+        what = describe(function)
         if hasattr(result, "close"):
             result.close()  # avoids the warning about a coroutine that was never awaited
         kind = type(result).__name__
@@ -103,3 +162,8 @@ def checked_result(function: Callable[..., object], result: T, *, is_async: bool
             f"{what} returned a {kind}, which runs after the lock is released: take the lock inside it"
         )
     return result
+
+
+def _wraps_generator(function: Callable[..., object]) -> bool:
+    inner = unwrap(function)
+    return isgeneratorfunction(inner) or isasyncgenfunction(inner)

@@ -1,6 +1,7 @@
 """Provides asyncio primitives that work across event loops and threads, which asyncio's own do not."""
 
 import asyncio
+import inspect
 import math
 import threading
 from collections.abc import Callable
@@ -8,8 +9,12 @@ from functools import partial
 from typing import Any, Literal, TypeVar
 
 from lockd_client._runtime import process, timeouts
+from lockd_client.errors import LockdError
 
 T = TypeVar("T")
+
+POLL_S = 0.5
+"""A task that waits for a TaskMutex checks this often whether it should go on waiting."""
 
 _guard = threading.RLock()
 """Protects all TaskMutex objects. Each process has its own, which also tells a mutex that it was inherited."""
@@ -90,6 +95,56 @@ def _call_on_loop(
     callback(*arguments)
 
 
+def awaiting(callback: Callable[..., object], tasks: set[asyncio.Task[Any]]) -> Callable[..., None]:
+    """Wraps a callback so that a coroutine that it returns is run as a task, which stays in `tasks` until it ends."""
+
+    def call(*arguments: object) -> None:
+        result = callback(*arguments)
+        if not inspect.iscoroutine(result):
+            return
+        if asyncio._get_running_loop() is None:  # The application's loops are closed, so this is a callback thread.
+            asyncio.run(result)
+            return
+        task = asyncio.create_task(result, name="lockd-callback")
+        tasks.add(task)
+        task.add_done_callback(tasks.discard)
+        task.add_done_callback(_report_failure)
+
+    return call
+
+
+def _report_failure(task: asyncio.Task[Any]) -> None:
+    if not task.cancelled() and isinstance(error := task.exception(), Exception):
+        report(error)
+
+
+def report(error: Exception) -> None:
+    """Passes the exception of a callback to the running loop's exception handler."""
+    asyncio.get_running_loop().call_exception_handler({"message": "a callback of a lock failed", "exception": error})
+
+
+async def _polling(future: asyncio.Future[None], poll: Callable[[], None]) -> None:
+    """Waits for a future, and calls `poll` every POLL_S until then. Its exception ends the wait."""
+    timer: asyncio.TimerHandle
+
+    def run() -> None:
+        nonlocal timer
+        try:
+            if not future.done():
+                poll()
+        except LockdError as error:
+            if not future.done():
+                future.set_exception(error)
+        else:
+            timer = future.get_loop().call_later(POLL_S, run)
+
+    timer = future.get_loop().call_later(POLL_S, run)
+    try:
+        await future
+    finally:
+        timer.cancel()
+
+
 class Event(asyncio.Event):
     """An `asyncio.Event` that any thread can set, and that tasks of any event loop can wait for."""
 
@@ -154,8 +209,11 @@ class TaskMutex:
             self.agent = agent
             return True
 
-    async def acquire(self, agent: str, wait: float) -> bool:
-        """Acquires the mutex. Returns False if that takes longer than `wait` seconds."""
+    async def acquire(self, agent: str, wait: float, meanwhile: Callable[[], None] = lambda: None) -> bool:
+        """Acquires the mutex. Returns False if that takes longer than `wait` seconds.
+
+        `meanwhile` is called every POLL_S during the wait, and can end it by raising an exception.
+        """
         waiter = (agent, asyncio.get_running_loop().create_future())
         with _guard:
             if self.try_acquire(agent):
@@ -163,7 +221,7 @@ class TaskMutex:
             self._waiters.append(waiter)
         try:
             async with timeouts.timeout(None if math.isinf(wait) else wait):
-                await waiter[1]
+                await _polling(waiter[1], meanwhile)
         except BaseException as error:
             with _guard:
                 if waiter in self._waiters:

@@ -3,26 +3,104 @@
 import asyncio
 import contextvars
 import logging
+import weakref
 from collections.abc import Callable, Collection
 from concurrent.futures import Future
 from contextlib import nullcontext
-from functools import partial
+from functools import cache, partial
 from typing import Any, ParamSpec, TypeVar
 
 from lockd_client._async.any_loop import Event
 from lockd_client._runtime.frameworks import shielded_from_anyio
+from lockd_client._slips import describe, refusing_coroutines
+from lockd_client.errors import InvalidArgument, NotOwned
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
-async def run_in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-    """Call a blocking function in a thread, and postpone any cancellation of the task until it has returned.
+class HoldThreads:
+    """The unfinished calls that one hold of a lock must outlast."""
 
-    The task therefore stays inside its `async with` blocks, and keeps their locks. Use this where you have no
-    `AsyncLock`, as under `synchronized()`. Otherwise prefer `AsyncLock.run_in_thread()`, which also checks the lock.
+    is_open = True
+    """Whether the hold has yet to be released."""
+    has_block_failed: bool | None = None
+    """Whether the hold's `async with` block raised an exception. It is None until its own task has left the block."""
+    _task: "weakref.ref[asyncio.Task[Any]] | None" = None
+
+    def __init__(self) -> None:
+        self.calls: set[Future[Any]] = set()
+
+    def add(self, call: Future[Any]) -> None:
+        self.calls.add(call)
+        call.add_done_callback(self.calls.discard)
+
+    def enter_block(self) -> None:
+        """Makes `run_in_thread()` add its calls here, in this task and in the tasks that it starts."""
+        task = asyncio.current_task()
+        self._task = None if task is None else weakref.ref(task)
+        _blocks.set((*self._other_blocks(), self))
+
+    def leave_block(self, error: BaseException | None) -> None:
+        """Records how the block has ended, for the tasks that it leaves behind."""
+        if self._task is not None and self._task() is asyncio.current_task():
+            self.has_block_failed = error is not None
+            _blocks.set(self._other_blocks())
+
+    def _other_blocks(self) -> tuple["HoldThreads", ...]:
+        return tuple(each for each in _blocks.get() if each.is_open and each is not self)
+
+
+_blocks: contextvars.ContextVar[tuple[HoldThreads, ...]] = contextvars.ContextVar("lockd_holds", default=())
+"""The `async with` blocks around the caller, including those of the task that started it, outermost first."""
+
+
+async def run_in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    """Call a blocking function in a thread, and keep the locks around the caller until it has returned.
+
+    These are the locks of the enclosing `async with` blocks and decorated functions, also if the call is made in a task
+    that was started there, as by `asyncio.gather()`. A cancellation takes effect when the function has ended. Unlike
+    `AsyncLock.run_in_thread()`, this does not check that the lock is still held.
+
+    Args:
+        function: The function to call.
+        *args: Its positional arguments.
+        **kwargs: Its keyword arguments.
+
+    Raises:
+        InvalidArgument: The function is a coroutine function.
+        NotOwned: The block that started this task has failed and released its lock. The function was not called.
     """
-    return await result_of(start_call(partial(function, *args, **kwargs)))
+    blocking = checked_blocking(function)
+    blocks = _blocks.get()
+    if blocks and not blocks[-1].is_open:
+        if blocks[-1].has_block_failed:
+            raise NotOwned(
+                f"The block that started this task has failed and released its lock, so {describe(function)} was not "
+                "called. For work that needs no lock, use asyncio.to_thread()."
+            )
+        if blocks[-1].has_block_failed is not None:
+            _warn_of_late_call()
+    call = start_call(partial(blocking, *args, **kwargs))
+    for block in blocks:
+        if block.is_open:
+            block.add(call)
+    return await result_of(call)
+
+
+def checked_blocking(function: Callable[P, T]) -> Callable[P, T]:
+    """Returns a function for `run_in_thread()` to call, or raises InvalidArgument if no thread can run this one."""
+    if not callable(function):
+        raise InvalidArgument(f"run_in_thread() needs a function, not {function!r}: pass its arguments after it")
+    return refusing_coroutines(function, "await it directly")
+
+
+@cache
+def _warn_of_late_call() -> None:
+    logging.getLogger("lockd_client").warning(
+        "run_in_thread() was called by a task that has outlived the block that started it, so that block's lock does "
+        "not protect the call: await the task inside the block, or use asyncio.to_thread() if it needs no lock"
+    )
 
 
 def start_call(function: Callable[[], T]) -> Future[T]:

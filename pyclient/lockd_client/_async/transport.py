@@ -8,12 +8,12 @@ transport, whose threads serve any number of loops, when one of these happens:
 
 - The client is called from a second loop.
 - The first loop ends.
-- The first loop is blocked or stopped while a lease needs to be renewed.
+- The first loop is blocked or stopped while a lock is held (see `watchdog.py`).
+- The client is garbage-collected. The threads then finish its remaining work, if it has any.
 
 The move is permanent. To the engine it is a reconnect, so leases continue and waiters keep their places.
 """
 
-import _thread
 import asyncio
 import atexit
 import logging
@@ -24,6 +24,7 @@ import weakref
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
+from contextvars import Context
 from functools import partial
 from time import monotonic
 from typing import Any, TypeVar
@@ -56,6 +57,8 @@ PendingCalls = dict[object, tuple[Operation, asyncio.AbstractEventLoop]]
 class AioTransport:
     """Runs the engine for the tasks of any event loop. It is thread-safe."""
 
+    _is_unreferenced = False
+
     def __init__(self, endpoints: Sequence[str], credentials: Credentials, timeout: float) -> None:
         greenlets.check_asyncio_usable()
         self._endpoints = endpoints
@@ -78,6 +81,7 @@ class AioTransport:
         self._callbacks_due: deque[tuple[Callable[[], object], object]] = deque()  # each with its owner
         self.on_move: set[Callable[[], object]] = set()
         """The callbacks to run in a thread once the engine has moved. The engine's lock protects this."""
+        self._callback_tasks: set[asyncio.Task[Any]] = set()
         self._pending_calls: PendingCalls = {}
         self._progress = any_loop.Event()  # set on every change during shutdown
 
@@ -155,7 +159,7 @@ class AioTransport:
                 return
             if engine.leases.alarm < watch.watchdog.wakes_at:
                 watch.watchdog.wake(engine.leases.alarm)
-            elif engine.releases and watch.watchdog.wakes_at == math.inf:
+            elif watch.watchdog.wakes_at == math.inf and (engine.releases or engine.leases):
                 watch.watchdog.wake(now() + SLEEP_MAX_S)
             if (
                 engine.links.actions
@@ -187,7 +191,9 @@ class AioTransport:
 
     def on_loop(self, callback: Callable[..., object]) -> Callable[..., None]:
         """Wraps a user's callback so that it runs on the current loop, or on the latest one once that is closed."""
-        wrapped: Callable[..., None] = any_loop.on_loop(callback, lambda: self.loop)
+        wrapped: Callable[..., None] = any_loop.on_loop(
+            any_loop.awaiting(callback, self._callback_tasks), lambda: self.loop
+        )
         return wrapped
 
     @contextmanager
@@ -240,7 +246,8 @@ class AioTransport:
         with self._mutex:
             if self.threads is None and self.loop is not loop:
                 if self.loop is None:
-                    self._watch = watch = Watch(self._engine, self._mutex, loop, self.move_to_threads)
+                    on_blocked = partial(self.move_to_threads, reconnect=True)
+                    self._watch = watch = Watch(self._engine, self._mutex, loop, on_blocked)
                     self._connections = LoopConnections(loop, self, self._credentials, watch.watchdog.note_activity)
                     FORKS.begin(self._connections, self._endpoints[0])
                     self._shutdown_generator = self._shutdown_hook()
@@ -250,18 +257,21 @@ class AioTransport:
                     self.move_to_threads()
             self.loop = loop
 
-    def move_to_threads(self) -> Transport:
-        """Moves the engine to a blocking transport, unless it is there already. Any thread may call this."""
+    def move_to_threads(self, *, reconnect: bool = False) -> Transport:
+        """Moves the engine to a blocking transport, unless it is there already. Any thread may call this.
+
+        With `reconnect`, a client that holds locks connects at once, because the notice of a break may be waiting.
+        """
         with self._mutex:
             if self.threads is not None:
                 return self.threads
             self._stop_watch()
             threads = Transport(self._endpoints, self._credentials, self._engine.timeout, self._engine)
             threads.before_due = partial(_abandon_calls_of_closed_loops, self._pending_calls)
-            # A finalizer may run while the engine is locked, so it closes the transport in a new thread.
-            weakref.finalize(self, _thread.start_new_thread, threads.close, ()).atexit = False
             with threads.locked_engine() as engine:
                 self.threads = threads
+                if self._is_unreferenced:
+                    threads.disconnect_when_idle()
                 engine.pause()  # so that the actions taken here concern only the old connections
                 engine.forget_lag()
                 engine.disconnect(now())
@@ -271,6 +281,8 @@ class AioTransport:
                         engine.returned(operation.key, closed(endpoint, sent=True), now())
                 last_actions = list(engine.take_actions())  # The engine goes on using a list that was empty.
                 engine.resume(now())
+                if reconnect and engine.leases:
+                    engine.links.ensure_link((), now())
                 engine.due(now())
                 while self._callbacks_due:
                     threads.schedule_callback(*self._callbacks_due.popleft())
@@ -315,7 +327,8 @@ class AioTransport:
             with suppress(RuntimeError):  # The loop is closed.
                 loop.call_soon_threadsafe(self._catch_up)
             return
-        connections.perform(engine.take_actions(), is_overloaded=engine.is_lagging)
+        # Tasks and timers keep a copy of their context. The caller's may refer to a lock, and so keep its client alive.
+        Context().run(connections.perform, engine.take_actions(), is_overloaded=engine.is_lagging)
         moment = -math.inf if self._callbacks_due else math.inf if engine.is_closed else engine.alarm
         if moment < self._wakes_at:
             if self._timer is not None:
@@ -323,7 +336,7 @@ class AioTransport:
             self._wakes_at = moment
             left = max(0.0, moment - now())
             delay = min(left, SLEEP_MAX_S) if engine.leases else left
-            self._timer = loop.call_later(delay, self._on_timer, monotonic() + delay)
+            self._timer = loop.call_later(delay, self._on_timer, monotonic() + delay, context=Context())
         if engine.is_ending:
             self._progress.set()
 
@@ -355,7 +368,7 @@ class AioTransport:
             try:
                 callback()
             except Exception as error:  # noqa: BLE001  # a user's callback must not stop the renewals
-                _report(error)
+                any_loop.report(error)
 
     # ---- closing
 
@@ -380,9 +393,14 @@ class AioTransport:
             await any_loop.in_thread(self.threads.finish_releases)
 
     async def linger(self, seconds: float) -> None:
-        """Waits for outstanding releases, and then up to `seconds` for other background calls to finish."""
-        if self.loop not in (None, asyncio.get_running_loop()):
+        """Waits up to `seconds` for the callbacks' tasks, then for releases, and up to `seconds` for other calls."""
+        loop = asyncio.get_running_loop()
+        if self.loop not in (None, loop):
             self.move_to_threads()
+        self._run_callbacks()
+        others = self._callback_tasks - {asyncio.current_task()}
+        if tasks := [task for task in others if task.get_loop() is loop]:
+            await asyncio.wait(tasks, timeout=seconds)
         await self._finish_releases()
         engine = self._engine
         await self._wait_while(lambda: engine.has_background and engine.links.ready is not None, seconds)
@@ -406,9 +424,43 @@ class AioTransport:
                 connections.loop.call_soon_threadsafe(self._end_shutdown_hook)
         elif connections is not None:
             await self._close_connections()
-            generator, self._shutdown_generator = self._shutdown_generator, None
-            if generator is not None:
-                await generator.aclose()
+            await self._close_shutdown_hook()
+
+    def disconnect_when_idle(self) -> None:
+        """Ends the connections and threads once the engine has no work, because the client was garbage-collected.
+
+        A finalizer calls this, so it must be safe in any thread and at any moment.
+        """
+        self._is_unreferenced = True
+        if (threads := self.threads) is not None:
+            threads.disconnect_when_idle()
+        if (connections := self._connections) is not None:
+            with suppress(RuntimeError):  # The loop is closed.
+                connections.loop.call_soon_threadsafe(self._start_retiring, context=Context())
+
+    def _start_retiring(self) -> None:
+        if self._shutdown_generator is not None:  # Otherwise the loop is ending, and the hook does the same.
+            task = asyncio.get_running_loop().create_task(self._retire(), name="lockd-close")
+            _RETIRING.add(task)
+            task.add_done_callback(_RETIRING.discard)
+
+    async def _retire(self) -> None:
+        await self._leave_loop()
+        await self._close_shutdown_hook()  # It stays until now, because the end of the loop can cancel this task.
+
+    async def _leave_loop(self) -> None:
+        """Lets the calls in progress finish, moves the engine to threads, and closes the first loop's connections."""
+        await asyncio.sleep(0)  # other finalizers may have locks to release
+        await self._wait_while(lambda: bool(self._engine.unfinished), SHUTDOWN_S)
+        if not self._engine.is_closed:
+            self._run_callbacks()
+            self.move_to_threads()
+        await self._close_connections()
+
+    async def _close_shutdown_hook(self) -> None:
+        generator, self._shutdown_generator = self._shutdown_generator, None
+        if generator is not None:
+            await generator.aclose()
 
     def _end_shutdown_hook(self) -> None:
         """Drops the shutdown hook, which makes its loop finalize it now."""
@@ -424,12 +476,7 @@ class AioTransport:
         finally:
             self._shutdown_generator = None
             if self._connections is not None:
-                await asyncio.sleep(0)  # other finalizers may have locks to release
-                await self._wait_while(lambda: bool(self._engine.unfinished), SHUTDOWN_S)
-                if not self._engine.is_closed:
-                    self._run_callbacks()
-                    self.move_to_threads()
-                await self._close_connections()
+                await self._leave_loop()
                 if tasks := grpc_tasks():
                     await asyncio.wait(tasks, timeout=SHUTDOWN_S)
 
@@ -487,16 +534,13 @@ def _abandon_calls_of_closed_loops(pending: PendingCalls, engine: Engine) -> Non
             engine.abandon(operation, now())
 
 
-def _report(error: Exception) -> None:
-    asyncio.get_running_loop().call_exception_handler({"message": "a callback of a lock failed", "exception": error})
-
-
 async def _read_in_threads(responses: Iterator[Any]) -> AsyncIterator[Any]:
     while (response := await any_loop.in_thread(partial(next, responses, None))) is not None:
         yield response
 
 
 _INHERITED: list[object] = []  # Finalizing a parent's calls in a child would disturb the parent.
+_RETIRING: set[asyncio.Task[None]] = set()  # An event loop keeps only weak references to its tasks.
 _OPEN: weakref.WeakSet[AioTransport] = weakref.WeakSet()
 
 

@@ -16,8 +16,11 @@ from lockd_client.errors import ClientClosed, Compacted, LockdError
 from lockd_client.values import Event
 
 
-async def stream_events(transport: AioTransport, cursor: WatchCursor) -> AsyncIterator[Event]:
-    """Yields lock events, and reconnects to another node whenever the stream fails."""
+async def stream_events(transport: AioTransport, cursor: WatchCursor, _client: object = None) -> AsyncIterator[Event]:
+    """Yields lock events, and reconnects to another node whenever the stream fails.
+
+    The iterator refers to `_client`, because a client that is garbage-collected closes its connections.
+    """
     route = cursor.picker
     cluster_id = await _cluster_id(transport, asks=len(route.endpoints) > 1) or await _cluster_id(transport, asks=True)
     while True:

@@ -1,6 +1,7 @@
-"""Notices when an event loop is blocked or stopped while a lease needs to be renewed, or a lock to be released.
+"""Notices when an event loop is blocked or stopped while a client holds a lock, or has a release to send.
 
-All clients of one loop share a thread, which runs only while they have leases.
+Such a client can neither renew the lock nor hear that it is being broken. All clients of one loop share a thread, which
+runs only while they have leases.
 """
 
 import asyncio
@@ -10,6 +11,7 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from time import monotonic
 
 from lockd_client._engine.engine import Engine
 from lockd_client._rpc.methods import RENEWALS
@@ -25,6 +27,10 @@ PATIENCE_SHARE = 1 / 8
 PATIENCE_MAX_S = 5.0
 RELEASE_PATIENCE_S = 1.0
 """A client waits for a blocked loop for at most this long if it has a release to send."""
+DEAF_MAX_S = 1.0
+"""A client that holds a lock waits this long for a blocked loop even if no renewal is due, because of breaks."""
+DEAF_BATCH = 8
+"""Only this many clients leave for that reason every BLOCKED_S, so that a pause does not start thousands of threads."""
 SLEEP_MAX_S = 1.0
 """The longest sleep while leases are held. Timers stop while the machine is suspended, but leases do not."""
 
@@ -32,7 +38,7 @@ _log = logging.getLogger("lockd_client")
 
 
 class Watch:
-    """Calls `on_blocked` once if `loop` does not respond while a renewal of this engine is due or in flight.
+    """Calls `on_blocked` once if `loop` does not respond while this engine has leases.
 
     Create it in the loop's thread. `mutex` protects the engine, and the caller of `stop()` must hold it.
     """
@@ -51,6 +57,10 @@ class Watch:
         self._is_stopped = True
         self.watchdog.remove(self)
 
+    @property
+    def has_leases(self) -> bool:
+        return not self._is_stopped and bool(self._engine.leases)
+
     def due(self) -> float:
         """Returns when the engine next needs its loop for a lease, or minus infinity during a renewal."""
         with self._try_mutex() as is_locked:
@@ -63,20 +73,22 @@ class Watch:
             oldest_release = next(iter(self._engine.releases), None)
             return min(self._engine.leases.next_due(), oldest_release.began + BLOCKED_S if oldest_release else math.inf)
 
-    def report_blocked(self, seconds: float) -> None:
-        """Calls `on_blocked` if the engine needs its loop, and cannot afford to wait for it any longer."""
+    def report_blocked(self, seconds: float, *, is_deaf: bool) -> None:
+        """Calls `on_blocked` if a renewal or release cannot wait any longer, or with `is_deaf`, if there is a lease."""
         try:
             with self._try_mutex() as is_locked:
-                time = now()
-                if not is_locked or self.due() > time:
-                    return
-                patience = RELEASE_PATIENCE_S if self._engine.releases else PATIENCE_MAX_S
-                if seconds < min(patience, PATIENCE_SHARE * (self._engine.leases.first_deadline() - time)):
-                    return
-                self.stop()
-                self._on_blocked()
+                if is_locked and ((is_deaf and self.has_leases) or self._is_call_late(seconds)):
+                    self.stop()
+                    self._on_blocked()
         except RuntimeError:  # No thread can be started. The engine is unlocked first, because a handler may block.
             _log.exception("The event loop is blocked, and renewals could not move to a background thread")
+
+    def _is_call_late(self, blocked_for: float) -> bool:
+        time = now()
+        if self.due() > time:
+            return False
+        patience = RELEASE_PATIENCE_S if self._engine.releases else PATIENCE_MAX_S
+        return blocked_for >= min(patience, PATIENCE_SHARE * (self._engine.leases.first_deadline() - time))
 
     @contextmanager
     def _try_mutex(self) -> Iterator[bool]:
@@ -90,7 +102,7 @@ class Watch:
 
 
 class Watchdog:
-    """Watches one event loop for all its clients. It leaves the loop alone between renewals."""
+    """Watches one event loop for all its clients. It checks the loop at each renewal, and every SLEEP_MAX_S."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.wakes_at = math.inf
@@ -141,26 +153,33 @@ class Watchdog:
 
     def _watch(self) -> None:
         was_idle = False
+        checked = monotonic()
         while True:
             with self._changed:
                 self.wakes_at = math.inf
             due = self._next_due()
-            if due <= now():
+            has_leases = self._has_leases()
+            if due <= now() or (has_leases and monotonic() >= checked + SLEEP_MAX_S):
                 self._check_loop()
+                checked = monotonic()
                 continue
             with self._changed:
                 due = min(due, self.wakes_at)  # A lease may have been added meanwhile.
                 # The thread sleeps once more before it ends, so that a busy client does not start one for each lock.
-                if not self._watches or (was_idle and due == math.inf):
+                is_idle = due == math.inf and not has_leases
+                if not self._watches or (was_idle and is_idle):
                     self._is_running, self.wakes_at = False, math.inf
                     return
-                was_idle, time = due == math.inf, now()
+                was_idle, time = is_idle, now()
                 self.wakes_at = min(due, time + SLEEP_MAX_S)
                 self._changed.wait(self.wakes_at - time)
 
     def _all_watches(self) -> list[Watch]:
         with self._changed:
             return list(self._watches)
+
+    def _has_leases(self) -> bool:
+        return any(watch.has_leases for watch in self._all_watches())
 
     def _next_due(self) -> float:
         """Returns when a client next needs the loop, or any time in the past if one needs it now."""
@@ -175,13 +194,16 @@ class Watchdog:
         """Waits until the loop responds or no client needs it, and meanwhile tells the clients that it is blocked."""
         self.wakes_at = -math.inf
         self._was_active, began = False, now()
+        deaf_at = monotonic() + DEAF_MAX_S
         with suppress(RuntimeError):  # The loop is closed.
             self._loop.call_soon_threadsafe(self.note_activity)
         while not self._responds():
-            for watch in self._all_watches():
+            watches = self._all_watches()
+            deaf = [watch for watch in watches if watch.has_leases][:DEAF_BATCH] if monotonic() >= deaf_at else []
+            for watch in watches:
                 if not self._was_active:
-                    watch.report_blocked(now() - began)
-            if self._next_due() > now():
+                    watch.report_blocked(now() - began, is_deaf=watch in deaf)
+            if self._next_due() > now() and not self._has_leases():
                 return
 
     def _responds(self) -> bool:

@@ -11,6 +11,7 @@ import stat
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,8 @@ from lockd_client.errors import InvalidArgument
 
 CONFIG = "LOCKD_CONFIG"
 """The environment variable that names a file to read in place of both the user's and the host's client.toml."""
+MISSPELLED = "LOCKD_ENDPOINT"
+"""This variable is not read, because applications may use the name for a purpose of their own."""
 SYSTEM_FILE = Path("/etc/lockd/client.toml")
 """The host's client.toml. It is not read on Windows, where any user could create it."""
 TOKEN_CHARACTERS_MIN = 32
@@ -89,6 +92,8 @@ def resolve(given: ClientArguments, environment: Mapping[str, str]) -> Settings:
     """Combines the arguments, the environment and client.toml. Raises InvalidArgument if a setting is invalid."""
     has_endpoints = any(item is not None for item in (given.host, given.port, given.endpoints))
     has_endpoints |= bool(environment.get(ENVIRONMENT, "").strip())
+    if not has_endpoints and environment.get(MISSPELLED):
+        _warn_of_misspelling()
     levels = [_from_arguments(given), _from_environment(environment)]
     levels += _from_files(environment, is_needed=not has_endpoints)
     values: dict[str, Any] = {}
@@ -107,6 +112,11 @@ def resolve(given: ClientArguments, environment: Mapping[str, str]) -> Settings:
         names=names,
         **values,
     )
+
+
+@cache
+def _warn_of_misspelling() -> None:
+    logging.getLogger("lockd_client").warning("%s is ignored: rename the variable to %s", MISSPELLED, ENVIRONMENT)
 
 
 def _endpoints_in(layer: _Layer) -> list[str] | None:

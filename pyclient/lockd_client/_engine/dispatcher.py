@@ -25,8 +25,8 @@ from lockd_client._engine.request_ids import RequestIds, cancel
 from lockd_client._rpc import calls, methods
 from lockd_client._rpc.calls import Call, OnAbandon
 from lockd_client._rpc.credentials import Credentials
-from lockd_client._rpc.retry import NO_LEADER, RECONNECT, REFUSED_PAUSE_S, Failure, Repeat
-from lockd_client.errors import ClientClosed, LockdError, OutcomeUnknown, RequestTooOld, Unavailable
+from lockd_client._rpc.retry import NO_LEADER, RECONNECT, REFUSED_PAUSE_S, WAIT_REFUSED, Failure, Repeat
+from lockd_client.errors import ClientClosed, LockdError, OutcomeUnknown, RequestTooOld, Unavailable, WaitCancelled
 from lockd_client.values import RequestId
 
 Done = Callable[[Operation], None]
@@ -71,6 +71,7 @@ class Dispatcher:
         self._alarm = math.inf
         self.is_closed = False
         self.is_paused = False
+        self.refuses_waits = False  # set by cancel_waits()
         self.last_release = -math.inf  # when an Unlock or Cancel last ended
         self.is_ending = False  # the transport is waiting to close the engine
         self._requests = RequestIds(self._random_bytes)
@@ -92,7 +93,7 @@ class Dispatcher:
         timeout = self.timeout if call.timeout is None else call.timeout
         operation = Operation(call, done, time, timeout)
         if call.patience is not None and (self._has_reached_node or not call.patience.needs_contact):
-            operation.extend_if_patient()
+            self._extend_if_patient(operation)
         if not self._operations and self.links.current is None:
             self.links.picker.reset_backoff()
         self._operations[operation] = None
@@ -105,6 +106,8 @@ class Dispatcher:
             self._alarm = operation.deadline
         if self.is_closed:
             self._finish(operation, ClientClosed(), time)
+        elif self.refuses_waits and call.wait and not call.is_essential:
+            self._finish(operation, WaitCancelled(reason=WAIT_REFUSED), time)
         elif call.issued < self._replaced_at:
             self._finish(operation, local_result(call, time), time)
         elif call.endpoint:
@@ -161,6 +164,18 @@ class Dispatcher:
         operation.attempt_log.in_doubt |= operation.key != 0 and operation.call.repeat is not Repeat.READ
         self._finish(operation, operation.attempt_log.exhausted(), time)
 
+    def cancel_waits(self, time: float) -> None:
+        """Fails the calls that wait for a lock with WaitCancelled, and refuses later ones, except essential calls."""
+        self.refuses_waits = True
+        for operation in list(self._operations):
+            call = operation.call
+            if operation.result is None and (call.wait or operation.is_patient) and not call.is_essential:
+                self._cancel_wait(operation, WaitCancelled(), time)
+
+    def _extend_if_patient(self, operation: Operation) -> None:
+        if operation.call.is_essential or not self.refuses_waits:
+            operation.extend_if_patient()
+
     def acknowledge(self, request: RequestId) -> None:
         """Lets the cluster forget a request of this client, because its outcome is known."""
         if request.client == self._requests.client:
@@ -170,6 +185,11 @@ class Dispatcher:
     def unfinished(self) -> Collection[Operation]:
         """The calls that have no result yet, in the order in which they were made."""
         return self._operations
+
+    @property
+    def has_work(self) -> bool:
+        """Whether a call is unfinished, or a lease still has to be renewed or watched."""
+        return bool(self._operations) or any(lease.needs_timer for lease in self.leases)
 
     @property
     def is_quiet(self) -> bool:

@@ -230,6 +230,7 @@ class Engine(Dispatcher):
         self._queue.clear()
         self._unary_calls.clear()
         self.is_paused = False
+        self.refuses_waits = False
         self._alarm = math.inf
 
     # ---- responses
@@ -286,7 +287,7 @@ class Engine(Dispatcher):
         if not self._has_reached_node:
             self._has_reached_node = True
             for operation in self._operations:
-                operation.extend_if_patient()
+                self._extend_if_patient(operation)
         if link is self.links.standby and status is not None and status.leader_id:
             moved = Failure(endpoint=link.endpoint, code="CANCELLED", details="the client moved to this node")
             self._requeue(self.links.take_long_waits(link, time), moved, time)

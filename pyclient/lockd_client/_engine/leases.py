@@ -71,6 +71,12 @@ class Lease:
         self._hold_checks: dict[int, Callable[[], None]] = {}
         self._listener_ids = count()
 
+    @property
+    def needs_timer(self) -> bool:
+        """Whether the lease can expire, and is not that of an unused session which has been left to expire."""
+        is_unused = self.session_id and not (self.renews or self.unreferenced or self._hold_checks)
+        return self.deadline < math.inf and not is_unused
+
     def remaining(self, time: float) -> float:
         """Returns the seconds until the deadline, or 0 if the lease is lost."""
         return 0.0 if self.is_lost else max(0.0, self.deadline - time)

@@ -2,7 +2,7 @@
 
 import math
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import Any
@@ -38,6 +38,9 @@ class LeaseSchedule:
 
     def __contains__(self, lease: Lease) -> bool:
         return lease in self._leases
+
+    def __iter__(self) -> Iterator[Lease]:
+        return iter(self._leases)
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -92,9 +95,12 @@ class LeaseRenewer(LeaseSchedule):
         self._warned: deque[str] = deque(maxlen=WARNED_MAX)
         self.taken: dict[int, float] = {}
         """The tokens of the holds that were taken away, each with the time when someone else may get the lock."""
+        self.breaks: dict[int, lockd_pb2.Notice] = {}
+        """The notices that say who broke those holds and why, by token."""
 
     def take_all(self) -> list[Lease]:
         self.taken = {}  # The next cluster may reuse the tokens.
+        self.breaks = {}
         return super().take_all()
 
     def heed(self, notices: Sequence[lockd_pb2.Notice], time: float) -> None:
@@ -103,13 +109,17 @@ class LeaseRenewer(LeaseSchedule):
         for notice in notices:
             deadline = math.inf if notice.stop_ms < 0 else deadline_of(time, notice.stop_ms / 1000)
             self.taken[notice.token] = min(deadline, self.taken.get(notice.token, math.inf))
+            if notice.by or notice.by_identity or notice.reason:
+                self.breaks.setdefault(notice.token, notice)
         for lease in list(self._leases) if sessions else ():
             if lease.token in self.taken:
                 self.lose(lease)
             elif lease.session_id and lease.session_id in sessions:
                 lease.check_holds()
         while len(self.taken) > TAKEN_MAX:
-            del self.taken[next(iter(self.taken))]
+            oldest = next(iter(self.taken))
+            del self.taken[oldest]
+            self.breaks.pop(oldest, None)
 
     def lose(self, lease: Lease) -> None:
         """Marks a lease as lost, and leaves it to expire.

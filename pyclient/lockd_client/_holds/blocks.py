@@ -37,6 +37,9 @@ class PairedExit:
         self._method = method
 
     def __get__(self, instance: object, owner: type | None = None) -> Callable[..., Any]:
+        # The lookup has to announce the block, because it is the only moment at which Python ties an `__exit__()` to
+        # one `with` statement. A lookup for any other purpose, such as hasattr(), is harmless: the reference is weak,
+        # so the block is gone as soon as the method is dropped, and the next `with` statement announces its own.
         block = Block()
         _latest.set(weakref.ref(block))
 

@@ -5,7 +5,8 @@ from typing import Any
 
 from lockd_client._arguments import time_limit
 from lockd_client._holds.lock_items import checked_tree
-from lockd_client._holds.lock_state import LockSpec, LockState
+from lockd_client._holds.lock_spec import LockSpec
+from lockd_client._holds.lock_state import LockState
 from lockd_client._holds.session_state import Driver
 from lockd_client._rpc import calls
 from lockd_client._rpc.calls import Call, Flow

@@ -1,4 +1,4 @@
-"""Implements the operations that replace a lock object's hold: conversions and both halves of a hand-over."""
+"""Implements the operations that replace a lock object's hold: conversions and both halves of a takeover."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -83,7 +83,8 @@ class ChangeableLockState(RecordingLockState):
     def _renew_if_overdue(self) -> Flow[None]:
         """Renews the lease before a conversion, if a background renewal has lost the race against an earlier one."""
         with self.driver.locked_engine():
-            lease, token = self._require_replaceable(), self.token
+            lease = self._require_replaceable()
+            token = self.token
             if not lease.is_outrun:
                 return
         with suppress(Unavailable, OutcomeUnknown):  # The conversion reports its own failure.
@@ -122,7 +123,7 @@ class ChangeableLockState(RecordingLockState):
             if replacement is not None:
                 with self.driver.locked_engine() as engine:
                     replacement.on_error(error)
-                    if replacement.is_released and self.replacement is replacement:  # A hand-over was abandoned.
+                    if replacement.is_released and self.replacement is replacement:  # A takeover was abandoned.
                         self._mark_ended(lease)
                         self._detach(engine)
             raise

@@ -2,17 +2,21 @@
 asyncio clients.
 """
 
+import logging
 from collections.abc import Callable, Mapping
-from typing import Any, NoReturn
+from datetime import timedelta
+from typing import Any, NoReturn, Protocol
 
+from lockd_client._arguments import seconds
 from lockd_client._engine.engine import Engine
+from lockd_client._holds.decorated import is_in_decorated_call
 from lockd_client._holds.hold_changes import ChangeableLockState
 from lockd_client._holds.lock_items import pair_of
-from lockd_client._holds.lock_state import LockSpec
 from lockd_client._holds.periodic_hold import PeriodicState
 from lockd_client._holds.session_state import SessionState
 from lockd_client._holds.wanted import WantedMonitor
-from lockd_client.errors import InvalidArgument
+from lockd_client._slips import check_callback, refusing_coroutines
+from lockd_client.errors import InvalidArgument, WaitCancelled
 from lockd_client.runs import RunRecord
 from lockd_client.values import Asked, State
 
@@ -24,16 +28,51 @@ def shallow_copy(original: object) -> Any:
     return copy
 
 
-class _Lock:
+_RELEASE_FIRST = "call release() even if `owned` is false, or use a with block"
+
+
+class _Mutex(Protocol):
+    """The mutex with which threads or tasks take turns at a lock object."""
+
+    agent: str
+
+
+class _WithCallbacks:
+    def _prepared(self, callback: Callable[..., object], method: str, *parameters: str) -> Callable[..., object]:
+        """Checks a callback that was passed to `method`, and returns the function that runs it."""
+        check_callback(callback, method, parameters)
+        return self._adapted(callback)
+
+    def _adapted(self, callback: Callable[..., object]) -> Callable[..., object]:
+        return refusing_coroutines(callback, "pass an ordinary function, or use AsyncLockdClient")
+
+
+class _Lock(_WithCallbacks):
     _holding: ChangeableLockState
     _agent: Callable[[], str]
+    _lifetime: Callable[[], Callable[[], bool]]
+    """Returns a function that tells whether the calling thread or task is still running."""
+    _mutex: _Mutex
+    _is_block = False
+    """Whether the hold began with a `with` block, which is certain to release it."""
+    _is_holder_running: Callable[[], bool] | None = None
+    """This is set once `owned` has told the thread or task that acquired the lock that it is lost."""
+    _warned_token = 0
     _recipe: tuple[Any, tuple[Any, ...]]
     """The client that created this object, and the arguments of its `_lock()` method."""
 
     @property
     def owned(self) -> bool:
-        """Whether this object holds the lock, judged by the client's own clock."""
-        return self._holding.is_owned
+        """Whether this object holds the lock, judged by the client's own clock.
+
+        If this tells the thread or task that acquired the lock that it is lost, `release()` becomes optional. The
+        object is free again when that thread or task calls `acquire()` or ends.
+        """
+        if self._holding.is_owned:
+            return True
+        if self._holding.state() is State.LOST and self._mutex.agent == self._agent():
+            self._is_holder_running = self._lifetime()
+        return False
 
     @property
     def token(self) -> int:
@@ -78,6 +117,24 @@ class _Lock:
         return run.attempts if run else 0
 
     @property
+    def record(self) -> RunRecord | None:
+        """The run record as it was when the lock was granted, or None without a `key`."""
+        return self._holding.run
+
+    @property
+    def missed_period(self) -> str:
+        """A description of the period that passed without a run, after a scheduled job has failed to get its lock.
+
+        It is empty if the last wait succeeded, or if it gave up before a whole period had passed.
+        """
+        return self._holding.missed if isinstance(self._holding, PeriodicState) else ""
+
+    @property
+    def ttl(self) -> float:
+        """The TTL in seconds that this object asks for. A scheduled job's default is fitted to the cluster's limits."""
+        return self._holding.wants.ttl
+
+    @property
     def asked(self) -> Asked | None:
         """The first request to release this hold, or None. Reading it starts the same watch as `wanted`."""
         return self._monitor().asked
@@ -90,6 +147,13 @@ class _Lock:
     def remaining(self) -> float:
         """Return the seconds until the lock is lost unless it is renewed: infinity without a TTL, or 0 if not held."""
         return self._holding.remaining()
+
+    def time_to_stop(self) -> float | None:
+        """Return the seconds that the work has left to stop if the lock is being broken, or None if it is not.
+
+        The lock already counts as lost, but nobody else gets it until it is released or this time has passed.
+        """
+        return self._holding.time_to_stop()
 
     @property
     def state(self) -> State | None:
@@ -112,43 +176,97 @@ class _Lock:
         """
         self._holding.progress()
 
-    def on_lost(self, callback: Callable[[], object]) -> None:
+    def on_lost(self, callback: Callable[[], object]) -> Any:
         """Register a function to call whenever the lock is lost. It is called immediately if the lock is lost now.
+
+        Like the other `on_` methods, this returns the function, so you can use it as a decorator.
 
         Args:
             callback: A function without arguments. A blocking client runs it in a thread, after this lock's earlier
                 callbacks, and it may block or call the client. An asyncio client runs it on the event loop, which it
-                should not block.
-        """
-        self._holding.on_lost(callback)
+                should not block, and runs a coroutine function as a task.
 
-    def on_state(self, callback: Callable[[State], object]) -> None:
+        Raises:
+            InvalidArgument: The callback takes other arguments, or is a coroutine function for a blocking client.
+        """
+        self._holding.on_lost(self._prepared(callback, "on_lost"))
+        return callback
+
+    def on_state(self, callback: Callable[[State], object]) -> Any:
         """Register a function to call whenever the state of the hold changes.
 
         Args:
             callback: A function that takes the new `State`. It runs like the callback of `on_lost()`.
         """
-        self._holding.on_state(callback)
+        self._holding.on_state(self._prepared(callback, "on_state", "state"))
+        return callback
 
-    def on_wanted(self, callback: Callable[[], object]) -> None:
+    def on_wanted(self, callback: Callable[[], object]) -> Any:
         """Register a function to call whenever `wanted` becomes set. It is called immediately if it is set now.
 
         Args:
             callback: A function without arguments. It runs like the callback of `on_lost()`.
         """
+        prepared = self._prepared(callback, "on_wanted")
         monitor = self._monitor()
         with self._holding.driver.locked_engine():
-            monitor.on_wanted(callback)
+            monitor.on_wanted(prepared)
+        return callback
 
-    def on_asked(self, callback: Callable[[Asked], object]) -> None:
+    def on_asked(self, callback: Callable[[Asked], object]) -> Any:
         """Register a function to call when someone asks for the lock, at most once for each acquisition.
 
         Args:
             callback: A function that takes the `Asked`. It runs like the callback of `on_lost()`.
         """
+        prepared = self._prepared(callback, "on_asked", "request")
         monitor = self._monitor()
         with self._holding.driver.locked_engine():
-            monitor.on_asked(callback)
+            monitor.on_asked(prepared)
+        return callback
+
+    def configure(
+        self,
+        *,
+        agent: str = "",
+        outlast_outages: bool | None = None,
+        needs_contact: bool | None = None,
+        fit_ttl: bool | None = None,
+        outage_limit: float | timedelta | None = None,
+        scheduled_at: float | None = None,
+        forget_command: str = "",
+    ) -> None:
+        """Set the options for a program that runs the work of others, as `lockd run` does. Call it before acquiring.
+
+        An option that is omitted stays as it is. The last four apply only to a `run_lock()` with a schedule.
+
+        Args:
+            agent: The label to use instead of that of the calling thread or task, so that nested processes can count as
+                one agent. All callers of this object then count as the same one.
+            outlast_outages: Let a wait without a time limit outlast an outage that began before it.
+            needs_contact: Give up after the client's timeout if the client has never reached a node.
+            fit_ttl: Change the TTL if it is outside the cluster's limits, instead of failing.
+            outage_limit: How many seconds to keep trying if the cluster is down at the start.
+            scheduled_at: The Unix time at which the run was due. A start up to 15 minutes later keeps that period.
+            forget_command: The command that warnings suggest instead of `lockd runs forget`.
+        """
+        wants = self._holding.wants
+        if agent:
+            self._agent = lambda: agent
+        if outlast_outages is not None:
+            wants.is_patient = outlast_outages
+        if needs_contact is not None:
+            wants.needs_contact = needs_contact
+        if (run := wants.run) is None:
+            return
+        if fit_ttl is not None:
+            run.has_default_ttl = fit_ttl
+        if outage_limit is not None:
+            run.outage_limit = seconds(outage_limit, "outage_limit", allow_infinity=True)
+        if scheduled_at is not None:
+            run.scheduled_at = scheduled_at
+        if forget_command:
+            run.forget_command = forget_command
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickles a lock that is not held as its settings and its client, without its callbacks."""
@@ -163,39 +281,64 @@ class _Lock:
     def __copy__(self) -> Any:
         return shallow_copy(self)
 
-    def _configure(self, *, agent: str = "", is_patient: bool = False, needs_contact: bool = True) -> None:
-        """Sets options that only lockd's command line has. Call it before acquiring the lock.
+    def _begin_hold(self, *, is_block: bool) -> None:
+        """Forgets what is known about the previous hold. The caller must have the mutex."""
+        self._is_block = is_block
+        self._is_holder_running = None
 
-        `agent` is sent instead of the label of the calling thread. For the others, see `LockSpec`.
+    def _review_lost_hold(self, agent: str = "", wait: float = 0.0) -> None:
+        """Frees this object for `agent` if its hold is lost and will never be released, or else says what is wrong.
+
+        The object is never taken from a holder that may still be working. That holder would see the next hold as its
+        own, so its checks would pass and its release would end the wrong hold.
         """
-        if agent:
-            self._agent = lambda: agent
-        if is_patient:
-            self._holding.wants.is_patient = True
-        if not needs_contact:
-            self._holding.wants.needs_contact = False
+        holding, holder = self._holding, self._mutex.agent
+        token = holding.token
+        if not holder or holding.state() is not State.LOST or self._discard_if_given_up(agent, wait):
+            return
+        if agent == holder and (wait or holding.wants.reentrant):
+            advice = "leave its block" if self._is_block else _RELEASE_FIRST
+            raise holding.lost_error(token, f"Before you acquire {self._first_name()!r} again, {advice}.")
+        if not self._is_block and self._warned_token != token:
+            self._warned_token = token
+            logging.getLogger("lockd_client").warning(
+                "the lock %r was lost, and its object cannot be acquired again until it is released: %s",
+                self._first_name(),
+                _RELEASE_FIRST,
+            )
 
-    @property
-    def _spec(self) -> LockSpec:
-        """What this object asks the cluster for."""
-        return self._holding.wants
+    def _discard_if_given_up(self, agent: str, wait: float = 0.0) -> bool:
+        """Releases a lost hold whose holder has moved on, and returns whether it did."""
+        token = self._holding.token
+        is_running = self._is_holder_running
+        if agent == self._mutex.agent:  # A holder that waits for its own object cannot expect anyone to release it.
+            has_moved_on = not self._holding.wants.reentrant and (wait > 0 or is_running is not None)
+        else:
+            has_moved_on = is_running is not None and not is_running()
+        if not has_moved_on or self._is_block or self._has_threads() or self._holding.state() is not State.LOST:
+            return False
+        if acquisitions := self._holding.discard(token):
+            self._free_mutex(acquisitions)
+        return True
 
-    @property
-    def _run_record(self) -> RunRecord | None:
-        """The record of the hold's run as it was granted, if it has one."""
-        return self._holding.run
+    def _while_waiting(self) -> None:
+        """Runs now and then while the caller waits for another thread or task to finish with this object."""
+        self._review_lost_hold()
+        with self._holding.driver.locked_engine() as engine:
+            refuses_waits = engine.refuses_waits
+        if refuses_waits and not is_in_decorated_call():
+            raise WaitCancelled(self._first_name())
 
-    @property
-    def _missed_period(self) -> str:
-        """If the last wait of a scheduled job failed and a whole period has passed without a run, this says so."""
-        return self._holding.missed if isinstance(self._holding, PeriodicState) else ""
+    def _free_mutex(self, acquisitions: int) -> None:
+        """Lets the next caller use this object, after a hold with this many acquisitions has been discarded."""
+        raise NotImplementedError
 
-    def _time_to_stop(self) -> float | None:
-        """Returns the seconds until someone else may get a lock that is being taken away, or None if it is not."""
-        return self._holding.time_to_stop()
+    def _has_threads(self) -> bool:
+        """Returns whether a call of `run_in_thread()` still relies on the hold."""
+        return False
 
     def _to_change(self) -> ChangeableLockState:
-        """Returns the state of the hold that a conversion or a hand-over applies to."""
+        """Returns the state of the hold that a conversion or a takeover applies to."""
         return self._holding
 
     def _first_name(self) -> str:
@@ -210,10 +353,10 @@ class _Lock:
 
     def __repr__(self) -> str:
         names = ", ".join(repr(name) for name, _ in self.names)
-        return f"<{type(self).__name__} {names}{' owned' if self.owned else ''}>"
+        return f"<{type(self).__name__} {names}{' owned' if self._holding.is_owned else ''}>"
 
 
-class _Session:
+class _Session(_WithCallbacks):
     hold: SessionState
 
     @property
@@ -230,21 +373,23 @@ class _Session:
         """The state of the session, judged by the client's own clock, or None if it is closed."""
         return self.hold.state()
 
-    def on_lost(self, callback: Callable[[], object]) -> None:
+    def on_lost(self, callback: Callable[[], object]) -> Any:
         """Register a function to call when the session is lost.
 
         Args:
             callback: A function without arguments. It runs like the callback of `Lock.on_lost()`.
         """
-        self.hold.on_lost(callback)
+        self.hold.on_lost(self._prepared(callback, "on_lost"))
+        return callback
 
-    def on_state(self, callback: Callable[[State], object]) -> None:
+    def on_state(self, callback: Callable[[State], object]) -> Any:
         """Register a function to call whenever the state of the session changes.
 
         Args:
             callback: A function that takes the new `State`. It runs like the callback of `Lock.on_lost()`.
         """
-        self.hold.on_state(callback)
+        self.hold.on_state(self._prepared(callback, "on_state", "state"))
+        return callback
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("cannot pickle a session or a lock in one: open a session in the other process")

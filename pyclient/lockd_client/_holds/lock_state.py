@@ -12,9 +12,10 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from lockd_client._arguments import build, check_type, milliseconds, rename, seconds, wrong_type
+from lockd_client._arguments import check_type, rename, seconds
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.leases import Lease
+from lockd_client._holds.decorated import is_in_decorated_call
 from lockd_client._holds.lock_items import (
     NO_SLOTS,
     HeldSlots,
@@ -24,19 +25,18 @@ from lockd_client._holds.lock_items import (
     kept_slots,
     pair_of,
     slots_in,
-    want_message,
 )
+from lockd_client._holds.lock_spec import LockSpec as LockSpec  # Pickles of earlier releases look for it here.
 from lockd_client._holds.lock_timeout import lock_timeout
 from lockd_client._holds.replacement import Replacement
 from lockd_client._holds.session_state import Driver, LeaseOwner, OwnedDriver, SessionState, renew_if_short
 from lockd_client._holds.wanted import WantedMonitor
 from lockd_client._rpc import calls, methods, runs, translate
-from lockd_client._rpc.calls import Call, OnAbandon, default_owner
+from lockd_client._rpc.calls import Call, OnAbandon
 from lockd_client._rpc.calls import Flow as Flow
 from lockd_client._rpc.old_nodes import raise_if_unsupported
 from lockd_client._rpc.patience import Patience
-from lockd_client._rpc.retry import WITHDRAWN, Repeat
-from lockd_client._schedules.run_spec import RunSpec
+from lockd_client._rpc.retry import WAIT_REFUSED, WITHDRAWN, Repeat
 from lockd_client.clock import deadline_of, now
 from lockd_client.errors import (
     CallFailed,
@@ -50,6 +50,7 @@ from lockd_client.errors import (
     SessionLost,
     TooFewSlots,
     UpgradeRefused,
+    WaitCancelled,
 )
 from lockd_client.proto import lockd_pb2
 from lockd_client.runs import RunRecord
@@ -57,127 +58,6 @@ from lockd_client.values import NO_DEADLINE, PASSED, LockAnswer, Outcome, Reques
 
 TRIES_MAX = 3
 """After its wait has ended, a request that was lost or withdrawn is retried until it has had this many tries."""
-FOREVER_MS = -1
-"""The value of `wait_ms` that means no time limit."""
-WAIT_MS_MAX = 2**63 - 1
-
-
-class LockSpec:
-    """The validated arguments of a lock object, from which its requests are built.
-
-    `names` has the items to acquire, and is empty if the hold comes from a `ticket` instead. `ttl` is ignored for a
-    hold in a session. The constructor raises InvalidArgument if an argument has the wrong type or sign.
-    """
-
-    has_slots = False
-    at_least = 0.0
-    run: RunSpec | None = None
-    is_ticket = False
-    """Whether the caller may pass the hold's token to `take_over()`, because it does not renew the hold itself."""
-    is_patient = False
-    """Whether even a wait without a time limit outlasts an outage that began before it (see `patience.py`)."""
-    needs_contact = True
-    """Whether a wait fails after the client's timeout if the client has never reached a node."""
-    wait_for_release = True
-    """Whether a release waits for the cluster's response, unless its caller says otherwise."""
-    expected_name: str | None = None
-    """A name that the `ticket` must hold."""
-
-    def __init__(
-        self,
-        *,
-        names: Items,
-        ttl: float | timedelta,
-        owner: str | None = None,
-        reason: str = "",
-        metadata: Mapping[str, str] | None = None,
-        lock_delay: float | timedelta = 0.0,
-        reentrant: bool = False,
-        ticket: int = 0,
-    ) -> None:
-        self.items, self.ttl, self.reentrant, self.ticket = names, seconds(ttl, "ttl"), reentrant, ticket
-        self.aliases: dict[str, str] = {}
-        """The names by which errors call arguments that the user passed under another name."""
-        self._owner, self._metadata = owner, metadata
-        plain = names[0] if len(names) == 1 and isinstance(names[0], tuple) else None
-        name, shared = plain or ("", False)
-        if name is None:
-            raise wrong_type("name", "a str", name)
-        self._template = build(
-            lockd_pb2.LockRequest,
-            name=name,
-            mode=translate.mode_message(shared),
-            ttl_ms=milliseconds(self.ttl),
-            owner=owner or "",
-            reason=reason,
-            reentrant=reentrant,
-            lock_delay_ms=milliseconds(seconds(lock_delay, "lock_delay")) if lock_delay != 0 else 0,
-        )
-        if plain is None:
-            self._set_wants([want_message(item) for item in names])
-        if metadata:
-            self.message()  # reports invalid metadata now, not at the first acquire
-
-    def __getstate__(self) -> dict[str, Any]:
-        return vars(self) | {"_metadata": dict(self._metadata or {})}  # Not every Mapping can be pickled.
-
-    @property
-    def names(self) -> tuple[tuple[str, bool], ...]:
-        """The `(name, shared)` pair of each item."""
-        return tuple(map(pair_of, self.items))
-
-    def set_ttl(self, ttl: float) -> None:
-        """Changes the TTL of later requests."""
-        self.ttl = ttl
-        self._template.ttl_ms = milliseconds(ttl)
-
-    def hold_at_least(self, duration: float | timedelta, *, has_session: bool) -> None:
-        """Sets the minimum time of a hold, which needs a lease of its own."""
-        self.at_least = seconds(duration, "at_least")
-        if self.at_least and (has_session or self.reentrant or not self.ttl):
-            raise InvalidArgument("at_least requires a ttl, and no session or reentrant")
-
-    def set_wait_for_release(self, wait: bool) -> None:
-        """Sets the option `wait_for_release`. Call this after `hold_at_least()`."""
-        self.check_release(wait, "wait_for_release", has_run=False)
-        self.wait_for_release = wait
-
-    def check_release(self, wait: object, name: str, *, has_run: bool) -> None:
-        """Raises InvalidArgument unless the argument `name` can say whether a release waits for its response."""
-        if not isinstance(wait, bool):
-            raise wrong_type(name, "True or False", wait)
-        if not wait and (has_run or self.run):
-            raise InvalidArgument(
-                f"{name}=False cannot be used with a run record, because only the response confirms the record"
-            )
-        if not wait and self.at_least:
-            raise InvalidArgument(f"{name}=False cannot be used with at_least, whose lock outlasts its release")
-
-    def _set_wants(self, wants: list[lockd_pb2.Want]) -> None:
-        template = self._template
-        self.has_slots = any(want.take for want in wants)
-        if len(wants) == 1:  # A node's errors then name the argument, and not an item of a list.
-            (want,) = wants
-            template.name, template.mode, template.take, template.slots = want.name, want.mode, want.take, want.slots
-        else:
-            template.wants.extend(wants)
-
-    def message(self, session_id: int = 0, agent: str = "", wait: float = 0.0) -> lockd_pb2.LockRequest:
-        """Builds the request for one attempt to acquire the lock, which may wait for `wait` seconds."""
-        message = lockd_pb2.LockRequest()
-        message.CopyFrom(self._template)
-        if self._owner is None:
-            message.owner = default_owner()
-        if self._metadata:
-            message.MergeFrom(build(lockd_pb2.LockRequest, metadata=self._metadata))
-        if session_id:
-            message.session_id, message.ttl_ms, message.global_agent = session_id, 0, True
-        message.agent, message.in_use = agent, not self.is_ticket
-        if self.run:
-            self.run.write(message)
-        if wait:
-            message.wait_ms = FOREVER_MS if wait == math.inf else min(milliseconds(wait), WAIT_MS_MAX)
-        return message
 
 
 def lock(
@@ -303,12 +183,12 @@ class LockState(LeaseOwner):
     """The state of one lock object, which has at most one hold at a time.
 
     `session` is a flow that returns the session in which to hold the lock. Without it, each hold has its own lease.
-    `hold_changes.py` adds conversions and hand-overs.
+    `hold_changes.py` adds conversions and takeovers.
     """
 
     # Plain locks never set these attributes.
     replacement: Replacement | None = None
-    """The conversion or hand-over whose outcome is not known yet."""
+    """The conversion or takeover whose outcome is not known yet."""
     monitor: WantedMonitor | None = None
     """The monitor that follows whether the hold is wanted. It is created when the user first asks."""
     is_detached = False
@@ -317,6 +197,7 @@ class LockState(LeaseOwner):
     """The run record of the hold, as it was when the hold was granted."""
     _items: Items | None = None  # What is held, if that is not what `wants` asked for.
     _slots: HeldSlots = NO_SLOTS
+    _breaks: Mapping[int, lockd_pb2.Notice] = {}  # This is the engine's record, once a hold has been granted.
 
     def __init__(
         self,
@@ -372,6 +253,15 @@ class LockState(LeaseOwner):
     def remaining(self) -> float:
         return 0.0 if self.lease is None or self._has_ended else self.lease.remaining(now())
 
+    def lost_error(self, token: int, details: str) -> LockLost:
+        """Returns the error for the lost hold with this token, which says who broke it if a node has told that."""
+        error = LockLost(details)
+        if notice := self._breaks.get(token):
+            error.broken_by = notice.by
+            error.broken_by_identity = notice.by_identity
+            error.broken_because = notice.reason
+        return error
+
     def time_to_stop(self) -> float | None:
         """Returns the seconds until someone else may get a lock that is being taken away, or None if it is not."""
         with self.driver.locked_engine() as engine:
@@ -416,6 +306,7 @@ class LockState(LeaseOwner):
             self.monitor.reset()
         refusal, patience = None, Patience(end, is_requested=self.wants.is_patient)
         patience.needs_contact = self.wants.needs_contact
+        may_wait = True
         for tries in count(1):
             session = None
             try:
@@ -423,8 +314,11 @@ class LockState(LeaseOwner):
                     session = yield from patience.apply_to(self._session())
                     patience.session = session.lease
                 left = math.inf if end == math.inf else max(0.0, end - now())
-                call = acquire_call(self.wants, session.id if session else 0, agent, left, must_succeed)
+                call = acquire_call(
+                    self.wants, session.id if session else 0, agent, left if may_wait else 0.0, must_succeed
+                )
                 call.patience = patience
+                call.is_essential = is_in_decorated_call()
                 answer = yield call
                 if isinstance(answer, Grant):
                     if (yield from self._adopt_grant(answer, session, patience)):
@@ -435,12 +329,17 @@ class LockState(LeaseOwner):
                     refusal = answer
                     break
             except LockdError as error:
+                if error.reason == WAIT_REFUSED:  # A lock that is free can still be acquired.
+                    may_wait = False
+                    continue
                 if error.reason != WITHDRAWN and not self._may_replace_session(error, session, patience):
                     raise_if_unsupported(error)
                     rename(error, **{"wait": "wait" if must_succeed else "timeout"} | self.wants.aliases)
                     raise
             if tries >= TRIES_MAX and now() >= end:
                 break
+        if not may_wait:
+            raise WaitCancelled(self._names())
         if must_succeed:
             raise lock_timeout(self.wants.names, refusal)
         return False
@@ -493,7 +392,7 @@ class LockState(LeaseOwner):
                 self._forget(engine)
         if is_deferred:
             if was_lost:
-                raise LockLost(self._names(items))
+                raise self.lost_error(token, self._names(items))
             return
         try:
             answer = yield calls.unlock(token, on_abandon=OnAbandon.FINISH).issued_at(lease.opened)
@@ -502,13 +401,26 @@ class LockState(LeaseOwner):
             request = error.request if isinstance(error, OutcomeUnknown) else None
             self.in_background(calls.unlock(token, request=request).issued_at(lease.opened))
             if was_lost:
-                raise LockLost(self._names(items)) from error
+                raise self.lost_error(token, self._names(items)) from error
             raise
         if was_lost or not answer.released:
             with self.driver.locked_engine():
                 if self.token == token:
                     self._mark_ended(lease)
-            raise LockLost(self._names(items))
+            raise self.lost_error(token, self._names(items))
+
+    def discard(self, token: int) -> int:
+        """Releases a lost hold in the background, unless that has been done. Returns the number of its acquisitions."""
+        with self.driver.locked_engine() as engine:
+            lease, acquisitions = self.lease, self.count
+            if lease is None or self.token != token:
+                return 0
+            if lease.has_expired(now()):
+                engine.leases.lose(lease)
+            for _ in range(acquisitions):
+                self._unlock_in_background(engine, lease, was_used=True)
+            self._forget(engine)
+        return acquisitions
 
     def disown(self) -> int:
         """Forgets the hold without releasing it, and returns its token."""
@@ -647,16 +559,17 @@ class LockState(LeaseOwner):
                         self.in_background(calls.give_back(answer.token).issued_at(answer.sent))
                         return False
             with self.driver.locked_engine() as engine:
+                self._breaks = engine.leases.breaks
                 if lease.is_lost:
                     raise SessionLost
                 if answer.token in engine.leases.taken:
                     if self.wants.reentrant:
-                        raise LockLost(self._names())
+                        raise self.lost_error(answer.token, self._names())
                     engine.background(calls.give_back(answer.token).issued_at(answer.sent), now())
                     return False
                 if self.count and self.token != answer.token:  # the earlier hold ended unnoticed
                     self._mark_ended(lease)
-                    raise LockLost(self._names())
+                    raise self.lost_error(self.token, self._names())
                 self.token, self.count = answer.token, self.count + 1
                 if answer.granted:
                     self._items, self._slots = tuple(map(item_of, answer.granted)), slots_in(answer.granted)
@@ -684,7 +597,7 @@ class LockState(LeaseOwner):
         if lease is None:
             raise NotOwned("It was detached.") if self.is_detached else NotOwned
         if self._has_ended or lease.has_expired(now()):
-            raise LockLost(self._names())
+            raise self.lost_error(self.token, self._names())
         return lease
 
     def _mark_ended(self, lease: Lease) -> None:

@@ -9,13 +9,13 @@ from lockd_client._engine.engine import Engine
 from lockd_client._engine.leases import Lease
 from lockd_client._holds.hold_changes import ChangeableLockState, TicketState
 from lockd_client._holds.lock_items import pair_of
-from lockd_client._holds.lock_state import LockSpec
+from lockd_client._holds.lock_spec import LockSpec
 from lockd_client._holds.periodic_hold import PeriodicState
 from lockd_client._rpc import calls
 from lockd_client._rpc.calls import Flow
 from lockd_client._runtime.frameworks import is_in_celery_task
 from lockd_client.clock import now
-from lockd_client.errors import LockdError, LockLost
+from lockd_client.errors import LockdError
 from lockd_client.values import State
 
 
@@ -44,7 +44,7 @@ class MinimumHoldState(ChangeableLockState):
                 if is_held:
                     engine.leases.keep(lease)
             if not is_held:
-                raise LockLost(self._names())
+                raise self.lost_error(token, self._names())
         except BaseException as error:
             self.roll_back(0, token)
             if isinstance(error, LockdError):
@@ -68,7 +68,7 @@ class MinimumHoldState(ChangeableLockState):
             timer.listen(partial(_unlock, engine, timer))
             engine.leases.keep(timer)
         if not (yield calls.check_token(name, token).issued_at(lease.opened)):
-            raise LockLost(names)
+            raise self.lost_error(token, names)
         yield from calls.leave_to_expire(token)
 
 

@@ -39,7 +39,8 @@ class PeriodicState(ChangeableLockState):
     def acquire(self, agent: str, end: float, *, must_succeed: bool = False) -> Flow[bool]:
         """Acquires the lock with the key of the current period, and gives up when that period ends."""
         run, self.missed = self._spec, ""
-        period, began = run.enter_period(), unix_time()
+        period = run.enter_period()
+        began = unix_time()
         self._warn_of_unknown_zone(period)
         try:
             yield from self._acquire_in_steps(agent, min(end, run.due), self._queued_by(end))

@@ -63,7 +63,7 @@ def _after_cancel(response: lockd_pb2.CancelResponse) -> Settlement:
 class Replacement:
     """One request that replaces the hold with `token`.
 
-    `target` is what a conversion asks for, and is None for a hand-over. `on_settled` is called once with the outcome,
+    `target` is what a conversion asks for, and is None for a takeover. `on_settled` is called once with the outcome,
     unless the hold was released first. `on_slots` is called with the new token and its slots if those arrive later.
     """
 

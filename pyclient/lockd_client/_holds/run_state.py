@@ -40,7 +40,9 @@ class RecordingLockState(LockState):
             raise
         except LockdError as error:
             is_lost = isinstance(error, LockLost)
-            why = f"The lock {run.name!r} was lost first." if is_lost else error.last_error or str(error)
+            why = error.last_error or str(error)
+            if isinstance(error, LockLost):
+                why = f"The lock {run.name!r} was lost first. {error._break()}".rstrip()
             reason = "" if is_lost or isinstance(error, _DENIED) else OutcomeUnknown.default_reason
             raise SuccessNotRecorded(why, reason=reason, endpoints=error.endpoints) from error
 
@@ -56,7 +58,7 @@ class RecordingLockState(LockState):
                 self._forget(engine)
         if lease is None or not is_held:
             yield from self.release()
-            raise LockLost(names)
+            raise self.lost_error(token, names)
         request, timeout = None, None
         while True:
             try:
@@ -73,7 +75,7 @@ class RecordingLockState(LockState):
                     raise
                 timeout = min(left, RETRY_MAX_S)
         if not is_recorded:
-            raise LockLost(names)
+            raise self.lost_error(token, names)
 
 
 def warn_of_clean_exit(error: BaseException | None, name: str) -> None:

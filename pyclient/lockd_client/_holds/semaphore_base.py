@@ -120,9 +120,12 @@ class _Semaphore(_Lock, Generic[L]):
             for each in self._of(caller):
                 if not each.lock._holding.is_taken:  # The caller has released the object that `__enter__()` returned.
                     self._finish(each)
+            for each in list(self._held):
+                if each.lock._is_holder_running is not None and each.lock._discard_if_given_up(caller):
+                    self._finish(each)
             if not self._held:
                 self._any_lost.clear()
-            lock = self._another() if self._first in self._busy or self._first.owned else self._first
+            lock = self._another() if self._first in self._busy or self._first._holding.is_owned else self._first
             # A dispatcher leaves the release to others, so it cannot deadlock with the slots that it has taken.
             has_slots = any(each.caller == caller for each in (*self._held, *self._releasing))
             lock._agent = independent_label if has_slots and block is None else self._agent
@@ -241,6 +244,10 @@ class _Semaphore(_Lock, Generic[L]):
         return self._current()._monitor()
 
     @property
+    def owned(self) -> bool:
+        return self._current().owned
+
+    @property
     def token(self) -> int:
         return self._exact().token
 
@@ -263,21 +270,25 @@ class _Semaphore(_Lock, Generic[L]):
             for lock in [each.lock for each in self._candidates()] or [self._first]:
                 call(lock)
 
-    def on_lost(self, callback: Callable[[], object]) -> None:
+    def on_lost(self, callback: Callable[[], object]) -> Any:
         self._register(methodcaller("on_lost", callback))
+        return callback
 
-    def on_state(self, callback: Callable[[State], object]) -> None:
+    def on_state(self, callback: Callable[[State], object]) -> Any:
         self._register(methodcaller("on_state", callback))
+        return callback
 
-    def on_wanted(self, callback: Callable[[], object]) -> None:
+    def on_wanted(self, callback: Callable[[], object]) -> Any:
         self._register(methodcaller("on_wanted", callback))
+        return callback
 
-    def on_asked(self, callback: Callable[[Asked], object]) -> None:
+    def on_asked(self, callback: Callable[[Asked], object]) -> Any:
         self._register(methodcaller("on_asked", callback))
+        return callback
 
     def _register(self, register: Callable[[L], object]) -> None:
         """Registers a callback with the lock objects of all current and future acquisitions."""
         with self._guard:
-            self._registrations.append(register)
             for lock in {self._first, *self._busy}:
                 register(lock)
+            self._registrations.append(register)

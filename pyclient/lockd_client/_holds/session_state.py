@@ -227,6 +227,13 @@ class ManagedSessions:
         return session
 
 
+def cancel_waits(driver: Driver) -> Flow[None]:
+    """Ends the client's waits for locks. This is a flow without calls, so that it runs where the engine does."""
+    yield from ()
+    with driver.locked_engine() as engine:
+        engine.cancel_waits(now())
+
+
 def renew_if_short(lease: Lease) -> Flow[bool]:
     """Renews a new lease that has too little time left to hand to the caller. Returns False if the hold has ended.
 

@@ -70,6 +70,7 @@ class Call(Generic[T]):
         is_scheduled: Whether the client makes this call periodically by itself, like a renewal. Nobody waits for it.
         patience: Lets the call outlast its timeout, because its caller is waiting for a lock.
         is_idempotent: Whether the call may be repeated with a new request id, once its own has become too old.
+        is_essential: Whether running work needs this lock to finish, so that `Engine.cancel_waits()` spares the call.
     """
 
     method: Method[Any, Any]
@@ -87,6 +88,7 @@ class Call(Generic[T]):
     is_scheduled: bool = False
     patience: Patience | None = None
     is_idempotent: bool = False
+    is_essential: bool = False
 
     def issued_at(self, time: float) -> "Call[T]":
         """Records when the token or session in this call was requested, and returns the call.

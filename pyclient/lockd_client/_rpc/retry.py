@@ -55,6 +55,8 @@ CODES = dict(
 )
 """The name of each gRPC status code, by number."""
 
+WAIT_REFUSED = "WAIT_REFUSED"
+"""The reason with which the engine refuses a call that may wait, once the client's waits have been cancelled."""
 WITHDRAWN = "WITHDRAWN"  # the wait ended with its node or its call, and nothing is held
 RECONNECT = "RECONNECT"  # the node wants the call repeated over a new connection
 OUTCOME_UNKNOWN = "OUTCOME_UNKNOWN"  # the node stopped waiting for the call to be committed

@@ -1,4 +1,4 @@
-"""Lists and forgets run records and periodic jobs, and converts their messages."""
+"""Lists and forgets run records and scheduled jobs, and converts their messages."""
 
 import time
 from typing import NamedTuple
@@ -75,7 +75,7 @@ def periodic_jobs(prefix: str) -> Flow[tuple[PeriodicJob, ...]]:
 
 
 def last_success(name: str) -> Flow[RunRecord | None]:
-    """Returns the run of a periodic job that has succeeded most recently, if there is one."""
+    """Returns the run of a scheduled job that has succeeded most recently, if there is one."""
     message = build(lockd_pb2.ListPeriodicJobsRequest, prefix=name, limit=1)  # A name sorts before its extensions.
     answer = yield from if_supported(Call(methods.LIST_JOBS, message, lambda answer, _: answer, Repeat.READ))
     return next((_job_of(job, answer.clock_ms).last_success for job in answer.jobs if job.name == name), None)

@@ -9,6 +9,7 @@ import os
 import sys
 import threading
 import weakref
+from collections.abc import Callable
 from contextvars import ContextVar
 from itertools import count
 from types import FrameType
@@ -47,6 +48,11 @@ class ThreadAgents:
         """Returns the label of the calling thread."""
         return self._agent().current_label()
 
+    def lifetime(self) -> Callable[[], bool]:
+        """Returns a function with which any thread can tell whether the calling thread or job is still running."""
+        label, reference = self.label(), weakref.ref(self._agent())
+        return lambda: (agent := reference()) is not None and agent.is_running(label)
+
     def _agent(self) -> "_ThreadAgent":
         if not hasattr(self._local, "agent"):
             self._local.agent = _ThreadAgent()
@@ -78,10 +84,16 @@ class _ThreadAgent:
             self._label = f"{prefix}/thread-{next(_numbers)}"
         return self._label
 
+    def is_running(self, label: str) -> bool:
+        """Returns whether the job with this label may still be running."""
+        job = self._job
+        return label == self._label and (job is None or job() is not None)
+
     def _has_new_job(self) -> bool:
         """Returns whether the thread has started another job since the last call."""
         if self._is_in_thread_pool:
-            previous, self._job_numbers = self._job_numbers, _job_numbers()
+            previous = self._job_numbers
+            self._job_numbers = _job_numbers()
             return previous != self._job_numbers
         job = _work_item() if self._is_in_executor else None
         if self._is_in_anyio and (job := _anyio_job.get()) is None:  # Each job runs in a new copy of a context.
@@ -118,6 +130,14 @@ class TaskAgents:
     def __init__(self) -> None:
         self._numbers: weakref.WeakKeyDictionary[asyncio.Task[object], int] = weakref.WeakKeyDictionary()
         self._no_task = next(_numbers)
+
+    def lifetime(self) -> Callable[[], bool]:
+        """Returns a function with which any thread can tell whether the calling task is still running."""
+        current = asyncio.current_task()
+        if current is None:
+            return lambda: True
+        reference = weakref.ref(current)
+        return lambda: (task := reference()) is not None and not task.done()
 
     def label(self) -> str:
         """Returns the label of the running task."""

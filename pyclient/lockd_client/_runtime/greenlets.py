@@ -43,6 +43,14 @@ def threads() -> Any:
     return threading if patcher is None else patcher.original("threading")
 
 
+def finalizer_spawner() -> Callable[[Callable[[], object], tuple[()]], object]:
+    """Returns `_thread.start_new_thread`, which a finalizer can call because it takes no lock and does not wait."""
+    patcher = _eventlet()
+    module = import_module("_thread") if patcher is None else patcher.original("_thread")
+    start: Callable[[Callable[[], object], tuple[()]], object] = module.start_new_thread
+    return start
+
+
 def lock_factory() -> Callable[[], WaitLock]:
     """Returns a function that creates unlocked WaitLocks for the calling thread or greenlet."""
     return threading.Lock if _eventlet() is None else _GreenLock

@@ -129,7 +129,8 @@ class _SignalDeferral:
                 self._raised.append(error)
         while self._pending:
             number = next(iter(self._pending))
-            frame, handler = self._pending.pop(number), getsignal(number)
+            frame = self._pending.pop(number)
+            handler = getsignal(number)
             try:
                 if callable(handler):
                     handler(number, frame)

@@ -1,4 +1,4 @@
-"""Tells the cluster when the next run of a periodic job is due, so that it can report the job as overdue."""
+"""Tells the cluster when the next run of a scheduled job is due, so that it can report the job as overdue."""
 
 from typing import NamedTuple
 

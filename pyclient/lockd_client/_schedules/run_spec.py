@@ -58,7 +58,7 @@ class RunSpec:
             raise InvalidArgument("every and cron cannot be combined")
         kind = "every" if every is not None else "cron" if cron is not None else ""
         if kind and key is not None:
-            raise InvalidArgument(f"key and {kind} cannot be combined: put the key into the name of a periodic job")
+            raise InvalidArgument(f"key and {kind} cannot be combined: put the key into the name of a scheduled job")
         if not kind and (timezone is not None or overdue_after is not None):
             raise InvalidArgument(f"{'overdue_after' if timezone is None else 'timezone'} requires every or cron")
         self.key = "" if kind else checked_key(key)

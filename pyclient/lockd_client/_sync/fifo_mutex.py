@@ -3,6 +3,7 @@
 import threading
 import weakref
 from collections import deque
+from collections.abc import Callable
 
 from lockd_client._runtime import process
 from lockd_client._runtime.signals import POLL_S, check_not_reentered, defer_signals
@@ -41,8 +42,11 @@ class FifoMutex:
         """Raises RuntimeError if a finalizer or a signal handler has interrupted an update of this mutex."""
         check_not_reentered(self._guard)
 
-    def acquire(self, agent: str, wait: float) -> bool:
-        """Acquires the mutex for `agent`. Returns False if that takes longer than `wait` seconds."""
+    def acquire(self, agent: str, wait: float, meanwhile: Callable[[], None] = lambda: None) -> bool:
+        """Acquires the mutex for `agent`. Returns False if that takes longer than `wait` seconds.
+
+        `meanwhile` is called every POLL_S during the wait, and can end it by raising an exception.
+        """
         process.notice_fork()
         check_not_reentered(self._guard)
         ticket = _Ticket()
@@ -51,15 +55,17 @@ class FifoMutex:
                 self._queue.append(ticket)
                 ticket.is_taken, self.agent, self._uses = True, agent, 1
                 return True
-        return wait > 0 and self._wait(ticket, agent, now() + wait)
+        return wait > 0 and self._wait(ticket, agent, now() + wait, meanwhile)
 
-    def _wait(self, ticket: _Ticket, agent: str, end: float) -> bool:
+    def _wait(self, ticket: _Ticket, agent: str, end: float, meanwhile: Callable[[], None]) -> bool:
         try:
             while not self._is_first(ticket):
                 left = end - now()
                 if left <= 0:
                     break
                 defer_signals.acquire(ticket.wakeup, min(left, POLL_S))
+                if not self._is_first(ticket):
+                    meanwhile()
             with self._guard:
                 if self._queue[0] is ticket:
                     ticket.is_taken, self.agent, self._uses = True, agent, 1

@@ -26,7 +26,7 @@ def warn_if_left_by_earlier_job(wanted: _Lock, agent: str) -> None:
     """Warns if an earlier job of this pool thread has left the lock held, since the caller may expect to re-enter."""
     for lock, (holder, token) in list(getattr(_local, "holds", {}).items()):
         is_same_lock = lock._agent == wanted._agent and lock.names == wanted.names
-        if is_same_lock and holder != agent and lock.owned and lock.token == token:
+        if is_same_lock and holder != agent and lock._holding.is_owned and lock.token == token:
             _warn_once()
 
 

@@ -16,7 +16,7 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -72,6 +72,7 @@ class Transport(Forkable):
 
     before_due: Callable[[Engine], None] | None = None
     """If set, the background thread calls this with the locked engine whenever a timer is due."""
+    _is_unreferenced = False
 
     def __init__(
         self, endpoints: Sequence[str], credentials: Credentials, timeout: float, engine: Engine | None = None
@@ -94,6 +95,7 @@ class Transport(Forkable):
         self._callbacks = CallbackPool(self._mutex, "lockd-callback")
         self._log = BackgroundLog()
         self._new_lock = greenlets.lock_factory()
+        self._spawn_from_finalizer = greenlets.finalizer_spawner()
         self._background: threading.Thread | None = None
         self._wakes_at = math.inf
         self._todo: list[Callable[[], object]] = []  # gRPC calls to make outside the mutex
@@ -328,7 +330,33 @@ class Transport(Forkable):
         self.close_channels()
         self._log.flush()
 
+    def disconnect_when_idle(self) -> None:
+        """Ends the connections and threads once the engine has no work, because the client was garbage-collected.
+
+        A finalizer calls this, so it must be safe in any thread and at any moment. The engine stays open, because
+        another finalizer may still release a lock. That reconnects for as long as it takes.
+        """
+        self._is_unreferenced = True
+        if self._background is not None and not self._engine.is_closed:
+            with suppress(RuntimeError):  # At the thread limit, the background thread notices at its next timer.
+                self._spawn_from_finalizer(self._notify_all, ())
+
+    def _notify_all(self) -> None:
+        with self._mutex:
+            self._changed.notify_all()
+
     # ---- under the mutex
+
+    def _is_unneeded(self) -> bool:
+        return self._is_unreferenced and not (self._engine.is_paused or self._engine.has_work)
+
+    def _disconnect(self) -> None:
+        """Drops all links and channels, and lets the next `_wake()` start another background thread."""
+        self._background = None
+        self._wakes_at = math.inf
+        self._engine.disconnect(now())
+        self._process_actions()
+        self._todo += [channel.close for channel in self._channels.take_all()]
 
     def _take_todo(self) -> list[Callable[[], object]]:
         """Removes and returns the pending gRPC calls, which the caller must pass to `_do()` outside the mutex."""
@@ -348,7 +376,7 @@ class Transport(Forkable):
             self._todo += [channel.close for channel in self._channels.take_idle()]
         if engine.alarm < self._wakes_at:
             self._wake()
-        if engine.is_paused or engine.is_ending:
+        if self._is_unreferenced or engine.is_paused or engine.is_ending:
             self._changed.notify_all()
 
     def _sort_actions(self, actions: list[Action]) -> None:
@@ -382,6 +410,8 @@ class Transport(Forkable):
                     self._log.warning(message)
 
     def _wake(self) -> None:
+        if self._background is None and self._is_unneeded() and not self._engine.links.all:
+            return
         if not (self._background is not None and self._background.is_alive()) and not self._engine.is_closed:
             background = self._threads.Thread(target=self._run, name="lockd-client", daemon=True)
             background.start()
@@ -404,21 +434,26 @@ class Transport(Forkable):
             self._wakes_at = math.inf  # the next _wake() starts a new thread
 
     def _background_loop(self) -> None:
-        while True:
+        is_needed = True
+        while is_needed:
             with self._mutex:
                 self._sleep()
                 if self._engine.is_closed:
                     return
                 if self.before_due is not None:
                     self.before_due(self._engine)
-                self._engine.due(now())
+                is_needed = not self._is_unneeded()
+                if is_needed:
+                    self._engine.due(now())
+                else:
+                    self._disconnect()
                 todo = self._take_todo()
             if todo:
                 self._do(todo)
 
     def _sleep(self) -> None:
         engine = self._engine
-        while not (self._from_finalizers or self._todo or engine.is_closed):
+        while not (self._from_finalizers or self._todo or engine.is_closed or self._is_unneeded()):
             self._callbacks.start_thread()
             self._wakes_at = engine.alarm
             left = engine.alarm - now()
@@ -449,7 +484,8 @@ class Transport(Forkable):
             stream = self._streams.get(link)
             if stream is None:
                 return
-            pooled, metadata = self._channels.acquire(link.endpoint), self._credentials.metadata
+            pooled = self._channels.acquire(link.endpoint)
+            metadata = self._credentials.metadata
             self._was_used = True
             self._busy += 1  # until the stream has ended
         try:
@@ -543,7 +579,8 @@ class Transport(Forkable):
             self._returned(ask.key, pooled, result)
 
         with self._mutex:
-            pooled, metadata = self._channels.acquire(ask.endpoint), self._credentials.metadata
+            pooled = self._channels.acquire(ask.endpoint)
+            metadata = self._credentials.metadata
             self._was_used = True
             self._busy += 1  # until the call has ended
         try:

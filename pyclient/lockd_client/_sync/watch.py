@@ -18,8 +18,11 @@ from lockd_client.errors import ClientClosed, Compacted, LockdError
 from lockd_client.values import Event
 
 
-def stream_events(transport: Transport, cursor: WatchCursor) -> Iterator[Event]:
-    """Yields lock events, and reconnects to another node whenever the stream fails."""
+def stream_events(transport: Transport, cursor: WatchCursor, _client: object = None) -> Iterator[Event]:
+    """Yields lock events, and reconnects to another node whenever the stream fails.
+
+    The iterator refers to `_client`, because a client that is garbage-collected closes its connections.
+    """
     route = cursor.picker
     cluster_id = _cluster_id(transport, asks=len(route.endpoints) > 1) or _cluster_id(transport, asks=True)
     while True:

@@ -18,7 +18,6 @@ from lockd_client import (
     now,
 )
 from lockd_client._arguments import seconds, time_limit
-from lockd_client._holds.periodic_hold import PeriodicState
 from lockd_client.django.clients import get_client, prefix
 
 if TYPE_CHECKING:
@@ -148,7 +147,7 @@ class LockedCommandMixin(_Base):  # type: ignore[misc]  # Django has no types.
         try:
             return lock.__enter__()
         except LockTimeout as error:
-            if isinstance(lock._holding, PeriodicState) and lock._holding.missed:  # Do not hide a hung command.
+            if lock.missed_period:  # Do not hide a hung command.
                 raise CommandError(str(error)) from error
             raise
 

@@ -60,6 +60,7 @@ class Hold:
         self.lock.check()
         name = self.lock.names[0][0]
         if not self.client.check_token(name, self.lock.token):
+            self.lock.check()  # A node may have said meanwhile who broke the lock.
             raise LockLost(name)
 
 

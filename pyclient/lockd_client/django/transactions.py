@@ -11,8 +11,10 @@ from typing import Any, ParamSpec, TypeVar
 from django.db import connections, transaction
 
 from lockd_client import InvalidArgument, Lock, LockdError
-from lockd_client._api.options import LockOptions, check_decorated, checked_result
+from lockd_client._api.options import LockOptions, check_decorated, checked_result, missing_name
 from lockd_client._compat import Unpack
+from lockd_client._holds.decorated import working_under
+from lockd_client._slips import explaining_wrong_statement
 from lockd_client.django.holds import Hold, acquire
 
 P = ParamSpec("P")
@@ -29,7 +31,7 @@ def atomic_lock(
     Inside another atomic block, such as that of `ATOMIC_REQUESTS`, the lock stays held until the outermost block has
     committed or rolled back. One transaction can take the same lock several times, in either mode: a shared lock is
     upgraded if necessary. The cluster is asked before the commit whether the lock is still held. This also works as a
-    decorator.
+    decorator, under which `current_lock()` returns the lock object.
 
     Args:
         name: The name of the lock.
@@ -43,9 +45,12 @@ def atomic_lock(
         Unavailable: No node responded. If that happened at the commit, the transaction was rolled back.
         DeadlockError: Waiting would cause a deadlock, as when two transactions upgrade the same lock.
     """
+    if callable(name):
+        raise missing_name("atomic_lock", name)
     return AtomicLock(partial(_atomic_lock, name, ttl, using, options))
 
 
+@explaining_wrong_statement
 class AtomicLock:
     """The result of `atomic_lock()`, which is a context manager for one block, or a decorator."""
 
@@ -65,11 +70,11 @@ class AtomicLock:
                 f"{function.__qualname__} is a coroutine function, in which Django has no transactions: decorate a "
                 "blocking function, and call it with sync_to_async()"
             )
-        check_decorated(function, is_async=False)
+        check_decorated(function, is_async=False, decorator="atomic_lock")
 
         @wraps(function)
         def locked(*arguments: P.args, **keywords: P.kwargs) -> T:
-            with self._new_block():
+            with self._new_block() as lock, working_under(lock):
                 return checked_result(function, function(*arguments, **keywords), is_async=False)
 
         return locked

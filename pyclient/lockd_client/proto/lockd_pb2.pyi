@@ -1512,14 +1512,20 @@ class StreamResponse(_message.Message):
     def __init__(self, results: _Optional[_Iterable[_Union[Result, _Mapping]]] = ..., leader_address: _Optional[str] = ..., slow_disk: bool = ..., notices: _Optional[_Iterable[_Union[Notice, _Mapping]]] = ..., stalled: bool = ...) -> None: ...
 
 class Notice(_message.Message):
-    __slots__ = ("token", "session_id", "stop_ms")
+    __slots__ = ("token", "session_id", "stop_ms", "reason", "by", "by_identity")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     SESSION_ID_FIELD_NUMBER: _ClassVar[int]
     STOP_MS_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    BY_IDENTITY_FIELD_NUMBER: _ClassVar[int]
     token: int
     session_id: int
     stop_ms: int
-    def __init__(self, token: _Optional[int] = ..., session_id: _Optional[int] = ..., stop_ms: _Optional[int] = ...) -> None: ...
+    reason: str
+    by: str
+    by_identity: str
+    def __init__(self, token: _Optional[int] = ..., session_id: _Optional[int] = ..., stop_ms: _Optional[int] = ..., reason: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ...) -> None: ...
 
 class Result(_message.Message):
     __slots__ = ("id", "lock", "unlock", "cancel", "is_locked", "get", "list", "renew", "check_token", "open_session", "keep_alive", "close_session", "status", "error", "convert", "take_over", "ask")

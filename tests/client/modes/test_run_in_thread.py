@@ -9,6 +9,7 @@ import anyio
 import pytest
 
 from lockd_client import HoldBusy, LockLost, NotOwned, current_run, run_in_thread
+from lockd_client._async import threads
 from tests.support.eventually import TIMEOUT_S, async_eventually
 
 pytestmark = pytest.mark.anyio
@@ -89,7 +90,7 @@ async def test_run_that_is_cancelled_during_its_thread_is_not_recorded_as_done(c
 
     @client.run_once("a", key="v1")
     async def job():
-        calls.append(asyncio.ensure_future(current_run().run_in_thread(work)))  # type: ignore[union-attr]  # It is async.
+        calls.append(asyncio.ensure_future(current_run().run_in_thread(work)))
         await (calls[0] if is_awaited else asyncio.sleep(0))
 
     await check_held_despite_cancellations(client, job(), work)
@@ -190,3 +191,69 @@ async def test_dispatched_job_releases_a_slot_without_waiting_for_another_jobs_t
     work.may_end.set()
     await slow
     assert not await client.is_locked("a")
+
+
+def in_block(create):
+    async def run(client, function):
+        async with create(client):
+            await function()
+
+    return run
+
+
+AROUND = {
+    "synchronized": lambda client, function: client.synchronized("a")(function)(),
+    "run_once": lambda client, function: client.run_once("a", key="v1")(function)(),
+    **{name: in_block(create) for name, create in FORMS.items()},
+}
+
+
+@pytest.mark.parametrize("form", AROUND)
+async def test_gathered_thread_keeps_the_lock_after_another_has_failed(client, work, form):
+    failed = asyncio.Event()
+
+    def fail() -> None:
+        assert work.started.wait(TIMEOUT_S)
+        raise OSError("disk full")
+
+    async def export() -> None:
+        try:
+            await asyncio.gather(run_in_thread(work), run_in_thread(fail))
+        finally:
+            failed.set()
+
+    task = asyncio.create_task(AROUND[form](client, export))
+    await failed.wait()
+    assert not await client.lock("a").acquire(blocking=False)
+    work.may_end.set()
+    with pytest.raises(OSError, match="disk full"):
+        await task
+    assert not await client.is_locked("a")
+
+
+@pytest.mark.parametrize("form", AROUND)
+async def test_task_that_outlives_a_failed_block_starts_no_further_thread(client, form):
+    may_go_on, tasks = asyncio.Event(), []
+
+    async def next_step() -> None:
+        await may_go_on.wait()
+        await run_in_thread(pytest.fail)
+
+    async def export() -> None:
+        tasks.append(asyncio.create_task(next_step()))
+        raise OSError("disk full")
+
+    with pytest.raises(OSError, match="disk full"):
+        await AROUND[form](client, export)
+    assert await run_in_thread(abs, -1) == 1
+    may_go_on.set()
+    with pytest.raises(NotOwned, match="has failed and released its lock"):
+        await tasks[0]
+
+
+async def test_background_task_of_a_finished_block_runs_its_thread_with_a_warning(client, caplog):
+    threads._warn_of_late_call.cache_clear()
+    async with client.lock("a"):
+        task = asyncio.create_task(run_in_thread(abs, -1))
+    assert await task == 1
+    assert "has outlived the block that started it" in caplog.text

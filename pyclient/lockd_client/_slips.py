@@ -1,0 +1,110 @@
+"""Detects common mistakes with callbacks, context managers and keyword arguments, and names the fix for each."""
+
+import inspect
+from collections.abc import Callable
+from functools import wraps
+from typing import NoReturn, ParamSpec, TypeVar
+
+from lockd_client.errors import InvalidArgument
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_WAIT = "pass wait= to limit the wait"
+_TTL = "pass ttl= to set the lease"
+_KEYWORDS = {
+    "timeout": f"{_WAIT}, or ttl= to set the lease",
+    "blocking": "pass wait=0 not to wait, or call acquire(blocking=False)",
+    "blocking_timeout": _WAIT,
+    "acquire_timeout": _WAIT,
+    "expire": _TTL,
+    "lease": _TTL,
+}
+"""The keyword arguments of other lock libraries, each with its counterpart in this one."""
+
+
+def describe(function: object) -> str:
+    """Returns the name by which an error message calls a function."""
+    return getattr(function, "__qualname__", None) or repr(function)
+
+
+def check_callback(callback: object, method: str, parameters: tuple[str, ...] = ()) -> None:
+    """Checks that `method` can call this callback and that the call runs its body, or raises InvalidArgument."""
+    if not callable(callback):
+        if inspect.iscoroutine(callback):
+            callback.close()
+        raise InvalidArgument(f"{method}() needs a function, not {callback!r}: pass the function without calling it")
+    if inspect.isgeneratorfunction(callback) or inspect.isasyncgenfunction(callback):
+        raise InvalidArgument(f"{describe(callback)} is a generator, which {method}() would never run: remove `yield`")
+    try:
+        signature = inspect.signature(callback, follow_wrapped=False)
+    except (TypeError, ValueError):  # Some built-in functions have no signature.
+        return
+    try:
+        signature.bind(*parameters)
+    except TypeError:
+        expected = f"one argument, the {parameters[0]}" if parameters else "no arguments"
+        raise InvalidArgument(
+            f"{method}() calls its callback with {expected}, but got {describe(callback)}{signature}"
+        ) from None
+
+
+def refusing_coroutines(function: Callable[P, T], remedy: str) -> Callable[P, T]:
+    """Wraps a function that runs in a thread, where nothing would await a coroutine.
+
+    A coroutine function raises InvalidArgument now. Any other function that returns a coroutine raises it when called.
+    """
+    if inspect.iscoroutinefunction(function):
+        raise InvalidArgument(f"{describe(function)} is a coroutine function, which a thread cannot run: {remedy}")
+
+    def call(*arguments: P.args, **keywords: P.kwargs) -> T:
+        result = function(*arguments, **keywords)
+        if inspect.iscoroutine(result):
+            result.close()
+            raise InvalidArgument(f"{describe(function)} returned a coroutine, which a thread cannot run: {remedy}")
+        return result
+
+    return call
+
+
+def explaining_keywords(method: Callable[P, T]) -> Callable[P, T]:
+    """Decorates a method that creates a lock, so that a keyword of another library is answered with the right one."""
+
+    @wraps(method)
+    def call(*arguments: P.args, **keywords: P.kwargs) -> T:
+        try:
+            return method(*arguments, **keywords)
+        except TypeError:
+            for keyword in keywords:
+                if keyword in _KEYWORDS:
+                    raise TypeError(f"{method.__name__}() has no argument {keyword!r}: {_KEYWORDS[keyword]}") from None
+            raise
+
+    return call
+
+
+class WrongStatement(TypeError, AttributeError):
+    """A context manager was used with the wrong one of `with` and `async with`.
+
+    Python raises TypeError for this. It is also an AttributeError, so that `hasattr()` still tells the two kinds apart.
+    """
+
+
+class _MissingMethod:
+    """Stands in for a method of the protocol that a context manager does not support."""
+
+    def __init__(self, remedy: str) -> None:
+        self._remedy = remedy
+
+    def __get__(self, instance: object, owner: type) -> NoReturn:
+        raise WrongStatement(f"{owner.__name__} {self._remedy}")
+
+
+def explaining_wrong_statement(cls: type[T]) -> type[T]:
+    """Decorates the class of a context manager, so that the wrong kind of `with` statement names the right one."""
+    if "__aenter__" in vars(cls):
+        name, remedy = "__enter__", "is for asyncio: write `async with`, or use LockdClient in blocking code"
+    else:
+        name, remedy = "__aenter__", "blocks: write `with`, or use AsyncLockdClient in a coroutine"
+    setattr(cls, name, _MissingMethod(remedy))
+    return cls
