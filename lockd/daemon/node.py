@@ -132,7 +132,7 @@ async def _serve(config: Config, reload: Callable[[], Config]) -> None:
             return
         del node
         gc.unfreeze()
-        gc.collect()  # the old state may be as large as the one that is fetched now
+        gc.collect()  # noqa: TID251  # the old state may be as large as the one that is fetched now
         config = reload()
 
 

@@ -1,7 +1,7 @@
 """Wraps the system calls that supervision needs, with what remains of each on systems other than Linux."""
 
 import contextlib
-import ctypes
+import ctypes  # noqa: TID251  # Python has no prctl().
 import fcntl
 import os
 import select

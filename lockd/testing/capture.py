@@ -98,7 +98,8 @@ class Capture:
 
     def _caller_shares_client(self) -> bool:
         """Returns whether the new client is a framework's, is being unpickled, or is created by an import."""
-        for frame, _ in traceback.walk_stack(sys._getframe()):
+        stack = traceback.walk_stack(sys._getframe())  # noqa: TID251  # Only the stack shows that an import is running.
+        for frame, _ in stack:
             module = frame.f_globals.get("__name__")
             if module == DJANGO:  # A test that overrides the endpoints has chosen them on purpose.
                 return self._django_endpoints in (NotImplemented, _django_endpoints())

@@ -173,7 +173,7 @@ def _invalid_field(field: str, value: object, default: object) -> InvalidArgumen
 
 def _warn(message: str) -> None:
     """Issues a warning that points at the first caller outside this package."""
-    level, frame = 1, sys._getframe()
+    level, frame = 1, sys._getframe()  # noqa: TID251  # warn() can skip a package only from Python 3.12.
     while frame.f_back and frame.f_globals.get("__name__", "").startswith("lockd_client."):
         level, frame = level + 1, frame.f_back
     warnings.warn(message, stacklevel=level)

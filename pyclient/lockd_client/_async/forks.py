@@ -35,7 +35,7 @@ class _Forks:
     def before(self) -> None:
         self._was_polling = self._idle_channel is not None and _is_polling()
         if self._was_polling and not self.in_use:
-            gc.collect()  # grpc.aio's calls are in reference cycles.
+            gc.collect()  # noqa: TID251  # grpc.aio's calls are in reference cycles.
             self._was_polling = _is_polling()
 
     def in_parent(self) -> None:

@@ -20,7 +20,7 @@ RETRY_WAIT_S = 0.1
 def collect_abandoned_holders(error: DeadlockError) -> None:
     """Finalizes unreachable generators if an agent seems to wait for itself, because one of them may hold the lock."""
     if len(error.cycle) == 1:
-        gc.collect()
+        gc.collect()  # noqa: TID251  # An unreachable generator may hold the lock.
 
 
 def has_released_since(driver: Driver, time: float, name: str) -> Flow[bool]:

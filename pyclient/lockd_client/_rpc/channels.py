@@ -171,7 +171,7 @@ def _leak(channel: Any) -> None:
 
     A list would not be enough, since the interpreter frees it at exit.
     """
-    import ctypes
+    import ctypes  # noqa: TID251  # Nothing else keeps an object from being freed at exit.
 
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(channel))
 

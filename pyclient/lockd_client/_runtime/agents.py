@@ -106,7 +106,7 @@ class _ThreadAgent:
 
 def _work_item() -> object:
     """Returns the object that stands for the running job of a ThreadPoolExecutor, which has no public API for it."""
-    frame: FrameType = sys._getframe()
+    frame: FrameType = sys._getframe()  # noqa: TID251  # An executor does not identify its jobs.
     while (caller := frame.f_back) is not None:
         if caller.f_code.co_name == "_worker" and caller.f_globals.get("__name__") == "concurrent.futures.thread":
             return frame.f_locals.get("self") if frame.f_globals is caller.f_globals else frame.f_code  # an initializer
@@ -116,7 +116,7 @@ def _work_item() -> object:
 
 def _job_numbers() -> tuple[object, object] | None:
     """Returns the numbers of the running job of a `multiprocessing.pool.ThreadPool`, which has no API for it either."""
-    frame: FrameType | None = sys._getframe()
+    frame: FrameType | None = sys._getframe()  # noqa: TID251  # A thread pool does not identify its jobs.
     while frame is not None:
         if frame.f_code.co_name == "worker" and frame.f_globals.get("__name__") == "multiprocessing.pool":
             return frame.f_locals.get("job"), frame.f_locals.get("i")

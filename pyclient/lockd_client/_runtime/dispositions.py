@@ -11,7 +11,7 @@ SIZE = 256
 
 _sigaction: Callable[[int, object, object], int] | None
 try:
-    import ctypes
+    import ctypes  # noqa: TID251  # Python cannot read the flags of a signal.
 
     _sigaction, _Buffer = ctypes.PyDLL(None).sigaction, ctypes.c_uint64 * (SIZE // 8)
 except (ImportError, AttributeError, OSError, TypeError):  # Windows has no sigaction(), and some builds have no ctypes.
