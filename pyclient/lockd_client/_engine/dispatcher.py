@@ -234,7 +234,8 @@ class Dispatcher:
             if self._clock is None or time - self._clock[1] > CLOCK_FRESH_S:
                 self.links.ask_status(link, time)  # the response has the cluster time
                 return False
-            operation.request, operation.id_created = self._requests.new(self._clock[0]), time
+            operation.request = self._requests.new(self._clock[0])
+            operation.id_created = time
         operation.link = link
         if not (link.is_stream and call.method.field):
             self._ask(operation, link, time)
@@ -252,7 +253,8 @@ class Dispatcher:
 
     def _ask(self, operation: Operation, link: Link | None, time: float) -> None:
         """Sends a call as a unary RPC. `link` is None if the call is addressed to a specific endpoint."""
-        call, credentials, key = operation.call, self.links.credentials, next(self.links.keys)
+        call, credentials = operation.call, self.links.credentials
+        key = next(self.links.keys)
         self._unary_calls[key] = operation
         message = call.method.request()
         operation.write_attempt(

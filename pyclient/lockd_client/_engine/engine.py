@@ -58,12 +58,14 @@ class Engine(Dispatcher):
         """
         request = lockd_pb2.StreamRequest()
         if link.wants_ping:
-            link.wants_ping, link.ping_key = False, next(self.links.keys)
+            link.wants_ping = False
+            link.ping_key = next(self.links.keys)
             request.operations.add(id=link.ping_key, status=lockd_pb2.StatusRequest(brief=link.is_ping_brief))
         outbox, size, operations = link.outbox, 0, request.operations
         requests: RequestIds | None = self._requests
         for _ in range(0 if self.is_paused else min(len(outbox), OPERATIONS_MAX - len(operations))):
-            operation, wire = outbox.popleft(), operations.add()
+            operation = outbox.popleft()
+            wire = operations.add()
             wire.id = key = next(self.links.keys)
             wire.timeout_ms = operation.node_timeout_ms(time)
             link.in_flight[key] = operation

@@ -280,7 +280,8 @@ class Links:
         if not link.is_pinged:
             self.ask_status(link, time)
             return
-        key, endpoint = next(self.keys), silence.next_probe(link, self.picker.endpoints, time)
+        key = next(self.keys)
+        endpoint = silence.next_probe(link, self.picker.endpoints, time)
         link.probes[key] = endpoint
         self.actions.append(UnaryCall(key, endpoint, methods.STATUS, lockd_pb2.StatusRequest(), CONNECT_S))
 
@@ -341,7 +342,8 @@ class Links:
             return
         if self.current is not None:
             self.drop(self.current)  # It is still opening, so it has no calls.
-        self.current, self._reconnect_to = self.aside.pop(link.endpoint), ""
+        self.current = self.aside.pop(link.endpoint)
+        self._reconnect_to = ""
         link.closes_at, link.ping_sent = 0.0, time
 
     def drop_aside(self) -> None:
