@@ -188,13 +188,16 @@ class Simulation:
 
     def _new_client(self) -> None:
         parts = self.world, self.network, self.referee, f"client{len(self.clients) + 1}"
-        period = 4 if self.uses_modes else 2  # Only the Python clients use every mode, so more of them are needed.
-        if not self.uses_python or (len(self.clients) + 1) % period == 0:
+        if not self._is_next_client_python():
             self.clients.append(StopsClient(*parts) if self.uses_stops else SimClient(*parts))
         elif self.uses_runs:
             self.clients.append(RunsClient(*parts, self._tickets, self._ledger))
         else:
             self.clients.append(ModesClient(*parts, self._tickets) if self.uses_modes else PythonClient(*parts))
+
+    def _is_next_client_python(self) -> bool:
+        period = 4 if self.uses_modes else 2  # Only the Python clients use every mode, so more of them are needed.
+        return self.uses_python and (len(self.clients) + 1) % period != 0
 
     def _degrade_network(self) -> None:
         self.network.loss, self.network.repeats = self.fault_mix.loss, self.fault_mix.repeats

@@ -55,7 +55,7 @@ STEERING: dict[str, dict[str, Any]] = {
     "drift-ignored": BUSY,
     "retry-gets-new-id": FAILOVERS,
     "release-not-retried": FAILOVERS,
-    "release-overtaken": BUSY | {"lateness": 0.2, "late_s": 0.1, "loss": 0.02},
+    "release-overtaken": FAILOVERS,
     "abandoned-not-cancelled": BUSY | {"clients": 2},
     "slots-not-reserved": BUSY,
     "waiting-tree-ignored": BUSY,

@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 
+from tests.simulation import clients
 from tests.simulation.run import Simulation, many, mutated, run_simulation
 
 SEEDS = range(1, 21)
@@ -44,7 +45,8 @@ def test_invariants_hold_in_three_node_simulations() -> None:
 @pytest.mark.slow
 def test_seed_with_python_clients_repeats_exactly_in_another_process(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONHASHSEED", "random")
-    first, second = many([2, 2], nodes=3, jobs=2)
+    first, second = many([2, 2], nodes=3, jobs=2, simulate=clients.simulate)
+    assert not first.failure
     assert first.counts["Python grants"] > 0
     assert first == second
 
