@@ -46,10 +46,17 @@ class Machines:
     """A network of the operator's machine and some hosts.
 
     `releases` maps each installed commit to the command that runs it. The hosts start with the one named `active`.
+    `columns` is the width of the terminals, which decides how many columns a table has.
     """
 
     def __init__(
-        self, folder: Path, hosts: list[str], releases: Mapping[str, list[str]], active: str = CURRENT
+        self,
+        folder: Path,
+        hosts: list[str],
+        releases: Mapping[str, list[str]],
+        *,
+        active: str = CURRENT,
+        columns: int = 100,
     ) -> None:
         self.folder = folder
         self._names = [OPERATOR, *hosts]
@@ -63,7 +70,7 @@ class Machines:
             "TZ": "UTC",
             "TERM": "dumb",
             "NO_COLOR": "1",
-            "COLUMNS": "100",
+            "COLUMNS": str(columns),
             "LOGNAME": "ann",
             "PYTHONSAFEPATH": "1",
         }

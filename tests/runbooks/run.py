@@ -17,7 +17,7 @@ from tests.compatibility.released import as_released, unpack_code
 from tests.conventions.sources import ROOT
 from tests.runbooks.machines import CURRENT, Machines, shell
 from tests.runbooks.transcripts import Page
-from tests.soak.network import OWN_NETWORK
+from tests.soak.network import INIT, OWN_NETWORK
 from tests.support.eventually import TIMEOUT_S
 from tests.support.examples import DOCS, blocks
 
@@ -27,8 +27,7 @@ PREVIOUS = "f99b3903"
 LOCKD = [sys.executable, "-m", "lockd"]
 HOSTS = ["db1", "db2", "db3"]
 NAMESPACES = [*OWN_NETWORK, "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-REAPER = ["sh", "-c", '"$@"; exit', "sh"]
-"""A shell is process 1 of the namespace, because it reaps the nodes that have exited."""
+DIES_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
 
 
 def set_up_cluster(machines: Machines) -> None:
@@ -42,7 +41,7 @@ def set_up_cluster(machines: Machines) -> None:
     machines.run("lockd lock db/orders --owner ada@web1 --reason migration --cluster cluster.yml")
 
 
-def lost_hosts(folder: Path, *, rewrite: bool) -> None:
+def lost_hosts(folder: Path, *, rewrite: bool) -> Page:
     machines = Machines(folder, HOSTS, {CURRENT: LOCKD})
     page = Page(DOCS / "runbooks.md", machines, rewrite=rewrite)
     set_up_cluster(machines)
@@ -62,22 +61,25 @@ def lost_hosts(folder: Path, *, rewrite: bool) -> None:
 
     machines.lose("db3")
     page.follow("remove")
+    return page
 
 
-def kubernetes(folder: Path, *, rewrite: bool) -> None:
+def kubernetes(folder: Path, *, rewrite: bool) -> Page:
     machines = Machines(folder, ["lockd-0", "lockd-1", "lockd-2", "lockd-restore"], {CURRENT: LOCKD})
     shutil.copytree(ROOT / "packaging/kubernetes", machines.home(), dirs_exist_ok=True)
     machines.run("sed -n '/^  cluster.yml:/,/^---/s/^    //p' lockd.yml > cluster.yml")
     machines.run("lockd certs init --cluster cluster.yml; kubectl -n lockd scale statefulset lockd --replicas 3")
     machines.run(f"lockd status --wait {TIMEOUT_S} --cluster cluster.yml")
     machines.run("lockd lock db/orders --cluster cluster.yml")
-    Page(DOCS / "runbooks.md", machines, rewrite=rewrite).follow("kubernetes")
+    page = Page(DOCS / "runbooks.md", machines, rewrite=rewrite)
+    page.follow("kubernetes")
     assert "db/orders" in machines.run("lockd list --cluster cluster.yml")
+    return page
 
 
-def upgrade(folder: Path, *, rewrite: bool) -> None:
+def upgrade(folder: Path, *, rewrite: bool) -> Page:
     previous = [*as_released(unpack_code(PREVIOUS, folder / PREVIOUS)), *LOCKD]
-    machines = Machines(folder, HOSTS, {CURRENT: LOCKD, PREVIOUS: previous}, active=PREVIOUS)
+    machines = Machines(folder, HOSTS, {CURRENT: LOCKD, PREVIOUS: previous}, active=PREVIOUS, columns=120)
     page = Page(DOCS / "compatibility.md", machines, rewrite=rewrite)
 
     def nodes() -> list[tuple[str, int]]:
@@ -98,6 +100,7 @@ def upgrade(folder: Path, *, rewrite: bool) -> None:
     page.follow("finish")
     assert nodes()[0][1] > before[0][1]
     assert "db/orders" in machines.run("lockd list --cluster cluster.yml")
+    return page
 
 
 SCENARIOS = {"lost-hosts": lost_hosts, "kubernetes": kubernetes, "upgrade": upgrade}
@@ -107,7 +110,9 @@ def run(scenario: str, *, rewrite: bool = False) -> int:
     """Runs a scenario in new namespaces, and returns its exit code."""
     with tempfile.TemporaryDirectory(prefix="lockd-runbooks-") as folder:
         inner = [sys.executable, "-m", "tests.runbooks.run", scenario, "--inside", folder, *["--rewrite"] * rewrite]
-        return subprocess.run([*NAMESPACES, *REAPER, *inner], cwd=ROOT, stdin=subprocess.DEVNULL).returncode
+        return subprocess.run(
+            [*DIES_WITH_PARENT, *NAMESPACES, *INIT, *inner], cwd=ROOT, stdin=subprocess.DEVNULL
+        ).returncode
 
 
 def main() -> int:
@@ -121,7 +126,7 @@ def main() -> int:
     if options.inside is None:
         return max(run(each, rewrite=options.rewrite) for each in options.scenarios or SCENARIOS)
     shell(f"mount -t tmpfs none {options.inside}")
-    SCENARIOS[options.scenarios[0]](options.inside, rewrite=options.rewrite)
+    SCENARIOS[options.scenarios[0]](options.inside, rewrite=options.rewrite).save()
     return 0
 
 

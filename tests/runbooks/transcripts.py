@@ -20,15 +20,17 @@ REWRITE_TRIES = 3
 
 CHANGING = {
     r"\s+": " ",
-    r"\d{4}-\d\d-\d\d([ T]\d\d:\d\d(:\d\d)?)?": "DATE",
-    r"\b(\d+(\.\d+)? ?(ms|s|m|h|d))+\b": "SPAN",
-    r"\b(leader|follower|candidate) (\d|-|none) \d+ \d+ ": "ROLE ",
-    r"node \d is the leader": "node N is the leader",
-    r"of lockd \d[\d.]+": "of lockd VERSION",
-    r"from node \d": "from node N",
-    r"\b[0-9a-f]{16}\b": "CLUSTER",
+    r"(answer: db\d:2080:) .*? Check": r"\1 REASON Check",  # gRPC has several ways to say that a host is silent.
+    r"(lockd: db\d:2080:) .*? cluster": r"\1 REASON cluster",
     r"\b\d+\.\d+\.\d+ [0-9a-f]{8}(-dirty)?\b": "BUILD",
+    r"\b\d+\.\d+\.\d+\b": "VERSION",
+    r"\b[0-9a-f]{16}\b": "CLUSTER",
+    r"\b(leader|follower) \d \d+ \d+ ": "ROLE ",
     r"\b\d{15}\b": "TOKEN",
+    r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d": "DATE",
+    r"\b(\d+(\.\d+)?(ms|s|m|h|d))+\b": "SPAN",
+    r"node \d is the leader": "node N is the leader",
+    r"from node \d": "from node N",
 }
 
 
@@ -45,16 +47,20 @@ def matches(shown: str, printed: str) -> bool:
 
 
 class Page:
-    """A page whose steps are run on emulated machines. With `rewrite`, output that differs is saved in the page."""
+    """A page whose steps are run on emulated machines. With `rewrite`, output that differs replaces the page's.
+
+    The page is saved only by `save()`, because a changed file would make later nodes report a `-dirty` commit.
+    """
 
     def __init__(self, path: Path, machines: Machines, *, rewrite: bool) -> None:
         self._path = path
+        self._text = path.read_text()
         self._machines = machines
         self._rewrite = rewrite
 
     def follow(self, step: str) -> None:
         """Runs the blocks of one step in order. Raises AssertionError if a command prints something else."""
-        blocks = [block for block in BLOCK.finditer(self._path.read_text()) if block[2] == step]
+        blocks = [block for block in BLOCK.finditer(self._text) if block[2] == step]
         assert blocks, f"{self._path.name} has no step {step}"
         for block in blocks:
             language, _, host, text = block.groups(OPERATOR)
@@ -62,8 +68,11 @@ class Page:
                 self._machines.run(text, host)
                 continue
             transcript = "".join(self._type(text, host))
-            if transcript != text:
-                self._path.write_text(self._path.read_text().replace(block[0], block[0].replace(text, transcript)))
+            self._text = self._text.replace(block[0], block[0].replace(text, transcript))
+
+    def save(self) -> None:
+        if self._rewrite:
+            self._path.write_text(self._text)
 
     def _type(self, transcript: str, host: str) -> Iterator[str]:
         """Types each command of a transcript, and yields it with the output that the page should show."""
