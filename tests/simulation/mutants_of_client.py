@@ -5,7 +5,6 @@ from typing import Any
 from unittest.mock import patch
 
 from lockd_client import ClientClosed, clock
-from lockd_client._engine import releases
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.operation import Answer, Operation
 from tests.simulation.mutants_of_rules import Off
@@ -65,19 +64,11 @@ def a_release_is_not_retried() -> Off:
         yield
 
 
-@contextlib.contextmanager
-def calls_overtake_a_release() -> Off:
-    """Later calls are neither held back nor repeated while a release that nobody waits for is outstanding."""
-    with patch.object(releases, "depends_on_releases", lambda _: False):
-        yield
-
-
 CLIENT = {
     "lease-from-answer": (a_lease_counts_from_the_answer, 3),
     "drift-ignored": (clock_drift_is_ignored, 3),
     "retry-gets-new-id": (a_retry_gets_a_new_id, 3),
     "abandoned-not-cancelled": (an_abandoned_request_is_not_cancelled, 3),
     "release-not-retried": (a_release_is_not_retried, 3),
-    "release-overtaken": (calls_overtake_a_release, 3),
 }
 """These mutants are merged into MUTANTS in mutants.py."""

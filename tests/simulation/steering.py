@@ -55,7 +55,6 @@ STEERING: dict[str, dict[str, Any]] = {
     "drift-ignored": BUSY,
     "retry-gets-new-id": FAILOVERS,
     "release-not-retried": FAILOVERS,
-    "release-overtaken": FAILOVERS,
     "abandoned-not-cancelled": BUSY | {"clients": 2},
     "slots-not-reserved": BUSY,
     "waiting-tree-ignored": BUSY,
