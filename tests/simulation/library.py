@@ -36,8 +36,12 @@ class ProcessClock:
 
 @contextlib.contextmanager
 def simulated_library(world: World, network: Network) -> Iterator[None]:
-    """Makes the clients that are created in this block part of the simulation."""
+    """Makes the clients that are created in this block part of the simulation, and buries all processes at its end.
+
+    A client that outlived the block would take its simulated loop for a blocked one, and go on in real threads.
+    """
     source = ProcessClock(world)
+    transports: set[transport.AioTransport] = set()
 
     def seeded_engine(*args: Any, **kwargs: Any) -> Engine:
         return Engine(*args, **kwargs | {"rng": world.rng.random, "random_bytes": world.rng.randbytes})
@@ -45,6 +49,7 @@ def simulated_library(world: World, network: Network) -> Iterator[None]:
     with (
         patch.multiple(clock, _CLOCK=source, _unix_offset=UNIX_START),
         patch.multiple(transport, Engine=seeded_engine, monotonic=source.read),
+        patch.object(transport, "_OPEN", transports),  # The clients must not finish their releases when Python exits.
         patch("grpc.aio.insecure_channel", lambda address, **_options: Channel(world, network, address)),
         patch.multiple(agents, _prefix=lambda: world.current.name, _numbers=itertools.count(1)),
         patch.object(calls, "_owner_of", lambda _pid: world.current.name),
@@ -56,7 +61,13 @@ def simulated_library(world: World, network: Network) -> Iterator[None]:
         patch.object(FORKS, "begin", _do_nothing),
         patch("gc.collect", _do_nothing),  # The client calls it after a deadlock, and it would scan all the nodes.
     ):
-        yield
+        try:
+            yield
+        finally:
+            for process in world.processes:
+                process.bury()
+            for each in transports:
+                each._stop_watch()
 
 
 async def _no_shutdown_hook(_transport: object) -> AsyncGenerator[None]:

@@ -597,9 +597,6 @@ def run_simulation(
     except Exception as error:
         where = f"seed {seed}, {nodes} nodes, at {simulation.world.now:.3f} s: {type(error).__name__}: {error}"
         return Result(seed, simulation.referee.counts, where + "\n" + traceback.format_exc())
-    finally:
-        for process in simulation.world.processes:
-            process.bury()
 
 
 def silence() -> None:

@@ -1,5 +1,6 @@
 """Runs a few of the seeds of `make simulate`."""
 
+import threading
 from collections import Counter
 
 import pytest
@@ -49,6 +50,14 @@ def test_seed_with_python_clients_repeats_exactly_in_another_process(monkeypatch
     assert not first.failure
     assert first.counts["Python grants"] > 0
     assert first == second
+
+
+@pytest.mark.slow
+def test_killed_python_clients_start_no_threads_after_their_simulation() -> None:
+    before = set(threading.enumerate())
+    result = clients.simulate(1)
+    assert result.counts["client_dies"] > 0
+    assert set(threading.enumerate()) <= before
 
 
 @pytest.mark.slow
