@@ -25,7 +25,7 @@ HEAD_S = 10.0
 IDLE_S = 75
 """A keep-alive connection is closed after this many seconds without a request."""
 
-CERTIFICATE_GRACE_S = 10.0
+CERTIFICATE_DRAIN_S = 10.0
 """A connection is closed this many seconds after its client certificate expires, or after the trusted CAs change."""
 
 EVICT_AFTER_S = 1.0
@@ -93,13 +93,13 @@ class WebServer:
     def renew(self) -> None:
         """Makes clients with certificates reconnect, because the trusted CAs have changed.
 
-        Each connection is closed after its current response, or after CERTIFICATE_GRACE_S at the latest.
+        Each connection is closed after its current response, or after CERTIFICATE_DRAIN_S at the latest.
         """
         connections = self._server.server_state.connections
         outdated = [peer for peer in connections if isinstance(peer, _Protocol) and peer.has_certificate]
         for connection in outdated:
             connection.shutdown()
-            connection.close_after(CERTIFICATE_GRACE_S)
+            connection.close_after(CERTIFICATE_DRAIN_S)
 
     async def stop(self) -> None:
         """Stops the server, giving requests in progress DRAIN_S seconds to finish."""
@@ -133,7 +133,7 @@ class _Protocol(H11Protocol):
         super().connection_made(transport)
         if peer_cert := transport.get_extra_info("peercert"):
             self.app_state = {**self.app_state, CERTIFICATE: certificate_of(peer_cert)}
-            self.close_after(ssl.cert_time_to_seconds(peer_cert["notAfter"]) - time.time() + CERTIFICATE_GRACE_S)
+            self.close_after(ssl.cert_time_to_seconds(peer_cert["notAfter"]) - time.time() + CERTIFICATE_DRAIN_S)
         self._start_header_timer()
 
     def on_response_complete(self) -> None:

@@ -15,9 +15,9 @@ from lockd.redis_port.connection import STALL_S, Connection
 
 CHECK_S = 1.0
 
-LOGIN_GRACE_S, IDLE_GRACE_S = 2, 10
-"""At the connection limit, a new connection replaces one that has not authenticated for LOGIN_GRACE_S, or else one that
-has been idle for IDLE_GRACE_S. Otherwise idle connections stay open, as Redis clients expect.
+EVICT_ANONYMOUS_AFTER_S, EVICT_IDLE_AFTER_S = 2, 10
+"""At the connection limit, a new connection replaces one that has not authenticated for EVICT_ANONYMOUS_AFTER_S, or
+else one that has been idle for EVICT_IDLE_AFTER_S. Otherwise idle connections stay open, as Redis clients expect.
 """
 
 
@@ -153,5 +153,5 @@ class RedisListener:
 
 def _is_evictable(connection: Connection) -> bool:
     if connection.session.caller is None:
-        return connection.is_idle and connection.age_s >= LOGIN_GRACE_S
-    return connection.is_idle and connection.idle_s >= IDLE_GRACE_S
+        return connection.is_idle and connection.age_s >= EVICT_ANONYMOUS_AFTER_S
+    return connection.is_idle and connection.idle_s >= EVICT_IDLE_AFTER_S

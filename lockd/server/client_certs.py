@@ -16,7 +16,7 @@ from lockd.server.sockets import Peer, connected, disconnect, peer_of
 
 log = structlog.get_logger("lockd")
 
-GRACE_S = 10.0
+DRAIN_S = 10.0
 """A connection may stay open this long after its certificate becomes invalid. Peers get the same time
 after a reload.
 """
@@ -72,11 +72,11 @@ class ClientCertTracker:
             raise Refused(Reason.RECONNECT, "the client certificate of this connection has expired: reconnect")
 
     def renew(self, ca: bytes) -> None:
-        """Replaces the trusted CAs. After GRACE_S, connections whose certificates they did not issue are closed."""
+        """Replaces the trusted CAs. After DRAIN_S, connections whose certificates they did not issue are closed."""
         if ca != self._ca:
             self._ca, self._statuses = ca, {}
             self._outdated |= connected(self.port)
-            self._close_at = time.monotonic() + GRACE_S
+            self._close_at = time.monotonic() + DRAIN_S
 
     def sweep(self) -> None:
         """Closes the connections whose certificates have expired or are no longer trusted. Call it periodically."""
@@ -116,4 +116,4 @@ class ClientCertTracker:
 
 
 def _has_expired(status: CertStatus) -> bool:
-    return time.time() > status.expires + GRACE_S
+    return time.time() > status.expires + DRAIN_S

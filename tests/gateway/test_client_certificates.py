@@ -69,14 +69,14 @@ async def test_connections_close_when_the_trusted_cas_change(tmp_path: Path, mon
         listener.renew()
         assert await ends(idle)
         assert not watching[0].at_eof()
-        monkeypatch.setattr("lockd.gateway.web_server.CERTIFICATE_GRACE_S", 0.0)
+        monkeypatch.setattr("lockd.gateway.web_server.CERTIFICATE_DRAIN_S", 0.0)
         listener.renew()
         assert await ends(watching)
 
 
 @pytest.mark.slow
 async def test_connection_closes_when_its_certificate_expires(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lockd.gateway.web_server.CERTIFICATE_GRACE_S", 0.0)
+    monkeypatch.setattr("lockd.gateway.web_server.CERTIFICATE_DRAIN_S", 0.0)
     authority = CertificateAuthority(tmp_path)
 
     async with serving(authority) as listener:

@@ -204,7 +204,7 @@ async def test_new_connection_at_the_limit_replaces_only_an_idle_one():
         assert [await idle("PING"), await busy("PING")] == ["+PONG", "+PONG"]
         async with connected(node.daemon.redis_port) as refused:
             await assert_closed(refused)
-        pass_seconds(node, listener.IDLE_GRACE_S)
+        pass_seconds(node, listener.EVICT_IDLE_AFTER_S)
         await busy("PING")
         async with connected(node.daemon.redis_port) as admitted:
             assert [await admitted("PING"), await busy("PING")] == ["+PONG", "+PONG"]

@@ -13,7 +13,7 @@ import pytest
 from lockd.access.errors import Reason, Refused
 from lockd.daemon.reload import client_cert_status
 from lockd.pki.x509 import Pair, make_ca, make_client, make_node
-from lockd.server.client_certs import GRACE_S, CertStatus, ClientCertTracker
+from lockd.server.client_certs import DRAIN_S, CertStatus, ClientCertTracker
 from lockd.server.sockets import Peer, connected, peer_of
 from lockd.server.tls import ServerTls
 from tests.support.eventually import TIMEOUT_S, async_eventually
@@ -84,11 +84,11 @@ async def test_connections_from_a_removed_ca_close_after_the_grace_period(monkey
         for guest in (old, new):
             assert await guest.watch.read() == b"begun"
         server.tls.renew(NODE.cert, NODE.key, NEW.cert)
-        clock.monotonic = lambda: GRACE_S - 0.001
+        clock.monotonic = lambda: DRAIN_S - 0.001
         server.tls.client_certs.sweep()
         assert await old.ask() == old.place, "the connection stays open during the grace period"
 
-        clock.monotonic = lambda: GRACE_S
+        clock.monotonic = lambda: DRAIN_S
         server.tls.client_certs.sweep()
         await async_eventually(old.watch.done)
         assert await old.watch.code() is grpc.StatusCode.UNAVAILABLE
@@ -97,7 +97,7 @@ async def test_connections_from_a_removed_ca_close_after_the_grace_period(monkey
 
 
 async def test_renewing_the_node_certificate_keeps_connections_open(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lockd.server.client_certs.GRACE_S", 0.0)
+    monkeypatch.setattr("lockd.server.client_certs.DRAIN_S", 0.0)
 
     async with serving(OLD.cert) as server, server.guest(make_client(OLD, "ann")) as ann:
         server.tls.renew(NODE.cert, NODE.key, OLD.cert)

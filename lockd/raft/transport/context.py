@@ -37,7 +37,7 @@ class LinkLimits:
     """The timeout for connecting, and the initial one for the handshake, including that of TLS. See timeouts.py."""
     tls_bytes_max: int = 64 * 1024
     """The maximum number of TLS bytes, mostly certificates, accepted on an unauthenticated connection."""
-    renewal_grace_s: float = 10.0
+    renewal_drain_s: float = 10.0
     """After a certificate reload, old connections and those to untrusted peers may stay open this long."""
     unauthenticated_max: int = 64
     """The maximum number of unauthenticated connections. A new one closes the oldest, so a flood blocks no peer."""

@@ -250,10 +250,11 @@ class Acceptor:
         """For each node, the last process that was refused in favour of another one, and when that began."""
         self._handshake_timeouts: dict[str, HandshakeTimeout] = {}  # by host, the least recently used first
         self._is_closed = False
-        self._grace_timers: list[asyncio.TimerHandle] = []
+        self._drain_timers: list[asyncio.TimerHandle] = []
 
     def connection(self) -> asyncio.Protocol:
-        accepted, security = InboundConnection(self), self.context.security
+        accepted = InboundConnection(self)
+        security = self.context.security
         if security is None:
             return accepted
         return TlsStream(accepted, security, server=True, host="", bytes_max=self.context.limits.tls_bytes_max)
@@ -318,15 +319,13 @@ class Acceptor:
         return sum(claim is not None and claim.from_node == peer and claim.purpose == SNAPSHOT for claim in claims)
 
     def renew(self) -> None:
-        """Asks all peers to reconnect after a certificate reload, and closes their old connections after a grace
-        period.
-        """
+        """Asks all peers to reconnect after a certificate reload, and closes their old connections a little later."""
         outdated = [*self._unauthenticated, *self._authenticated]
         for connection in self._raft.values():
             connection.request_reconnect()
         loop = asyncio.get_running_loop()
-        self._grace_timers = [closing for closing in self._grace_timers if closing.when() > loop.time()]
-        self._grace_timers.append(loop.call_later(self.context.limits.renewal_grace_s, self._close_outdated, outdated))
+        self._drain_timers = [closing for closing in self._drain_timers if closing.when() > loop.time()]
+        self._drain_timers.append(loop.call_later(self.context.limits.renewal_drain_s, self._close_outdated, outdated))
 
     def apply_secrets(self) -> None:
         """Closes the connections whose secret was removed, and asks the other peers to reconnect."""
@@ -341,7 +340,7 @@ class Acceptor:
 
     async def close(self) -> None:
         self._is_closed = True
-        for closing in self._grace_timers:
+        for closing in self._drain_timers:
             closing.cancel()
         connections = [*self._unauthenticated, *self._authenticated]
         for connection in connections:

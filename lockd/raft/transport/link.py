@@ -98,7 +98,7 @@ class TcpLink:
 
         Each dialler opens a second connection and moves over to it, without a link_down and without losing or
         reordering frames. If that fails, for example because the peer has no new certificate yet, the old connection
-        stays and the dialler retries. Peers are asked to reconnect as well. After `renewal_grace_s` the link closes
+        stays and the dialler retries. Peers are asked to reconnect as well. After `renewal_drain_s` the link closes
         incoming connections from before the reload, and outgoing ones to peers that are no longer trusted.
         """
         if self._security is None:

@@ -279,7 +279,8 @@ class Dialler:
         """Opens and authenticates a connection to the peer. Raises OSError or LinkError."""
         addresses = await locate(self._context, self._peer)
         context, peer, security = self._context, self._peer, self._context.security
-        connection, secrets = OutboundConnection(context, peer, purpose), context.accepted_secrets
+        connection = OutboundConnection(context, peer, purpose)
+        secrets = context.accepted_secrets
         async with connecting(context, peer, addresses, connection, security):
             await asyncio.shield(connection.opened)  # cancelling this task must not cancel the future
             if connection.open:
@@ -322,7 +323,7 @@ class Dialler:
             except UntrustedCertificateError as error:
                 reason = str(error)
                 untrusted_since = untrusted_since or now()
-                if now() - untrusted_since >= self._context.limits.renewal_grace_s:
+                if now() - untrusted_since >= self._context.limits.renewal_drain_s:
                     connection.fail(reason)
             except (OSError, LinkError) as error:
                 reason, untrusted_since = describe(error), None

@@ -151,7 +151,8 @@ class Links:
         if not self.credentials.has_files or time < self._reload_at:
             return
         self._reload_at = time + RELOAD_S
-        credentials_version, link = self.credentials.reload(), self.ready
+        credentials_version = self.credentials.reload()
+        link = self.ready
         if (
             link is None
             or link.credentials_version >= credentials_version

@@ -43,7 +43,7 @@ def successor(tmp_path_factory):
     return CertificateAuthority(tmp_path_factory.mktemp("successor"), "the next one")
 
 
-IMPATIENT: dict[str, Any] = {"renewal_grace_s": 1.5, "redial_s_max": 0.1}
+IMPATIENT: dict[str, Any] = {"renewal_drain_s": 1.5, "redial_s_max": 0.1}
 
 IN_FLIGHT = 100
 """The number of frames in transit between two nodes."""
@@ -119,7 +119,7 @@ async def gone_over(nodes, before):
 
 def grace_is_over(link):
     now = asyncio.get_running_loop().time()
-    return all(closing.when() < now for closing in link._acceptor._grace_timers)
+    return all(closing.when() < now for closing in link._acceptor._drain_timers)
 
 
 def losses(nodes):
@@ -218,7 +218,7 @@ def test_untrusted_peer_is_disconnected_after_the_grace_period(loop, authority, 
     async def scenario():
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2)}
         with capture_logs() as lines:
-            async with links(2, security=security.get, renewal_grace_s=0.5) as nodes:
+            async with links(2, security=security.get, renewal_drain_s=0.5) as nodes:
                 await joined(nodes)
                 (one, told), (two, seen) = nodes[1], nodes[2]
                 for events in (told, seen):
@@ -249,7 +249,7 @@ def test_peer_keeps_its_old_connection_until_it_trusts_the_renewed_certificate(l
     async def scenario():
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2)}
         with capture_logs() as lines:
-            async with links(2, security=security.get, renewal_grace_s=60.0) as nodes, traffic(nodes) as flow:
+            async with links(2, security=security.get, renewal_drain_s=60.0) as nodes, traffic(nodes) as flow:
                 before = dialled(nodes)
                 nodes[1][0].renew(security_of(authority.ca, successor.ca, pair=successor.node(1)))
                 await async_eventually(
@@ -293,7 +293,7 @@ def test_frames_queued_during_certificate_renewal_are_delivered(loop, authority)
 def test_peer_that_does_not_reconnect_in_time_after_a_certificate_reload_is_disconnected(loop, authority):
     async def scenario():
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2, 3)}
-        async with links(1, members=3, security=security.get, renewal_grace_s=0.3) as nodes:
+        async with links(1, members=3, security=security.get, renewal_drain_s=0.3) as nodes:
             link, events = nodes[1]
             raw = await Raw.authenticated(link, 2, tls=security[2].client)
             with capture_logs() as lines:
