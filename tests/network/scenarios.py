@@ -79,7 +79,7 @@ async def vanished_client() -> None:
                 asking.sendall(b"PING\r\n")  # The reply is never acknowledged.
                 drop(f"ip saddr {VANISHING}", f"ip daddr {VANISHING}")
 
-                async def has_left_the_queue() -> bool:
+                async def has_left_the_queue() -> Any:
                     return not (await node.get("a")).waiters
 
                 await async_eventually(has_left_the_queue)
@@ -140,7 +140,7 @@ async def peers_in_a_black_hole() -> None:
                 sender.send(2, bytes(LARGE))  # Like Raft, this repeats what a broken connection has lost.
                 return received.has(1, 1)
 
-            async def has_downloaded() -> bool:
+            async def has_downloaded() -> Any:
                 try:
                     return b"".join([chunk async for chunk in receiver.fetch(1, bytes(32), 0)]) == bytes(LARGE)
                 except LinkError:

@@ -262,7 +262,7 @@ class Acceptor:
     def handshake_timeout(self, host: str) -> HandshakeTimeout:
         """Returns the timeout of the handshakes that come from this host. Only the latest hosts are remembered."""
         limits, timeouts = self.context.limits, self._handshake_timeouts
-        timeouts[host] = timeouts.pop(host, None) or HandshakeTimeout(limits.handshake_s)
+        timeouts[host] = timeouts.pop(host, HandshakeTimeout(limits.handshake_s))
         if len(timeouts) > limits.unauthenticated_max:
             del timeouts[next(iter(timeouts))]
         return timeouts[host]
