@@ -61,7 +61,8 @@ class BackupService:
         replica = self._replica
         self._require_trust()
         is_complete = await self._catch_up()
-        snapshot, now = await replica.state_view(), time()
+        snapshot = await replica.state_view()
+        now = time()
         try:
             check = StateCheck(replica, snapshot.index)
             if is_complete:
