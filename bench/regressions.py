@@ -33,6 +33,11 @@ from tests.support.json_process import JsonProcess
 RATIO_MIN = 0.97
 WARM_UP_S = 0.2
 
+THREADS_BESIDE_MAX = 64
+"""More blocking clients than this use too much CPU time while they are idle to stay connected during the other side's
+slices. Such a shape has only one round in each pass.
+"""
+
 SERVICES = {
     "each": "lockd, a client each",
     "shared": "lockd, one client for all tasks",
@@ -72,15 +77,29 @@ class Shape:
 
     def measure(self, sides: Sides, seconds: float, slice_s: float) -> None:
         """Adds one pass."""
-        call_both(sides, "open", title=SERVICES[self.service], tasks=self.tasks, names=self.name_of.__name__)
-        call_both(sides, "run_slice", seconds=WARM_UP_S)
+        if self.service == "threads" and self.tasks > THREADS_BESIDE_MAX:
+            rates = {side: self._rate_alone(side, seconds / 2) for side in in_turn(sides, len(self.passes))}
+            self.passes.append([(rates[sides[0]], rates[sides[1]])])
+            return
+        self._open(sides)
         rounds: list[tuple[float, float]] = []
         end = time.monotonic() + seconds
         while len(rounds) % 2 or not rounds or time.monotonic() < end:
             rates = {side: side.call("run_slice", seconds=slice_s) for side in in_turn(sides, len(rounds))}
             rounds.append((rates[sides[0]], rates[sides[1]]))
         self.passes.append(rounds)
-        call_both(sides, "close")
+        call_all(sides, "close")
+
+    def _open(self, sides: Sides) -> None:
+        call_all(sides, "open", title=SERVICES[self.service], tasks=self.tasks, names=self.name_of.__name__)
+        call_all(sides, "run_slice", seconds=WARM_UP_S)
+
+    def _rate_alone(self, side: JsonProcess, seconds: float) -> float:
+        """Measures one long slice while the other side has no clients."""
+        self._open([side])
+        rate: float = side.call("run_slice", seconds=seconds)
+        side.call("close")
+        return rate
 
     def row(self) -> list[str]:
         ours, theirs = zip(*(rates for rounds in self.passes for rates in rounds), strict=True)
@@ -110,7 +129,7 @@ def default_shapes() -> Iterator[Shape]:
         yield Shape("redis", service, tasks, own_names)
 
 
-def call_both(sides: Sides, method: str, **arguments: object) -> None:
+def call_all(sides: Sides, method: str, **arguments: object) -> None:
     for side in sides:
         side.ask(method, **arguments)
     for side in sides:
