@@ -232,7 +232,7 @@ def run_command(
         redirection.warn_before_run()
     scheduler = SchedulerLink()
     settings = Settings(
-        grace=grace,
+        stop_timeout=grace,
         time_limit=time_limit,
         at_least=at_least,
         has_lock_delay=bool(lock_delay),

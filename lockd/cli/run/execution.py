@@ -27,17 +27,17 @@ from lockd.wording import shorten_grpc_error
 if TYPE_CHECKING:
     from lockd_client import Lock, LockdClient
 
-GRACE_DIVISOR = 6
-"""By default, the grace period is the TTL divided by this number."""
-GRACE_MAX_S = 10.0
-BREAK_GRACE_S = 1.0
+STOP_TIMEOUT_DIVISOR = 6
+"""By default, the stop timeout is the TTL divided by this number."""
+STOP_TIMEOUT_MAX_S = 10.0
+BREAK_TIMEOUT_S = 1.0
 """By default, a command whose lock is being broken gets at most this long between SIGTERM and SIGKILL."""
 
 
 class Settings(NamedTuple):
     """The options of `lockd run` that say how its command is supervised."""
 
-    grace: float | None
+    stop_timeout: float | None
     time_limit: float | None
     at_least: float
     has_lock_delay: bool
@@ -93,7 +93,7 @@ class Execution:
             self._child,
             lock,
             self._what,
-            *self._graces(),
+            *self._stop_timeouts(),
             self._signals,
             settings.waits_for_background,
             self._notices,
@@ -110,7 +110,8 @@ class Execution:
     def supervise(self, environment: dict[str, str]) -> None:
         """Runs the command with these added variables, until it and its background processes have exited."""
         lock, settings = self._lock, self._settings
-        self._supervisor.grace, self._supervisor.break_grace = self._graces()  # The cluster may have lowered the TTL.
+        # The cluster may have lowered the TTL.
+        self._supervisor.stop_timeout, self._supervisor.break_timeout = self._stop_timeouts()
         self._minimum.begin(lock.ttl)
         lock.on_lost(self._signals.wake)
         self._notices.listen(self._signals.wake)
@@ -151,11 +152,11 @@ class Execution:
         if stops_script or (code == exits.INTERRUPTED and self._signals.got_sigint):
             exits.die_of_sigint()
 
-    def _graces(self) -> tuple[float, float]:
+    def _stop_timeouts(self) -> tuple[float, float]:
         """Returns the seconds between SIGTERM and SIGKILL if the lock cannot be renewed, and if it is being broken."""
-        ttl, given = self._lock.ttl, self._settings.grace
-        grace = min(GRACE_MAX_S, ttl / GRACE_DIVISOR) if given is None else min(given, ttl / 2)
-        return grace, min(grace, BREAK_GRACE_S) if given is None else grace
+        ttl, given = self._lock.ttl, self._settings.stop_timeout
+        stop_timeout = min(STOP_TIMEOUT_MAX_S, ttl / STOP_TIMEOUT_DIVISOR) if given is None else min(given, ttl / 2)
+        return stop_timeout, min(stop_timeout, BREAK_TIMEOUT_S) if given is None else stop_timeout
 
     def _facts(self) -> Facts:
         child, lock, supervisor = self._child, self._lock, self._supervisor

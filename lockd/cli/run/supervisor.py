@@ -44,16 +44,17 @@ MESSAGE_WAIT_S = 0.5
 class Supervisor:
     """Watches a running command together with the lock that it runs under.
 
-    The command gets SIGKILL shortly before the lease expires, and SIGTERM `grace` seconds before that. If someone
-    breaks the lock, or `time_limit` is reached, it gets SIGTERM at once, and SIGKILL after `break_grace` seconds. With
-    `waits_for_background`, the lock is also kept until the command's background processes have exited, except daemons.
+    The command gets SIGKILL shortly before the lease expires, and SIGTERM `stop_timeout` seconds before that. If
+    someone breaks the lock, or `time_limit` is reached, it gets SIGTERM at once, and SIGKILL after `break_timeout`
+    seconds. With `waits_for_background`, the lock is also kept until the command's background processes have exited,
+    except daemons.
     """
 
     child: Child
     lock: "Lock"
     what: str
-    grace: float
-    break_grace: float
+    stop_timeout: float
+    break_timeout: float
     signals: Signals
     waits_for_background: bool
     notices: Notices
@@ -65,7 +66,7 @@ class Supervisor:
     """The time limit, once the work has been told to stop because of it."""
     has_survivors: bool = field(default=False, init=False)
     _limit_ends: float = field(default=math.inf, init=False)
-    _grace_ends: float = field(default=math.inf, init=False)  # When SIGKILL follows a break or the time limit.
+    _kill_at: float = field(default=math.inf, init=False)  # When SIGKILL follows a break or the time limit.
     _is_broken: bool = field(default=False, init=False)
     _has_reported_denial: bool = field(default=False, init=False)
     _ended: float = field(default=0.0, init=False)  # The monotonic time at which the command exited.
@@ -104,14 +105,14 @@ class Supervisor:
             self.exceeded_limit = self.time_limit
         is_due = self._is_broken or bool(self.exceeded_limit)
         if is_due:
-            self._grace_ends = min(self._grace_ends, clock() + self.break_grace)
-        pause = self.child.enforce(self._time_left, math.inf if is_due else self.grace)
+            self._kill_at = min(self._kill_at, clock() + self.break_timeout)
+        pause = self.child.enforce(self._time_left, math.inf if is_due else self.stop_timeout)
         self._note_termination()
         return min(pause, self._limit_ends - clock())
 
     def _time_left(self) -> float:
         """Returns the seconds until the command must be dead."""
-        return min(self._lock_time_left(), self._grace_ends - clock())
+        return min(self._lock_time_left(), self._kill_at - clock())
 
     def _lock_time_left(self) -> float:
         if (to_stop := self.lock.time_to_stop()) is None:

@@ -28,7 +28,7 @@ CLOCK_SKEW_S = 1.0
 
 @dataclass(frozen=True)
 class QueuedMessage:
-    """What a marker says about its message. Only `task_id` is set if the task runs, or an older release queued it."""
+    """Describes the message of a marker. Only `task_id` is set if the task runs, or an older release queued it."""
 
     task_id: str
     message_id: str = ""
