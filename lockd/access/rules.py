@@ -398,7 +398,7 @@ def _audit_forget_run(command: c.ForgetRun, outcome: object) -> AuditEntry:
     if command.is_prefix:
         counts = {"count": outcome.count, "kept": outcome.kept} if isinstance(outcome, o.RunsForgotten) else {}
         return AuditEntry("runs forgotten", bool(counts), {"prefix": command.name, **counts})
-    event = "run forgotten" if command.key else "scheduled job forgotten"
+    event = "run forgotten" if command.key else "periodic job forgotten"
     fields: dict[str, object] = {"name": command.name, "key": command.key}
     if not isinstance(outcome, o.RunForgotten):
         return AuditEntry(event, False, fields)
