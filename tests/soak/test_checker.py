@@ -149,7 +149,7 @@ def test_request_that_overtakes_a_conflicting_waiter_is_a_violation(shared):
 )
 def test_request_may_pass_waiters_that_it_does_not_conflict_with(events):
     checker = checked(*events)
-    checker.check_places_kept()
+    checker.check_places_kept(until=3)
     assert checker.queues.contested == 1
 
 
@@ -157,6 +157,12 @@ def test_request_may_pass_waiters_that_it_does_not_conflict_with(events):
 def test_lost_place_in_a_queue_is_a_violation_unless_it_is_excused(kinds):
     checker = checked(event(1, kinds[0]), event(2, kinds[1]))
     with pytest.raises(Violation, match="lost its place"):
-        checker.check_places_kept()
+        checker.check_places_kept(until=2)
     checker.excuse_lost_places()
-    checker.check_places_kept()
+    checker.check_places_kept(until=2)
+
+
+def test_place_that_is_lost_after_the_fault_was_undone_is_excused():
+    checker = checked(event(1, "WAITING"), event(2, "LEFT"))
+    checker.check_places_kept(until=1)
+    checker.check_places_kept(until=2)

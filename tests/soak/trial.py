@@ -29,7 +29,10 @@ class Promise(enum.Flag):
 
     NONE = 0
     PLACES_KEPT = enum.auto()
-    """Every waiter keeps its place in the queue."""
+    """Every waiter keeps its place in the queue, until the fault is undone.
+
+    After that, a restarted node may be too far behind to answer a new request in time, and then withdraws it.
+    """
     NO_RETRIES = enum.auto()
     """No call ends as unavailable or with an unknown outcome."""
     EARLY_NOTICE = enum.auto()
@@ -81,8 +84,9 @@ class Trial:
         began = self.took_s
         click.echo(f"{began // 60:3.0f}:{began % 60:04.1f}  {name}: ", nl=False)
         what = inject()
+        undone_at = self._revision()
         self._check_health()
-        tally = self._settle(promises)
+        tally = self._settle(promises, undone_at)
         self.done[name] += 1
         gap_s = self._measure_gap(hold.start for hold in tally.holds if not hold.continues)
         if gap_s > self._longest_gap_s:
@@ -93,14 +97,14 @@ class Trial:
         wait_s, caller = self.load.take_slowest()
         click.echo("; ".join([*([what] if what else []), *figures, f"waited {wait_s:.1f} s for {caller}"]))
 
-    def _settle(self, promises: Promise) -> Tally:
+    def _settle(self, promises: Promise, undone_at: int = 0) -> Tally:
         """Waits until every caller has finished a new round, and checks all that was recorded until then."""
         self.load.wait_for_every_caller()
         tally = self._collect(with_notices=Promise.EARLY_NOTICE in promises)
         if Promise.NO_RETRIES in promises:
             assert tally.unknown + tally.unavailable == 0, f"{tally.retries} calls had to be retried"
         if Promise.PLACES_KEPT in promises and len(self.load.processes) <= UNLUCKY:
-            self.load.checker.check_places_kept()
+            self.load.checker.check_places_kept(until=undone_at)
         else:
             self.load.checker.excuse_lost_places()
         return tally
@@ -108,7 +112,7 @@ class Trial:
     def _collect(self, *, with_notices: bool = False) -> Tally:
         """Checks the clients' records until every watcher has reached the current revision, and returns them."""
         tally = Tally()
-        goal = max((status.revision for status in self.cluster.statuses().values()), default=0)
+        goal = self._revision()
 
         def watchers_have_caught_up() -> bool:
             tally.add(self.load.check(with_notices=with_notices))
@@ -116,6 +120,9 @@ class Trial:
 
         eventually(watchers_have_caught_up, 2 * TIMEOUT_S, every_s=0.1)
         return tally
+
+    def _revision(self) -> int:
+        return max((status.revision for status in self.cluster.statuses().values()), default=0)
 
     def _measure_gap(self, grants: Iterable[float]) -> float:
         """Returns the longest interval between two grants since the last call."""

@@ -164,10 +164,12 @@ class Checker:
         slowest = min(self.revisions.values(), default=0)
         self._events = {revision: event for revision, event in self._events.items() if revision > slowest}
 
-    def check_places_kept(self) -> None:
-        """Raises Violation if a request has lost its place in a queue since the last `excuse_lost_places()`."""
+    def check_places_kept(self, until: int) -> None:
+        """Raises Violation if a request lost its place in a queue by revision `until`, and excuses later losses."""
+        if dropped := [event for event in self.queues.dropped if event.revision <= until]:
+            raise Violation(f"a request lost its place in the queue: {dropped[:5]}")
         if self.queues.dropped:
-            raise Violation(f"a request lost its place in the queue: {self.queues.dropped[:5]}")
+            self.excuse_lost_places()
 
     def excuse_lost_places(self) -> None:
         """Forgets the requests that were withdrawn so far, as they may be during an outage."""
