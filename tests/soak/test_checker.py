@@ -115,6 +115,18 @@ def test_gap_or_duplicate_in_a_watch_is_a_violation(revision):
         checked(event(1, "GRANTED"), event(revision, "RELEASED"))
 
 
+def test_watch_that_was_told_of_a_compaction_may_skip_events():
+    checker = checked(
+        event(1, "GRANTED"),
+        event(5, "COMPACTED"),
+        event(6, "WAITING", "late"),
+        event(7, "GRANTED", "queued during the gap"),
+    )
+    checker.add(Tally(holds=[Hold(["a"], token, token, token + 0.5) for token in (1, 3, 7)]))
+    checker.finish({})
+    assert checker.compactions == 1
+
+
 def test_watchers_that_disagree_on_an_event_are_a_violation():
     checker = checked(event(1, "GRANTED"), event(1, "GRANTED", watcher="second"), event(2, "RELEASED"))
     with pytest.raises(Violation, match="two watchers disagree"):

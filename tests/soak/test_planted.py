@@ -1,5 +1,6 @@
-"""Tests that a trial with real clients on a real node fails when a violation is planted."""
+"""Tests that a trial with real clients on a real node fails when a violation is planted, and only then."""
 
+import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -67,3 +68,26 @@ def test_trial_finds_the_gap_when_a_watch_skips_events(tmp_path):
         trial_of(tmp_path, ["watches", "blocking"], under=under),
     ):
         pass
+
+
+def test_trial_passes_when_watches_are_told_that_a_restarted_node_has_lost_their_events(tmp_path):
+    with trial_of(tmp_path, ["watches"], hosts=2) as trial, trial.cluster.client(timeout=TIMEOUT_S) as client:
+
+        def restart() -> None:
+            trial.cluster.stop(1)
+            trial.cluster.start(1)
+            trial.cluster.wait_until_healthy()
+
+        def pass_events_while_the_watchers_are_paused() -> None:
+            for process in trial.load.processes:
+                process.send(signal.SIGSTOP)
+            restart()
+            with client.lock("missed"):
+                pass
+            restart()
+            for process in trial.load.processes:
+                process.send(signal.SIGCONT)
+
+        trial.do("restart", pass_events_while_the_watchers_are_paused)
+        trial.end()
+        assert trial.load.checker.compactions >= 3

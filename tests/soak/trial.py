@@ -83,10 +83,14 @@ class Trial:
         """
         began = self.took_s
         click.echo(f"{began // 60:3.0f}:{began % 60:04.1f}  {name}: ", nl=False)
+        exits, compactions = self._count_exits(), self.load.checker.compactions
         what = inject()
         undone_at = self._revision()
         self._check_health()
         tally = self._settle(promises, undone_at)
+        if self.load.checker.compactions > compactions and self._count_exits() == exits:
+            has_snapshot = any(node.log_events("snapshot installed") for node in self.cluster.nodes.values())
+            assert has_snapshot, "a watch was compacted, although no node had restarted or installed a snapshot"
         self.done[name] += 1
         gap_s = self._measure_gap(hold.start for hold in tally.holds if not hold.continues)
         if gap_s > self._longest_gap_s:
@@ -101,6 +105,7 @@ class Trial:
         """Waits until every caller has finished a new round, and checks all that was recorded until then."""
         self.load.wait_for_every_caller()
         tally = self._collect(with_notices=Promise.EARLY_NOTICE in promises)
+        self.load.checker.queues.has_unknown_waiters = False  # Every request from before the fault has ended.
         if Promise.NO_RETRIES in promises:
             assert tally.unknown + tally.unavailable == 0, f"{tally.retries} calls had to be retried"
         if Promise.PLACES_KEPT in promises and len(self.load.processes) <= UNLUCKY:
@@ -120,6 +125,9 @@ class Trial:
 
         eventually(watchers_have_caught_up, 2 * TIMEOUT_S, every_s=0.1)
         return tally
+
+    def _count_exits(self) -> dict[int, int]:
+        return {id: len(node.codes) for id, node in self.cluster.nodes.items()}
 
     def _revision(self) -> int:
         return max((status.revision for status in self.cluster.statuses().values()), default=0)
@@ -170,6 +178,8 @@ class Trial:
         ]
         if len(self.load.processes) > UNLUCKY:
             lines.append(f"{total.tolerated} lost locks and other errors on the host that was paused or cut off")
+        if checker.compactions:
+            lines.append(f"{checker.compactions} watches were told that a restarted node no longer had their events")
         if self._longest_gap_s:
             lines.append(f"the longest time without a new lock: {self._longest_gap_s:.1f} s ({self._longest_gap_at})")
         lines.append("no overlap, no lost success, no gap in a watch, and no lock lost within reach of a majority")

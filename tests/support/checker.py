@@ -83,8 +83,14 @@ class _Queues:
         self.granted: dict[int, Seen] = {}
         self.contested = 0
         """The number of requests that had to wait."""
+        self.has_unknown_waiters = False
+        """Whether requests may be waiting whose arrival no watcher has seen."""
         self._waiting: list[Seen] = []
         self._served: set[str] = set()
+
+    def skip_events(self) -> None:
+        self._waiting.clear()
+        self.has_unknown_waiters = True
 
     def follow(self, event: Seen) -> None:
         if not any(name.startswith(QUEUES) for name in event.wants):
@@ -97,7 +103,8 @@ class _Queues:
             if event.owner in owners:
                 self.dropped.append(event)
         elif event.kind == "GRANTED":
-            for earlier in self._waiting[:place]:
+            is_unknown = self.has_unknown_waiters and event.owner not in owners
+            for earlier in [] if is_unknown else self._waiting[:place]:
                 if any(not (shared and event.wants[name]) for name, shared in _common(earlier, event)):
                     raise Violation(f"{event.owner} overtook {earlier.owner}: {event}")
             del self._waiting[place : place + 1]
@@ -124,11 +131,14 @@ class Checker:
         self.attempts: list[Attempt] = []
         self.revisions: dict[str, int] = {}
         """The latest revision that each watcher has reported."""
+        self.compactions = 0
+        """How often a watcher was told that it has missed events. That is an error, and not a silent gap."""
         self.queues = _Queues()
         self._holds: list[Hold] = []
         self._events: dict[int, Seen] = {}  # These are the events that some watcher has yet to report.
         self._granted: set[int] = set()
         self._answered: set[int] = set()
+        self._has_skipped_grants = False
 
     @property
     def held(self) -> dict[str, int]:
@@ -149,6 +159,14 @@ class Checker:
     def _add_events(self, events: Sequence[Seen]) -> None:
         followed = max(self.revisions.values(), default=0)
         for event in events:
+            if event.kind == "COMPACTED":
+                self.compactions += 1
+                self.revisions[event.watcher] = event.revision
+                if event.revision > followed:
+                    followed = event.revision
+                    self.queues.skip_events()
+                    self._has_skipped_grants = True
+                continue
             previous = self.revisions.get(event.watcher, event.revision - 1)
             if event.revision != previous + 1:
                 raise Violation(f"the watch of {event.watcher} went from revision {previous} to {event.revision}")
@@ -160,9 +178,15 @@ class Checker:
                 followed = event.revision
                 self.queues.follow(event)
                 if event.kind == "GRANTED":
-                    self._granted.add(event.token)
+                    self._note_grant(event.token)
         slowest = min(self.revisions.values(), default=0)
         self._events = {revision: event for revision, event in self._events.items() if revision > slowest}
+
+    def _note_grant(self, token: int) -> None:
+        if self._has_skipped_grants:
+            self._granted.update(range(max(self._granted, default=token), token))
+            self._has_skipped_grants = False
+        self._granted.add(token)
 
     def check_places_kept(self, until: int) -> None:
         """Raises Violation if a request lost its place in a queue by revision `until`, and excuses later losses."""

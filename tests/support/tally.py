@@ -41,7 +41,10 @@ class Attempt(NamedTuple):
 
 
 class Seen(NamedTuple):
-    """An event that a watcher of all locks has received. `wants` tells for each name whether it is shared."""
+    """An event that a watcher of all locks has received. `wants` tells for each name whether it is shared.
+
+    The kind "COMPACTED" means that the watcher was told that it has missed events, and resumes after `revision`.
+    """
 
     watcher: str
     revision: int

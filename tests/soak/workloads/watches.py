@@ -12,7 +12,7 @@ from typing import Any
 
 import httpx
 
-from lockd_client import Event, Mode
+from lockd_client import Compacted, Event, Mode
 from tests.soak.workloads.host import ClientHost
 from tests.support.eventually import TIMEOUT_S, sleep_in_real_time
 from tests.support.load import Workload
@@ -32,19 +32,35 @@ def _seen(watcher: str, event: Event) -> Tally:
     return Tally(events=[Seen(watcher, event.revision, event.kind.value, event.token, event.owner, wants)])
 
 
+def _skip_missed_events(host: ClientHost, watcher: str, revision: int, record: Record) -> int:
+    """Returns the current revision, after which a compacted watch resumes. A node forgets events when it restarts."""
+    with host.client() as client:
+        revision = max(revision, client.status().revision)
+    record(Tally(events=[Seen(watcher, revision, "COMPACTED", 0, "", {})]))
+    return revision
+
+
 def _watch_blocking(host: ClientHost, revision: int, record: Record) -> None:
     with host.client() as client:
-        for event in client.watch(from_revision=revision + 1):
-            record(_seen("blocking", event))
+        while True:
+            with suppress(Compacted):
+                for event in client.watch(from_revision=revision + 1):
+                    record(_seen("blocking", event))
+                    revision = event.revision
+            revision = _skip_missed_events(host, "blocking", revision, record)
 
 
 def _watch_asyncio(host: ClientHost, revision: int, record: Record) -> None:
-    async def watch() -> None:
+    async def watch(revision: int) -> None:
         async with host.async_client() as client:
-            async for event in client.watch(from_revision=revision + 1):
-                record(_seen("asyncio", event))
+            while True:
+                with suppress(Compacted):
+                    async for event in client.watch(from_revision=revision + 1):
+                        record(_seen("asyncio", event))
+                        revision = event.revision
+                revision = _skip_missed_events(host, "asyncio", revision, record)
 
-    asyncio.run(watch())
+    asyncio.run(watch(revision))
 
 
 def _watch_http(host: ClientHost, revision: int, record: Record) -> None:
@@ -59,7 +75,9 @@ def _watch_http(host: ClientHost, revision: int, record: Record) -> None:
                 suppress(httpx.TransportError),
                 client.stream("GET", f"{scheme}://{endpoint}/v1/watch", headers=resume) as response,
             ):
-                assert response.status_code in (200, 503), response.read()
+                if response.status_code not in (200, 503):
+                    assert json.loads(response.read())["reason"] == "COMPACTED", response.text
+                    revision = _skip_missed_events(host, "http", revision, record)
                 for message in _messages(response.iter_lines()) if response.is_success else ():
                     answered_at = time.monotonic()
                     record(Tally(events=[_seen_over_http(event) for event in json.loads(message["data"])["events"]]))
