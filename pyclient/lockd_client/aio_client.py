@@ -132,9 +132,9 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         self._agents = TaskAgents()
         self._sessions = ManagedSessions(self._transport)
         self._issued = IssuedTokens()
-        self._running = RunningCalls()
+        self._running_calls = RunningCalls()
         # Copies of the client share that object, so it lasts as long as any of them.
-        weakref.finalize(self._running, self._transport.disconnect_when_idle).atexit = False
+        weakref.finalize(self._running_calls, self._transport.disconnect_when_idle).atexit = False
         self._arguments = portable_arguments(given, settings, self._timeout)
         self._own_attributes = frozenset(vars(self).keys() - inherited)
         registry.add(self)
@@ -701,12 +701,12 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         """
         if self._is_copy:
             return
-        if self._running.postpone_close():
+        if self._running_calls.postpone_close():
             await self.cancel_waits()
         else:
-            await self._close()
+            await self._close_transport()
 
-    async def _close(self) -> None:
+    async def _close_transport(self) -> None:
         try:
             self._sessions.close()
             await self._transport.linger(LINGER_S)

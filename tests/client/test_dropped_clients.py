@@ -3,6 +3,7 @@
 import asyncio
 import copy
 import gc
+import importlib
 import threading
 import weakref
 from collections.abc import Callable, Iterator
@@ -11,6 +12,7 @@ from contextlib import suppress
 import pytest
 
 from lockd_client import AsyncLockdClient, LockdClient, LockdError
+from lockd_client._sync.transport import Transport
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.support.client_time import LONG_TTL_S
@@ -137,3 +139,20 @@ def test_finalizer_can_still_use_a_client_that_has_disconnected(node: FakeNode) 
         eventually(lambda: client._transport._background is None)
         with_block(client)
     assert not node.holds
+
+
+def test_collecting_a_client_does_not_wait_for_the_releases_of_others(
+    node: FakeNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The collector can run in the thread that would read the response, or in one that renews locks."""
+    importlib.import_module("multiprocessing.util")
+    waits: list[None] = []
+    with LockdClient(port=node.port):
+        monkeypatch.setattr(Transport, "finish_releases", lambda _: waits.append(None))
+        client = LockdClient(port=node.port)
+        with client.lock("a", wait_for_release=False):
+            pass
+        transport = weakref.ref(client._transport)
+        del client
+        eventually(lambda: is_freed(transport))
+        assert not waits

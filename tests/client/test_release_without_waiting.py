@@ -146,6 +146,10 @@ async def test_release_is_sent_while_the_event_loop_is_blocked(node):
 PROGRAMS = {
     "blocking": "work()",
     "forked process": "child = multiprocessing.get_context('fork').Process(target=work); child.start(); child.join()",
+    "stopped loop in a forked process": (
+        "child = multiprocessing.get_context('fork').Process("
+        "target=lambda: asyncio.new_event_loop().run_until_complete(async_work())); child.start(); child.join()"
+    ),
     "asyncio.run": "asyncio.run(async_work())",
     "stopped loop": "asyncio.new_event_loop().run_until_complete(async_work())",
 }

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, cast
 
-from lockd_client._holds.decorated import innermost_lock, working_under
+from lockd_client._runtime.decorated import innermost_lock, working_under
 from lockd_client.errors import NotOwned
 
 if TYPE_CHECKING:

@@ -22,10 +22,10 @@ from lockd_client._api.options import (
 )
 from lockd_client._api.running_calls import RunningCalls
 from lockd_client._compat import Unpack
-from lockd_client._holds.decorated import working_under
 from lockd_client._holds.lock_spec import LockSpec
 from lockd_client._holds.minimum_hold import allowing_retries
 from lockd_client._rpc import runs
+from lockd_client._runtime.decorated import working_under
 from lockd_client._schedules.run_spec import RunSpec
 from lockd_client._slips import explaining_keywords
 from lockd_client._sync.transport import Transport
@@ -44,8 +44,8 @@ class _Runs:
 
     _transport: Transport
     _timeout: float
-    _running: RunningCalls
-    _close: Callable[[], None]
+    _running_calls: RunningCalls
+    _close_transport: Callable[[], None]
     lock: Callable[..., locks.Lock]
     _lock: Callable[..., locks.Lock]
 
@@ -67,7 +67,8 @@ class _Runs:
             InvalidArgument: An argument is invalid, or the function would run after the lock is released, as a
                 generator does.
         """
-        self.lock("name" if callable(name) else name, ttl, **options)  # Report bad arguments now.
+        if not callable(name):
+            self.lock(name, ttl, **options)  # Report bad arguments now.
 
         def decorate(function: Callable[P, T]) -> Callable[P, T]:
             check_decorated(function, is_async=False)
@@ -75,13 +76,14 @@ class _Runs:
             @wraps(function)
             def locked(*arguments: P.args, **keywords: P.kwargs) -> T:
                 lock = self.lock(name_of(name, arguments, keywords), ttl, **options)
+                call = object()  # A subclass may return the same lock object for several calls, or wrap it.
                 try:
-                    self._running.begin(lock)
-                    with lock, working_under(lock):
+                    self._running_calls.begin(call)
+                    with lock as held, working_under(held):
                         return checked_result(function, function(*arguments, **keywords), is_async=False)
                 finally:
-                    if self._running.end(lock):
-                        self._close()
+                    if self._running_calls.end(call):
+                        self._close_transport()
 
             return locked
 
@@ -161,7 +163,7 @@ class _Runs:
                 lock = new_lock(name_of(name, arguments, keywords), own_key)
                 has_started = False
                 try:
-                    self._running.begin(lock)
+                    self._running_calls.begin(lock)
                     with lock:
                         has_started = True
                         with running_under(lock), allowing_retries(lock._holding):
@@ -173,8 +175,8 @@ class _Runs:
                     logging.getLogger("lockd_client").info("Skipping a call: %s", reason)
                     return None
                 finally:
-                    if self._running.end(lock):
-                        self._close()
+                    if self._running_calls.end(lock):
+                        self._close_transport()
 
             return once
 

@@ -373,10 +373,11 @@ class AioTransport:
     # ---- closing
 
     def expect_releases(self) -> None:
-        """Makes the end of the running loop wait for the releases that their callers did not wait for."""
+        """Makes the end of the running loop, or of a `multiprocessing` worker, wait for the outstanding releases."""
         loop = asyncio.get_running_loop()
         if loop in self._release_hooks:
             return
+        process.at_worker_exit(_finish_all_releases)
         for other in list(self._release_hooks):
             if other.is_closed():
                 self._release_hooks.pop(other, None)
@@ -550,6 +551,12 @@ def _in_child() -> None:
 
 
 process.after_fork(_in_child)
+
+
+def _finish_all_releases() -> None:
+    for transport in list(_OPEN):
+        if transport._engine.releases:
+            transport.at_exit()
 
 
 @atexit.register  # This runs before the blocking transports are closed, because it is registered later.

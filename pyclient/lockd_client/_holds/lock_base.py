@@ -9,12 +9,12 @@ from typing import Any, NoReturn, Protocol
 
 from lockd_client._arguments import seconds
 from lockd_client._engine.engine import Engine
-from lockd_client._holds.decorated import is_in_decorated_call
 from lockd_client._holds.hold_changes import ChangeableLockState
 from lockd_client._holds.lock_items import pair_of
 from lockd_client._holds.periodic_hold import PeriodicState
 from lockd_client._holds.session_state import SessionState
 from lockd_client._holds.wanted import WantedMonitor
+from lockd_client._runtime.decorated import is_in_decorated_call
 from lockd_client._slips import check_callback, refusing_coroutines
 from lockd_client.errors import InvalidArgument, WaitCancelled
 from lockd_client.runs import RunRecord

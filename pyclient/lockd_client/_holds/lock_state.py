@@ -15,7 +15,6 @@ from typing import Any
 from lockd_client._arguments import check_type, rename, seconds
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.leases import Lease
-from lockd_client._holds.decorated import is_in_decorated_call
 from lockd_client._holds.lock_items import (
     NO_SLOTS,
     HeldSlots,
@@ -37,6 +36,7 @@ from lockd_client._rpc.calls import Flow as Flow
 from lockd_client._rpc.old_nodes import raise_if_unsupported
 from lockd_client._rpc.patience import Patience
 from lockd_client._rpc.retry import WAIT_REFUSED, WITHDRAWN, Repeat
+from lockd_client._runtime.decorated import is_in_decorated_call
 from lockd_client.clock import deadline_of, now
 from lockd_client.errors import (
     CallFailed,

@@ -4,6 +4,8 @@ import math
 from collections.abc import Generator
 from typing import Any, Protocol, TypeVar
 
+from lockd_client._runtime.decorated import is_in_decorated_call
+
 T = TypeVar("T")
 
 
@@ -46,6 +48,7 @@ class Patience:
             call = next(flow)
             while True:
                 call.patience = self
+                call.is_essential = is_in_decorated_call()
                 try:
                     answer = yield call
                 except BaseException as error:  # noqa: BLE001  # the flow handles or re-raises it

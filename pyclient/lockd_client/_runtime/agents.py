@@ -133,7 +133,7 @@ class TaskAgents:
 
     def lifetime(self) -> Callable[[], bool]:
         """Returns a function with which any thread can tell whether the calling task is still running."""
-        current = asyncio.current_task()
+        current = asyncio.current_task() if asyncio._get_running_loop() else None
         if current is None:
             return lambda: True
         reference = weakref.ref(current)

@@ -18,11 +18,19 @@ _pid = os.getpid()
 _resetting_pid = 0
 _resets: list[Callable[[], object]] = []
 _guards: dict[int, Any] = {}  # Each process has its own lock, because an inherited one may be held.
+_exit_hooks: dict[tuple[int, Callable[[], object]], Any] = {}
 
 
 def after_fork(reset: Callable[[], object]) -> None:
     """Registers a function that discards the parent's state in a child. Such functions run in order of registration."""
     _resets.append(reset)
+
+
+def at_worker_exit(function: Callable[[], object]) -> None:
+    """Registers a function, once, for the end of a `multiprocessing` worker, which runs no `atexit` handlers."""
+    util, key = sys.modules.get("multiprocessing.util"), (os.getpid(), function)
+    if util is not None and not (key in _exit_hooks and _exit_hooks[key].still_active()):
+        _exit_hooks[key] = util.Finalize(None, function, exitpriority=0)
 
 
 def notice_fork() -> None:

@@ -11,7 +11,6 @@ None of these threads runs the application's code. Callbacks and logging handler
 import atexit
 import math
 import random
-import sys
 import threading
 import weakref
 from collections import deque
@@ -302,8 +301,7 @@ class Transport(Forkable):
         """Makes a worker of `multiprocessing` wait for its releases too, although it ends without `atexit` handlers."""
         if not self._expects_releases:
             self._expects_releases = True
-            if (util := sys.modules.get("multiprocessing.util")) is not None:
-                util.Finalize(self, _finish_all_releases, exitpriority=0)
+            process.at_worker_exit(_finish_all_releases)
 
     def finish_releases(self) -> None:
         """Waits for the releases that their callers did not wait for, but no longer than those callers would have."""

@@ -13,7 +13,7 @@ from django.db import connections, transaction
 from lockd_client import InvalidArgument, Lock, LockdError
 from lockd_client._api.options import LockOptions, check_decorated, checked_result, missing_name
 from lockd_client._compat import Unpack
-from lockd_client._holds.decorated import working_under
+from lockd_client._runtime.decorated import working_under
 from lockd_client._slips import explaining_wrong_statement
 from lockd_client.django.holds import Hold, acquire
 

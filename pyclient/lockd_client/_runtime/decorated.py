@@ -3,15 +3,8 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Protocol
 
-
-class _HasToken(Protocol):
-    @property
-    def token(self) -> int: ...
-
-
-_innermost: ContextVar[_HasToken | None] = ContextVar("lockd_client.current_lock", default=None)
+_innermost: ContextVar[object] = ContextVar("lockd_client.current_lock", default=None)
 
 
 def innermost_lock() -> object:
@@ -22,11 +15,11 @@ def innermost_lock() -> object:
 def is_in_decorated_call() -> bool:
     """Returns whether the caller works for a decorated function that has not released its lock yet."""
     lock = _innermost.get()
-    return lock is not None and lock.token != 0
+    return lock is not None and getattr(lock, "token", None) != 0  # A subclass may wrap its lock objects.
 
 
 @contextmanager
-def working_under(lock: _HasToken) -> Iterator[None]:
+def working_under(lock: object) -> Iterator[None]:
     """Makes this the innermost lock inside the block."""
     previous = _innermost.set(lock)
     try:
