@@ -67,8 +67,8 @@ SHAPES = {
     "one caller that does not wait": Shape(1, options={"wait_for_release": False}),
 }
 
-_process = contextvars.ContextVar("process", default="")
-"""The simulated process that is running. Tasks and callbacks inherit it."""
+_process = contextvars.ContextVar("process", default=CLIENT)
+"""The simulated process that is running. Tasks and callbacks inherit it, but the client's start with no context."""
 
 
 def context_of(process: str) -> contextvars.Context:
