@@ -39,13 +39,13 @@ class HoldThreads:
         """Makes `run_in_thread()` add its calls here, in this task and in the tasks that it starts."""
         task = asyncio.current_task()
         self._task = None if task is None else weakref.ref(task)
-        _blocks.set((*self._other_blocks(), self))
+        _blocks.set((*self._other_blocks(), self) if _blocks.get() else (self,))
 
     def leave_block(self, error: BaseException | None) -> None:
         """Records how the block has ended, for the tasks that it leaves behind."""
         if self._task is not None and self._task() is asyncio.current_task():
             self.has_block_failed = error is not None
-            _blocks.set(self._other_blocks())
+            _blocks.set(() if _blocks.get() == (self,) else self._other_blocks())
 
     def _other_blocks(self) -> tuple["HoldThreads", ...]:
         return tuple(each for each in _blocks.get() if each.is_open and each is not self)
