@@ -28,7 +28,7 @@ class StallFreeClock:
     """
 
     call_soon: Any
-    call_later: Any
+    call_at: Any
 
     def __init__(self) -> None:
         self._time_at_tick = self._real_time_at_tick = time.monotonic()
@@ -41,7 +41,8 @@ class StallFreeClock:
     def _tick(self) -> None:
         self._time_at_tick = self.time()
         self._real_time_at_tick = time.monotonic()
-        self.call_later(TICK_S, self._tick)
+        # A relative delay would be added to a later reading, and a stall could then put it beyond the clock's reach.
+        self.call_at(self._time_at_tick + TICK_S, self._tick)
 
 
 class StallFreeLoop(StallFreeClock, GrpcTolerantLoop):
