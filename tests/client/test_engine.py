@@ -478,3 +478,19 @@ def test_client_schedules_its_wakeup_no_later_than_the_next_timeout(bench: Bench
     bench.open()
     bench.out()
     assert bench.engine.alarm <= bench.time + ATTEMPT_S
+
+
+@pytest.mark.parametrize("was_sent", [False, True])
+def test_release_that_fails_just_before_its_caller_is_interrupted_goes_on_in_the_background(
+    bench: Bench, was_sent: bool
+) -> None:
+    release = bench.submit(calls.unlock(7, on_abandon=OnAbandon.FINISH))
+    bench.open()
+    if was_sent:
+        bench.out()
+    bench.pass_time(11)
+    assert isinstance(release.result, OutcomeUnknown if was_sent else Unavailable)
+    bench.engine.abandon(release, bench.time)
+    (retry,) = bench.engine.unfinished
+    assert (retry.is_background, retry.call.message) == (True, release.call.message)
+    assert (retry.call.request is not None) is was_sent

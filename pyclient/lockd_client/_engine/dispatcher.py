@@ -154,6 +154,8 @@ class Dispatcher:
                     operation.call.undo(operation)
                 elif result.message.acquired:
                     self.background(calls.give_back(result.message.token).issued_at(result.sent), time)
+            elif on_abandon is OnAbandon.FINISH and not isinstance(result, Answer | ClientClosed):
+                self._try_again_in_background(operation, time)  # The caller will never read the error.
             return
         operation.done = ignore_result
         operation.is_background = True
@@ -323,10 +325,14 @@ class Dispatcher:
         if message := releases.failure_message(what, result):
             self._warn(message)
             if isinstance(result, OutcomeUnknown | Unavailable):
-                request = result.request if isinstance(result, OutcomeUnknown) else None
-                self.background(replace(release.call, request=request, timeout=None), release.ended)
+                self._try_again_in_background(release, release.ended)
         if self._queue:
             self._wake_at(release.ended)
+
+    def _try_again_in_background(self, failed: Operation, time: float) -> None:
+        """Repeats a call that has failed. It keeps its request id if it may have taken effect."""
+        request = failed.result.request if isinstance(failed.result, OutcomeUnknown) else failed.call.request
+        self.background(replace(failed.call, request=request, timeout=None), time)
 
     def _repeat_after_releases(self, operation: Operation, result: Answer | LockdError, time: float) -> None:
         """Queues a refused Lock call again, with a new request id."""
