@@ -91,7 +91,7 @@ def queue(lockd_server: InProcessLockd, lockd_client: LockdClient) -> Iterator[Q
         ("lock a b --take-over 1 --ttl 5", 64, "--take-over accepts at most one NAME"),
         ("lock a --take-over 99 --ttl 5", 1, "ticket 99 does not hold a"),
         ("lock --take-over 1 --ttl 5 --shared", 64, "--take-over and --shared cannot be combined"),
-        ("lock --take-over 1 --ttl 5 --wait 5", 64, "a take-over never waits"),
+        ("lock --take-over 1 --ttl 5 --wait 5", 64, "a takeover never waits"),
         ("lock --take-over 1", 64, "--take-over requires --ttl"),
         ("lock --take-over 99 --ttl 5", 1, "ticket 99 holds no lock"),
         ("lock a --heir bob", 64, "--heir requires --ttl"),
