@@ -92,6 +92,11 @@ def crashes_under_load(_folder: Path) -> str:
     return run_preset("crashes")
 
 
+def waiters_keep_their_places(_folder: Path) -> str:
+    """Processes that keep queueing for one lock keep their places when the leader is killed."""
+    return run_preset("queues")
+
+
 def holders_lose_their_locks(_folder: Path) -> str:
     """Holders that are paused or cut off past their leases stop before the next client gets their locks."""
     return run_preset("losses")
@@ -211,6 +216,7 @@ SCENARIOS: dict[str, Scenario] = {
     for scenario in (
         a_lock_through_each_node,
         crashes_under_load,
+        waiters_keep_their_places,
         holders_lose_their_locks,
         a_follower_falls_behind_compaction,
         the_leader_stands_still,

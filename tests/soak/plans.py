@@ -11,7 +11,7 @@ from tests.soak.control import MEMBERS_MAX, Operator
 from tests.soak.faults.catalog import FAULTS, GROUPS, UPGRADE
 from tests.soak.faults.tasks import RELEASE, check_quotas
 from tests.soak.network import Network
-from tests.soak.trial import Trial
+from tests.soak.trial import QUEUE_WORKLOADS, Trial
 from tests.soak.workloads.catalog import WORKLOADS
 from tests.soak.workloads.host import RELIABLE
 from tests.support.load import LoadProcesses
@@ -48,6 +48,7 @@ PRESETS = {
     "operations": Plan(["processes", "tasks", "members", "hosts", "mistakes"], minutes=5, rate=500),
     "network": Plan(["network"]),
     "crashes": Plan(["kill-leader", "stop-leader", "kill-all"], tls=False, rounds=2),
+    "queues": Plan(["kill-leader"], [*QUEUE_WORKLOADS], tls=False, rounds=5),
     "failovers": Plan(["leader"], ["holders"], rounds=25, ttl=10),
     "losses": Plan(["clients"], ["holders"], tls=False, rounds=25),
     "everything": Plan([*GROUPS]),

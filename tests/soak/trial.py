@@ -22,6 +22,7 @@ from tests.support.tally import Tally
 
 RELEASED_WITHIN_S = 20.0
 """How long the final check waits for releases in the background. A leaked lock has a longer TTL, and stays."""
+QUEUE_WORKLOADS = ("watches", "waiters")
 
 
 class Promise(enum.Flag):
@@ -32,6 +33,9 @@ class Promise(enum.Flag):
     """Every waiter keeps its place in the queue, until the fault is undone.
 
     After that, a restarted node may be too far behind to answer a new request in time, and then withdraws it.
+
+    A waiter has only two seconds to send its request again, which it can miss if other workloads use up the CPU time.
+    So this is checked only in trials with no other workloads than those in QUEUE_WORKLOADS.
     """
     NO_RETRIES = enum.auto()
     """No call ends as unavailable or with an unknown outcome."""
@@ -50,6 +54,7 @@ class Trial:
         self.done: Counter[str] = Counter()
         """How often each fault has been injected."""
         self._longest_gap_s, self._longest_gap_at = 0.0, ""
+        self._checks_places = False
         self._watchers: Collection[str] = ()
         self._began = time.monotonic()
         self._last_grant_at = self._began
@@ -63,6 +68,7 @@ class Trial:
     ) -> None:
         """Starts workloads, and waits until they are all at work. `hosts` has the address of each node by its ID."""
         count = len(self.load.processes)
+        self._checks_places = set(names) <= set(QUEUE_WORKLOADS)
         settings = {"count": count, "seed": seed, "rate": rate, "pace": pace, "ttl": ttl}
         for name in [name for name in WORKLOADS if name in names]:
             for index in [index for index in WORKLOADS[name].hosts if index < count]:
@@ -108,7 +114,7 @@ class Trial:
         self.load.checker.queues.has_unknown_waiters = False  # Every request from before the fault has ended.
         if Promise.NO_RETRIES in promises:
             assert tally.unknown + tally.unavailable == 0, f"{tally.retries} calls had to be retried"
-        if Promise.PLACES_KEPT in promises and len(self.load.processes) <= UNLUCKY:
+        if Promise.PLACES_KEPT in promises and self._checks_places and len(self.load.processes) <= UNLUCKY:
             self.load.checker.check_places_kept(until=undone_at)
         else:
             self.load.checker.excuse_lost_places()
