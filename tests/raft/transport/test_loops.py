@@ -29,8 +29,9 @@ def test_stall_does_not_use_up_a_timeout(loop):
 def test_clock_advances_although_the_machine_stalls_between_any_two_readings(loop, monkeypatch):
     async def scenario():
         began = asyncio.get_running_loop().time()
-        await asyncio.sleep(4 * TICK_S)
-        assert asyncio.get_running_loop().time() >= began + 3 * TICK_S
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(asyncio.Event().wait(), timeout=10 * TICK_S)
+        assert asyncio.get_running_loop().time() >= began + 9 * TICK_S
 
     monkeypatch.setattr(event_loops, "time", SimpleNamespace(monotonic=itertools.count(0.0).__next__))
     run_on(loop, scenario())
