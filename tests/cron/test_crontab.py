@@ -113,6 +113,7 @@ def test_variable_is_taken_literally_apart_from_its_quotes(line, variables):
         ("# lockd: a\n@daily true\n# lockd: a\n@hourly true", "3: the job on line 2 is also named a"),
         ("# lockd: a\n# @daily old\n@daily true", "3: the job has no name"),
         ("# lockd: a --attempts 1\n# lockd: b\n@daily true", "2: line 1 also has a `# lockd:` comment"),
+        ("# lockd: a # --attempts 1\n@daily true", "1: a job has one name, which only options can follow, but not #"),
         ("# lockd: a", "1: no job follows this comment"),
         ("# lockd: --ttl 5m\n@daily true", "1: the comment must begin with the job's name"),
         (
@@ -152,6 +153,11 @@ def test_check_warns_of_what_may_not_work_and_still_lists_the_jobs(check, line, 
 def test_check_warns_of_a_user_column_whose_user_is_also_a_program(check, tmp_path):
     (tmp_path / "root").touch(0o755)
     assert "root is run as a program. If it means the user" in check(f"PATH={tmp_path}\n# lockd: a\n@daily root /x")[2]
+
+
+def test_number_sign_in_a_comment_is_an_ordinary_character():
+    (job,) = parse(b"# lockd: sync#eu --reason OPS#12 --attempts 1\n@daily true").jobs
+    assert (job.name, job.options) == ("sync#eu", ("--reason", "OPS#12", "--attempts", "1"))
 
 
 def test_comments_that_check_suggests_make_an_ordinary_crontab_valid(check):

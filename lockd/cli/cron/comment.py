@@ -40,7 +40,7 @@ class Comment(NamedTuple):
 def parse_comment(text: str, expression: str) -> Comment:
     """Parses the text after `# lockd:` for a job with this cron expression, or raises BadComment."""
     try:
-        name, *options = shlex.split(text, comments=True) or [""]
+        name, *options = shlex.split(text) or [""]
     except ValueError:
         raise BadComment("a quote is not closed") from None
     if not name or name.startswith("-"):
@@ -60,7 +60,7 @@ def parse_comment(text: str, expression: str) -> Comment:
 
 
 def _check_options(options: list[str], expression: str) -> str | None:
-    """Makes the checks of `lockd run` that need no cluster, and returns the value of --timezone."""
+    """Checks the options as `lockd run` does before it connects, and returns the value of --timezone."""
     parameters = [each for each in run_command.params if each.name in _ALLOWED]
     command = click.Command("job", params=parameters, add_help_option=False)
     context = command.make_context("job", list(options), allow_extra_args=True)
