@@ -46,6 +46,8 @@ ROWS = {
     "time limit": (LIMIT | {"code": 143}, NOW, 124, "12:00: job was stopped at its time limit of 2h"),
     "time limit although trusted": (ONCE | TRUST | LIMIT, NOW, 124, "so a (key v1) is not recorded as done"),
     "time limit within the minimum": (LIMIT | MINIMUM, AFTER_MINIMUM, 124, "time limit"),
+    "time limit with a lock delay": (LIMIT | {"has_lock_delay": True}, NEVER, 124, "The lock is left to expire"),
+    "killed watchdog with a lock delay": ({"lost_helper": "watchdog", "has_lock_delay": True}, NEVER, 137, "to expire"),
     "time limit and break": (LIMIT | BROKEN, NOW, 75, "the lock a was lost; job was killed"),
     "killed watchdog": ({"lost_helper": "watchdog", "code": 137}, NOW, 137, "the watchdog of job was killed"),
     "killed witness": (ONCE | {"lost_helper": "witness"}, NOW, 137, "the witness of job was killed"),

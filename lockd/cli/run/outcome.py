@@ -158,7 +158,7 @@ def _after_kill(facts: Facts) -> Outcome:
     else:
         code = facts.code or BY_SIGNAL + signal.SIGKILL
         text = f"the {facts.lost_helper} of {facts.what} was killed, so {facts.what} was killed too"
-    if _may_go_on(facts):
+    if _may_go_on(facts) or (facts.has_lock_delay and not facts.is_being_broken):
         return Outcome(Release.NEVER, code, (f"{facts.at}: {text}{_what_goes_on(facts)}. The lock is left to expire",))
     return Outcome(_plain_release(facts), code, (f"{facts.at}: {text}",))
 
