@@ -111,9 +111,8 @@ def test_run_record_around_a_bare_submission_warns_even_with_quiet(sh):
         ("""sh -c '"" "unclosed'""", "", ""),
     ],
 )
-def test_launchers_are_found_in_a_command_line(line, launchers, submitter, monkeypatch):
-    monkeypatch.delenv("SBATCH_WAIT", raising=False)
-    assert find_launches(shlex.split(line)) == (frozenset(launchers.split()), submitter)
+def test_launchers_are_found_in_a_command_line(line, launchers, submitter):
+    assert find_launches(shlex.split(line), {}) == (frozenset(launchers.split()), submitter)
 
 
 def test_launchers_are_found_in_nested_scripts_but_not_in_here_documents(tmp_path, monkeypatch):
@@ -121,10 +120,10 @@ def test_launchers_are_found_in_nested_scripts_but_not_in_here_documents(tmp_pat
     (tmp_path / "outer").write_text("cat > job <<'END'\nsrun isn't run\nEND\n./inner\nsh outer\n")
     (tmp_path / "inner").write_text("#!/usr/bin/env bash\nsbatch \\\n  --wait job\nbsub job\n")
     (tmp_path / "inner").chmod(0o755)
-    assert find_launches(["sh", "outer"]) == (frozenset({"sbatch", "bsub"}), "bsub")
+    assert find_launches(["sh", "outer"], {}) == (frozenset({"sbatch", "bsub"}), "bsub")
 
 
 @pytest.mark.parametrize("script", ["#SBATCH --wait\n", "#SBATCH -W\n"])
 def test_sbatch_counts_as_waiting_if_the_job_script_says_so(tmp_path, script):
     (tmp_path / "job").write_text(f"#!/bin/sh\n{script}work\n")
-    assert not find_launches(["sbatch", str(tmp_path / "job")]).submitter
+    assert not find_launches(["sbatch", str(tmp_path / "job")], {}).submitter

@@ -60,6 +60,19 @@ def hosts(tmp_path, lockd_server):
         each.kill_all()
 
 
+def test_script_in_the_path_of_the_crontab_gets_a_warning_if_it_only_submits_a_job(hosts):
+    programs = hosts.home / "bin"
+    programs.mkdir()
+    for name, line in (("nightly", "sbatch job.sh"), ("sbatch", "true")):
+        (programs / name).write_text(f"#!/bin/sh\n{line}\n")
+        (programs / name).chmod(0o755)
+    hosts.crontab.write_text(f"PATH={programs}\n# lockd: a\n0 4 * * * nightly\n")
+    scheduler = hosts.start()
+    hosts.reach()
+    scheduler.wait_for(f"a: finished {KEY}")
+    assert any("sbatch only submits a job" in line for line in scheduler.lines)
+
+
 def test_readme_crontab_runs_its_whole_line_on_one_of_two_hosts(hosts, lockd_server):
     programs = hosts.home / "bin"
     programs.mkdir()

@@ -246,7 +246,7 @@ def run_command(
         when_asked=when_asked,
     )
     attempt = Attempt(wants, ticket, ttl, 0.0 if no_wait else wait, once)
-    with Execution(command, settings) as execution, connected(cluster, timeout) as client:
+    with Execution(command, settings, scheduler.variables) as execution, connected(cluster, timeout) as client:
         nesting = execution.nesting
         prepare_cluster_check(client)
         lock = attempt.new_lock(
@@ -271,7 +271,7 @@ def run_command(
                     redirection.warn_after_skip()
                 return _skip(attempt, lock, scheduler, escaped(command.name), conflict_code, quiet=quiet)
             scheduler.report(Event.STARTED, lock.key + (f" (attempt {lock.attempt})" if lock.attempt > 1 else ""))
-            execution.supervise(scheduler.variables)
+            execution.supervise()
         code = execution.finish()
     execution.pass_on_interrupt(code)
     return code

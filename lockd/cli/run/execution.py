@@ -35,7 +35,7 @@ BREAK_TIMEOUT_S = 1.0
 
 
 class Settings(NamedTuple):
-    """The options of `lockd run` that say how its command is supervised."""
+    """Holds the options of `lockd run` that say how its command is supervised."""
 
     stop_timeout: float | None
     time_limit: float | None
@@ -52,15 +52,16 @@ class Settings(NamedTuple):
 
 
 class Execution:
-    """A context manager for the processes and signal handlers of one run.
+    """Manages the processes and signal handlers of one run, as a context manager.
 
     It forks, so create it before connecting to the cluster. Acquire the lock and call `supervise()` inside
     `guarding()`. Then call `finish()`, and after the context has ended, `pass_on_interrupt()`.
     """
 
-    def __init__(self, command: Command, settings: Settings) -> None:
-        self._what, self._settings = escaped(command.name), settings
-        self._launches = find_launches(command.arguments)
+    def __init__(self, command: Command, settings: Settings, variables: dict[str, str]) -> None:
+        """Prepares to run the command with these variables added to its environment."""
+        self._what, self._settings, self._variables = escaped(command.name), settings, variables
+        self._launches = find_launches(command.arguments, os.environ | variables)
         self._child = Child(command.arguments, has_witness=settings.may_have_record or settings.single_sigterm)
         self._signals = Signals(self._child, settings.forward_to, single_sigterm=settings.single_sigterm)
         self._messages = Messages()
@@ -107,8 +108,8 @@ class Execution:
             self._supervisor.end(releases=not (is_started and (self._minimum.left() or self._launches.launchers)))
             raise
 
-    def supervise(self, environment: dict[str, str]) -> None:
-        """Runs the command with these added variables, until it and its background processes have exited."""
+    def supervise(self) -> None:
+        """Runs the command until it and its background processes have exited."""
         lock, settings = self._lock, self._settings
         # The cluster may have lowered the TTL.
         self._supervisor.stop_timeout, self._supervisor.break_timeout = self._stop_timeouts()
@@ -118,7 +119,7 @@ class Execution:
         self._child.needs_witness = bool(lock.key) and not settings.trusts_exit_code
         with self._signals.job_control():
             variables = self.nesting.environment(lock.token, waits_for_background=settings.waits_for_background)
-            self._supervisor.start(environment | _environment(lock) | variables)
+            self._supervisor.start(self._variables | _environment(lock) | variables)
             self._supervisor.watch()
 
     def finish(self) -> int:

@@ -7,7 +7,8 @@ it expands no variables and follows no branches. It may therefore only cause war
 import os
 import re
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from itertools import pairwise, takewhile
 from typing import NamedTuple
 
@@ -56,10 +57,22 @@ class Launches(NamedTuple):
     submitter: str
 
 
-def find_launches(arguments: Sequence[str]) -> Launches:
+@dataclass
+class _Files:
+    """Finds files as the command would. `seen` collects the names that have been looked up."""
+
+    environment: Mapping[str, str]
+    seen: set[str] = field(default_factory=set)
+
+    def which(self, program: str) -> str | None:
+        return shutil.which(program, path=self.environment.get("PATH", os.defpath))
+
+
+def find_launches(arguments: Sequence[str], environment: Mapping[str, str]) -> Launches:
     """Finds the launchers in a command line, also behind programs such as env, and in shell strings and scripts."""
-    calls = [(launcher_named(os.path.basename(call[0])), call[1:]) for call in _calls(arguments, _DEPTH_MAX, set())]
-    submitters = (name for name, rest in calls if name and name in SUBMITTERS and not _waits(name, rest))
+    found = _calls(arguments, _DEPTH_MAX, _Files(environment))
+    calls = [(launcher_named(os.path.basename(call[0])), call[1:]) for call in found]
+    submitters = (name for name, rest in calls if name and name in SUBMITTERS and not _waits(name, rest, environment))
     return Launches(frozenset(name for name, _ in calls if name), next(submitters, ""))
 
 
@@ -69,22 +82,22 @@ def main_program(script: str) -> str | None:
     return next((name for name in names if name not in _PREPARATIONS and _PLAIN_NAME.fullmatch(name)), None)
 
 
-def _waits(submitter: str, arguments: Sequence[str]) -> bool:
+def _waits(submitter: str, arguments: Sequence[str], environment: Mapping[str, str]) -> bool:
     if submitter == "sbatch":
-        scripts = (_read_script(argument, set(), is_program=False) for argument in arguments)
-        if "SBATCH_WAIT" in os.environ or any(map(_WAIT_DIRECTIVE.search, scripts)):
+        scripts = (_read_script(argument, _Files(environment), is_program=False) for argument in arguments)
+        if "SBATCH_WAIT" in environment or any(map(_WAIT_DIRECTIVE.search, scripts)):
             return True
     return any(map(_WAITS[submitter].fullmatch, [*arguments, *map(" ".join, pairwise(arguments))]))
 
 
-def _calls(words: Sequence[str], depth: int, files: set[str]) -> Iterator[Sequence[str]]:
-    """Yields a command, and the commands that it runs in turn. `files` collects the names that have been looked up."""
+def _calls(words: Sequence[str], depth: int, files: _Files) -> Iterator[Sequence[str]]:
+    """Yields a command, and the commands that it runs in turn."""
     yield words
     program, arguments = os.path.basename(words[0]), words[1:]
     if not depth or launcher_named(program):
         return
     if program in _WRAPPERS:
-        inner = _wrapped(arguments)
+        inner = _wrapped(arguments, files)
     elif program in _SHELLS or program in (".", "source"):
         inner = _split(_shell_input(arguments, files))
     else:
@@ -93,19 +106,19 @@ def _calls(words: Sequence[str], depth: int, files: set[str]) -> Iterator[Sequen
         yield from _calls(command, depth - 1, files)
 
 
-def _wrapped(arguments: Sequence[str]) -> list[Sequence[str]]:
+def _wrapped(arguments: Sequence[str], files: _Files) -> list[Sequence[str]]:
     """Returns the commands that a wrapper runs. Its options are unknown, so the first program among them counts."""
     for at, word in enumerate(arguments):
         if word in ("-c", "--command") and arguments[at + 1 :] and not arguments[at + 1][:1].isdecimal():
             return _split(arguments[at + 1])
         is_operand = not (word.startswith("-") or _ASSIGNMENT.match(word))
         is_user = at > 0 and arguments[at - 1] in ("-u", "--user")  # Some users are named like programs.
-        if is_operand and not is_user and (launcher_named(os.path.basename(word)) or shutil.which(word)):
+        if is_operand and not is_user and (launcher_named(os.path.basename(word)) or files.which(word)):
             return [arguments[at:]]
     return []
 
 
-def _shell_input(arguments: Sequence[str], files: set[str]) -> str:
+def _shell_input(arguments: Sequence[str], files: _Files) -> str:
     """Returns the text that a shell with these arguments runs."""
     options = list(takewhile(lambda word: word.startswith(("-", "+")), arguments))
     operands = arguments[len(options) :]
@@ -118,12 +131,12 @@ def _shell_input(arguments: Sequence[str], files: set[str]) -> str:
     return _read_script(operands[0], files, is_program=False)
 
 
-def _read_script(name: str, files: set[str], *, is_program: bool) -> str:
+def _read_script(name: str, files: _Files, *, is_program: bool) -> str:
     """Returns the start of a file, once. A program is looked up in the PATH, and read only if it is a shell script."""
-    if name in files or len(files) >= _FILES_MAX:
+    if name in files.seen or len(files.seen) >= _FILES_MAX:
         return ""
-    files.add(name)
-    path = shutil.which(name) if is_program else name
+    files.seen.add(name)
+    path = files.which(name) if is_program else name
     if not path or not os.path.isfile(path):
         return ""
     if os.path.abspath(path).startswith(("/dev/fd/", "/dev/stdin", "/proc/")):  # Reading may move the shell's offset.
