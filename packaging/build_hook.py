@@ -13,7 +13,7 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 
 class CommitHook(BuildHookInterface):
-    """The hook that hatchling runs around each build."""
+    """Adds the commit to a build. Hatchling runs this hook before and after each one."""
 
     _folder: tempfile.TemporaryDirectory[str] | None = None
 
@@ -21,7 +21,10 @@ class CommitHook(BuildHookInterface):
         if version == "editable":  # It follows the checkout, so it asks git when it runs.
             return
         if commit := self._commit():
-            self._folder = tempfile.TemporaryDirectory()
+            # Hatchling replaces a file of the project only with one from outside it.
+            is_inside = os.path.realpath(tempfile.gettempdir()).startswith(os.path.realpath(self.root))
+            parent = "/tmp" if is_inside else None  # noqa: S108  # The folder in it gets a random name.
+            self._folder = tempfile.TemporaryDirectory(dir=parent)
             stamp = Path(self._folder.name, "commit.txt")
             stamp.write_text(f"{commit}\n")
             stamp.chmod(0o644)

@@ -99,6 +99,12 @@ def test_wheel_reports_the_commit_of_its_checkout_also_if_it_is_built_from_an_sd
 
 
 @pytest.mark.external
+def test_wheel_reports_its_commit_if_the_temporary_directory_is_inside_the_checkout(checkout, commit, tmp_path):
+    (checkout / "tmp").mkdir()
+    assert reported_by(build("wheel", checkout, tmp_path / "wheel", TMPDIR=str(checkout / "tmp"))) == commit
+
+
+@pytest.mark.external
 def test_sources_without_history_take_their_commit_from_lockd_commit_and_not_from_an_outer_repository(checkout):
     sources = checkout / "vendored"
     shutil.copytree(checkout, sources, ignore=shutil.ignore_patterns(".git", "vendored"))
