@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import grpc
 import pytest
@@ -161,6 +161,14 @@ async def test_backup_reads_the_stored_state_only_once(monkeypatch):
     prefixes = [call.args[1] for call in scan.call_args_list]
     assert prefixes.count(STATE) == 1
     assert STATE + b"h" not in prefixes
+
+
+async def test_backup_fails_if_the_node_never_finishes_its_digest(monkeypatch):
+    check = Mock(is_hashing=True, is_finished=False, has_passed=False, may_pass=True, wait=AsyncMock())
+    monkeypatch.setattr("lockd.server.services.backup.StateCheck", lambda *_: check)
+    async with running() as node:
+        with pytest.raises(Refusal, match="no other node has confirmed the state"):
+            await parts(node)
 
 
 async def test_backup_version_accounts_for_rows_beyond_the_first_slice(monkeypatch):

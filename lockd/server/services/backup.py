@@ -34,6 +34,9 @@ CHECK_LAST_S, CHECK_RECORDS_PER_S = 20, 10_000
 long for those of its peers, plus one second per this many records.
 """
 
+HASHING_FACTOR = 10
+"""The node waits this many times as long for its own digest."""
+
 T = TypeVar("T")
 
 
@@ -68,6 +71,7 @@ class BackupService:
             if is_complete:
                 check.ask()
             fields = await header_fields(snapshot.scalars, snapshot.rows)
+            snapshot.rows.clear()  # Otherwise a slow reader would keep released locks in memory.
             if is_complete:
                 await check.wait(CHECK_FIRST_S if fields["records"] <= CHECK_FIRST_RECORDS_MAX else 0)
                 is_complete = check.may_pass
@@ -99,12 +103,11 @@ class BackupService:
 
     async def _finish_check(self, check: StateCheck, head: BackupHeader, send: Send) -> None:
         """Waits for the comparison, and keeps the stream alive meanwhile. Raises Refused unless it passes."""
-        left_s = CHECK_LAST_S + head.records // CHECK_RECORDS_PER_S
-        while left_s and not check.is_finished:
+        left_s: float = CHECK_LAST_S + head.records // CHECK_RECORDS_PER_S
+        while left_s > 0 and not check.is_finished:
             await send(_response(b"", head.records, head))
             await check.wait(1.0)
-            if not check.is_hashing:
-                left_s -= 1
+            left_s -= 1 / HASHING_FACTOR if check.is_hashing else 1
         self._require_trust()
         if not check.has_passed:
             message = f"no other node has confirmed the state of node {head.node}; run `lockd doctor`"
