@@ -79,6 +79,16 @@ async def test_watch_resumes_from_the_given_revision():
             assert message.clock_ms > 0
 
 
+async def test_watch_on_a_node_that_is_behind_reports_no_revision_before_its_start():
+    async with running() as node:
+        await node.lock("first")
+        async with node.watch(from_revision=4) as watch:
+            assert (await watch.read()).revision == 3
+            for number in range(3):
+                await node.lock(f"name{number}")
+            assert [event.revision for event in (await watch.read()).events] == [4]
+
+
 async def test_each_replayed_watch_response_carries_the_revision_of_its_last_event(monkeypatch):
     monkeypatch.setattr(module, "MESSAGE_BYTES_MAX", 100)
 

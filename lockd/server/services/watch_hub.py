@@ -45,10 +45,13 @@ class Watcher:
             raise self._failure
 
     def take(self) -> tuple[list[Event], int]:
-        """Returns the queued events, which may be none, and the current revision, without waiting."""
+        """Returns the queued events, which may be none, and the revision to resume after, without waiting.
+
+        On a node that is behind, that revision is ahead of the node's own, so that a client never goes back.
+        """
         events, self._waiting = self._waiting, []
         self._reported = self._hub.revision
-        return events, self._reported
+        return events, max(self._reported, self._from - 1)
 
     @property
     def is_behind(self) -> bool:
