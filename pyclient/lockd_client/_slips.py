@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import Callable
 from functools import wraps
-from typing import NoReturn, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 from lockd_client.errors import InvalidArgument
 
@@ -91,13 +91,18 @@ class WrongStatement(TypeError, AttributeError):
 
 
 class _MissingMethod:
-    """Stands in for a method of the protocol that a context manager does not support."""
+    """Stands in for a method of the protocol that a context manager does not support, unless a mixin adds it."""
 
-    def __init__(self, remedy: str) -> None:
+    def __init__(self, cls: type, name: str, remedy: str) -> None:
+        self._cls = cls
+        self._name = name
         self._remedy = remedy
 
-    def __get__(self, instance: object, owner: type) -> NoReturn:
-        raise WrongStatement(f"{owner.__name__} {self._remedy}")
+    def __get__(self, instance: object, owner: type) -> Any:
+        try:
+            return getattr(super(self._cls, owner if instance is None else instance), self._name)
+        except AttributeError:
+            raise WrongStatement(f"{owner.__name__} {self._remedy}") from None
 
 
 def explaining_wrong_statement(cls: type[T]) -> type[T]:
@@ -106,5 +111,5 @@ def explaining_wrong_statement(cls: type[T]) -> type[T]:
         name, remedy = "__enter__", "is for asyncio: write `async with`, or use LockdClient in blocking code"
     else:
         name, remedy = "__aenter__", "blocks: write `with`, or use AsyncLockdClient in a coroutine"
-    setattr(cls, name, _MissingMethod(remedy))
+    setattr(cls, name, _MissingMethod(cls, name, remedy))
     return cls

@@ -183,6 +183,23 @@ async def test_wrong_kind_of_with_statement_names_the_right_one(create):
     assert not hasattr(asynchronous, "__enter__")
 
 
+@pytest.mark.anyio
+async def test_mixin_can_add_the_other_kind_of_with_statement():
+    class AsyncContext:
+        async def __aenter__(self):
+            return self
+
+        async def __aexit__(self, *_):
+            pass
+
+    class Client(LockdClient, AsyncContext):
+        pass
+
+    client = Client()
+    async with client as entered:
+        assert entered is client
+
+
 @pytest.mark.parametrize("method", ["lock", "lock_all", "semaphore", "run_lock", "elect", "synchronized"])
 @pytest.mark.parametrize("client_class", [LockdClient, AsyncLockdClient])
 def test_timeout_argument_names_wait_and_ttl(method, client_class):
