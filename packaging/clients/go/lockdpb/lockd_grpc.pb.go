@@ -35,7 +35,8 @@ type LockServiceClient interface {
 	List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (*ListResponse, error)
 	// Extends a hold's lease to `ttl_ms` from now. The hold must have its own TTL. A renewal never shortens a lease.
 	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*RenewResponse, error)
-	// Returns whether a fencing token belongs to a current holder of a lock.
+	// Returns whether a fencing token belongs to a hold that has not ended. That includes a hold whose holder has been
+	// told to stop, because it blocks others until the break completes.
 	CheckToken(ctx context.Context, in *CheckTokenRequest, opts ...grpc.CallOption) (*CheckTokenResponse, error)
 	// Lists the locks that have waiters, longest wait first. The node responds from its local state, which may lag
 	// briefly.
@@ -57,16 +58,17 @@ type LockServiceClient interface {
 	ListSizes(ctx context.Context, in *ListSizesRequest, opts ...grpc.CallOption) (*ListSizesResponse, error)
 	// Lists run records by lock name, and those of one name newest first. A Lock with the mode ONCE creates them.
 	ListRuns(ctx context.Context, in *ListRunsRequest, opts ...grpc.CallOption) (*ListRunsResponse, error)
-	// Lists periodic jobs by lock name, each with its last attempt and its last success.
+	// Lists scheduled jobs by lock name, each with its last attempt and its last success.
 	ListPeriodicJobs(ctx context.Context, in *ListPeriodicJobsRequest, opts ...grpc.CallOption) (*ListPeriodicJobsResponse, error)
-	// Removes a run record, so that its work can run again, or a periodic job, so that it is not reported as overdue.
+	// Removes a run record, so that its work can run again, or a scheduled job, so that it is not reported as overdue.
 	// Requires the identity that made the last attempt, or the admin role for the name.
 	ForgetRun(ctx context.Context, in *ForgetRunRequest, opts ...grpc.CallOption) (*ForgetRunResponse, error)
 	// Opens a session. A session is one lease that many holds and waiting requests share.
 	OpenSession(ctx context.Context, in *OpenSessionRequest, opts ...grpc.CallOption) (*OpenSessionResponse, error)
 	// Extends a session's lease to its full TTL.
 	KeepAlive(ctx context.Context, in *KeepAliveRequest, opts ...grpc.CallOption) (*KeepAliveResponse, error)
-	// Closes a session. The call returns after all its waits are cancelled and all its locks are released.
+	// Closes a session. The call returns after all its waits are cancelled and all its locks are released. It succeeds if
+	// the session has already ended, and fails with `PERMISSION_DENIED` if the session belongs to another identity.
 	CloseSession(ctx context.Context, in *CloseSessionRequest, opts ...grpc.CallOption) (*CloseSessionResponse, error)
 	// Lists sessions by id. A caller with prefixes sees only its own. The node responds from its local state, which may
 	// lag briefly.
@@ -428,7 +430,8 @@ type LockServiceServer interface {
 	List(context.Context, *ListRequest) (*ListResponse, error)
 	// Extends a hold's lease to `ttl_ms` from now. The hold must have its own TTL. A renewal never shortens a lease.
 	Renew(context.Context, *RenewRequest) (*RenewResponse, error)
-	// Returns whether a fencing token belongs to a current holder of a lock.
+	// Returns whether a fencing token belongs to a hold that has not ended. That includes a hold whose holder has been
+	// told to stop, because it blocks others until the break completes.
 	CheckToken(context.Context, *CheckTokenRequest) (*CheckTokenResponse, error)
 	// Lists the locks that have waiters, longest wait first. The node responds from its local state, which may lag
 	// briefly.
@@ -450,16 +453,17 @@ type LockServiceServer interface {
 	ListSizes(context.Context, *ListSizesRequest) (*ListSizesResponse, error)
 	// Lists run records by lock name, and those of one name newest first. A Lock with the mode ONCE creates them.
 	ListRuns(context.Context, *ListRunsRequest) (*ListRunsResponse, error)
-	// Lists periodic jobs by lock name, each with its last attempt and its last success.
+	// Lists scheduled jobs by lock name, each with its last attempt and its last success.
 	ListPeriodicJobs(context.Context, *ListPeriodicJobsRequest) (*ListPeriodicJobsResponse, error)
-	// Removes a run record, so that its work can run again, or a periodic job, so that it is not reported as overdue.
+	// Removes a run record, so that its work can run again, or a scheduled job, so that it is not reported as overdue.
 	// Requires the identity that made the last attempt, or the admin role for the name.
 	ForgetRun(context.Context, *ForgetRunRequest) (*ForgetRunResponse, error)
 	// Opens a session. A session is one lease that many holds and waiting requests share.
 	OpenSession(context.Context, *OpenSessionRequest) (*OpenSessionResponse, error)
 	// Extends a session's lease to its full TTL.
 	KeepAlive(context.Context, *KeepAliveRequest) (*KeepAliveResponse, error)
-	// Closes a session. The call returns after all its waits are cancelled and all its locks are released.
+	// Closes a session. The call returns after all its waits are cancelled and all its locks are released. It succeeds if
+	// the session has already ended, and fails with `PERMISSION_DENIED` if the session belongs to another identity.
 	CloseSession(context.Context, *CloseSessionRequest) (*CloseSessionResponse, error)
 	// Lists sessions by id. A caller with prefixes sees only its own. The node responds from its local state, which may
 	// lag briefly.
@@ -1267,9 +1271,16 @@ type ClusterServiceClient interface {
 	// Streams a consistent backup of the running cluster. Concatenate the `data` fields to get a file for `lockd
 	// restore`. Requires an admin without prefixes.
 	Backup(ctx context.Context, in *BackupRequest, opts ...grpc.CallOption) (ClusterService_BackupClient, error)
+	// Shortens the grace period of a cluster that was restored from a backup. Send this call to the node that the
+	// `grace_period` problem in Status names. Requires an admin without prefixes.
+	ShortenGrace(ctx context.Context, in *ShortenGraceRequest, opts ...grpc.CallOption) (*ShortenGraceResponse, error)
 	// Adds or removes a member. Keep a removed node running until Status reports `members_settled`. Requires an admin
 	// without prefixes.
 	ChangeMember(ctx context.Context, in *ChangeMemberRequest, opts ...grpc.CallOption) (*ChangeMemberResponse, error)
+	// Tells this node which of several diverged states to keep. If its own state differs from that one, it stops serving
+	// clients. Send this call to every node, and to the chosen one last. It works without a leader, and deletes nothing.
+	// Requires an admin without prefixes.
+	Resolve(ctx context.Context, in *ResolveRequest, opts ...grpc.CallOption) (*ResolveResponse, error)
 }
 
 type clusterServiceClient struct {
@@ -1339,9 +1350,27 @@ func (x *clusterServiceBackupClient) Recv() (*BackupResponse, error) {
 	return m, nil
 }
 
+func (c *clusterServiceClient) ShortenGrace(ctx context.Context, in *ShortenGraceRequest, opts ...grpc.CallOption) (*ShortenGraceResponse, error) {
+	out := new(ShortenGraceResponse)
+	err := c.cc.Invoke(ctx, "/lockd.v1.ClusterService/ShortenGrace", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterServiceClient) ChangeMember(ctx context.Context, in *ChangeMemberRequest, opts ...grpc.CallOption) (*ChangeMemberResponse, error) {
 	out := new(ChangeMemberResponse)
 	err := c.cc.Invoke(ctx, "/lockd.v1.ClusterService/ChangeMember", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) Resolve(ctx context.Context, in *ResolveRequest, opts ...grpc.CallOption) (*ResolveResponse, error) {
+	out := new(ResolveResponse)
+	err := c.cc.Invoke(ctx, "/lockd.v1.ClusterService/Resolve", in, out, opts...)
 	if err != nil {
 		return nil, err
 	}
@@ -1363,9 +1392,16 @@ type ClusterServiceServer interface {
 	// Streams a consistent backup of the running cluster. Concatenate the `data` fields to get a file for `lockd
 	// restore`. Requires an admin without prefixes.
 	Backup(*BackupRequest, ClusterService_BackupServer) error
+	// Shortens the grace period of a cluster that was restored from a backup. Send this call to the node that the
+	// `grace_period` problem in Status names. Requires an admin without prefixes.
+	ShortenGrace(context.Context, *ShortenGraceRequest) (*ShortenGraceResponse, error)
 	// Adds or removes a member. Keep a removed node running until Status reports `members_settled`. Requires an admin
 	// without prefixes.
 	ChangeMember(context.Context, *ChangeMemberRequest) (*ChangeMemberResponse, error)
+	// Tells this node which of several diverged states to keep. If its own state differs from that one, it stops serving
+	// clients. Send this call to every node, and to the chosen one last. It works without a leader, and deletes nothing.
+	// Requires an admin without prefixes.
+	Resolve(context.Context, *ResolveRequest) (*ResolveResponse, error)
 	mustEmbedUnimplementedClusterServiceServer()
 }
 
@@ -1385,8 +1421,14 @@ func (UnimplementedClusterServiceServer) Transfer(context.Context, *TransferRequ
 func (UnimplementedClusterServiceServer) Backup(*BackupRequest, ClusterService_BackupServer) error {
 	return status.Errorf(codes.Unimplemented, "method Backup not implemented")
 }
+func (UnimplementedClusterServiceServer) ShortenGrace(context.Context, *ShortenGraceRequest) (*ShortenGraceResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ShortenGrace not implemented")
+}
 func (UnimplementedClusterServiceServer) ChangeMember(context.Context, *ChangeMemberRequest) (*ChangeMemberResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method ChangeMember not implemented")
+}
+func (UnimplementedClusterServiceServer) Resolve(context.Context, *ResolveRequest) (*ResolveResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method Resolve not implemented")
 }
 func (UnimplementedClusterServiceServer) mustEmbedUnimplementedClusterServiceServer() {}
 
@@ -1476,6 +1518,24 @@ func (x *clusterServiceBackupServer) Send(m *BackupResponse) error {
 	return x.ServerStream.SendMsg(m)
 }
 
+func _ClusterService_ShortenGrace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ShortenGraceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).ShortenGrace(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/lockd.v1.ClusterService/ShortenGrace",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).ShortenGrace(ctx, req.(*ShortenGraceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ClusterService_ChangeMember_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ChangeMemberRequest)
 	if err := dec(in); err != nil {
@@ -1490,6 +1550,24 @@ func _ClusterService_ChangeMember_Handler(srv interface{}, ctx context.Context, 
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ClusterServiceServer).ChangeMember(ctx, req.(*ChangeMemberRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_Resolve_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ResolveRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).Resolve(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/lockd.v1.ClusterService/Resolve",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).Resolve(ctx, req.(*ResolveRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1511,8 +1589,16 @@ var _ClusterService_serviceDesc = grpc.ServiceDesc{
 			Handler:    _ClusterService_Transfer_Handler,
 		},
 		{
+			MethodName: "ShortenGrace",
+			Handler:    _ClusterService_ShortenGrace_Handler,
+		},
+		{
 			MethodName: "ChangeMember",
 			Handler:    _ClusterService_ChangeMember_Handler,
+		},
+		{
+			MethodName: "Resolve",
+			Handler:    _ClusterService_Resolve_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -42,7 +42,8 @@ module Lockd
         rpc :List, ::Lockd::V1::ListRequest, ::Lockd::V1::ListResponse
         # Extends a hold's lease to `ttl_ms` from now. The hold must have its own TTL. A renewal never shortens a lease.
         rpc :Renew, ::Lockd::V1::RenewRequest, ::Lockd::V1::RenewResponse
-        # Returns whether a fencing token belongs to a current holder of a lock.
+        # Returns whether a fencing token belongs to a hold that has not ended. That includes a hold whose holder has been
+        # told to stop, because it blocks others until the break completes.
         rpc :CheckToken, ::Lockd::V1::CheckTokenRequest, ::Lockd::V1::CheckTokenResponse
         # Lists the locks that have waiters, longest wait first. The node responds from its local state, which may lag
         # briefly.
@@ -64,16 +65,17 @@ module Lockd
         rpc :ListSizes, ::Lockd::V1::ListSizesRequest, ::Lockd::V1::ListSizesResponse
         # Lists run records by lock name, and those of one name newest first. A Lock with the mode ONCE creates them.
         rpc :ListRuns, ::Lockd::V1::ListRunsRequest, ::Lockd::V1::ListRunsResponse
-        # Lists periodic jobs by lock name, each with its last attempt and its last success.
+        # Lists scheduled jobs by lock name, each with its last attempt and its last success.
         rpc :ListPeriodicJobs, ::Lockd::V1::ListPeriodicJobsRequest, ::Lockd::V1::ListPeriodicJobsResponse
-        # Removes a run record, so that its work can run again, or a periodic job, so that it is not reported as overdue.
+        # Removes a run record, so that its work can run again, or a scheduled job, so that it is not reported as overdue.
         # Requires the identity that made the last attempt, or the admin role for the name.
         rpc :ForgetRun, ::Lockd::V1::ForgetRunRequest, ::Lockd::V1::ForgetRunResponse
         # Opens a session. A session is one lease that many holds and waiting requests share.
         rpc :OpenSession, ::Lockd::V1::OpenSessionRequest, ::Lockd::V1::OpenSessionResponse
         # Extends a session's lease to its full TTL.
         rpc :KeepAlive, ::Lockd::V1::KeepAliveRequest, ::Lockd::V1::KeepAliveResponse
-        # Closes a session. The call returns after all its waits are cancelled and all its locks are released.
+        # Closes a session. The call returns after all its waits are cancelled and all its locks are released. It succeeds if
+        # the session has already ended, and fails with `PERMISSION_DENIED` if the session belongs to another identity.
         rpc :CloseSession, ::Lockd::V1::CloseSessionRequest, ::Lockd::V1::CloseSessionResponse
         # Lists sessions by id. A caller with prefixes sees only its own. The node responds from its local state, which may
         # lag briefly.
@@ -122,9 +124,16 @@ module Lockd
         # Streams a consistent backup of the running cluster. Concatenate the `data` fields to get a file for `lockd
         # restore`. Requires an admin without prefixes.
         rpc :Backup, ::Lockd::V1::BackupRequest, stream(::Lockd::V1::BackupResponse)
+        # Shortens the grace period of a cluster that was restored from a backup. Send this call to the node that the
+        # `grace_period` problem in Status names. Requires an admin without prefixes.
+        rpc :ShortenGrace, ::Lockd::V1::ShortenGraceRequest, ::Lockd::V1::ShortenGraceResponse
         # Adds or removes a member. Keep a removed node running until Status reports `members_settled`. Requires an admin
         # without prefixes.
         rpc :ChangeMember, ::Lockd::V1::ChangeMemberRequest, ::Lockd::V1::ChangeMemberResponse
+        # Tells this node which of several diverged states to keep. If its own state differs from that one, it stops serving
+        # clients. Send this call to every node, and to the chosen one last. It works without a leader, and deletes nothing.
+        # Requires an admin without prefixes.
+        rpc :Resolve, ::Lockd::V1::ResolveRequest, ::Lockd::V1::ResolveResponse
       end
 
       Stub = Service.rpc_stub_class
