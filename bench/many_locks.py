@@ -61,8 +61,6 @@ class Results:
     waiter_late_s: float = 0.0
     """The time from the last lease's deadline until its lock was granted to a waiter, at most."""
     try_lock_s: float = 0.0
-    backup_s: float = 0.0
-    backup_bytes: int = 0
     pauses_s: dict[str, float] = field(default_factory=dict)
     """The leader's longest pause during each step."""
     deposed: list[str] = field(default_factory=list)
@@ -201,11 +199,10 @@ def watched(cluster: Cluster, results: Results, step: str) -> Iterator[None]:
             results.deposed.append(step)
 
 
-def back_up(cluster: Cluster, results: Results) -> None:
+def back_up(cluster: Cluster) -> None:
+    """Reads a backup from the leader, to see how long that pauses it. bench/backups.py times the backup itself."""
     with cluster.client(cluster.wait_for_leader(), timeout=CALL_S) as client:
-        began = time.monotonic()
-        results.backup_bytes = sum(len(part.data) for part in backup(client))
-        results.backup_s = time.monotonic() - began
+        assert sum(len(part.data) for part in backup(client))
 
 
 def set_quota(cluster: Cluster, locks: int) -> None:
@@ -333,7 +330,7 @@ def measured(folder: Path, locks: int, sessions: int, rounds: int, calls: int, t
             results.listed_s, results.longest_page_s = sum(pages), max(pages)
             results.pairs = compare_latency(full, empty, rounds, calls)
             with watched(full, results, "a backup is taken"):
-                back_up(full, results)
+                back_up(full)
             with watched(full, results, "a quota is set"):
                 set_quota(full, locks)
             results.startup_empty_s = start_up(empty, through)
@@ -357,7 +354,6 @@ def rows(results: Results, locks: int) -> Iterator[tuple[str, str]]:
     yield "restart of a node, until it has caught up", f"{results.startup_s:.2f} s"
     yield "restart of a node without locks", f"{results.startup_empty_s:.2f} s"
     yield "start of an empty node, which fetches a snapshot", f"{results.fetched_s:.2f} s"
-    yield "a backup from the leader", f"{results.backup_s:.2f} s, {results.backup_bytes / MIB:.0f} MiB"
     yield (
         f"List of all locks, {PAGE} a page",
         f"{results.listed_s:.2f} s, the longest page {1000 * results.longest_page_s:.0f} ms",
