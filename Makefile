@@ -119,6 +119,10 @@ partitions: $(STAMP)  ## drop packets in eight ways, with TLS, on three and on f
 failovers: $(STAMP)  ## cut off or pause the leader 50 times, and check that holders with a TTL of 10 s keep their locks; ARGS: as for faults
 	@$(FAULTS) failovers $(ARGS)
 
+.PHONY: queues
+queues: $(STAMP)  ## check that waiters keep their places when nodes are killed or stopped, or the leader changes; ARGS: as for faults
+	@$(FAULTS) queues $(ARGS)
+
 .PHONY: losses
 losses: $(STAMP)  ## check that 100 paused and 125 disconnected holders stop before their locks pass on; ARGS: as for faults
 	@$(FAULTS) losses $(ARGS)

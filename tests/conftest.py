@@ -114,7 +114,7 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ["XDG_STATE_HOME"] = state.name
     config.pluginmanager.register(client_time, "client-time")
     config.pluginmanager.register(tiers, "tiers")
-    if os.environ.get("CI") == "true":
+    if "true" in (os.environ.get("CI"), os.environ.get("NIGHTLY")):
         config.pluginmanager.register(SkipGuard(), "skip-guard")
 
 

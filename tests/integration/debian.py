@@ -200,7 +200,7 @@ def change_to_client(host: Host, folder: Path) -> None:
     apt_install(host, newest_package("lockd-client"))
     assert state(host) != "active"
     host.run("test -d /var/lib/lockd && apt-get purge -y -qq lockd && useradd alice && useradd bob")
-    assert not host.run("ss -Hltn sport = 2080; find /lib/systemd/system/ -name 'lockd*'")
+    assert not host.run("ss -Hltn sport = 2080; find /lib/systemd/system/ -name 'lockd*' ! -name lockd-cron@.service")
     job = "lockd run demo -- id -un 2>&1"
     assert "/etc/lockd/client.toml: endpoints must not be empty" in host.run(f"! runuser -u alice -- {job}")
     for name, content in job_host_files(folder).items():

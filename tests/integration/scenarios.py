@@ -52,9 +52,10 @@ def pass_entries(client: LockdClient, count: int) -> None:
         assert client.unlock(answer.token).released
 
 
-def run_preset(preset: str) -> str:
+def run_preset(preset: str, *options: str) -> str:
     """Runs one round of a preset of the fault runner with a fixed seed, and returns the runner's output."""
-    done = run_isolated("tests.soak.run", [preset, "--rounds", "1", "--seed", "1", "--isolated"], capture=True)
+    arguments = [preset, *options, "--rounds", "1", "--seed", "1", "--isolated"]
+    done = run_isolated("tests.soak.run", arguments, capture=True)
     assert done.returncode == 0, done.stdout + done.stderr
     return "".join(f"\n       {line}" for line in done.stdout.splitlines())
 
@@ -94,7 +95,7 @@ def crashes_under_load(_folder: Path) -> str:
 
 def waiters_keep_their_places(_folder: Path) -> str:
     """Processes that keep queueing for one lock keep their places when the leader is killed."""
-    return run_preset("queues")
+    return run_preset("queues", "--fault", "kill-leader")
 
 
 def holders_lose_their_locks(_folder: Path) -> str:

@@ -56,7 +56,13 @@ def run_suite(command: Sequence[str], log: Path, limit_s: float) -> str:
         output.write(f"$ {shlex.join(command)}\n")
         output.flush()
         process = subprocess.Popen(
-            command, cwd=ROOT, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
+            command,
+            cwd=ROOT,
+            env=os.environ | {"NIGHTLY": "true"},  # As in CI, a skipped test then fails the run.
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
         )
     try:
         return PASSED if process.wait(limit_s) == 0 else "FAILED"

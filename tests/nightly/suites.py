@@ -24,6 +24,7 @@ SUITES = [
     Suite("trial", 6, "--seed"),
     Suite("partitions", 7, "--seed"),
     Suite("failovers", 12, "--seed"),
+    Suite("queues", 2, "--seed"),
     Suite("losses", 7, "--seed"),
     Suite("drill", 5),
     Suite("blocked-logs", 6),

@@ -7,6 +7,7 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from random import Random
 
+from lockd.access.redis_refusals import Cause
 from lockd_client import Status
 from tests.cli.command import run
 from tests.compatibility.data import wire_to
@@ -150,7 +151,9 @@ def nodes(ids: Collection[int]) -> str:
 
 
 def _is_expected(finding: dict[str, str]) -> bool:
-    """Returns whether a finding is due to the trial: a slow disk, an even number of nodes, or its tight quotas."""
+    """Returns whether a finding is due to the trial's faults, its tight quotas, or an even number of nodes."""
+    if finding["about"] == "redis":
+        return Cause.DELAYED.problem in finding["what"]
     if finding["about"] == "quotas":  # The callers use up only the quota of KEPT.
         return "is nearly used up" in finding["what"] or f"{KEPT} is used up: {STEADY_PROCESSES} of" in finding["what"]
     return finding["about"] == "disks" or "odd number" in finding["what"]

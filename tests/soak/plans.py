@@ -48,7 +48,7 @@ PRESETS = {
     "operations": Plan(["processes", "tasks", "members", "hosts", "mistakes"], minutes=5, rate=500),
     "network": Plan(["network"]),
     "crashes": Plan(["kill-leader", "stop-leader", "kill-all"], tls=False, rounds=2),
-    "queues": Plan(["kill-leader"], [*QUEUE_WORKLOADS], tls=False, rounds=5),
+    "queues": Plan(["kill", "kill-leader", "stop-leader", "transfer"], [*QUEUE_WORKLOADS], tls=False, rounds=5),
     "failovers": Plan(["leader"], ["holders"], rounds=25, ttl=10),
     "losses": Plan(["clients"], ["holders"], tls=False, rounds=25),
     "everything": Plan([*GROUPS]),
@@ -82,6 +82,8 @@ def carry_out(plan: Plan, seed: int, folder: Path) -> Trial:
                     trial.do(name, partial(FAULTS[name].inject, operator), FAULTS[name].promises)
                 assert not (left := {*faults} - {*trial.done}), f"the cluster never had the right size for {left}"
                 trial.end()
+                assert trial.done, "no fault was injected"
+                assert load.checker.grants, "no workload took a lock"
                 check_quotas(operator)
         finally:
             cluster.nodes = operator.nodes  # Leaving the block must end every node, and show every log.

@@ -89,14 +89,14 @@ class Trial:
         """
         began = self.took_s
         click.echo(f"{began // 60:3.0f}:{began % 60:04.1f}  {name}: ", nl=False)
-        exits, compactions = self._count_exits(), self.load.checker.compactions
+        reloads, compactions = self._count_reloads(), self.load.checker.compactions
         what = inject()
         undone_at = self._revision()
         self._check_health()
         tally = self._settle(promises, undone_at)
-        if self.load.checker.compactions > compactions and self._count_exits() == exits:
-            has_snapshot = any(node.log_events("snapshot installed") for node in self.cluster.nodes.values())
-            assert has_snapshot, "a watch was compacted, although no node had restarted or installed a snapshot"
+        if self.load.checker.compactions > compactions:
+            has_reloaded = self._count_reloads() != reloads
+            assert has_reloaded, "a watch was compacted, although no node had restarted or installed a snapshot"
         self.done[name] += 1
         gap_s = self._measure_gap(hold.start for hold in tally.holds if not hold.continues)
         if gap_s > self._longest_gap_s:
@@ -132,8 +132,10 @@ class Trial:
         eventually(watchers_have_caught_up, 2 * TIMEOUT_S, every_s=0.1)
         return tally
 
-    def _count_exits(self) -> dict[int, int]:
-        return {id: len(node.codes) for id, node in self.cluster.nodes.items()}
+    def _count_reloads(self) -> dict[int, int]:
+        """Returns how often each node has exited or installed a snapshot. Either makes it forget its events."""
+        nodes = self.cluster.nodes.items()
+        return {id: len(node.codes) + node.log.read_text().count("snapshot installed") for id, node in nodes}
 
     def _revision(self) -> int:
         return max((status.revision for status in self.cluster.statuses().values()), default=0)

@@ -76,11 +76,14 @@ def flap(operator: Operator) -> str:
     what, host = operator.describe(id), operator.network.nodes[id]
     others = [each for each in operator.network.hosts if each is not host]
     flaps = [(operator.rng.uniform(*FLAP_S), operator.rng.uniform(*FLAP_S)) for _ in range(5)]
+    dropped = 0
     for down_s, up_s in flaps:
         with operator.network.dropping(*both_ways([host], others)):
             sleep_in_real_time(down_s)
+            dropped += operator.network.dropped()
         sleep_in_real_time(up_s)
-    return f"{what}, {len(flaps)} times"
+    assert dropped, "no packet was dropped"
+    return f"{what}, {len(flaps)} times, {dropped} packets"
 
 
 def lose_packets(operator: Operator) -> str:
@@ -106,6 +109,7 @@ def black_hole(operator: Operator) -> str:
         rejoined_s = time.monotonic() - began
         operator.wait_for_clients()
         dropped = network.dropped()
+    assert dropped, "no packet was large enough to be dropped; use TLS or more workloads"
     return f"{what}, {dropped} packets; it restarted and caught up in {rejoined_s:.1f} s"
 
 
