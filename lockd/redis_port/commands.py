@@ -40,7 +40,7 @@ _BEFORE_LOGIN = (*_LOGINS, b"QUIT")
 _IN_TRANSACTION = (b"EXEC", b"DISCARD", b"QUIT")
 
 _PROBES = frozenset(b"HELLO CLIENT COMMAND CONFIG CLUSTER READONLY READWRITE PING INFO".split())
-"""Clients try these when they connect, and go on if they fail with ERR. Operators are not told of that."""
+"""Clients try these when they connect, and go on if they fail with ERR. Such refusals are not logged."""
 
 
 class Command(NamedTuple):

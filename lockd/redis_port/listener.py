@@ -83,7 +83,7 @@ class RedisListener:
         self.check()
 
     def _watch_cluster(self) -> None:
-        """Sends the clients away if this node has lost its leader, and invites those of a peer that has failed."""
+        """Disconnects the clients if this node has lost its leader, and tells subscribers if a peer has failed."""
         self._leader_timer = asyncio.get_running_loop().call_later(availability.CHECK_S, self._watch_cluster)
         commands = self.commands
         if commands.availability.check():

@@ -13,7 +13,7 @@ _EVENTS = b"+switch-master switch-master +sdown -sdown +odown -odown +slave +sen
 
 
 def subscribe(session: Session, names: list[bytes], *, are_patterns: bool = False) -> Reply:
-    """Subscribes to channels or patterns. Others than Sentinel's are refused, since no message would ever arrive."""
+    """Subscribes to channels or patterns. Only Sentinel's are accepted, since no other ever gets a message."""
     own, kind = (session.patterns, "psubscribe") if are_patterns else (session.channels, "subscribe")
     if len(own.union(names)) > CHANNELS_MAX:
         raise RedisError(f"a connection may subscribe to at most {CHANNELS_MAX} channels")

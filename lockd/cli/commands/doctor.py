@@ -53,7 +53,7 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
     and the disk if the node is down.
 
     The exit code is 1 if it finds a problem. It also mentions scheduled jobs that have failed or are overdue, but these
-    are no problems of the cluster.
+    do not change the exit code.
 
     \b
     Example:

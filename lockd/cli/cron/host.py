@@ -1,4 +1,4 @@
-"""Says what a job finds on this host: its home directory, its shell and its programs."""
+"""Finds a job's home directory, shell and programs on this host."""
 
 import os
 import pwd

@@ -26,7 +26,7 @@ BACKLOG_CHUNKS = 16
 
 
 class JobRun:
-    """A `lockd run` process for one scheduled time. The constructor raises OSError if it cannot be started.
+    """Runs a `lockd run` process for one scheduled time. The constructor raises OSError if it cannot be started.
 
     A thread follows the process, and calls `on_end` once it has logged the result.
     """

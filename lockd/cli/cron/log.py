@@ -17,7 +17,7 @@ BLOCKED_S = 60.0
 
 
 class Log:
-    """The scheduler's output. Each line begins with the local time and the name of its job."""
+    """Writes the scheduler's output. Each line begins with the local time and the name of its job."""
 
     def __init__(self, fd: int = STDOUT) -> None:
         self._queue = LogQueue(fd, _report_dropped)

@@ -1,4 +1,4 @@
-"""Runs the loop of `lockd cron`. Other threads and signal handlers hand their news to it through one queue."""
+"""Runs the loop of `lockd cron`. Other threads and signal handlers send it events through one queue."""
 
 import os
 import queue
@@ -55,7 +55,7 @@ class Scheduler:
         """Runs a crontab that was parsed from `content`, and returns the exit code once all its runs have ended."""
         hangs_up = os.isatty(STDOUT) and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN
         for number in SIGNALS:
-            stops = hangs_up or number != signal.SIGHUP  # Away from a terminal, SIGHUP is a needless reload.
+            stops = hangs_up or number != signal.SIGHUP  # Without a terminal, SIGHUP is ignored.
             signal.signal(number, self._on_signal if stops else lambda _number, _frame: None)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If it were ignored, every job would seem to exit with 0.
         signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)

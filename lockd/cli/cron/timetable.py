@@ -15,14 +15,14 @@ ON_TIME_S = 60
 
 
 class Due(NamedTuple):
-    """A run to start now."""
+    """Names a run that must start now."""
 
     job: CrontabJob
     time: Occurrence
 
 
 class Note(NamedTuple):
-    """A message about a job, such as why one of its runs is not started."""
+    """Holds a message about a job, such as why one of its runs is not started."""
 
     job: CrontabJob
     text: str
@@ -33,12 +33,12 @@ class _Entry:
     job: CrontabJob
     next: Occurrence
     earlier: Occurrence | None
-    """The latest time from before the job was loaded, until the cluster has said whether to make up for it."""
+    """The last scheduled time before the job was loaded. It is cleared once `catch_up()` has dealt with it."""
     started: Occurrence | None = None
 
 
 class Timetable:
-    """The next scheduled time of each job. A time that is at most `catch_up` seconds old is still made up for."""
+    """Tracks the next scheduled time of each job. A time that is at most `catch_up` seconds old is made up for."""
 
     def __init__(self, catch_up: float) -> None:
         self._catch_up = catch_up

@@ -348,7 +348,7 @@ class Engine(Dispatcher):
                 self._attempt_timed_out(operation, operation.link, time)
             return
         if operation.is_patient and operation.is_parked and link is not None and link.is_working(time):
-            # The cluster would end the wait late, because its clock stood still during an outage.
+            # The cluster would end the wait late, because its clock stopped during an outage.
             self._cancel_wait(operation, Answer(lockd_pb2.LockResponse(outcome=lockd_pb2.TIMED_OUT), time), time)
             return
         failure = operation.timeout_failure(endpoint, time, link.opened if link else 0.0)
