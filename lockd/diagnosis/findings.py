@@ -12,6 +12,7 @@ from lockd.diagnosis.health import (
     expiring,
     held_version,
     is_in_grace,
+    is_limit_too_low,
     pending_version,
     reported_problems,
     second_peer_secret,
@@ -281,8 +282,11 @@ def versions(statuses: Statuses) -> Iterator[Finding]:
 def machine_version(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
     """Reports a machine version that some nodes support, but that cannot take effect yet."""
     if held := held_version(answers):
-        do = f"To finish the upgrade, remove {LIMIT_VARIABLE} and restart the nodes one at a time."
-        yield Finding("versions", held, f"{do} After that, no node can be downgraded.")
+        do = f"remove {LIMIT_VARIABLE} and restart the nodes one at a time."
+        if is_limit_too_low(answers):
+            yield Finding("versions", held, f"The limit has no effect, so {do}")
+        else:
+            yield Finding("versions", held, f"To finish the upgrade, {do} After that, no node can be downgraded.")
         return
     version, behind = pending_version(answers)
     in_force = max([answer.status.version_in_force for answer in answers if answer.status], default=0)

@@ -128,9 +128,16 @@ def held_version(answers: tuple[StatusResult, ...]) -> str:
         return ""
     in_force, limit = max(status.version_in_force for status in statuses), min(limits.values())
     setting = f"{LIMIT_VARIABLE} on {named_nodes(limits)}"
-    if limit < in_force:
+    if is_limit_too_low(answers):
         return f"machine version {in_force} is already in force, so {setting} cannot hold it at {limit}"
     return f"the machine version is held at {limit} by {setting}, so the upgrade can still be rolled back"
+
+
+def is_limit_too_low(answers: tuple[StatusResult, ...]) -> bool:
+    """Returns whether a node limits the machine version to one below that in force, which has no effect."""
+    statuses = [answer.status for answer in answers if answer.status is not None]
+    in_force = max((status.version_in_force for status in statuses), default=0)
+    return any(0 < status.max_machine_version < in_force for status in statuses)
 
 
 def second_peer_secret(answers: tuple[StatusResult, ...]) -> list[str]:

@@ -115,6 +115,7 @@ def test_status_and_doctor_name_the_nodes_that_hold_the_machine_version(in_force
     (finding,) = machine_version(answers)
     assert pending_upgrade(answers) == [finding.what] == [line.format("LOCKD_MAX_MACHINE_VERSION on nodes 2, 3")]
     assert "remove LOCKD_MAX_MACHINE_VERSION" in finding.do
+    assert ("To finish the upgrade" in finding.do) == (in_force == 8)
 
 
 def test_doctor_reports_an_unfinished_replacement_of_the_peer_secret() -> None:

@@ -79,7 +79,7 @@ def kubernetes(folder: Path, *, rewrite: bool) -> Page:
 
 def upgrade(folder: Path, *, rewrite: bool) -> Page:
     previous = [*as_released(unpack_code(PREVIOUS, folder / PREVIOUS)), *LOCKD]
-    machines = Machines(folder, HOSTS, {CURRENT: LOCKD, PREVIOUS: previous}, active=PREVIOUS, columns=120)
+    machines = Machines(folder, HOSTS, {CURRENT: LOCKD, "OLD": previous}, active="OLD", columns=120)
     page = Page(DOCS / "compatibility.md", machines, rewrite=rewrite)
 
     def nodes() -> list[tuple[str, int]]:
