@@ -35,6 +35,9 @@ EXPOSURE = 2.0
 """The highest score that `systemd-analyze security` may give the service, out of 10. Most Debian services score 9.6."""
 
 EMULATED_TIMEOUT_S = 300.0
+PATIENT = f"--timeout {EMULATED_TIMEOUT_S:g}"
+"""An emulated host can take longer than the default timeout to answer a call."""
+
 APT = "DEBIAN_FRONTEND=noninteractive apt-get install -y -qq"
 
 CLUSTER = """\
@@ -100,7 +103,7 @@ def install(hosts: list[Host], package: Path) -> None:
             upgrade_release(host, package)
         else:
             apt_install(host, package)
-        assert host.run("lockd run demo -- sh -c 'echo $LOCKD_NAME'") == "demo\n"
+        assert host.run(f"lockd run demo {PATIENT} -- sh -c 'echo $LOCKD_NAME'") == "demo\n"
 
     on_each(hosts, install_on)
     report(f"installed on {len(hosts)} hosts, and a lock taken on each")
@@ -109,8 +112,8 @@ def install(hosts: list[Host], package: Path) -> None:
 def upgrade_release(host: Host, package: Path) -> None:
     """Upgrades the newest release's package, whose node must keep running with its locks, records and settings."""
     apt_install(host, released_package())
-    token = host.run("lockd lock kept --ttl 0").strip()
-    assert host.run("lockd run job --once key -- echo ran") == "ran\n"
+    token = host.run(f"lockd lock kept {PATIENT} --ttl 0").strip()
+    assert host.run(f"lockd run job {PATIENT} --once key -- echo ran") == "ran\n"
     host.run("echo '# edited' >>/etc/lockd/cluster.yml")
     old, before = host.run("lockd --version").strip(), main_process(host)
     apt_install(host, package)
@@ -118,8 +121,8 @@ def upgrade_release(host: Host, package: Path) -> None:
     assert main_process(host) != before
     assert "(commit " in host.run("lockd --version")
     host.run("systemctl is-enabled lockd && grep -q '# edited' /etc/lockd/cluster.yml")
-    assert host.run("lockd run job --once key -- echo ran") == ""
-    host.run(f"lockd unlock kept --token {token}")
+    assert host.run(f"lockd run job {PATIENT} --once key -- echo ran") == ""
+    host.run(f"lockd unlock kept {PATIENT} --token {token}")
     report(f"upgraded from {old}: the node is running, and kept its lock, its record and its cluster.yml")
 
 
@@ -201,7 +204,7 @@ def change_to_client(host: Host, folder: Path) -> None:
     assert state(host) != "active"
     host.run("test -d /var/lib/lockd && apt-get purge -y -qq lockd && useradd alice && useradd bob")
     assert not host.run("ss -Hltn sport = 2080; find /lib/systemd/system/ -name 'lockd*' ! -name lockd-cron@.service")
-    job = "lockd run demo -- id -un 2>&1"
+    job = f"lockd run demo {PATIENT} -- id -un 2>&1"
     assert "/etc/lockd/client.toml: endpoints must not be empty" in host.run(f"! runuser -u alice -- {job}")
     for name, content in job_host_files(folder).items():
         host.run(f"cat >{name}", content)
