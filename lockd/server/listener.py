@@ -8,7 +8,6 @@ KEEPALIVE = (
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 5_000),
     ("grpc.http2.ping_timeout_ms", 5_000),
-    ("grpc.http2.max_ping_strikes", 0),  # Clients may send pings as often as they like.
 )
 """These options close the connection of a vanished client within 15 s, which withdraws its waiting calls. Without
 ping_timeout_ms, gRPC waits a minute for the answer to a ping, regardless of keepalive_timeout_ms.
@@ -55,6 +54,7 @@ def server(message_bytes: int, connections_max: int, options: ServerOptions = CO
             ("grpc.so_reuseport", 0),
             ("grpc.max_receive_message_length", MESSAGE_SIZE_FACTOR * message_bytes),
             ("grpc.max_metadata_size", 16 * 1024),
+            ("grpc.http2.max_ping_strikes", 0),  # Clients may send pings as often as they like.
             ("grpc.max_allowed_incoming_connections", connections_max),
             *options,
             *PENDING,
