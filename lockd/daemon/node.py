@@ -449,6 +449,8 @@ class Node:
                         "this node is waiting to be added. A member that lost its disk is re-added automatically",
                         type=f"lockd member add {replica.me}",
                     )
+                elif not replica.joiner.missing:
+                    log.info("joining: this node is catching up", applied=replica.journal.applied)
                 else:
                     log.info(
                         f"joining: this node's store {store}, so it waits to hear from every other member",

@@ -23,6 +23,12 @@ def test_status_wait_suggests_member_add_only_for_a_node_that_has_not_been_added
     assert lacks(leader, joining) == ["node 2 is waiting to be added: lockd member add 2"]
 
 
+def test_status_wait_measures_a_joining_node_by_what_it_has_applied():
+    peers = tuple(replace(peer, match_index=0 if peer.node_id == 2 else 500) for peer in WELL[0].peers)
+    leader = replace(WELL[0], commit_index=500, applied_index=500, peers=peers)
+    assert lacks(leader, replace(WELL[1], role="joining", applied_index=480))[0] == "node 2 is 20 log entries behind"
+
+
 def test_status_wait_option_keeps_waiting_while_two_followers_are_not_connected_to_each_other():
     """The next step of a rolling restart may stop the leader."""
     leader, follower, *rest = WELL

@@ -32,10 +32,13 @@ class Convergence:
             return [*missing, "there is no leader"]
         self._target_index = self._target_index or leader.commit_index
         for peer in leader.peers:
+            own = statuses.get(peer.node_id)
+            # A joining node acknowledges nothing, so the leader does not know how far it has come.
+            reached = own.applied_index if own and own.role == "joining" else peer.match_index
             if not peer.connected:
                 missing.append(f"node {peer.node_id} is not connected to the leader, node {leader.node_id}")
-            elif peer.match_index < self._target_index:
-                missing.append(f"node {peer.node_id} is {self._target_index - peer.match_index} log entries behind")
+            elif reached < self._target_index:
+                missing.append(f"node {peer.node_id} is {self._target_index - reached} log entries behind")
         missing += [each for status in statuses.values() if (each := self._check_node(status, leader))]
         return missing or [  # The next restart may leave only these two nodes running.
             f"node {status.node_id} is not connected to node {peer.node_id}"
