@@ -174,9 +174,10 @@ async def test_run_in_thread_refuses_coroutines(async_client, function):
 @pytest.mark.anyio
 async def test_wrong_kind_of_with_statement_names_the_right_one(create):
     blocking, asynchronous = create(LockdClient()), create(AsyncLockdClient())
-    with pytest.raises(TypeError, match="write `async with`"), asynchronous:
+    # Newer versions of Python name the right statement themselves.
+    with pytest.raises(TypeError, match="(write `|use ')async with"), asynchronous:
         pass
-    with pytest.raises(TypeError, match="write `with`"):
+    with pytest.raises(TypeError, match="(write `|use ')with"):
         async with blocking:
             pass
     assert not hasattr(blocking, "__aenter__")
