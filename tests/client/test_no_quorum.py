@@ -87,6 +87,8 @@ def test_unavailable_error_does_not_repeat_the_cluster_size_a_node_reported_befo
         with pytest.raises(Unavailable):
             client.is_locked("a")
         node.stop()
+        with pytest.raises(Unavailable):  # The node's last replies can still arrive during this call.
+            client.is_locked("a")
         with pytest.raises(Unavailable) as raised:
             client.is_locked("a")
         assert (raised.value.reason, raised.value.members) == ("UNAVAILABLE", 0)
