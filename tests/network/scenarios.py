@@ -17,7 +17,10 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
+import grpc
 import psutil
+from grpc_health.v1.health_pb2 import HealthCheckRequest
+from grpc_health.v1.health_pb2_grpc import HealthStub
 
 from lockd.config import RedisSettings
 from lockd.gateway import acceptor
@@ -31,6 +34,7 @@ from tests.raft.transport.wire import joined, links, security_of
 from tests.support.certificates import CertificateAuthority
 from tests.support.eventually import TIMEOUT_S, async_eventually
 from tests.support.node import running
+from tests.workflows.serving.service import serving
 
 SINGLE_FILE_CLIENT = Path(__file__).parents[2] / "packaging" / "clients" / "python" / "lockd_http.py"
 SERVER, VANISHING = "127.0.0.1", "127.0.0.2"
@@ -84,6 +88,26 @@ async def vanished_client() -> None:
 
                 await async_eventually(has_left_the_queue)
                 await async_eventually(lambda: len(redis.connections) == 1)
+
+
+async def vanished_client_of_a_service() -> None:
+    """Checks that both ports of a workflow service close the connections of a client's host."""
+    with patch.multiple(acceptor, PROBE_AFTER_S=1, DEAD_AFTER_S=2.0), tempfile.TemporaryDirectory() as folder:
+        async with (
+            serving(Path(folder)) as service,
+            grpc.aio.insecure_channel(f"{SERVER}:{service.server.grpc_port}") as channel,
+        ):
+            ports = {service.server.grpc_port, service.server.http_port}
+
+            def connected_ports() -> set[int]:
+                return {each.laddr.port for each in psutil.Process().net_connections() if each.raddr} & ports
+
+            await service.http.get("/healthz")
+            watch = HealthStub(channel).Watch(HealthCheckRequest())
+            await watch.read()
+            assert connected_ports() == ports
+            drop(*(f"tcp {end} {port}" for end in ("sport", "dport") for port in ports))
+            await async_eventually(lambda: not connected_ports())
 
 
 def single_file_client() -> Any:
@@ -173,7 +197,13 @@ async def clients_in_a_black_hole() -> None:
 
 SCENARIOS = {
     scenario.__name__: scenario
-    for scenario in (vanished_client, forgotten_connection, peers_in_a_black_hole, clients_in_a_black_hole)
+    for scenario in (
+        vanished_client,
+        vanished_client_of_a_service,
+        forgotten_connection,
+        peers_in_a_black_hole,
+        clients_in_a_black_hole,
+    )
 }
 
 if __name__ == "__main__":

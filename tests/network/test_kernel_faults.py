@@ -45,6 +45,10 @@ def test_http_and_redis_ports_close_the_connections_of_a_vanished_host_and_withd
     check("vanished_client")
 
 
+def test_workflow_service_closes_the_connections_of_a_vanished_host(check: Check) -> None:
+    check("vanished_client_of_a_service")
+
+
 def test_single_file_client_gets_its_lock_after_a_firewall_forgets_its_connection(check: Check) -> None:
     check("forgotten_connection")
 
