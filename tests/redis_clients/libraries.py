@@ -50,9 +50,9 @@ def _install(target: Path, command: Callable[[Path], Sequence[str | Path]], inne
 
 
 def python(*requirements: str) -> list[str]:
-    """Returns the command for a Python that has these packages ahead of those of the environment."""
+    """Returns the command for a Python that can import `tests`, and has these packages ahead of the environment's."""
     if not requirements:
-        return [sys.executable]
+        return ["env", f"PYTHONPATH={ROOT}", sys.executable]
     target = INSTALLED / "+".join(requirements)
     options = "--quiet", "--no-deps", "--use-pep517", "--target", "site"
     _install(target, lambda _: [sys.executable, "-m", "pip", "install", *options, *requirements], "site")

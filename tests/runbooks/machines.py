@@ -145,7 +145,7 @@ class Machines:
         commands.append(f"ip address add {self._address(name)}/24 dev eth0")
         # With fixed neighbours, a lost host is always silent. Otherwise it would sometimes have "no route".
         for other in self._names:
-            commands.append(f"ip neighbour add {self._address(other)} lladdr {self._mac(other)} dev eth0")
+            commands.append(f"ip neighbour replace {self._address(other)} lladdr {self._mac(other)} dev eth0")
         return commands
 
     def _link(self, name: str) -> str:
