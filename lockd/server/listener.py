@@ -30,10 +30,11 @@ CONNECTIONS: ServerOptions = (*KEEPALIVE, *IDLE)
 
 PENDING = (
     ("grpc.server.max_pending_requests", 20_000),
-    ("grpc.server.max_pending_requests_hard_limit", 40_000),
+    ("grpc.server.max_pending_requests_hard_limit", 20_000),
 )
 """These options limit the calls that have arrived but are not being handled yet. Above the limit, gRPC cancels
-arbitrary calls without a reason. Its default of 1,000 is low enough for one client's burst to reach.
+new calls without a reason. Its default of 1,000 is low enough for one client's burst to reach. Each waiting call can
+keep about 35 KB of a closed connection in memory.
 """
 
 FLOW_CONTROL = (
