@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import struct
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from multiprocessing import get_context
@@ -13,8 +13,9 @@ from typing import Any
 import grpc
 
 from lockd_client.proto import lockd_pb2 as pb
+from lockd_client.proto.lockd_pb2_grpc import LockServiceStub
 from tests.fuzz import frames
-from tests.fuzz.watching import Findings, Memory, Sentinel, Target
+from tests.fuzz.watching import ATTEMPT_S, ConnectedSentinel, Findings, Memory, Sentinel, Target
 from tests.support.cluster import Cluster
 
 IDLE = 10_000
@@ -32,6 +33,7 @@ class Phase:
     peers: bool = False
     open_files_max: int = 0
     """The node's limit on open files, or 0 to inherit this process's limit."""
+    sentinel: type[Sentinel] = Sentinel
 
 
 class Abuse:
@@ -86,11 +88,26 @@ class Abuse:
                 self.told.append(f"{still} of {len(writers)} still open, {count} locks")
 
     async def churn(self) -> None:
-        """Opens connections and closes them at once, again and again."""
+        """Opens connections and closes them in the middle of a call, as fast as the node takes up these calls."""
+        async with Target(f"127.0.0.1:{self.port}").aio_channel() as channel:
+            stub, request = LockServiceStub(channel), pb.IsLockedRequest(name="a")
+
+            async def catch_up() -> None:
+                with contextlib.suppress(grpc.RpcError):
+                    await stub.IsLocked(request, timeout=ATTEMPT_S)
+
+            await self._open_and_close(catch_up)
+
+    async def flood(self) -> None:
+        """Does the same without waiting for the node, which fills gRPC's queue of calls."""
+        await self._open_and_close(lambda: asyncio.sleep(0))
+
+    async def _open_and_close(self, between_batches: Callable[[], Awaitable[None]]) -> None:
         until, count = time.monotonic() + self.seconds, 0
         while time.monotonic() < until:
             async with self._open(self.port, 50, frames.OPENING + frames.call(1)) as writers:
                 count += len(writers)
+            await between_batches()
         self.told.append(f"{count} connections")
 
     async def unread_watches(self) -> None:
@@ -197,6 +214,7 @@ PHASES = [
     Phase("channels", Abuse.channels),
     Phase("few descriptors", Abuse.few_descriptors, open_files_max=256),
     Phase("churn", Abuse.churn),
+    Phase("flood", Abuse.flood, sentinel=ConnectedSentinel),
     Phase("unread watches", Abuse.unread_watches),
     Phase("unread health", Abuse.unread_health),
     Phase("unread lists", Abuse.unread_lists),
@@ -217,7 +235,7 @@ def fuzz_phase(phase: Phase, cluster: Cluster, findings: Findings, seconds: floa
     target = Target(node.endpoint)
     findings.note({"phase": phase.name})
     before = len(findings.found)
-    sentinel = Sentinel(target, findings)
+    sentinel = phase.sentinel(target, findings)
     memory = Memory(node.pid)
     try:
         # The connections are made in another process, so that they do not slow down the sentinel.

@@ -13,6 +13,7 @@ from typing import Any
 import grpc
 import psutil
 
+from lockd_client import LockdClient
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
 from tests.support.cluster import Cluster
@@ -172,6 +173,31 @@ class Sentinel:
         unlock = self._ask("Unlock", pb.UnlockRequest(token=lock.token, request=id))
         assert [holder.token for holder in seen.holders] == [lock.token], f"IsLocked returned {seen} for {lock.token}"
         assert unlock.released, f"Unlock of {lock.token} returned {unlock}"
+        self._closed.wait(0.002)
+
+
+class ConnectedSentinel(Sentinel):
+    """A sentinel for floods of calls, which make every new call wait in gRPC's queue.
+
+    Its load uses the Python client, whose stream is already open, and must also keep a lock with a short TTL renewed.
+    After the flood, its unary calls may wait until the queue has drained.
+    """
+
+    def __init__(self, target: Target, findings: Findings) -> None:
+        super().__init__(target, findings, patient=True)
+        self._client = LockdClient(target.endpoint, timeout=DEADLINE_S)
+        self._renewed = self._client.lock("sentinel/renewed", ttl=DEADLINE_S)
+        self._renewed.acquire()
+
+    def close(self) -> None:
+        self._client.close()
+        super().close()
+
+    def _round(self, _: Tally) -> None:
+        begun = time.monotonic()
+        with self._client.lock("sentinel/turn", ttl=60):
+            self.latencies.append(time.monotonic() - begun)
+        self._renewed.check()
         self._closed.wait(0.002)
 
 
