@@ -19,8 +19,6 @@ from unittest.mock import patch
 
 import grpc
 import psutil
-from grpc_health.v1.health_pb2 import HealthCheckRequest
-from grpc_health.v1.health_pb2_grpc import HealthStub
 
 from lockd.config import RedisSettings
 from lockd.gateway import acceptor
@@ -103,7 +101,7 @@ async def vanished_client_of_a_service() -> None:
                 return {each.laddr.port for each in psutil.Process().net_connections() if each.raddr} & ports
 
             await service.http.get("/healthz")
-            watch = HealthStub(channel).Watch(HealthCheckRequest())
+            watch: Any = channel.unary_stream("/grpc.health.v1.Health/Watch")(b"")
             await watch.read()
             assert connected_ports() == ports
             drop(*(f"tcp {end} {port}" for end in ("sport", "dport") for port in ports))

@@ -123,13 +123,18 @@ class Trial:
     def _collect(self, *, with_notices: bool = False) -> Tally:
         """Checks the clients' records until every watcher has reached the current revision, and returns them."""
         tally = Tally()
-        goal = self._revision()
+        goal, revisions = self._revision(), self.load.checker.revisions
+        before = dict(revisions)
 
         def watchers_have_caught_up() -> bool:
             tally.add(self.load.check(with_notices=with_notices))
-            return all(self.load.checker.revisions.get(watcher, 0) >= goal for watcher in self._watchers)
+            return all(revisions.get(watcher, 0) >= goal for watcher in self._watchers)
 
-        eventually(watchers_have_caught_up, 2 * TIMEOUT_S, every_s=0.1)
+        try:
+            eventually(watchers_have_caught_up, 2 * TIMEOUT_S, every_s=0.1)
+        except AssertionError as error:
+            error.add_note(f"while waiting for revision {goal}, the watchers went from {before} to {revisions}")
+            raise
         return tally
 
     def _count_reloads(self) -> dict[int, int]:
