@@ -101,7 +101,8 @@ async def vanished_client_of_a_service() -> None:
                 return {each.laddr.port for each in psutil.Process().net_connections() if each.raddr} & ports
 
             await service.http.get("/healthz")
-            watch: Any = channel.unary_stream("/grpc.health.v1.Health/Watch")(b"")
+            watch_health: Any = channel.unary_stream("/grpc.health.v1.Health/Watch")
+            watch = watch_health(b"")
             await watch.read()
             assert connected_ports() == ports
             drop(*(f"tcp {end} {port}" for end in ("sport", "dport") for port in ports))

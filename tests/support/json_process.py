@@ -4,7 +4,6 @@ A request is one line of JSON, `{"do": method, ...arguments}`, and the reply is 
 """
 
 import json
-import os
 import select
 import signal
 import subprocess
@@ -71,9 +70,7 @@ class JsonProcess:
         self._process.wait()
 
     def close(self) -> None:
-        """Kills the process, and the programs that it has started in its process group."""
-        if self._process.returncode is None:  # Afterwards, its ID may belong to another process.
-            os.killpg(self._process.pid, signal.SIGKILL)
+        self._process.kill()
         self._process.communicate()
 
     def __enter__(self) -> Self:

@@ -6,8 +6,10 @@ several callers in this process, and `LoadProcesses` does so in child processes.
 
 import asyncio
 import inspect
+import os
 import pkgutil
 import random
+import signal
 import sys
 import threading
 import time
@@ -239,6 +241,7 @@ class LoadProcesses:
             for index, environment in enumerate(self._environments):
                 command = [*self._under(index), sys.executable, "-m", "tests.support.load"]
                 self.processes.append(stack.enter_context(JsonProcess(command, environment=environment)))
+                stack.callback(_kill_group, self.processes[-1].pid)
             if self._workload:
                 for index in range(len(self.processes)):
                     self.start(self._workload, index)
@@ -317,6 +320,12 @@ class LoadProcesses:
         for process in self.processes:
             process.ask(method)
         return [process.answer() for process in self.processes]
+
+
+def _kill_group(pid: int) -> None:
+    """Kills a load's process together with the programs that it has started, such as `lockd run`."""
+    with suppress(ProcessLookupError):
+        os.killpg(pid, signal.SIGKILL)
 
 
 class _Child:
