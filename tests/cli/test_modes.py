@@ -43,10 +43,19 @@ class Cli:
         return [re.split(" {2,}", row.strip()) for row in self.ok(line).splitlines()]
 
 
+@pytest.fixture(autouse=True)
+def no_node_logs() -> Iterator[None]:
+    """Keeps the node's log out of standard output, which the commands share.
+
+    `capture_logs()` is not thread-safe. As an autouse fixture, this starts before the node's thread and ends after it.
+    """
+    with capture_logs():
+        yield
+
+
 @pytest.fixture
-def cli(lockd_server: InProcessLockd) -> Iterator[Cli]:
-    with capture_logs():  # After some other tests, the node would log to standard output, which the commands share.
-        yield Cli(lockd_server.endpoint)
+def cli(lockd_server: InProcessLockd) -> Cli:
+    return Cli(lockd_server.endpoint)
 
 
 Queue = Callable[[str, Callable[[LockdClient], object]], None]
