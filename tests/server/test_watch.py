@@ -104,6 +104,19 @@ async def test_each_replayed_watch_response_carries_the_revision_of_its_last_eve
             assert told == list(range(1, 21))
 
 
+async def test_busy_watch_combines_events_after_a_burst_but_sends_them_before_its_queue_overflows(monkeypatch):
+    monkeypatch.setattr(module, "MESSAGE_INTERVAL_S", 3600)
+    monkeypatch.setattr(module, "MESSAGE_BURST", 2)
+    async with running(events_kept_max=8) as node, node.watch() as watch:
+        await watch.read()
+        for revision in (1, 2):
+            await node.lock(f"name{revision}")
+            assert [event.revision for event in (await watch.read()).events] == [revision]
+        for revision in range(3, 8):
+            await node.lock(f"name{revision}")
+        assert [event.revision for event in (await watch.read()).events] == [3, 4, 5, 6, 7]
+
+
 async def test_watch_from_a_compacted_revision_is_out_of_range():
     async with running(events_kept_max=3) as node:
         for number in range(5):

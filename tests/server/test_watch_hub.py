@@ -108,6 +108,20 @@ async def test_idle_watcher_gets_a_progress_notification_before_its_revision_is_
     assert told > 50, "but not for every event"
 
 
+async def test_watcher_stops_collecting_events_when_its_node_stops():
+    feed = fed()
+    watcher = feed.watch("", 0)
+    collecting = asyncio.ensure_future(watcher.collect(until=asyncio.get_running_loop().time() + 3600))
+    publish(feed, "a")
+    await asyncio.sleep(0)
+    assert not collecting.done()
+    feed.end()
+    await collecting
+    with pytest.raises(Refused) as raised:
+        await watcher.next()
+    assert raised.value.reason is Reason.STOPPING
+
+
 def test_watcher_over_the_limit_is_refused_until_another_closes():
     feed = fed(watchers_max=2)
     first, _ = feed.watch("a", 0), feed.watch("a", 0)

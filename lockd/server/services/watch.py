@@ -1,10 +1,11 @@
 """Implements LockService.Watch, which streams lock events to clients.
 
-Events that occur while a message is being sent go into the next one. Replaying past events takes CPU time like any
-other work, so it is done in chunks that are scheduled fairly among the watchers.
+A busy watch combines its events into a limited number of messages per second. Replaying past events takes CPU time like
+any other work, so it is done in chunks that are scheduled fairly among the watchers.
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
@@ -25,6 +26,13 @@ from lockd_client.proto import lockd_pb2 as pb
 
 MESSAGE_BYTES_MAX = 1024 * 1024
 """Events are combined into messages of up to this size."""
+
+MESSAGE_INTERVAL_S, MESSAGE_BURST = 0.05, 20
+"""After a burst of this many messages, a watch sends only one in each interval.
+
+In a program with busy threads, reading a message takes several turns at the GIL, however few events it has. gRPC would
+buffer minutes of small messages for such a reader before the node noticed that it is slow.
+"""
 
 EVENTS_PER_CHUNK = 64
 EVENTS_PER_START = 4
@@ -69,8 +77,12 @@ class Watches:
         self._open[watcher] = caller.credential
         try:
             events, revision = watcher.take()
+            now, due = asyncio.get_running_loop().time, -math.inf
             while True:
                 await self._send_events(watcher, caller, send, events, revision, progress=message.progress)
+                due = max(due, now() - MESSAGE_BURST * MESSAGE_INTERVAL_S) + MESSAGE_INTERVAL_S
+                if due > now():
+                    await watcher.collect(until=due)
                 events, revision = await self._next(watcher, send, progress=message.progress)
         finally:
             del self._open[watcher]

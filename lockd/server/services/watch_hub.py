@@ -7,6 +7,7 @@ published, so a watcher costs nothing while only other locks are busy.
 import asyncio
 from collections import Counter, deque
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 
 from lockd.access.errors import Reason, Refused
@@ -34,10 +35,20 @@ class Watcher:
         shutdown.
         """
         while not self._waiting and not self._failure and not self.is_behind:
-            self._wakeup = asyncio.get_running_loop().create_future()
-            await self._wakeup
+            await self._woken()
         self.check()
         return self.take()
+
+    async def collect(self, until: float) -> None:
+        """Lets events queue up until this time of the event loop. It returns early if the queue could overflow."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(until):
+                while not self._failure and not self.is_behind:
+                    await self._woken()
+
+    def _woken(self) -> asyncio.Future[None]:
+        self._wakeup = asyncio.get_running_loop().create_future()
+        return self._wakeup
 
     def check(self) -> None:
         """Raises the error that ended this watch, if there is one."""
