@@ -8,7 +8,7 @@ import logging
 import sys
 import traceback
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
@@ -608,6 +608,15 @@ Simulate = Callable[..., Result]
 """Runs one simulation, given the seed, the number of nodes and the name of a mutant."""
 
 
+@contextlib.contextmanager
+def _pool(jobs: int) -> Iterator[ProcessPoolExecutor]:
+    pool = ProcessPoolExecutor(jobs, get_context("spawn"), silence)
+    try:
+        yield pool
+    finally:
+        pool.shutdown(cancel_futures=True)
+
+
 def many(
     seeds: Iterable[int], nodes: int, jobs: int, mutant: str = "", simulate: Simulate = simulate
 ) -> Generator[Result, None, None]:
@@ -615,30 +624,33 @@ def many(
         silence()
         yield from (simulate(seed, nodes, mutant) for seed in seeds)
         return
-    with ProcessPoolExecutor(jobs, get_context("spawn"), silence) as pool:
-        try:
-            yield from pool.map(simulate, seeds, repeat(nodes), repeat(mutant))
-        finally:
-            pool.shutdown(cancel_futures=True)
+    with _pool(jobs) as pool:
+        yield from pool.map(simulate, seeds, repeat(nodes), repeat(mutant))
 
 
-def hunt(first: int, seeds: int, jobs: int, only: str, mutants: Mutants, simulate: Simulate) -> bool:
-    """Switches off each defence, and prints the first seed that notices. Returns whether all were noticed."""
-    click.echo(f"{'mutant':<26}{'nodes':<7}{'seed':<7}what the simulator saw")
-    silence()
-    found = True
-    for name, (_, nodes) in mutants.items():
-        if only not in ("", name):
-            continue
-        results = many(range(first, first + seeds), nodes, jobs, name, simulate)
+def _hunt_one(name: str, nodes: int, seeds: range, jobs: int, simulate: Simulate) -> tuple[bool, str]:
+    """Searches for a seed that fails only with this mutant. Returns whether there is one, and a row for the table."""
+    with contextlib.closing(many(seeds, nodes, jobs, name, simulate)) as results:
         caught = next((result for result in results if result.failure), None)
-        results.close()
-        found &= caught is not None and not caught.is_misfit
-        seed, what = (str(caught.seed), caught.failure.splitlines()[0]) if caught else ("-", "NOT FOUND")
-        click.echo(f"{name:<26}{nodes:<7}{seed:<7}{what.split(' s: ', 1)[-1][:120]}")
-        if caught and (failure := simulate(caught.seed, nodes, name, is_control=True).failure):
-            click.echo(f"VIOLATION without the mutant: {failure}")
-            found = False
+    seed, what = (str(caught.seed), caught.failure.splitlines()[0]) if caught else ("-", "NOT FOUND")
+    row = f"{name:<26}{nodes:<7}{seed:<7}{what.split(' s: ', 1)[-1][:120]}"
+    if caught and (failure := simulate(caught.seed, nodes, name, is_control=True).failure):
+        return False, f"{row}\nVIOLATION without the mutant: {failure}"
+    return caught is not None and not caught.is_misfit, row
+
+
+def hunt(seeds: range, jobs: int, names: Sequence[str], mutants: Mutants, simulate: Simulate) -> bool:
+    """Switches off each defence, and prints the first seed that notices. Returns whether all were noticed.
+
+    The first seed exposes most mutants, so the jobs share out the mutants. If there is only one, they share its seeds.
+    """
+    click.echo(f"{'mutant':<26}{'nodes':<7}{'seed':<7}what the simulator saw")
+    hunt_one = partial(_hunt_one, seeds=seeds, jobs=jobs if len(names) == 1 else 1, simulate=simulate)
+    found = True
+    with _pool(jobs) as pool:
+        for is_found, row in pool.map(hunt_one, names, [mutants[name][1] for name in names]):
+            click.echo(row)
+            found &= is_found
     return found
 
 
@@ -654,7 +666,10 @@ def program(mutants: Mutants, simulate: Simulate) -> click.Command:
     @click.option("--jobs", default=2, help="The number of worker processes.")
     def main(hunting: bool, mutant: str, first: int, seeds: int, nodes: int, jobs: int) -> None:
         if hunting:
-            sys.exit(0 if hunt(first, seeds, jobs, mutant, mutants, simulate) else 1)
+            if mutant and mutant not in mutants:
+                raise click.BadParameter(f"it must be one of {', '.join(mutants)}", param_hint="--mutant")
+            names = [mutant] if mutant else [*mutants]
+            sys.exit(0 if hunt(range(first, first + seeds), jobs, names, mutants, simulate) else 1)
         totals: Counter[str] = Counter()
         for result in many(range(first, first + seeds), nodes, jobs, mutant, simulate):
             totals += result.counts
