@@ -3,7 +3,6 @@
 import contextlib
 import gc
 import itertools
-import os
 import signal
 import threading
 from collections.abc import Callable, Generator, Iterator
@@ -19,6 +18,7 @@ from lockd_client._runtime import signals
 from lockd_client._runtime.signals import defer_signals
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
+from tests.client.programs import run
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.interrupting import Interrupted, Tracing, handling, interrupt, interrupted_at
 
@@ -139,23 +139,29 @@ def test_reentrant_client_call_during_a_client_state_update_raises_instead_of_de
         assert not node.holds
 
 
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")  # Python 3.12 says that it is risky
-def test_child_forked_by_another_thread_does_not_inherit_the_main_threads_signal_deferral(handled: list[int]) -> None:
-    """The fork happens while the main thread is deferring signals."""
-    codes: list[int] = []
+def test_child_forked_by_another_thread_does_not_inherit_the_main_threads_signal_deferral() -> None:
+    """This needs a new interpreter, because older gRPC versions end the child of a process that has a gRPC server."""
+    script = """
+        import os, signal, threading
+        from lockd_client._runtime.signals import defer_signals
 
-    def fork() -> None:
-        pid = os.fork()
-        if pid == 0:
-            os._exit(7 if signal.getsignal(signal.SIGUSR1) == handler and not defer_signals._depth else 1)
-        codes.append(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+        def handler(*_):
+            pass
 
-    handler = signal.getsignal(signal.SIGUSR1)
-    with defer_signals:
-        thread = threading.Thread(target=fork)
-        thread.start()
-        thread.join()
-    assert codes == [7]
+        def fork():
+            if not os.fork():
+                os._exit(7 if signal.getsignal(signal.SIGUSR1) == handler and not defer_signals._depth else 1)
+            print(os.waitstatus_to_exitcode(os.wait()[1]))
+
+        signal.signal(signal.SIGUSR1, handler)
+        with defer_signals:
+            print(signal.getsignal(signal.SIGUSR1) == handler)
+            thread = threading.Thread(target=fork)
+            thread.start()
+            thread.join()
+        """
+    with FakeNode() as node:
+        assert run(script, node).split() == ["False", "7"]
 
 
 def test_client_code_in_another_thread_does_not_delay_signal_handlers_in_the_main_thread(handled: list[int]) -> None:
