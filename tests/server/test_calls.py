@@ -206,8 +206,10 @@ async def test_grpc_deadline_ends_the_wait_and_removes_the_waiter():
 async def test_lock_wait_may_outlast_the_servers_default_request_deadline():
     async with running(default_deadline_ms=100) as node:
         held = await node.lock("a")
-        waits = [asyncio.ensure_future(node.lock(name, wait_ms=wait)) for name, wait in (("a", 60_000), ("a", -1))]
-        await node.waiters("a", 2)
+        waits = []
+        for wait_ms in (60_000, -1):
+            waits.append(asyncio.ensure_future(node.lock("a", wait_ms=wait_ms)))
+            await node.waiters("a", len(waits))
         await async_eventually(lambda: node.admission.clock_ms > 300)
         await node.unlock(token=held.token)
         first = await waits[0]
