@@ -11,6 +11,8 @@ LAG_MIN_S, LAG_FACTOR, GRACE_SHARE = 0.05, 20, 0.5
 takes many iterations of an event loop. The extra time is at most GRACE_SHARE of a call's timeout beyond one attempt.
 For an automatic renewal, only the rest of that timeout counts, so that there is time to get past several hung nodes.
 """
+GRACE_MIN_S = 0.001
+"""Less extra time than this counts as none. A renewal's share would otherwise keep halving, with a timer each time."""
 LAG_HALF_LIFE_S = 2.0
 """A timer's delay is remembered with this half-life, because even a busy loop runs some timers on time."""
 
@@ -36,7 +38,8 @@ class LoopLag:
             return 0.0
         timeouts = (each.deadline - time if each.call.is_scheduled else each.timeout for each in operations)
         timeout = min(timeouts, default=math.inf)
-        return max(0.0, min(LAG_FACTOR * lag, GRACE_SHARE * (timeout - ATTEMPT_S)))
+        grace = min(LAG_FACTOR * lag, GRACE_SHARE * (timeout - ATTEMPT_S))
+        return grace if grace >= GRACE_MIN_S else 0.0
 
     def _recent(self, time: float) -> float:
         return self._seconds * math.pow(0.5, max(0.0, time - self._noted) / LAG_HALF_LIFE_S)
