@@ -18,6 +18,7 @@ from lockd_client._config.settings import Settings
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.leases import Lease
 from lockd_client._engine.links import KeepOnly, Open, Replace, UnaryCall
+from lockd_client._engine.loop_lag import LoopLag
 from lockd_client._engine.operation import CONNECT_S, LATE_ANSWER_S, Link, Operation, ignore_result
 from lockd_client._engine.placement import BUSY_CALLS, IDLE_AFTER_S, REVIEW_S
 from lockd_client._engine.silence import PROBE_AFTER_S
@@ -637,6 +638,19 @@ def test_client_on_an_overloaded_event_loop_fails_over_from_a_hung_node_and_keep
     run_lagging(client, 2 * ttl)
     assert client.node != hung
     assert not lease.has_expired(client.time)
+
+
+def test_extra_time_of_a_lagging_clients_renewal_ends_after_a_few_timers() -> None:
+    client, lag = Client(0), LoopLag()
+    client.hold(30)
+    client.response_s = dict.fromkeys(NODES, SILENT)
+    while not (renewals := [each for each in client.engine._operations if each.call.is_scheduled]):
+        client.run(0.1)
+    time, timers = client.time, 0
+    lag.note(10.0, time)
+    while (grace := lag.grace(renewals, time)) and timers < 100:
+        time, timers = time + grace, timers + 1
+    assert 0 < timers < 15
 
 
 @pytest.mark.parametrize("seed", range(5))
