@@ -7,6 +7,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from multiprocessing import get_context
 from typing import Any
 
@@ -21,6 +22,7 @@ from tests.support.cluster import Cluster
 IDLE = 10_000
 CHANNELS = 2_000
 SLOW = 40
+BATCH = 50
 
 RSS_MAX = 1024 * 1024 * 1024
 """The most memory that a node may use, however much its clients leave unread."""
@@ -33,7 +35,9 @@ class Phase:
     peers: bool = False
     open_files_max: int = 0
     """The node's limit on open files, or 0 to inherit this process's limit."""
-    sentinel: type[Sentinel] = Sentinel
+    sentinel: Callable[[Target, Findings], Sentinel] = Sentinel
+    is_served: bool = True
+    """Whether the sentinel must be served during the phase. Its lock must still be there afterwards in any case."""
 
 
 class Abuse:
@@ -99,13 +103,20 @@ class Abuse:
             await self._open_and_close(catch_up)
 
     async def flood(self) -> None:
-        """Does the same without waiting for the node, which fills gRPC's queue of calls."""
+        """Does the same as fast as gRPC reads the calls. Its queue fills up, because lockd takes them more slowly."""
+        until, count = time.monotonic() + self.seconds, 0
+        while time.monotonic() < until:
+            count += sum(await asyncio.gather(*(_abandon_call(self.port) for _ in range(BATCH))))
+        self.told.append(f"{count} connections")
+
+    async def overload(self) -> None:
+        """Does the same without waiting for anything, so that gRPC falls behind on all of its connections."""
         await self._open_and_close(lambda: asyncio.sleep(0))
 
     async def _open_and_close(self, between_batches: Callable[[], Awaitable[None]]) -> None:
         until, count = time.monotonic() + self.seconds, 0
         while time.monotonic() < until:
-            async with self._open(self.port, 50, frames.OPENING + frames.call(1)) as writers:
+            async with self._open(self.port, BATCH, frames.OPENING + frames.call(1)) as writers:
                 count += len(writers)
             await between_batches()
         self.told.append(f"{count} connections")
@@ -193,13 +204,32 @@ async def _drain(call: Any) -> None:
             pass
 
 
+async def _abandon_call(port: int) -> bool:
+    """Starts a call on a new connection, and closes it once gRPC has read it. Returns whether it got that far."""
+    with contextlib.suppress(OSError, asyncio.IncompleteReadError):
+        async with asyncio.timeout(10.0):
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            try:
+                writer.write(frames.OPENING + frames.call(1))
+                while (await _read_frame(reader))[:2] != (frames.SETTINGS, 1):
+                    pass
+                return True
+            finally:
+                writer.transport.abort()
+    return False
+
+
+async def _read_frame(reader: asyncio.StreamReader) -> tuple[int, int, bytes]:
+    """Returns the kind, the flags and the payload of the next frame."""
+    head = await reader.readexactly(9)
+    return head[3], head[4], await reader.readexactly(int.from_bytes(head[:3], "big"))
+
+
 async def _read(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, answers: bool) -> None:
     """Reads frames and acknowledges settings and pings, but never opens a window: the node may send no data."""
     with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
         while True:
-            head = await reader.readexactly(9)
-            payload = await reader.readexactly(int.from_bytes(head[:3], "big"))
-            kind, flags = head[3], head[4]
+            kind, flags, payload = await _read_frame(reader)
             if answers and kind in (frames.SETTINGS, frames.PING) and not flags & 1:
                 writer.write(frames.frame(kind, 1, 0, payload if kind == frames.PING else b""))
     writer.close()
@@ -215,6 +245,7 @@ PHASES = [
     Phase("few descriptors", Abuse.few_descriptors, open_files_max=256),
     Phase("churn", Abuse.churn),
     Phase("flood", Abuse.flood, sentinel=ConnectedSentinel),
+    Phase("overload", Abuse.overload, sentinel=partial(Sentinel, patient=True), is_served=False),
     Phase("unread watches", Abuse.unread_watches),
     Phase("unread health", Abuse.unread_health),
     Phase("unread lists", Abuse.unread_lists),
@@ -239,7 +270,8 @@ def fuzz_phase(phase: Phase, cluster: Cluster, findings: Findings, seconds: floa
     memory = Memory(node.pid)
     try:
         # The connections are made in another process, so that they do not slow down the sentinel.
-        with sentinel.load(), ProcessPoolExecutor(1, get_context("spawn")) as other:
+        load = sentinel.load() if phase.is_served else contextlib.nullcontext()
+        with load, ProcessPoolExecutor(1, get_context("spawn")) as other:
             told = other.submit(_abuse, PHASES.index(phase), node.port, node.peer_port, seconds, scale).result()
     finally:
         memory.stop()

@@ -19,7 +19,7 @@ SEED = 1
         ("disk", 4.0, {}),
         ("connections", 2.0, {"phases": ["few descriptors"], "scale": 0.5}),
         ("connections", 4.0, {"phases": ["idle", "channels", "unread health", "unread streams"], "scale": 0.05}),
-        ("connections", 1.0, {"phases": ["churn", "flood"]}),
+        ("connections", 1.5, {"phases": ["churn", "flood", "overload"]}),
     ],
     ids=["rpc", "redis", "peers", "disk", "few descriptors", "connections", "short connections"],
 )
