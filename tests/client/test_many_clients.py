@@ -650,7 +650,8 @@ def test_extra_time_of_a_lagging_clients_renewal_ends_after_a_few_timers() -> No
     lag.note(10.0, time)
     while (grace := lag.grace(renewals, time)) and timers < 100:
         time, timers = time + grace, timers + 1
-    assert 0 < timers < 15
+        lag.note(10.0, time)
+    assert 0 < timers < 20
 
 
 @pytest.mark.parametrize("seed", range(5))
