@@ -195,6 +195,19 @@ def test_a_follower_installs_no_garbled_snapshot_and_asks_again(monkeypatch: pyt
     assert list(follower.replica.state.all_records()) == list(leader.replica.state.all_records())
 
 
+def test_follower_that_needs_a_snapshot_catches_up_although_its_term_is_ahead_of_the_leaders():
+    """A node is left with such a term if it crashes or is cut off just as it starts an election."""
+    cluster = lagging()
+    leader = cluster.leader
+    ahead = next(member for member in cluster.members.values() if (member.id, leader.id) in cluster.cut)
+    cluster.run(3.0)
+    ahead.process.call(ahead.replica.engine.observe_term, leader.replica.engine.term + 5)
+    cluster.run(0.1)
+    cluster.heal()
+    cluster.settle()
+    assert list(ahead.replica.state.all_records()) == list(leader.replica.state.all_records())
+
+
 def test_partly_fetched_snapshot_is_removed_when_the_node_catches_up_from_the_log(made):
     manifest, body = made
     cluster = Cluster()
