@@ -196,14 +196,14 @@ def test_a_follower_installs_no_garbled_snapshot_and_asks_again(monkeypatch: pyt
 
 
 def test_follower_that_needs_a_snapshot_catches_up_although_its_term_is_ahead_of_the_leaders():
-    """A node is left with such a term if it crashes or is cut off just as it starts an election."""
-    cluster = lagging()
-    leader = cluster.leader
-    ahead = next(member for member in cluster.members.values() if (member.id, leader.id) in cluster.cut)
-    cluster.run(3.0)
+    """A node is left with such a term if it crashes just as it starts an election."""
+    cluster = Cluster(compact_entries=10)
+    cluster.do(range(3))
+    leader, ahead = cluster.leader, cluster.followers[0]
+    ahead.kill()
+    cluster.do(range(3, 40))
+    ahead.boot()
     ahead.process.call(ahead.replica.engine.observe_term, leader.replica.engine.term + 5)
-    cluster.run(0.1)
-    cluster.heal()
     cluster.settle()
     assert list(ahead.replica.state.all_records()) == list(leader.replica.state.all_records())
 
