@@ -165,8 +165,8 @@ frameworks: $(STAMP) $(VENV)/frameworks  ## run the framework guides, applicatio
 
 .PHONY: copies
 copies: $(STAMP) mysql57 mysql8  ## copy and verify random rows and definitions between MariaDB, MySQL 5.7 and MySQL 8
-	@COPY_EXAMPLES=300 $(BIN)/python -m pytest --timeout 0 tests/workflows/databases/test_copy_across_servers.py \
-		tests/workflows/databases/test_character_sets.py -k random $(ARGS)
+	@COPY_EXAMPLES=300 $(BIN)/python -m pytest -n $(JOBS) --maxschedchunk 1 --timeout 0 \
+		tests/workflows/databases/test_copy_across_servers.py tests/workflows/databases/test_character_sets.py -k random $(ARGS)
 
 .PHONY: pauses
 pauses: $(STAMP) mysql57 mysql8  ## pause a job at each statement of a swap, a rollback and a drop, until its lease ends
