@@ -90,17 +90,34 @@ class Command:
             raise CommandFailed(f"lockd run {self._name} exited with {code}: {self.messages}")
 
 
+def _run(tally: Tally, host: ClientHost, name: str, *options: str) -> Command:
+    """Runs a command to its end, and repeats it once if it refused to choose between two clusters.
+
+    The endpoints include spare ones, so no cluster has most of them. A new client must then refuse if it meets a node
+    of another cluster, in the moment before that node notices its mistake.
+    """
+    command = Command(host, name, host.work_s, *options)
+    try:
+        command.wait(tally)
+    except CommandFailed:
+        if command.token or not any(line.startswith("lockd: the endpoints lead to") for line in command.messages):
+            raise
+        tally.unavailable += 1
+        command = Command(host, name, host.work_s, *options)
+        command.wait(tally)
+    return command
+
+
 @asynccontextmanager
 async def commands(host: ClientHost) -> AsyncIterator[Workload]:
     """`lockd run` queues for the lock of the other clients, and does their work with `--once`."""
 
     def take_turn(tally: Tally) -> None:
-        Command(host, TURNS, host.work_s).wait(tally)
+        _run(tally, host, TURNS)
 
     def build(tally: Tally) -> None:
         key = current_key(host, ahead=1)  # The other clients would finish the current key before this one has started.
-        command = Command(host, BUILD, host.work_s, "--once", key)
-        command.wait(tally)
+        command = _run(tally, host, BUILD, "--once", key)
         tally.attempts.append(Attempt(BUILD, key, command.token, "succeeded" if command.token else "skipped"))
 
     callers = {"lockd run --once": build} if host.index == 0 else {"lockd run": take_turn}
