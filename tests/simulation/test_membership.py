@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 FIRST_SEEDS = {
     "no-membership-barrier": 1,
     "removed-leader-stays": 1,
-    "lost-store-acks-count": 3,
+    "lost-store-acks-count": 5,
     "candidate-keeps-votes": 1,
 }
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""

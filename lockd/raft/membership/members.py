@@ -228,10 +228,7 @@ class Members:
             self._voter_storage_ids[peer] = storage_id
         elif self._voter_storage_ids.get(peer) != storage_id:
             self._voter_storage_ids.pop(peer, None)
-        is_voter = self._is_among(peer, storage_id, self.config.voters)
-        is_learner = not is_voter and self._is_among(peer, storage_id, self.config.learners)
-        if not is_voter and not is_learner:
-            self.engine.reset_match_index(peer)
+        is_voter, is_learner = self.check_store(peer, storage_id)
         if isinstance(content, RemovalNotice):
             self._removed_storage_id = content.storage_id
             return None
@@ -249,6 +246,17 @@ class Members:
         if content["type"] == "response_vote" or self.config.is_replicated or peer not in self.config.voters:
             return None
         return {**content, "success": False, "reset": True}  # a rejoining voter may only report its position
+
+    def check_store(self, peer: int, storage_id: int) -> tuple[bool, bool]:
+        """Returns whether a peer's store is a voter's, and whether it is a learner's.
+
+        If it is neither, the member's store is lost, and its acknowledgements no longer count.
+        """
+        is_voter = self._is_among(peer, storage_id, self.config.voters)
+        is_learner = not is_voter and self._is_among(peer, storage_id, self.config.learners)
+        if not is_voter and not is_learner:
+            self.engine.reset_match_index(peer)
+        return is_voter, is_learner
 
     def notify_if_removed(self, peer: int, storage_id: int) -> None:
         """Tells a peer that it was removed, once the others no longer need its vote."""
