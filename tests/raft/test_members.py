@@ -10,7 +10,7 @@ from lockd.machine.tables import LEARNER, REMOVED
 from lockd.raft.errors import Fatal, Removed
 from lockd.raft.journal import _JOINED, _MEMBERS
 from lockd.raft.membership.members import REPLACED_AFTER_S
-from lockd.raft.peer_messages import Content, Envelope, PeerStatus
+from lockd.raft.peer_messages import Content, Envelope
 from lockd.raft.settings import Timing
 from tests.raft.cluster import Cluster, Member
 from tests.raft.membership import ask, grown, restart, start, voters, waiting
@@ -362,9 +362,9 @@ def test_learner_never_starts_an_election():
 # -- lost disks
 
 
-@pytest.mark.parametrize("heard", [object, PeerStatus], ids=["all messages", "only a status"])
+@pytest.mark.parametrize("sends_only_status", [False, True])
 @pytest.mark.parametrize("make", [Cluster, grown])
-def test_acknowledgement_from_a_lost_disk_does_not_count_toward_quorum(make: Callable[[], Cluster], heard: type):
+def test_acknowledgement_from_a_lost_disk_does_not_count_toward_quorum(make: Callable[[], Cluster], sends_only_status):
     cluster = make()
     leader, (lost, cut_off) = cluster.leader, cluster.followers
     cluster.isolate(cut_off)
@@ -374,10 +374,9 @@ def test_acknowledgement_from_a_lost_disk_does_not_count_toward_quorum(make: Cal
     cluster.until(lambda: lost.disk.journal.last > end)
     lost.kill()
     lost.lose_disk()
-    cluster.taps.append(
-        lambda source, _, sent: sent.content if source != lost.id or isinstance(sent.content, heard) else None
-    )
     lost.boot()
+    status = lost.replica.monitor._status_for(leader.id)
+    cluster.taps.append(lambda source, _, sent: status if sends_only_status and source == lost.id else sent.content)
     cluster.run(0.2)
     leader.disk.held = False
     cluster.run(0.2)
