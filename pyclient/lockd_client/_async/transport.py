@@ -40,6 +40,7 @@ from lockd_client._rpc.channels import PooledChannel, closed, read_responses
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._rpc.methods import RENEWALS
 from lockd_client._rpc.retry import Failure
+from lockd_client._rpc.stream_timeout import aio_until_silent
 from lockd_client._runtime import greenlets, process, timeouts
 from lockd_client._sync import forks
 from lockd_client._sync.transport import Transport
@@ -229,6 +230,10 @@ class AioTransport:
             if self._connections is not None:
                 self._connections.channels.record_failure(pooled, failure)
             return self._credentials.classify(failure, version)
+
+    def responses_until_silent(self, call: Any, limit: Callable[[], float]) -> AsyncIterator[Any]:
+        """Iterates over a call's responses, and raises TimeoutError if one takes longer than `limit()` seconds."""
+        return aio_until_silent(self.responses(call), call, limit)
 
     def responses(self, call: Any) -> AsyncIterator[Any]:
         """Iterates over the responses of a streaming call."""

@@ -9,7 +9,6 @@ from lockd_client._holds.wanted import POLL_S, NameWatch, WatchStopped
 from lockd_client._rpc import calls, channels, methods
 from lockd_client._rpc.channels import grpc
 from lockd_client._rpc.retry import MISMATCH, Failure
-from lockd_client._rpc.stream_timeout import aio_until_silent
 from lockd_client._runtime.signals import defer_signals
 from lockd_client.clock import now
 from lockd_client.errors import ClientClosed, Compacted, LockdError
@@ -36,7 +35,7 @@ async def stream_events(transport: AioTransport, cursor: WatchCursor, _client: o
                         request_serializer=methods.WATCH.request.SerializeToString,
                         response_deserializer=methods.WATCH.answer.FromString,
                     )(cursor.request(), metadata=channels.for_cluster(metadata, cluster_id))
-                async for response in aio_until_silent(transport.responses(call), call, cursor.silence_limit):
+                async for response in transport.responses_until_silent(call, cursor.silence_limit):
                     pooled.has_responded = True
                     for event in cursor.new_events(response, endpoint):
                         yield event

@@ -10,7 +10,6 @@ from typing import Any, TypeVar
 
 from lockd_client._rpc.channels import grpc
 from lockd_client._runtime import greenlets, timeouts
-from lockd_client._runtime.signals import defer_signals
 from lockd_client.clock import now
 
 T = TypeVar("T")
@@ -34,13 +33,17 @@ async def aio_until_silent(responses: AsyncIterator[T], call: Any, limit: Callab
         yield response
 
 
-def until_silent(responses: Iterator[T], call: Any, limit: Callable[[], float]) -> Iterator[T]:
+def until_silent(
+    responses: Iterator[T],
+    call: Any,
+    limit: Callable[[], float],
+    start_thread: Callable[[Callable[[], object], str], None],
+) -> Iterator[T]:
     """Yields the responses of a blocking call, and raises TimeoutError if one takes longer than `limit()` seconds.
 
     gRPC's blocking reads have no timeout, so a separate thread cancels the call.
     """
-    threads = greenlets.threads()
-    finished = threads.Event()
+    finished = greenlets.threads().Event()
     deadline, timed_out = now() + limit(), False
 
     def cancel_when_due() -> None:
@@ -52,8 +55,7 @@ def until_silent(responses: Iterator[T], call: Any, limit: Callable[[], float]) 
                 return
 
     try:
-        with defer_signals:  # If start() is interrupted, it can raise RuntimeError instead of the handler's exception.
-            threads.Thread(target=cancel_when_due, name="lockd-watch", daemon=True).start()
+        start_thread(cancel_when_due, "lockd-watch")
         for response in responses:
             deadline = math.inf
             yield response

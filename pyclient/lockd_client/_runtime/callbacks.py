@@ -33,6 +33,7 @@ class CallbackPool:
         self._queues: dict[int, _Queue] = {}  # by the owner's id, until its last callback has returned
         self._waiting: deque[int] = deque()  # These owners have callbacks, and none of them is running.
         self._free_threads = 0
+        self.may_start_threads = True
 
     @property
     def is_idle(self) -> bool:
@@ -57,7 +58,7 @@ class CallbackPool:
 
     def start_thread(self) -> None:
         """Starts a thread if one is needed. At the process's thread limit, `needs_thread` stays true."""
-        if self.needs_thread:
+        if self.needs_thread and self.may_start_threads:
             with suppress(RuntimeError):
                 self._spawn(self._work)
                 self._free_threads += 1

@@ -15,7 +15,7 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import Any, TypeVar
 
@@ -27,6 +27,7 @@ from lockd_client._rpc.calls import Call
 from lockd_client._rpc.channels import Channels, PooledChannel, grpc
 from lockd_client._rpc.credentials import Credentials, Pem
 from lockd_client._rpc.retry import Failure
+from lockd_client._rpc.stream_timeout import until_silent
 from lockd_client._runtime import greenlets, process
 from lockd_client._runtime.background_log import BackgroundLog
 from lockd_client._runtime.callbacks import CallbackPool
@@ -44,6 +45,8 @@ BATCH_MIN_CALLERS = 3
 """The writer waits for a batch to form only if more threads than this are making calls."""
 SLEEP_MAX_S = 1.0
 """The longest sleep while leases are held. Timers stop while the machine is suspended, but leases do not."""
+EXIT_WAIT_S = 1.0
+"""The end of the program waits this long for the threads of closed clients to come to rest."""
 
 T = TypeVar("T")
 
@@ -105,7 +108,8 @@ class Transport(Forkable):
         self._pending_calls: dict[object, Operation] = {}  # by caller, until it has read the result
         self._was_used = False  # since the last fork
         self._expects_releases = False
-        self._busy = 0  # the number of threads that are in gRPC
+        self._busy = 0  # the number of threads that are in gRPC, or are starting another thread
+        self._is_notifying = False  # a finalizer has started a thread that has yet to run
 
     def reset_after_fork(self) -> None:
         self._engine.reset_after_fork()
@@ -251,6 +255,22 @@ class Transport(Forkable):
             self._channels.record_failure(pooled, failure)
             return self._credentials.classify(failure, version)
 
+    def responses_until_silent(self, call: Any, limit: Callable[[], float]) -> Iterator[Any]:
+        """Iterates over a call's responses, and raises TimeoutError if one takes longer than `limit()` seconds."""
+        return until_silent(self.responses(call), call, limit, self._start_thread)
+
+    def _start_thread(self, target: Callable[[], object], name: str) -> None:
+        """Starts a daemon thread, and keeps the program from ending meanwhile. Raises ClientClosed after `close()`."""
+        with defer_signals:  # If start() is interrupted, it can raise RuntimeError instead of the handler's exception.
+            with self._mutex:
+                if self._engine.is_closed:
+                    raise ClientClosed
+                self._busy += 1
+            try:
+                self._threads.Thread(target=target, name=name, daemon=True).start()
+            finally:
+                self._leave()
+
     def responses(self, call: Any) -> Iterator[Any]:
         """Iterates over the responses of a streaming call. A fork waits for a read that is in progress."""
         while True:
@@ -328,6 +348,12 @@ class Transport(Forkable):
         self.close_channels()
         self._log.flush()
 
+    def wait_for_threads(self, deadline: float) -> None:
+        """Waits until the closed transport can start no more threads, and those that it has started are running."""
+        with self._mutex:
+            self._callbacks.may_start_threads = False
+            self._changed.wait_for(lambda: not (self._busy or self._is_notifying), max(0.0, deadline - now()))
+
     def disconnect_when_idle(self) -> None:
         """Ends the connections and threads once the engine has no work, because the client was garbage-collected.
 
@@ -336,11 +362,15 @@ class Transport(Forkable):
         """
         self._is_unreferenced = True
         if self._background is not None and not self._engine.is_closed:
-            with suppress(RuntimeError):  # At the thread limit, the background thread notices at its next timer.
+            self._is_notifying = True
+            try:
                 self._spawn_from_finalizer(self._notify_all, ())
+            except RuntimeError:  # At the thread limit, the background thread notices at its next timer.
+                self._is_notifying = False
 
     def _notify_all(self) -> None:
         with self._mutex:
+            self._is_notifying = False
             self._changed.notify_all()
 
     # ---- under the mutex
@@ -374,7 +404,7 @@ class Transport(Forkable):
             self._todo += [channel.close for channel in self._channels.take_idle()]
         if engine.alarm < self._wakes_at:
             self._wake()
-        if self._is_unreferenced or engine.is_paused or engine.is_ending:
+        if self._is_unreferenced or engine.is_paused or engine.is_ending or engine.is_closed:
             self._changed.notify_all()
 
     def _sort_actions(self, actions: list[Action]) -> None:
@@ -473,7 +503,7 @@ class Transport(Forkable):
     def _leave(self) -> None:
         with self._mutex:
             self._busy -= 1
-            if self._engine.is_paused:
+            if self._engine.is_paused or self._engine.is_closed:
                 self._changed.notify_all()
 
     def _open(self, link: Link) -> None:
@@ -577,6 +607,9 @@ class Transport(Forkable):
             self._returned(ask.key, pooled, result)
 
         with self._mutex:
+            if ask.key not in self._unary:  # The call was cancelled, or the channels were closed, before its turn.
+                self._report(ask.key, channels.closed(ask.endpoint))
+                return
             pooled = self._channels.acquire(ask.endpoint)
             metadata = self._credentials.metadata
             self._was_used = True
@@ -609,14 +642,20 @@ class Transport(Forkable):
                 pooled.has_responded = True
             self._busy -= 1
             self._unary.pop(key, None)
-            self._engine.returned(key, result, now())
-            self._process_actions()
-            if self._todo:
-                self._wake()  # gRPC must not be called from its own callback
+            self._report(key, result)
+
+    def _report(self, key: int, result: Any) -> None:
+        """Passes the result of a unary call to the engine. The caller must hold the mutex."""
+        self._engine.returned(key, result, now())
+        self._process_actions()
+        if self._todo:
+            self._wake()  # gRPC must not be called from its own callback
 
     def close_channels(self) -> None:
+        """Ends all gRPC calls, including those that another thread is about to start on a new channel."""
         with self._mutex:
             closing = self._channels.take_all()
+            self._unary = {key: future for key, future in self._unary.items() if future is not None}
         for channel in closing:
             channel.close()
 
@@ -631,7 +670,13 @@ def _finish_all_releases() -> None:
 
 @atexit.register
 def _close_all() -> None:
-    """Closes all clients, so that no thread is inside gRPC when the interpreter ends."""
+    """Closes all clients, so that none of their threads is starting or inside gRPC when the interpreter ends.
+
+    Before Python 3.11.6, a thread that is still starting then crashes the process (CPython issue 108987).
+    """
     _finish_all_releases()
     for transport in list(_OPEN):
         transport.close()
+    deadline = now() + EXIT_WAIT_S
+    for transport in list(_OPEN):
+        transport.wait_for_threads(deadline)

@@ -10,7 +10,6 @@ from lockd_client._holds.wanted import POLL_S, NameWatch, WatchStopped
 from lockd_client._rpc import calls, channels, methods
 from lockd_client._rpc.channels import grpc
 from lockd_client._rpc.retry import MISMATCH, Failure
-from lockd_client._rpc.stream_timeout import until_silent
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
@@ -38,7 +37,7 @@ def stream_events(transport: Transport, cursor: WatchCursor, _client: object = N
                         request_serializer=methods.WATCH.request.SerializeToString,
                         response_deserializer=methods.WATCH.answer.FromString,
                     )(cursor.request(), metadata=channels.for_cluster(metadata, cluster_id))
-                for response in until_silent(transport.responses(call), call, cursor.silence_limit):
+                for response in transport.responses_until_silent(call, cursor.silence_limit):
                     pooled.has_responded = True
                     yield from cursor.new_events(response, endpoint)
             except TimeoutError:
