@@ -15,6 +15,7 @@ INLINE_BYTES_MAX = 1024
 INLINE_COMMANDS = (b"PING", b"AUTH", b"INFO", b"ROLE", b"QUIT")
 """Health checks send these as plain lines. Other lines are refused, so that a web page cannot take locks by POST."""
 
+_BLANK_LINES = re.compile(rb"\s*\n")
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 
 
@@ -60,7 +61,7 @@ class Parser:
         self._buffer += data
 
     def next_command(self, bytes_max: int = COMMAND_BYTES_MAX) -> list[bytes] | None:
-        """Returns the words of the next command, or None if more input is needed. An empty line has no words.
+        """Returns the words of the next command, or None if more input is needed. Empty lines have no words.
 
         Raises ProtocolError if the input is malformed, or if the words would have more than `bytes_max` together.
         """
@@ -116,11 +117,14 @@ class Parser:
 
     def _inline_command(self) -> list[bytes] | None:
         buffer = self._buffer
+        if blank := _BLANK_LINES.match(buffer, 0, INLINE_BYTES_MAX):  # Each would otherwise wait for its own turn.
+            del buffer[: blank.end()]
+            return []
         end = buffer.find(b"\n", 0, INLINE_BYTES_MAX)
         if end < 0 and len(buffer) < INLINE_BYTES_MAX and (buffer[:1].isalpha() or buffer.isspace()):
             return None
         words = bytes(buffer[: max(end, 0)]).split()
-        if end < 0 or (words and words[0].upper() not in INLINE_COMMANDS):
+        if end < 0 or words[0].upper() not in INLINE_COMMANDS:
             raise ProtocolError(f"expected '*', got {shown(bytes(buffer[:1]))}")
         del buffer[: end + 1]
         return words

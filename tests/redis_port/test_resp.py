@@ -3,7 +3,16 @@
 import pytest
 
 from lockd.redis_port.errors import ProtocolError, RedisError
-from lockd.redis_port.resp import ARGUMENTS_MAX, COMMAND_BYTES_MAX, OK, Parser, Pushes, encode, integer
+from lockd.redis_port.resp import (
+    ARGUMENTS_MAX,
+    COMMAND_BYTES_MAX,
+    INLINE_BYTES_MAX,
+    OK,
+    Parser,
+    Pushes,
+    encode,
+    integer,
+)
 from tests.redis_port.raw_client import packed
 
 
@@ -25,6 +34,12 @@ def test_commands_are_parsed_however_the_input_is_split(step):
         [b"ping", b"hello"],
         [b"GET"],
     ]
+
+
+@pytest.mark.parametrize("line", [b"\r\n", b"\n", b" \t\r\n"])
+def test_flood_of_empty_lines_is_skipped_a_kilobyte_at_a_time(line):
+    flood = line * (10 * INLINE_BYTES_MAX // len(line))
+    assert parsed(flood + b"PING\r\n", 100_000) == [[]] * 10 + [[b"PING"]]
 
 
 @pytest.mark.parametrize("step", [1, 100_000])
