@@ -54,8 +54,10 @@ IN_THE_MIDDLE = """
 
     thread = threading.Thread(target=call)
     thread.start()
-    while client._transport._engine.is_quiet:
-        pass
+    is_quiet = True
+    while is_quiet:
+        with client._transport.locked_engine() as engine:
+            is_quiet = engine.is_quiet
     child = os.fork()
     if child == 0:
         print("child", client.is_locked("b"), flush=True)
