@@ -67,6 +67,7 @@ run: $(STAMP)  ## start three nodes on loopback; Ctrl-C stops them, their state 
 
 PYTEST_MODULE = -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
 PYTEST = $(BIN)/python $(PYTEST_MODULE)
+NO_TIMEOUT = -o timeout=0 -o faulthandler_timeout=0
 
 .PHONY: test
 # The quick tests wait for more than half of their time, so it takes six processes to keep two cores busy.
@@ -165,12 +166,12 @@ frameworks: $(STAMP) $(VENV)/frameworks  ## run the framework guides, applicatio
 
 .PHONY: copies
 copies: $(STAMP) mysql57 mysql8  ## copy and verify random rows and definitions between MariaDB, MySQL 5.7 and MySQL 8
-	@COPY_EXAMPLES=300 $(BIN)/python -m pytest -n $(JOBS) --maxschedchunk 1 --timeout 0 \
+	@COPY_EXAMPLES=300 $(BIN)/python -m pytest -n $(JOBS) --maxschedchunk 1 $(NO_TIMEOUT) \
 		tests/workflows/databases/test_copy_across_servers.py tests/workflows/databases/test_character_sets.py -k random $(ARGS)
 
 .PHONY: pauses
 pauses: $(STAMP) mysql57 mysql8  ## pause a job at each statement of a swap, a rollback and a drop, until its lease ends
-	@PAUSE_EVERY=1 $(BIN)/python -m pytest --timeout 0 tests/workflows/databases/test_leases.py -k any_statement $(ARGS)
+	@PAUSE_EVERY=1 $(BIN)/python -m pytest $(NO_TIMEOUT) tests/workflows/databases/test_leases.py -k any_statement $(ARGS)
 
 .PHONY: retries
 retries: $(STAMP)  ## fail or cancel a handover at each step, and try again in each way, with and without deleting its job
@@ -194,7 +195,7 @@ simulate: $(STAMP)  ## simulate 500 clusters with faults; ARGS: --first SEED --s
 
 .PHONY: schedules
 schedules: $(STAMP)  ## simulate a year of 20 cron jobs on three hosts that reboot, in three time zones, about two minutes
-	@WHOLE_YEAR=1 $(BIN)/python -m pytest -rP --timeout 0 tests/schedules/test_year.py $(ARGS)
+	@WHOLE_YEAR=1 $(BIN)/python -m pytest -rP $(NO_TIMEOUT) tests/schedules/test_year.py $(ARGS)
 
 .PHONY: crontabs
 crontabs: $(STAMP)  ## run 20 jobs on three schedulers that are killed, paused and restarted, 16 minutes; ARGS: --minutes N --seed N

@@ -28,6 +28,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+import structlog
+
 from tests.fuzz import connections, disk, peers, resp, rpc
 from tests.fuzz.watching import GROWTH_MAX, Findings, Memory, Sentinel, Target, check_end
 from tests.redis_clients.nodes import running_with_redis
@@ -193,6 +195,8 @@ def main() -> int:
     parser.add_argument("--found", type=Path, default=Path(".fuzz"), help="where the steps of what is found are kept")
     parser.add_argument("--replay", type=Path, help="a file of steps; with one --surface")
     options = parser.parse_args()
+    # The disk fuzzer starts hundreds of replicas in this process, and their log would bury the findings.
+    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger("warning"))
     steps = [json.loads(line) for line in options.replay.read_text().splitlines()] if options.replay else None
     found = 0
     for surface in options.surface or SURFACES:
