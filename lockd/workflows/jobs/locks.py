@@ -74,7 +74,7 @@ class JobLocks:
     def lease_remaining(self) -> float:
         """Returns the seconds until someone else may get one of the locks, by the local clock. Any thread may call it.
 
-        That is when the session may expire or, if a lock is being broken, when lockd stops waiting for the job.
+        That is when the session may expire or, if a lock is being broken, when the job's time to stop ends.
         """
         remaining = self._session.remaining()
         for held in self._holds.copy():
@@ -175,7 +175,7 @@ class JobLocks:
                 return
             self._is_closed = True
         for held in self._holds.copy():
-            if held.lock.time_to_stop():  # only a release confirms that a job whose lock is broken has stopped
+            if held.lock.time_to_stop() is not None:  # Only a release confirms that the job has stopped.
                 with suppress(LockdError):
                     self._client.unlock(held.lock.token)
         try:

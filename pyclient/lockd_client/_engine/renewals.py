@@ -1,7 +1,7 @@
 """Renews a client's leases on schedule, and reports those that are lost."""
 
 import math
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heapify, heappop, heappush
 from itertools import count
@@ -97,16 +97,21 @@ class LeaseRenewer(LeaseSchedule):
         """The tokens of the holds that were taken away, each with the time when someone else may get the lock."""
         self.breaks: dict[int, lockd_pb2.Notice] = {}
         """The notices that say who broke those holds and why, by token."""
+        self.session_deadlines: dict[int, float] = {}
+        """For those in a session, its deadline at the first notice. Its later renewals give them no time to work."""
 
     def take_all(self) -> list[Lease]:
         self.taken = {}  # The next cluster may reuse the tokens.
         self.breaks = {}
+        self.session_deadlines = {}
         return super().take_all()
 
     def heed(self, notices: Sequence[lockd_pb2.Notice], time: float) -> None:
         """Reports the holds that a node's notices name as lost. They are released only when their work has ended."""
-        sessions = {notice.session_id for notice in notices if notice.token not in self.taken}
+        sessions: defaultdict[int, list[int]] = defaultdict(list)
         for notice in notices:
+            if notice.token not in self.taken:
+                sessions[notice.session_id].append(notice.token)
             deadline = math.inf if notice.stop_ms < 0 else deadline_of(time, notice.stop_ms / 1000)
             self.taken[notice.token] = min(deadline, self.taken.get(notice.token, math.inf))
             if notice.by or notice.by_identity or notice.reason:
@@ -115,11 +120,13 @@ class LeaseRenewer(LeaseSchedule):
             if lease.token in self.taken:
                 self.lose(lease)
             elif lease.session_id and lease.session_id in sessions:
+                self.session_deadlines.update(dict.fromkeys(sessions[lease.session_id], lease.deadline))
                 lease.check_holds()
         while len(self.taken) > TAKEN_MAX:
             oldest = next(iter(self.taken))
             del self.taken[oldest]
             self.breaks.pop(oldest, None)
+            self.session_deadlines.pop(oldest, None)
 
     def lose(self, lease: Lease) -> None:
         """Marks a lease as lost, and leaves it to expire.

@@ -151,7 +151,8 @@ class _Lock(_WithCallbacks):
     def time_to_stop(self) -> float | None:
         """Return the seconds that the work has left to stop if the lock is being broken, or None if it is not.
 
-        The lock already counts as lost, but nobody else gets it until it is released or this time has passed.
+        The lock already counts as lost, but nobody else gets it until it is released or this time has passed. The time
+        is at most what was left of the lease when the break began, because whoever breaks the lock relies on that.
         """
         return self._holding.time_to_stop()
 

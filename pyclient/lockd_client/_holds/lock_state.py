@@ -268,7 +268,8 @@ class LockState(LeaseOwner):
             lease, deadline = self.lease, engine.leases.taken.get(self.token)
             if lease is None or deadline is None:
                 return None
-            return 0.0 if lease.session_id and lease.is_lost else max(0.0, min(deadline, lease.deadline) - now())
+            lease_deadline = engine.leases.session_deadlines.get(self.token, lease.deadline)
+            return 0.0 if lease.session_id and lease.is_lost else max(0.0, min(deadline, lease_deadline) - now())
 
     def state(self) -> State | None:
         if self.lease is None:

@@ -167,6 +167,22 @@ def test_lock_lost_says_who_broke_the_lock_and_why(client, other, in_thread, for
         assert (lost.value.broken_by, lost.value.broken_because) == ("ada@host", "maintenance")
 
 
+def test_renewals_of_a_session_give_its_broken_lock_no_more_time_to_stop(client, other, in_thread, lockd_server):
+    session = client.open_session(ttl=30)
+    lock = client.lock("a", session=session)
+    lock.acquire()
+    breaking = in_thread(other.break_hold, lock.token, reason="maintenance", stop_within=600)
+    assert lock.lost.wait(TIMEOUT_S)
+    lockd_server.advance(20)
+    assert 0 < lock.time_to_stop() <= 10
+    lockd_server.advance(20)
+    assert session.remaining() > 10
+    assert lock.time_to_stop() == 0
+    with pytest.raises(LockLost):
+        lock.release()
+    assert breaking.result(TIMEOUT_S).confirmed
+
+
 def test_lock_lost_names_nobody_after_an_expiry(client, lockd_server):
     lock = client.lock("a")
     lock.acquire()
