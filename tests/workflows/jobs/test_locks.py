@@ -1,6 +1,7 @@
 """Tests the locks that a job holds in lockd: their modes, their release, and recovery from lost replies."""
 
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,7 @@ from lockd.workflows.steps import TryAgain
 from lockd_client import LockdClient
 from lockd_client.errors import OutcomeUnknown
 from tests.support.cluster import Cluster, running
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
 
 class Deaf:
@@ -132,6 +133,16 @@ def test_job_has_no_lease_left_once_one_of_its_locks_was_broken(job_locks: JobLo
     assert job_locks.lease_remaining() > 0
     client.break_hold(client.holders("a")[0].token, reason="stuck")
     eventually(lambda: job_locks.lease_remaining() == 0)
+
+
+@pytest.mark.slow
+def test_job_confirms_a_break_that_outlasts_its_time_to_stop(job_locks: JobLocks, client: LockdClient) -> None:
+    assert take(job_locks, a=False)
+    with ThreadPoolExecutor(1) as pool:
+        breaking = pool.submit(client.break_hold, client.holders("a")[0].token, reason="stuck", stop_within=TIMEOUT_S)
+        eventually(lambda: job_locks.lease_remaining() == 0)
+        job_locks.close()
+        assert breaking.result().confirmed
 
 
 def test_job_is_told_to_retry_if_its_own_earlier_request_got_the_lock_without_its_knowledge(
