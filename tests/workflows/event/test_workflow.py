@@ -212,12 +212,12 @@ def test_job_completes_after_a_pipeline_outage(events, hive, serve, jobs, tmp_pa
     serve(events)
     (job,) = events.submit(EVENT)
     eventually(lambda: hive.jobs() == {1: "READY"})
-    path = tmp_path / "hive.sqlite"
-    away = path.rename(tmp_path / "away")
-    path.mkdir()  # opening a directory fails with "unable to open database file"
+    path, kept, unreadable = tmp_path / "hive.sqlite", tmp_path / "kept", tmp_path / "unreadable"
+    kept.hardlink_to(path)
+    unreadable.symlink_to(tmp_path)  # Opening a directory fails with "unable to open database file".
+    unreadable.replace(path)  # This is atomic, because the job would fail if it found no file at all.
     eventually(lambda: any("Retrying process" in message for message in messages(jobs, job)))
-    path.rmdir()
-    away.rename(path)
+    kept.replace(path)
     hive.set(1, "DONE")
     is_now(events, job, State.COMPLETE)
 
