@@ -3,6 +3,7 @@
 import math
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import Any
@@ -22,6 +23,18 @@ TAKEN_MAX = 4096
 """The client remembers this many holds that were taken away, because a notice can overtake the grant."""
 WARNED_MAX = 256
 """The client remembers this many locks that it has warned about, so that it warns only once for each."""
+
+
+@dataclass
+class TakenHold:
+    """What the notices have said about a hold that was taken away."""
+
+    deadline: float = math.inf
+    """The time when someone else may get the lock."""
+    notice: lockd_pb2.Notice | None = None
+    """The first notice that said who broke the hold or why."""
+    session_deadline: float | None = None
+    """The deadline of the hold's session at the first notice. Later renewals give the hold no more time to work."""
 
 
 class LeaseSchedule:
@@ -93,40 +106,33 @@ class LeaseRenewer(LeaseSchedule):
         super().__init__()
         self._submit, self._warn = submit, warn
         self._warned: deque[str] = deque(maxlen=WARNED_MAX)
-        self.taken: dict[int, float] = {}
-        """The tokens of the holds that were taken away, each with the time when someone else may get the lock."""
-        self.breaks: dict[int, lockd_pb2.Notice] = {}
-        """The notices that say who broke those holds and why, by token."""
-        self.session_deadlines: dict[int, float] = {}
-        """For those in a session, its deadline at the first notice. Its later renewals give them no time to work."""
+        self.taken: dict[int, TakenHold] = {}
+        """The holds that were taken away, by token."""
 
     def take_all(self) -> list[Lease]:
         self.taken = {}  # The next cluster may reuse the tokens.
-        self.breaks = {}
-        self.session_deadlines = {}
         return super().take_all()
 
     def heed(self, notices: Sequence[lockd_pb2.Notice], time: float) -> None:
         """Reports the holds that a node's notices name as lost. They are released only when their work has ended."""
-        sessions: defaultdict[int, list[int]] = defaultdict(list)
+        sessions: defaultdict[int, list[TakenHold]] = defaultdict(list)
         for notice in notices:
-            if notice.token not in self.taken:
-                sessions[notice.session_id].append(notice.token)
-            deadline = math.inf if notice.stop_ms < 0 else deadline_of(time, notice.stop_ms / 1000)
-            self.taken[notice.token] = min(deadline, self.taken.get(notice.token, math.inf))
-            if notice.by or notice.by_identity or notice.reason:
-                self.breaks.setdefault(notice.token, notice)
+            if (hold := self.taken.get(notice.token)) is None:
+                hold = self.taken[notice.token] = TakenHold()
+                sessions[notice.session_id].append(hold)
+            if notice.stop_ms >= 0:
+                hold.deadline = min(hold.deadline, deadline_of(time, notice.stop_ms / 1000))
+            if hold.notice is None and (notice.by or notice.by_identity or notice.reason):
+                hold.notice = notice
         for lease in list(self._leases) if sessions else ():
             if lease.token in self.taken:
                 self.lose(lease)
             elif lease.session_id and lease.session_id in sessions:
-                self.session_deadlines.update(dict.fromkeys(sessions[lease.session_id], lease.deadline))
+                for hold in sessions[lease.session_id]:
+                    hold.session_deadline = lease.deadline
                 lease.check_holds()
         while len(self.taken) > TAKEN_MAX:
-            oldest = next(iter(self.taken))
-            del self.taken[oldest]
-            self.breaks.pop(oldest, None)
-            self.session_deadlines.pop(oldest, None)
+            del self.taken[next(iter(self.taken))]
 
     def lose(self, lease: Lease) -> None:
         """Marks a lease as lost, and leaves it to expire.

@@ -15,6 +15,7 @@ from typing import Any
 from lockd_client._arguments import check_type, rename, seconds
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.leases import Lease
+from lockd_client._engine.renewals import TakenHold
 from lockd_client._holds.lock_items import (
     NO_SLOTS,
     HeldSlots,
@@ -197,7 +198,7 @@ class LockState(LeaseOwner):
     """The run record of the hold, as it was when the hold was granted."""
     _items: Items | None = None  # What is held, if that is not what `wants` asked for.
     _slots: HeldSlots = NO_SLOTS
-    _breaks: Mapping[int, lockd_pb2.Notice] = {}  # This is the engine's record, once a hold has been granted.
+    _taken: Mapping[int, TakenHold] = {}  # This is the engine's record, once a hold has been granted.
 
     def __init__(
         self,
@@ -256,20 +257,22 @@ class LockState(LeaseOwner):
     def lost_error(self, token: int, details: str) -> LockLost:
         """Returns the error for the lost hold with this token, which says who broke it if a node has told that."""
         error = LockLost(details)
-        if notice := self._breaks.get(token):
+        if (taken := self._taken.get(token)) and (notice := taken.notice):
             error.broken_by = notice.by
             error.broken_by_identity = notice.by_identity
             error.broken_because = notice.reason
         return error
 
     def time_to_stop(self) -> float | None:
-        """Returns the seconds until someone else may get a lock that is being taken away, or None if it is not."""
+        """Returns the seconds that the work has left to stop if the lock is being taken away, or None if it is not."""
         with self.driver.locked_engine() as engine:
-            lease, deadline = self.lease, engine.leases.taken.get(self.token)
-            if lease is None or deadline is None:
+            lease, taken = self.lease, engine.leases.taken.get(self.token)
+            if lease is None or taken is None:
                 return None
-            lease_deadline = engine.leases.session_deadlines.get(self.token, lease.deadline)
-            return 0.0 if lease.session_id and lease.is_lost else max(0.0, min(deadline, lease_deadline) - now())
+            if lease.session_id and lease.is_lost:
+                return 0.0
+            lease_deadline = lease.deadline if taken.session_deadline is None else taken.session_deadline
+            return max(0.0, min(taken.deadline, lease_deadline) - now())
 
     def state(self) -> State | None:
         if self.lease is None:
@@ -379,7 +382,7 @@ class LockState(LeaseOwner):
             token, items = self.token, self._items
             was_lost = self._has_ended or lease.has_expired(now())
             # The release of a hold that is being broken confirms the stop, and the process may exit right after it.
-            is_awaited = was_lost and engine.leases.taken.get(token, 0.0) > now()
+            is_awaited = was_lost and token in engine.leases.taken and engine.leases.taken[token].deadline > now()
             is_deferred = (was_lost and not is_awaited) or self.replacement is not None
             if is_deferred and not lease.is_inherited:
                 if lease.has_expired(now()):  # if only the hold has ended, its session lives on
@@ -560,7 +563,7 @@ class LockState(LeaseOwner):
                         self.in_background(calls.give_back(answer.token).issued_at(answer.sent))
                         return False
             with self.driver.locked_engine() as engine:
-                self._breaks = engine.leases.breaks
+                self._taken = engine.leases.taken
                 if lease.is_lost:
                     raise SessionLost
                 if answer.token in engine.leases.taken:
