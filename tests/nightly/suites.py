@@ -37,7 +37,7 @@ SUITES = [
     Suite("frameworks", 16),
     Suite("fuzz", 52, "--seed"),
     Suite("kills", 10, "--seed"),
-    Suite("copies", 35, HYPOTHESIS),
+    Suite("copies", 45, HYPOTHESIS),
     Suite("pauses", 10),
     Suite("retries", 10),
     Suite("stalls", 25),
