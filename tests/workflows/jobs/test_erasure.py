@@ -37,6 +37,7 @@ def stored_bytes(jobs: Jobs) -> bytes:
             path = Path(str(connection.engine.url.database))
             return b"".join(each.read_bytes() for each in (path, Path(f"{path}-wal")) if each.exists())
         if connection.dialect.name == "postgresql":
+            connection.exec_driver_sql("LOCK TABLE lockd_jobs IN ACCESS SHARE MODE")  # A rewrite replaces the file.
             connection.exec_driver_sql("CHECKPOINT")
             query = "SELECT pg_read_binary_file(pg_relation_filepath('lockd_jobs'))"
             return bytes(connection.exec_driver_sql(query).scalar_one())
