@@ -27,7 +27,7 @@ WARNED_MAX = 256
 
 @dataclass
 class TakenHold:
-    """What the notices have said about a hold that was taken away."""
+    """Records how long a hold that was taken away has to stop, and who broke it."""
 
     deadline: float = math.inf
     """The time when someone else may get the lock."""
