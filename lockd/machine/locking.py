@@ -52,7 +52,7 @@ from lockd.machine.validation import (
     check_ttl,
     check_wants,
 )
-from lockd.machine.versions import LATE_RELEASES, SCHEDULES
+from lockd.machine.versions import LATE_RELEASES, RESENT_ATTEMPTS, SCHEDULES
 from lockd.machine.wants import PLAIN_MODES, contains, covers
 
 # -- Acquire
@@ -98,7 +98,8 @@ def _retry_waiting(txn: Transaction, command: Acquire) -> Outcome:
     """Handles a retry of a waiting request: the new call replaces the earlier one and keeps its queue position."""
     waiter = txn.state.waiters[command.request.key]
     if command.call != waiter.call:
-        if command.attempt and command.attempt <= waiter.attempt:
+        lowest = waiter.attempt if txn.state.scalars.version >= RESENT_ATTEMPTS else waiter.attempt + 1
+        if 0 < command.attempt < lowest:
             return Superseded()
         txn.answer(waiter.call, Superseded(), waiter.key)
         attempt = command.attempt or waiter.attempt + 1

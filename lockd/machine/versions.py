@@ -57,6 +57,9 @@ A lapsed hold cannot be asked for, and a release can leave a stopping hold alone
 FINISHED_HOLDS = 10
 """From this version on, a hold whose holder has finished is broken at once, without a stop or a lock delay."""
 
+RESENT_ATTEMPTS = 11
+"""From this version on, a retry with the same attempt number takes over a waiting request (locking.py)."""
+
 LIMIT_VARIABLE = "LOCKD_MAX_MACHINE_VERSION"
 """This environment variable holds the version back. Unlike a field of cluster.yml, it is ignored by older releases."""
 
@@ -102,6 +105,7 @@ VERSIONS = {
         Version(RUNS, "run records", marker="!upgrade this node: it does not know run records"),
         Version(SCHEDULES, "forgetting run records by prefix"),
         Version(LATE_RELEASES, risk="a holder that releases a lock which it has lost can skip the lock delay"),
+        Version(RESENT_ATTEMPTS),
     )
 }
 

@@ -336,7 +336,7 @@ class Model(ModelLeases):
         waiter = self.waiters[place]
         if ask.call != waiter.call:
             attempt = ask.attempt or waiter.attempt + 1
-            if attempt <= waiter.attempt:
+            if attempt < waiter.attempt or (attempt == waiter.attempt and self.scalars.version < 11):
                 return o.Superseded()
             self.answer(waiter.call, o.Superseded(), waiter.key)
             self.waiters[place] = replace(waiter, call=ask.call, attempt=attempt, parked_ms=self.now)

@@ -5,8 +5,10 @@ import pytest
 from lockd.machine.constants import NODE_LEASE_MS
 from lockd.machine.outcomes import Granted, Lost, Passed, Queued, Refusal, Superseded, TimedOut, Withdrawn
 from lockd.machine.tables import NodeKey
+from lockd.machine.versions import RESENT_ATTEMPTS
 from tests.machine.driver import (
     FOREVER,
+    Machine,
     again,
     call,
     given,
@@ -52,14 +54,29 @@ def test_retry_keeps_its_queue_position(parked):
     assert machine.waits(behind)
 
 
-@pytest.mark.parametrize("attempt", [1, 2])
-def test_delayed_or_duplicate_lock_request_does_not_displace_its_latest_retry_from_the_queue(parked, attempt):
+def test_retry_with_the_same_attempt_number_takes_over_the_wait(parked):
+    """gRPC's own retries send the same bytes again."""
+    machine, first = parked
+    second = again(first)
+    assert machine.run(second) == Queued(0)
+    machine.run(unlock(1))
+    assert machine.last_answer(first) == Superseded()
+    assert granted(machine.last_answer(second))
+
+
+def test_retry_with_the_same_attempt_number_is_superseded_before_version_11():
+    machine = Machine(version=RESENT_ATTEMPTS - 1)
+    machine.hold("jobs")
+    assert machine.run(again(machine.wait("jobs", attempt=1))) == Superseded()
+
+
+def test_delayed_lock_request_does_not_displace_its_latest_retry_from_the_queue(parked):
     """A later attempt overtook it in flight, so nobody waits for its answer any more."""
     machine, first = parked
     second = again(first, attempt=2)
     machine.run(second)
     before = whole(machine.state)
-    late = again(first, node=3, attempt=attempt)
+    late = again(first, node=3, attempt=1)
     assert machine.run(late) == Superseded()
     assert whole(machine.state) == before
     machine.run(unlock(1))

@@ -91,7 +91,6 @@ CASES = {
     "a lock too late": Case(lock("free", req=TOO_OLD), o.Refusal.TOO_OLD),
     "a lock that was answered": Case(lock("free", req=ANSWERED), o.Refusal.ANSWERED),
     "an overtaken attempt": Case(again(WAITS, attempt=4), o.Superseded()),
-    "an attempt as high as the one before": Case(again(WAITS), o.Superseded()),
     "a call that waits, proposed again": Case(WAITS, o.Queued(0)),
     "a call that was granted, proposed again": Case(GRANTED, o.Granted(UNTIL_RELEASED, 0)),
     "a release of no hold": Case(unlock(99), o.NotHeld(), True),
