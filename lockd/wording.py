@@ -1,8 +1,10 @@
-"""Formats durations, counts, errors and shell commands for the messages of both the command line and the nodes."""
+"""Formats durations, times, counts, errors and shell commands for the messages of the command line and the nodes."""
 
 import re
 import shlex
+import time
 from collections.abc import Iterable
+from datetime import datetime
 
 from lockd.escape import escaped
 
@@ -22,6 +24,21 @@ def duration(seconds: float) -> str:
         if total >= size:
             return f"{total // size}{unit}{total % size // part:02}{part_unit}"
     return f"{total}s"
+
+
+def log_time() -> str:
+    """Returns the current local date and time, for messages that may end up in a log."""
+    return time.strftime("%Y-%m-%d %H:%M:%S")
+
+
+def time_of_day(later: float = 0.0) -> str:
+    """Returns the local time of day that is `later` seconds from now."""
+    return time.strftime("%H:%M:%S", time.localtime(time.time() + later))
+
+
+def timestamp(unix_ms: int) -> str:
+    """Formats a Unix time as a local date and time. Returns an empty string for 0, which means "not yet"."""
+    return f"{datetime.fromtimestamp(unix_ms / 1000).astimezone():%Y-%m-%d %H:%M:%S}" if unix_ms else ""
 
 
 def counted(count: int, noun: str) -> str:

@@ -4,7 +4,6 @@ import math
 import re
 import shlex
 import signal
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -12,15 +11,11 @@ import click
 from lockd.cli import exits
 from lockd.cli.completion import candidates
 from lockd.escape import escaped
+from lockd.run.values import DAY_S, FOREVER, SECONDS_MAX, parse_duration, parse_signal
 
 TOKEN_MAX = 2**53 - 1
 SIZE_MAX = 4096
-SECONDS_MAX = 1e9  # Much longer durations would overflow the protocol's fields.
 CRON_FIELDS = 5
-FOREVER = ("forever", "-1")
-
-_UNITS_S = {"d": 86400, "h": 3600, "min": 60, "ms": 0.001, "m": 60, "s": 1}  # "min" and "ms" must precede "m".
-_TERM = re.compile(rf"([0-9]+(?:\.[0-9]+)?) ?({'|'.join(_UNITS_S)}) ?")
 
 if TYPE_CHECKING:
     TextType = click.ParamType[str]
@@ -29,13 +24,6 @@ if TYPE_CHECKING:
     SignalType = click.ParamType[signal.Signals]
 else:
     TextType = NumberType = SlotOfType = SignalType = click.ParamType  # ParamType is not generic before click 8.5.
-
-
-def parse_units(text: str) -> float | None:
-    """Returns the seconds in a duration with units, such as `5m` or `1h30m`, or None if the text is not one."""
-    if not text or _TERM.sub("", text):
-        return None
-    return sum(float(number) * _UNITS_S[unit] for number, unit in _TERM.findall(text))
 
 
 def _label(param: click.Parameter | None, ctx: click.Context | None) -> str:
@@ -113,11 +101,9 @@ class Signal(SignalType):
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> signal.Signals:
         try:
-            if value.isdecimal():
-                return signal.Signals(int(value))
-            return signal.Signals[f"SIG{value.upper().removeprefix('SIG')}"]
-        except (KeyError, ValueError):
-            self.fail(f"{value!r} is not a signal, such as TERM, USR1 or 15", param, ctx)
+            return parse_signal(value)
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "candidates.Items":
         return candidates.signals(ctx, param, incomplete)
@@ -142,12 +128,10 @@ class Duration(NumberType):
         return seconds
 
     def _parse(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        with suppress(ValueError):
-            return float(value)
-        seconds = parse_units(str(value))
-        if seconds is None:
-            self.fail(f"{value!r} is not a duration, such as 90 (seconds), 5m or 1h30m", param, ctx)
-        return seconds
+        try:
+            return parse_duration(str(value))
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
 
 
 class DurationRange(Duration):
@@ -158,7 +142,7 @@ class DurationRange(Duration):
 
     def convert(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
         seconds = self._parse(value, param, ctx)
-        if not 0 <= seconds <= self._max_days * _UNITS_S["d"] or not (seconds or self._allows_zero):
+        if not 0 <= seconds <= self._max_days * DAY_S or not (seconds or self._allows_zero):
             least = "at least 0" if self._allows_zero else "more than 0"
             self.fail(f"{value} is out of range; it must be {least} and at most {self._max_days}d", param, ctx)
         return seconds

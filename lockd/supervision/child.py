@@ -278,6 +278,13 @@ class Child:
         """Returns the tracked processes that are still alive, including the command itself."""
         return self._tracked_among(self._descendants())
 
+    def remaining_work(self) -> list[Process]:
+        """Works like `tracked()`, but confirms an empty result, because a process may fork and exit during a scan."""
+        found = self.tracked()
+        if not found:
+            found = self.tracked()
+        return found
+
     def _tracked_among(self, candidates: list[Process]) -> list[Process]:
         found = [process for process in candidates if self._ends_daemons or process.session in self._sessions]
         if found or self._is_finished:

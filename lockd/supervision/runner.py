@@ -85,13 +85,13 @@ class _Runner:
         if child.is_terminated or child.is_killed:
             self._interruption = self._interruption or _LEASE_ENDS
         tidy_until = clock() + TIDY_S
-        while tracked := child.tracked() or child.tracked():  # A process may fork and exit during a scan.
+        while tracked := child.remaining_work():
             if clock() >= tidy_until and self._stop_by == math.inf:
                 self._leftovers = [process.described() for process in tracked]
                 self._stop()
             self._step(longest=0.1)
         child.close()
-        self._note_sightings()
+        self._handle_group_signals()
         return self._result()
 
     def _result(self) -> dict[str, Any]:
@@ -114,7 +114,7 @@ class _Runner:
             else:
                 self._read(key.fd)
         self._child.poll()
-        self._note_sightings()
+        self._handle_group_signals()
 
     def _time_left(self) -> float:
         return min(self._deadline - KILL_MARGIN_S, self._stop_by) - clock()
@@ -128,7 +128,7 @@ class _Runner:
         if number in STOPPING:
             self._stop(f"it received {signal.Signals(number).name}")
 
-    def _note_sightings(self) -> None:
+    def _handle_group_signals(self) -> None:
         for sighting in self._child.take_sightings():
             if not (sighting.is_from_command or self._child.is_terminated):
                 self._on_signal(sighting.number)

@@ -168,7 +168,7 @@ class _Guard:
         self._reports, self._deadlines = reports, deadlines
         self._unsent: list[bytes] = []
         self._terminate_at = self._kill_at = self._exited_at = math.inf
-        self._has_terminated = self._has_failure = self._has_news = False
+        self._has_terminated = self._has_failure = self._must_wake_parent = False
         self._sessions = {os.getsid(0)}
         self._search = ChildSearch() if proc_hides_processes() else None
         self._search_steps: Iterator[bool] | None = None
@@ -283,7 +283,7 @@ class _Guard:
         try:
             while changed := _next_change():
                 pid, session, status = changed
-                self._has_news |= self._exited_at < math.inf  # The parent is waiting for the last process.
+                self._must_wake_parent |= self._exited_at < math.inf  # The parent is waiting for the last process.
                 self._has_work_exited |= pid == self._command or session in self._sessions or self._ends_daemons
                 if os.WIFSTOPPED(status):
                     self._report(Report.CHANGED, pid, status)
@@ -311,7 +311,7 @@ class _Guard:
         report = _REPORT.pack(kind, pid, status)
         if report not in self._unsent:
             self._unsent.append(report)
-        self._has_news = True
+        self._must_wake_parent = True
 
     def _flush(self) -> bool:
         """Sends the reports that fit into the pipe, wakes the parent, and returns whether all have been sent."""
@@ -319,8 +319,8 @@ class _Guard:
             while self._unsent:
                 os.write(self._reports, self._unsent[0])
                 del self._unsent[0]
-        if self._has_news:
-            self._has_news = False
+        if self._must_wake_parent:
+            self._must_wake_parent = False
             try_signal(os.kill, self._parent, signal.SIGCHLD)
         return not self._unsent
 

@@ -89,7 +89,7 @@ def test_run_releases_the_lock_without_waiting_for_a_daemonized_child(node: Fake
 
 def test_run_prints_no_message_about_a_short_lived_background_process(node: FakeNode) -> None:
     """A process counts as short-lived for LEFTOVER_WAIT_S, which is made longer here than any stall."""
-    patient = f"from lockd.cli.run import supervisor; supervisor.LEFTOVER_WAIT_S = {TIMEOUT_S / 2}; {MAIN}"
+    patient = f"from lockd.run import supervisor; supervisor.LEFTOVER_WAIT_S = {TIMEOUT_S / 2}; {MAIN}"
     with Started(node, *run_of(("sh", "-c", "sleep 0.05 & exit 4"), code=patient)) as process:
         assert process.end() == (4, "", "")
 

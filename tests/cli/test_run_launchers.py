@@ -7,7 +7,7 @@ import sys
 import psutil
 import pytest
 
-from lockd.cli.run.scripts import find_launches
+from lockd.run.scripts import find_launches
 from tests.cli.running import ENDLESS
 from tests.cli.shell import finish
 from tests.support.eventually import eventually

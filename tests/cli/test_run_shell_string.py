@@ -2,7 +2,7 @@
 
 import pytest
 
-from lockd.cli.run.scripts import main_program
+from lockd.run.scripts import main_program
 from tests.cli.command import run
 from tests.cli.shell import finish
 

@@ -6,7 +6,7 @@ import sys
 import psutil
 import pytest
 
-from lockd.cli.run.signals import HOLD_BACK_S
+from lockd.run.signals import HOLD_BACK_S
 from tests.cli.shell import finish
 from tests.support.eventually import sleep_in_real_time
 

@@ -20,7 +20,7 @@ import pathlib
 from lockd_client import clock
 clock.unix_time = lambda: float(pathlib.Path(__file__).with_name("now").read_text())
 """
-_FAST = "from lockd.cli import main; from lockd.cli.cron import scheduler; scheduler.TICK_S = 0.05; main()"
+_FAST = "from lockd.cli import main; from lockd.cron import scheduler; scheduler.TICK_S = 0.05; main()"
 
 
 def unix(text: str) -> int:

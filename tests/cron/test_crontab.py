@@ -5,8 +5,8 @@ import re
 
 import pytest
 
-from lockd.cli.cron.crontab import parse, split_input
-from lockd.cli.cron.watching import Watcher
+from lockd.cron.crontab import parse, split_input
+from lockd.cron.watching import Watcher
 from tests.cli.command import run
 
 CRONTAB = """\

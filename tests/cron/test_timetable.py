@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from lockd.cli.cron.crontab import CrontabJob
-from lockd.cli.cron.timetable import Due, Timetable
+from lockd.cron.crontab import CrontabJob
+from lockd.cron.timetable import Due, Timetable
 from lockd_client import PeriodicJob, RunRecord
 from lockd_client._schedules.cron import checked_cron
 from tests.cron.schedulers import unix

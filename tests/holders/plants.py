@@ -15,7 +15,7 @@ _NO_DEADLINE = "from lockd.supervision.child import Child; Child.enforce = lambd
 PLANTS = {
     "no-deadline": Plant(_NO_DEADLINE, _NO_DEADLINE),
     "trusts-exit-code": Plant(
-        "from lockd.cli.run import outcome; outcome._unfinished = lambda _: (0, '')",
+        "from lockd.run import outcome; outcome._unfinished = lambda _: (0, '')",
         "from lockd.supervision.runner import _Runner; _Runner._interruption = property(lambda _: '', lambda *_: None)",
     ),
 }

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import psutil
 import pytest
 
-from lockd.cli.run.supervisor import MARGIN_MAX_S, Supervisor
+from lockd.run.supervisor import MARGIN_MAX_S, Supervisor
 from lockd.supervision import watchdog
 from tests.cli.shell import Shell, finish
 from tests.support.eventually import eventually

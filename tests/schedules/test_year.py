@@ -16,8 +16,8 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
-from lockd.cli.cron.crontab import parse
-from lockd.cli.cron.timetable import Due, Timetable
+from lockd.cron.crontab import parse
+from lockd.cron.timetable import Due, Timetable
 from lockd.machine import jobs
 from lockd.machine.apply import apply
 from lockd.machine.commands import Batch, Once, Schedule

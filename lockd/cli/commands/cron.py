@@ -16,7 +16,7 @@ from lockd.cli.params import DurationRange
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd.cli.cron.crontab import Crontab, CrontabJob
+    from lockd.cron.crontab import Crontab, CrontabJob
 
 CATCH_UP_S = 15 * 60.0
 
@@ -51,8 +51,8 @@ def cron_command(file: Path, check: bool, catch_up: float, cluster: Cluster) -> 
       lockd cron --check jobs.crontab
       lockd cron jobs.crontab
     """
-    from lockd.cli.cron import host, init, scheduler, watching
-    from lockd.cli.cron.commands import Lockd
+    from lockd.cron import host, init, scheduler, watching
+    from lockd.cron.commands import Lockd
     from lockd.logs.streams import open_closed_streams
     from lockd.supervision.inherited import restore_locale
 
@@ -67,7 +67,15 @@ def cron_command(file: Path, check: bool, catch_up: float, cluster: Cluster) -> 
     restore_locale()
     if os.getpid() == 1:
         init.fork_scheduler(scheduler.SIGNALS)
-    raise SystemExit(scheduler.Scheduler(file, Lockd(cluster), catch_up).run(content, crontab))
+    raise SystemExit(scheduler.Scheduler(file, Lockd(_connection_options(cluster)), catch_up).run(content, crontab))
+
+
+def _connection_options(given: Cluster) -> tuple[str, ...]:
+    files = {"cluster": given.cluster, "cacert": given.cacert, "cert": given.cert, "key": given.key}
+    files["token-file"] = given.token_file
+    options = [f"--{name}={path.expanduser().absolute()}" for name, path in files.items() if path]
+    options += [f"--endpoint={endpoint}" for endpoint in given.endpoints]
+    return (*options, *(["--insecure"] if given.insecure else []))
 
 
 def _report(file: Path, crontab: "Crontab") -> None:

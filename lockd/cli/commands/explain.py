@@ -22,12 +22,12 @@ from lockd.cli.output.locks import (
     is_free,
     is_freeze,
 )
-from lockd.cli.output.runs import describe_attempt
 from lockd.cli.output.tables import mode_of
 from lockd.cli.output.terminal import print_stderr, print_wrapped
 from lockd.cli.output.text import duration
 from lockd.cli.params import NAME
 from lockd.escape import escaped
+from lockd.run.descriptions import describe_attempt
 
 if TYPE_CHECKING:
     from lockd_client import Explanation, Holder, LockInfo, WaitingHolder

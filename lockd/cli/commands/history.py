@@ -17,12 +17,13 @@ from lockd.cli.options import (
 )
 from lockd.cli.output import terminal
 from lockd.cli.output.hints import SHORTENED, note_wildcard, with_options
-from lockd.cli.output.locks import SHARED, as_json, describe_asker, describe_mode
+from lockd.cli.output.locks import SHARED, as_json, describe_mode
 from lockd.cli.output.terminal import is_terminal, print_stderr
 from lockd.cli.output.text import CUT, aligned, duration, local_time
 from lockd.cli.params import NAME
 from lockd.cli.periods import PointInTime
 from lockd.escape import escaped
+from lockd.run.descriptions import describe_asker
 
 if TYPE_CHECKING:
     from lockd_client import History, HistoryEntry, LockdClient

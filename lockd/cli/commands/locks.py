@@ -26,11 +26,12 @@ from lockd.cli.output.hints import (
     timeout_note,
 )
 from lockd.cli.output.locks import all_json, as_json, describe_holder
-from lockd.cli.output.terminal import confirm, is_terminal, print_stderr, time_of_day
+from lockd.cli.output.terminal import confirm, is_terminal, print_stderr
 from lockd.cli.output.text import duration
 from lockd.cli.params import DURATION, NAME, TEXT, TOKEN, WAIT
 from lockd.cli.wants import HOLDERS_MAX, mode_options
 from lockd.escape import escaped
+from lockd.wording import time_of_day
 
 if TYPE_CHECKING:
     from lockd_client import Holder, Lock, LockdClient, LockInfo, UnlockAnswer

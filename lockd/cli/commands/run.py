@@ -1,7 +1,6 @@
 """Implements `lockd run`, which runs a command while it holds a lock."""
 
-import math
-import signal
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -19,24 +18,23 @@ from lockd.cli.options import (
     lock_delay_option,
 )
 from lockd.cli.output import hints
-from lockd.cli.output.runs import describe_attempt, describe_work, forget_line
-from lockd.cli.output.terminal import print_stderr
+from lockd.cli.output.runs import forget_line
+from lockd.cli.output.terminal import is_terminal, print_stderr
 from lockd.cli.output.text import duration
 from lockd.cli.params import DURATION, NAME, SIGNAL, TEXT, WAIT
-from lockd.cli.run import redirection
-from lockd.cli.run.command import Command, WithCommand, check_executable, find_command, own_arguments, script_option
-from lockd.cli.run.execution import Execution, Settings
-from lockd.cli.run.once import TTL_S, configure_run, default_ttl, once_options, pop_once_options
-from lockd.cli.run.scheduler_link import Event, SchedulerLink
-from lockd.cli.run.signals import Recipients
-from lockd.cli.wants import mode_options
+from lockd.cli.run.command import WithCommand, check_executable, find_command, own_arguments, script_option
+from lockd.cli.run.once import check_once_arguments, configure_run, once_options
+from lockd.cli.wants import MODE_PARAMETERS, mode_options
 from lockd.escape import escaped
+from lockd.run import redirection
+from lockd.run.descriptions import describe_attempt, describe_work
+from lockd.run.execution import Command, Execution
+from lockd.run.messages import Console
+from lockd.run.options import ConflictingOptions, InvalidOption, Recipients, RunOptions
+from lockd.run.scheduler_link import Event, SchedulerLink
 
 if TYPE_CHECKING:
     from lockd_client import Lock
-
-SHORT_TTL_S = 10.0
-"""A short --at-least lowers the default TTL, but not below this value."""
 
 HELP_SECTIONS = {
     "Waiting for the lock": ("--wait", "--no-wait", "--conflict-exit-code", "--quiet", "--independent"),
@@ -73,7 +71,6 @@ HELP_SECTIONS = {
     "-w",
     "--wait",
     type=WAIT,
-    default=math.inf,
     help="How long to wait for the lock, also through an outage (--timeout does not limit this). Default: forever, or "
     "0 with --at-least. Without this option or a schedule, a run fails after --timeout if the cluster is down at its "
     "start.",
@@ -159,28 +156,11 @@ HELP_SECTIONS = {
 def run_command(
     names: tuple[str, ...],
     script: str | None,
-    trust_exit_code: bool,
     ticket: int | None,
-    wait: float,
-    no_wait: bool,
     conflict_code: int,
-    quiet: bool,
-    at_least: float,
-    time_limit: float | None,
-    close: bool,
-    when_wanted: signal.Signals | None,
-    when_asked: signal.Signals | None,
-    forward_to: Recipients,
-    single_sigterm: bool,
-    independent: bool,
-    ttl: float | None,
-    grace: float | None,
-    lock_delay: float,
-    reason: str | None,
-    owner: str | None,
     cluster: Cluster,
     timeout: float,
-    **modes: Any,
+    **values: Any,
 ) -> int:
     """Acquire the lock NAME, run COMMAND, and release the lock when COMMAND exits. The exit code is that of COMMAND, or
     128 + N if signal N killed it.
@@ -213,68 +193,59 @@ def run_command(
     """
     ctx = click.get_current_context()
     command = find_command(ctx, names, script)
-    once = pop_once_options(names, modes)
+    check_once_arguments(names, values)
+    modes = {name: values.pop(name) for name in MODE_PARAMETERS}
+    options = _checked_options(ctx, values)
     wants = wanted_locks(names, ticket, modes)
-    if no_wait and not math.isinf(wait):
-        raise click.UsageError("--no-wait and --wait cannot be combined")
-    if at_least and not hints.is_given("wait"):
-        no_wait = True  # A host that waited would run the job a second time.
     if any(pair in (("-o", "json"), ("-o", "text")) for pair in pairwise(own_arguments(ctx))):
         print_stderr("lockd: note: for run, -o means --close, not --output. The word after it is the name of a lock.")
-    if time_limit == 0:
-        exits.fail("--time-limit must be more than 0. For no limit, leave it out", exits.DATA)
     check_executable(ctx, names, command)
-    if ttl is None:
-        ttl = min(TTL_S, max(SHORT_TTL_S, at_least)) if at_least else default_ttl(once)
-    _check_grace(ctx, ttl, grace)
-    is_scheduled = bool(at_least or (once and once["key"] is None))
-    if is_scheduled:
-        redirection.warn_before_run()
+    console = Console(print_stderr, is_terminal(sys.stderr), hints.command_line)
+    if options.is_scheduled:
+        redirection.warn_before_run(console)
     scheduler = SchedulerLink()
-    settings = Settings(
-        stop_timeout=grace,
-        time_limit=time_limit,
-        at_least=at_least,
-        has_lock_delay=bool(lock_delay),
-        may_have_record=bool(once or ticket),
-        trusts_exit_code=trust_exit_code,
-        waits_for_background=not close,
-        is_independent=independent,
-        forward_to=forward_to,
-        single_sigterm=single_sigterm,
-        when_wanted=when_wanted,
-        when_asked=when_asked,
-    )
-    attempt = Attempt(wants, ticket, ttl, 0.0 if no_wait else wait, once)
-    with Execution(command, settings, scheduler.variables) as execution, connected(cluster, timeout) as client:
+    attempt = Attempt(wants, ticket, options.lease, options.longest_wait, options.record_arguments)
+    execution = Execution(command, options, console, scheduler.variables, has_ticket=bool(ticket))
+    with execution, connected(cluster, timeout) as client:
         nesting = execution.nesting
         prepare_cluster_check(client)
-        lock = attempt.new_lock(
-            client,
-            owner=owner,
-            reason=_reason(command, at_least) if reason is None else reason,
-            lock_delay=lock_delay,
-        )
+        reason = _reason(command, options.at_least) if options.reason is None else options.reason
+        lock = attempt.new_lock(client, owner=options.owner, reason=reason, lock_delay=options.lock_delay)
         configure_run(lock, timeout)
         with execution.guarding(client, lock):
             if attempt.wait and nesting.has_other_agents_around:
                 attempt.check_enclosing_runs(client, nesting.outer_holders)
-            if attempt.deadlock and once:  # Work that is done needs no lock, so ask without waiting.
+            if attempt.deadlock and attempt.once:  # Work that is done needs no lock, so ask without waiting.
                 attempt.wait = 0.0
-            if not attempt.deadlock or once:
-                with _explaining_timeout(attempt.names, timeout, quiet=quiet), scheduler.waiting(lock):
+            if not attempt.deadlock or attempt.once:
+                with _explaining_timeout(attempt.names, timeout, quiet=options.quiet), scheduler.waiting(lock):
                     attempt.acquire(client, lock)
             warn_if_cluster_changed(client)
             if not attempt.token:
                 nesting.holds_nothing = True
-                if once and not is_scheduled:
-                    redirection.warn_after_skip()
-                return _skip(attempt, lock, scheduler, escaped(command.name), conflict_code, quiet=quiet)
+                if options.once is not None:
+                    redirection.warn_after_skip(console)
+                return _skip(attempt, lock, scheduler, escaped(command.name), conflict_code, quiet=options.quiet)
             scheduler.report(Event.STARTED, lock.key + (f" (attempt {lock.attempt})" if lock.attempt > 1 else ""))
-            execution.supervise()
-        code = execution.finish()
-    execution.pass_on_interrupt(code)
-    return code
+            with _explaining_minimum_hold(ctx):
+                execution.supervise()
+        outcome = execution.finish()
+        if outcome.error:
+            exits.fail(outcome.error, outcome.code)
+    if execution.must_die_of_sigint(outcome.code):
+        exits.die_of_sigint()
+    return outcome.code
+
+
+def _checked_options(ctx: click.Context, values: dict[str, Any]) -> RunOptions:
+    """Returns the options of the run, or exits if they are invalid."""
+    try:
+        return RunOptions(**values)
+    except ConflictingOptions as error:
+        raise click.UsageError(str(error)) from None
+    except InvalidOption as error:
+        hint = f". {hints.suggest_value(hints.arguments_of(ctx), *error.suggestion)}" if error.suggestion else ""
+        exits.fail(f"{error}{hint}", exits.DATA)
 
 
 def _skip(
@@ -306,14 +277,17 @@ def _reason(command: Command, at_least: float) -> str:
     return command.name + kept
 
 
-def _check_grace(ctx: click.Context, ttl: float, grace: float | None) -> None:
-    """Exits if --ttl is 0, or if --grace is too long for it."""
-    if ttl == 0:
-        text = "--ttl must be more than 0. For a lock that never expires, use `lockd lock`"
-        exits.fail(f"{text}. {hints.suggest_value(hints.arguments_of(ctx), '--ttl', TTL_S)}", exits.DATA)
-    if grace is not None and grace > ttl / 2:
-        text = f"--grace is {grace:g}s, but it must be at most half of the TTL of {ttl:g}s"
-        exits.fail(f"{text}. {hints.suggest_value(hints.arguments_of(ctx), '--grace', ttl / 2)}", exits.DATA)
+@contextmanager
+def _explaining_minimum_hold(ctx: click.Context) -> Iterator[None]:
+    """Names --at-least in the message if a node rejects the TTL that would cover it."""
+    from lockd_client import InvalidArgument
+
+    try:
+        yield
+    except InvalidArgument as error:
+        if text := hints.explain_range(hints.arguments_of(ctx), error.last_error, ttl_option="--at-least"):
+            exits.fail(text, exits.DATA)
+        raise
 
 
 @contextmanager

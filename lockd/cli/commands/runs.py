@@ -15,11 +15,12 @@ from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import cluster_options, combined, output_option
 from lockd.cli.output.hints import note_wildcard, see
 from lockd.cli.output.locks import as_json
-from lockd.cli.output.runs import state_of, state_of_job
+from lockd.cli.output.runs import state_of_job
 from lockd.cli.output.terminal import print_stderr, print_table
 from lockd.cli.output.text import duration, local_time
 from lockd.cli.params import NAME, TEXT
 from lockd.escape import escaped
+from lockd.run.descriptions import state_of
 
 if TYPE_CHECKING:
     from lockd_client import PeriodicJob, RunRecord

@@ -15,9 +15,9 @@ from click.shell_completion import CompletionItem
 from lockd.cli.connect import Cluster
 from lockd.cli.filters import visible_prefixes
 from lockd.cli.output.locks import describe_holder, is_freeze
-from lockd.cli.output.runs import describe_attempt
 from lockd.cli.output.text import counted, duration
 from lockd.escape import escaped
+from lockd.run.descriptions import describe_attempt
 
 if TYPE_CHECKING:
     from lockd_client import Holder, LockdClient

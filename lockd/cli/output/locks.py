@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 from lockd.cli.output.hints import command_line
 from lockd.cli.output.text import counted, duration, since
 from lockd.escape import escaped
+from lockd.run.descriptions import describe_asker
 
 if TYPE_CHECKING:
-    from lockd_client import Asked, Holder, LockInfo, Waiter
+    from lockd_client import Holder, LockInfo, Waiter
 
 HOLDERS_SHOWN = 5
 """A message lists at most this many holders of one lock."""
@@ -59,13 +60,6 @@ def describe_hold(holder: "Holder") -> list[str]:
     if stopping:
         more.append(f"  told to stop {duration(stopping.age)} ago by {describe_asker(stopping)}")
     return [describe_holder(holder), *more]
-
-
-def describe_asker(asked: "Asked") -> str:
-    """Says who asked for a lock and why, as in `ann@web1 (deploy at 14:00)`."""
-    details = [f"identity {asked.by_identity}" if asked.by_identity else "", asked.reason]
-    known = ", ".join(filter(None, details))
-    return escaped(f"{asked.by or 'someone'} ({known})" if known else asked.by or "someone")
 
 
 def describe_slots(numbers: Sequence[int]) -> str:

@@ -4,9 +4,10 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from lockd.cli.output import terminal
-from lockd.cli.output.locks import SHARED, describe_asker, describe_mode
+from lockd.cli.output.locks import SHARED, describe_mode
 from lockd.cli.output.text import aligned, duration
 from lockd.escape import escaped
+from lockd.run.descriptions import describe_asker
 
 if TYPE_CHECKING:
     from lockd_client import Holder, Waiter

@@ -7,7 +7,6 @@ import math
 import os
 import signal
 import sys
-import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import TextIO
@@ -56,16 +55,6 @@ def print_table(headings: Sequence[str], rows: Iterable[Sequence[str]], **column
 def print_stderr(text: str) -> None:
     """Prints a message on stderr, wrapped if that is a terminal. A failure to write is ignored."""
     write_stderr(lambda: print_wrapped(*text.split("\n"), err=True))
-
-
-def log_time() -> str:
-    """Returns the current local date and time, for messages that may end up in a log."""
-    return time.strftime("%Y-%m-%d %H:%M:%S")
-
-
-def time_of_day(later: float = 0.0) -> str:
-    """Returns the local time of day that is `later` seconds from now."""
-    return time.strftime("%H:%M:%S", time.localtime(time.time() + later))
 
 
 def write_stderr(show: Callable[[], object]) -> None:

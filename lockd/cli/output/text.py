@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 from lockd.wording import counted as counted
 from lockd.wording import duration as duration
 from lockd.wording import shell_word as shell_word
+from lockd.wording import timestamp as timestamp
 
 CUT = "…"
 """This character replaces the middle of a value that was shortened."""
@@ -33,11 +34,6 @@ def local_time(moment: float) -> str:
     """Formats a Unix time as a local time of day, with the date if it is not today."""
     then, today = time.localtime(moment), time.localtime()
     return time.strftime("%H:%M:%S" if then[:3] == today[:3] else "%d %b %H:%M:%S", then)
-
-
-def timestamp(unix_ms: int) -> str:
-    """Formats a Unix time as a local date and time. Returns an empty string for 0, which means "not yet"."""
-    return f"{datetime.fromtimestamp(unix_ms / 1000).astimezone():%Y-%m-%d %H:%M:%S}" if unix_ms else ""
 
 
 def _character_width(character: str) -> int:

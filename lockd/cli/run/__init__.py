@@ -1,1 +1,1 @@
-"""Supervises the child process of `lockd run` while the lock is held."""
+"""This package defines the arguments and options of `lockd run`, and explains mistakes in them."""

@@ -4,15 +4,15 @@ import os
 import shutil
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import NamedTuple
 
 import click
 
 from lockd.cli import exits
 from lockd.cli.groups import SectionedCommand
 from lockd.cli.output import hints
-from lockd.cli.run.scripts import main_program
 from lockd.escape import escaped
+from lockd.run.execution import Command
+from lockd.run.scripts import main_program
 from lockd.supervision.child import NOT_FOUND
 
 _AFTER_DASHES = "lockd.cli.run.command"
@@ -26,13 +26,6 @@ script_option = click.option(
     help="Instead of COMMAND, run this string with $SHELL, or else /bin/sh. Its redirections, pipes and && then happen "
     "under the lock.",
 )
-
-
-class Command(NamedTuple):
-    """A command line to execute, with the name by which messages and the default reason call it."""
-
-    arguments: list[str]
-    name: str
 
 
 class WithCommand(SectionedCommand):

@@ -1,36 +1,27 @@
 """Defines the options of `lockd run` that give the command a run record, and their error messages."""
 
-import re
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from lockd.cli import exits
 from lockd.cli.imports import import_quickly
 from lockd.cli.options import combined
 from lockd.cli.output.hints import command_line, is_given
-from lockd.cli.params import CRON_FIELDS, DURATION, PERIOD, TEXT, parse_units
+from lockd.cli.params import CRON_FIELDS, DURATION, PERIOD, TEXT
 from lockd.cli.wants import MODE_PARAMETERS
 from lockd.escape import escaped
+from lockd.run.options import option_name
+from lockd.run.values import parse_units
 
 if TYPE_CHECKING:
     from lockd_client import Lock
 
-TTL_S = 30.0
-
-_PARAMETERS = ("once", "every", "cron", "timezone", "overdue_after", "keep", "attempts")
-_KINDS = ("--once", "--every", "--cron")
 _ONE_LOCK = "a run record needs one exclusive lock"
 _CONFLICTS = {
-    **{each: (f"--{each.replace('_', '-')}", _ONE_LOCK) for each in MODE_PARAMETERS},
+    **{each: (option_name(each), _ONE_LOCK) for each in MODE_PARAMETERS},
     "ticket": ("--take-over", "a ticket keeps the key that it was acquired with"),
-    "at_least": ("--at-least", "the run record already keeps other hosts from repeating the job"),
-    "when_wanted": (
-        "--when-wanted",
-        "a caller that waits for the same work would interrupt it, and a clean exit would be recorded as success",
-    ),
 }
-"""The parameters that cannot be combined with a run record, each with its option and the reason."""
+"""The kinds of lock that cannot have a run record, each with its option and the reason."""
 
 once_options = combined(
     click.option(
@@ -79,29 +70,19 @@ once_options = combined(
 )
 
 
-def pop_once_options(names: tuple[str, ...], options: dict[str, Any]) -> dict[str, Any] | None:
-    """Removes the values of `once_options`, and returns them as arguments for the client's `run_lock()`.
-
-    It returns None for a plain lock, and exits if the options are invalid.
-    """
-    values = {name: options.pop(name) for name in _PARAMETERS}
-    given = [f"--{name.replace('_', '-')}" for name, value in values.items() if value is not None]
-    if not given:
-        return None
+def check_once_arguments(names: tuple[str, ...], values: dict[str, Any]) -> None:
+    """Raises a usage error if the values of `once_options` show a mistake in quoting, or do not suit the locks."""
+    kind = next((option_name(name) for name in ("once", "every", "cron") if values[name] is not None), None)
+    if kind is None:
+        return
     _check_expression(names, values)
-    _check_combination(names, given)
-    values["key"] = values.pop("once")
-    _check_key_is_no_option(values["key"] or "")
-    import_quickly("lockd_client.client")
-    from lockd_client import InvalidArgument
-    from lockd_client._schedules.run_spec import RunSpec
-
-    try:
-        RunSpec(**values)
-    except InvalidArgument as error:
-        problem = re.sub("^--key", "the key of --once", f"--{error}").replace("--overdue_after", "--overdue-after")
-        exits.fail(escaped(problem), exits.DATA)
-    return values
+    for parameter, (option, reason) in _CONFLICTS.items():
+        if is_given(parameter):
+            raise click.UsageError(f"{kind} and {option} cannot be combined: {reason}")
+    if len(names) > 1:
+        raise click.UsageError(f"{kind} takes one NAME, not {len(names)}: {_ONE_LOCK}")
+    _check_key_is_no_option(values["once"] or "")
+    import_quickly("lockd_client.client")  # RunOptions is about to import the client, which is faster this way.
 
 
 def _check_expression(names: tuple[str, ...], values: dict[str, Any]) -> None:
@@ -121,32 +102,6 @@ def _check_key_is_no_option(key: str) -> None:
     """Catches `--once $EMPTY --quiet`, which would give all work the same key, and skip it from then on."""
     if any(key.partition("=")[0] in each.opts for each in click.get_current_context().command.params if key[:1] == "-"):
         raise click.UsageError(f"--once requires a key, but is followed by the option {escaped(key)}")
-
-
-def _check_combination(names: tuple[str, ...], given: list[str]) -> None:
-    first = given[0]
-    for option in ("--timezone", "--overdue-after"):
-        if option in given and not {"--every", "--cron"}.intersection(given):
-            raise click.UsageError(f"{option} requires --every or --cron")
-    if first not in _KINDS:
-        raise click.UsageError(f"{first} requires --once, --every or --cron")
-    if len(given) > 1 and given[1] in _KINDS:
-        advice = ": put the key into the name of a scheduled job" if first == "--once" else ""
-        raise click.UsageError(f"{first} and {given[1]} cannot be combined{advice}")
-    for parameter, (option, reason) in _CONFLICTS.items():
-        if is_given(parameter):
-            raise click.UsageError(f"{first} and {option} cannot be combined: {reason}")
-    if len(names) > 1:
-        raise click.UsageError(f"{first} takes one NAME, not {len(names)}: {_ONE_LOCK}")
-
-
-def default_ttl(once: dict[str, Any] | None) -> float:
-    """Returns the TTL of a run without --ttl, given the result of `pop_once_options()`."""
-    if once is None:
-        return TTL_S
-    from lockd_client._schedules.run_spec import RunSpec
-
-    return RunSpec(**once).default_ttl
 
 
 def configure_run(lock: "Lock", timeout: float) -> None:

@@ -4,22 +4,20 @@ import contextlib
 import math
 import os
 import signal
-import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from lockd.cli.output.terminal import is_terminal, log_time, time_of_day
-from lockd.cli.output.text import duration
-from lockd.cli.run.messages import Messages
-from lockd.cli.run.notices import Notices
-from lockd.cli.run.outcome import Cause, Termination
-from lockd.cli.run.signals import Signals
 from lockd.escape import escaped
+from lockd.run.messages import Messages
+from lockd.run.notices import Notices
+from lockd.run.outcome import Cause, Termination
+from lockd.run.signals import Signals
 from lockd.supervision.child import POLL_S, Child
 from lockd.supervision.kernel import clock
 from lockd.supervision.processes import Process
+from lockd.wording import duration, log_time, time_of_day
 
 if TYPE_CHECKING:
     from lockd_client import Lock
@@ -84,7 +82,7 @@ class Supervisor:
             if self.child.poll():
                 self._stop(signal.SIGTSTP, whole_job=True)
             self._note_termination()
-            self.signals.note_sightings()
+            self.signals.handle_group_signals()
             if self.child.code is not None and self._is_over():
                 self.signals.is_over = True
                 self.has_survivors |= self._was_ended() and self.child.may_have_hidden_daemons()
@@ -213,8 +211,7 @@ class Supervisor:
         if not self.waits_for_background:
             self.has_survivors = was_ended and not self._kill_all()  # Its children may have ignored SIGTERM.
             return True
-        # Scan twice, because a process may fork and exit during a scan.
-        tracked = self.child.tracked() or self.child.tracked()
+        tracked = self.child.remaining_work()
         if not tracked:
             self.child.take_terminal()
             return True
@@ -229,7 +226,7 @@ class Supervisor:
         first = tracked[0].described()
         processes = first if len(tracked) == 1 else f"{len(tracked)} processes, including {first}"
         until = "it exits" if len(tracked) == 1 else "they exit"
-        how = "Ctrl-C stops it" if is_terminal(sys.stderr) else "`lockd run` forwards signals to it"
+        how = "Ctrl-C stops it" if self.messages.console.is_terminal else "`lockd run` forwards signals to it"
         if len(tracked) > 1:
             how = how.replace(" it", " them")
         return [

@@ -5,7 +5,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from lockd.cli.cron.comment import BadComment, Comment, parse_comment, suggest_name
+from lockd.cron.comment import BadComment, Comment, parse_comment, suggest_name
+from lockd.run.options import RunOptions, split_error
 from lockd_client import InvalidArgument
 from lockd_client._config import files
 from lockd_client._schedules.cron import CronSchedule, checked_cron
@@ -32,7 +33,7 @@ _WITHOUT_EFFECT = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CrontabJob:
-    """One line of a crontab, with the options in its comment and the variables that are set above it."""
+    """Describes one line of a crontab, with the options in its comment and the variables that are set above it."""
 
     name: str
     line: int
@@ -48,7 +49,7 @@ class CrontabJob:
 
 
 class Problem(NamedTuple):
-    """An error or a warning about a line of a crontab, or about the whole file if `line` is 0."""
+    """Describes an error or a warning about a line of a crontab, or about the whole file if `line` is 0."""
 
     line: int
     text: str
@@ -60,7 +61,7 @@ class Problem(NamedTuple):
 
 @dataclass(slots=True)
 class Crontab:
-    """The result of parsing a crontab. A job that lacks a valid comment has an empty name, and an error."""
+    """Contains the jobs and problems of a crontab. A job without a valid comment has an empty name, and an error."""
 
     jobs: list[CrontabJob] = field(default_factory=list)
     problems: list[Problem] = field(default_factory=list)
@@ -139,7 +140,7 @@ class _Parser:
                 checked_zone(value or None)
                 self._zone = value or None
             except InvalidArgument as error:
-                self._report(number, error.last_error.replace("timezone", "CRON_TZ", 1))
+                self._report(number, f"CRON_TZ {split_error(error)[1]}")
         if name != "LOGNAME":  # cron does not let a crontab change it.
             self._variables = self._variables | {name: value}
 
@@ -157,17 +158,19 @@ class _Parser:
         if text:  # supercronic and BusyBox give % no meaning, and their users write `date +%F`.
             advice = "as in cron, and the rest is its input. For a percent sign, write \\%"
             self._report(number, f"the command ends at its first %, {advice}", is_error=False)
-        comment = self._read_comment(number, named_by, command, parts[1])
         try:
-            schedule = checked_cron(parts[1], comment.timezone or self._zone)
+            checked_cron(parts[1], self._zone)
         except InvalidArgument as error:
-            self._report(number, re.sub("^cron", "the schedule", error.last_error) + files.paste_hint(parts[1]))
+            self._read_comment(number, named_by, command, "@daily")  # Report its errors too.
+            self._report(number, f"the schedule {split_error(error)[1]}{files.paste_hint(parts[1])}")
             return
+        comment = self._read_comment(number, named_by, command, parts[1])
+        schedule = checked_cron(parts[1], comment.options.timezone or self._zone)
         job = CrontabJob(
             name=comment.name,
             line=number,
             schedule=schedule,
-            options=comment.options,
+            options=comment.words,
             command=command,
             input=text,
             variables=self._variables,
@@ -179,12 +182,12 @@ class _Parser:
         advice = "Put a comment like this above it, with a name that nothing else in the cluster uses"
         if named_by is None:
             self._report(number, f"the job has no name. {advice}:\n  # lockd: {self._new_name(number, command)}")
-            return Comment("")
+            return Comment("", (), RunOptions())
         try:
-            comment = parse_comment(named_by[1], expression)
+            comment = parse_comment(named_by[1], expression, self._zone)
         except BadComment as error:
             self._report(named_by[0], str(error))
-            return Comment("")
+            return Comment("", (), RunOptions())
         if (first := self._lines_by_name.setdefault(comment.name, number)) != number:
             problem = f"the job on line {first} is also named {comment.name}, and only one of them would run"
             self._report(named_by[0], f"{problem}. Use another name:\n  # lockd: {comment.name}-{number}")

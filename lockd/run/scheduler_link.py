@@ -13,7 +13,6 @@ from contextlib import contextmanager, suppress
 from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
-from lockd.cli import exits
 from lockd.logs.writer import start_thread
 
 if TYPE_CHECKING:
@@ -24,7 +23,7 @@ END_WAIT = b"\n"
 
 
 class Order(NamedTuple):
-    """Holds the settings that the scheduler passes to a `lockd run` process when it starts it."""
+    """Contains the settings that the scheduler passes to a `lockd run` process when it starts it."""
 
     link: int
     """The file descriptor of the socket that connects the two processes."""
@@ -93,7 +92,7 @@ class SchedulerLink:
                 signal.signal(signal.SIGIO, lambda _number, _frame: None)
         except _WaitEnded:
             self.report(Event.WITHDRAWN)
-            raise SystemExit(exits.TEMPFAIL) from None
+            raise SystemExit(os.EX_TEMPFAIL) from None
 
     def _listen(self) -> None:
         """Ends the wait on request. If the scheduler dies, it also discards the job's output, so that the job goes on.

@@ -9,15 +9,15 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
-from lockd.cli.cron import host
-from lockd.cli.cron.commands import Lockd
-from lockd.cli.cron.log import Log
-from lockd.cli.cron.timetable import Due
-from lockd.cli.output.text import duration
-from lockd.cli.run import scheduler_link
-from lockd.cli.run.scheduler_link import Event, Order
+from lockd.cron import host
+from lockd.cron.commands import Lockd
+from lockd.cron.log import Log
+from lockd.cron.timetable import Due
 from lockd.logs.writer import start_thread
+from lockd.run import scheduler_link
+from lockd.run.scheduler_link import Event, Order
 from lockd.supervision.kernel import is_readable
+from lockd.wording import duration
 
 CHUNK_BYTES = 64 * 1024
 """Output is read in chunks of this size, and a line that is longer is broken."""

@@ -4,8 +4,6 @@ import os
 import sys
 from dataclasses import dataclass
 
-from lockd.cli.connect import Cluster
-
 _PATH_VARIABLES = ("LOCKD_CONFIG", "LOCKD_TOKEN_FILE", "LOCKD_CACERT", "LOCKD_CERT", "LOCKD_KEY")
 
 
@@ -13,17 +11,12 @@ _PATH_VARIABLES = ("LOCKD_CONFIG", "LOCKD_TOKEN_FILE", "LOCKD_CACERT", "LOCKD_CE
 class Lockd:
     """Calls this installation of `lockd` with the scheduler's connection settings, from any working directory."""
 
-    cluster: Cluster
+    options: tuple[str, ...]
+    """The connection options, with absolute paths."""
 
     def command(self, *words: str) -> list[str]:
         """Returns the command line for a command such as `runs jobs`, to which more arguments can be appended."""
-        given = self.cluster
-        files = {"cluster": given.cluster, "cacert": given.cacert, "cert": given.cert, "key": given.key}
-        files["token-file"] = given.token_file
-        options = [f"--{name}={_absolute(str(path))}" for name, path in files.items() if path]
-        options += [f"--endpoint={endpoint}" for endpoint in given.endpoints]
-        options += ["--insecure"] if given.insecure else []
-        return [sys.executable, "-P", "-m", "lockd", *words, *options]  # -P keeps the directory out of sys.path.
+        return [sys.executable, "-P", "-m", "lockd", *words, *self.options]  # -P keeps the directory out of sys.path.
 
     @staticmethod
     def environment() -> dict[str, str]:

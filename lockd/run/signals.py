@@ -8,13 +8,12 @@ import threading
 import time
 from collections.abc import Iterator
 from types import FrameType
-from typing import Any, Literal, Self
+from typing import Any, Self
 
+from lockd.run.options import Recipients
 from lockd.supervision.child import NOTIFYING, Child
 from lockd.supervision.kernel import is_readable
 from lockd.supervision.witness import STOPPING
-
-Recipients = Literal["all", "command", "none"]
 
 _TERMINATING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _FORWARDED = (*_TERMINATING, *NOTIFYING)
@@ -157,7 +156,7 @@ class Signals:
             if self.ended_by == signal.SIGINT:  # Shells start background processes with SIGINT ignored.
                 self._child.signal(signal.SIGTERM)
 
-    def note_sightings(self) -> None:
+    def handle_group_signals(self) -> None:
         """Handles the signals that went straight to the command's process group.
 
         Without `lockd run`, the command would share its group with the calling script. So the terminal's signals are

@@ -4,7 +4,7 @@ import signal
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from lockd.cli.output.locks import describe_asker
+from lockd.run.descriptions import describe_asker
 
 if TYPE_CHECKING:
     from lockd_client import Lock
@@ -19,7 +19,7 @@ class Notices:
         self._is_wanted = False
 
     def listen(self, wake: Callable[[], None]) -> None:
-        """Starts to watch the lock, if any signal was requested. `wake` is called when `due()` may have news."""
+        """Starts to watch the lock, if any signal was requested. `wake` is called when `due()` may return a signal."""
 
         def on_wanted() -> None:
             self._is_wanted = True

@@ -6,23 +6,20 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple, Self
 
-from lockd.cli import exits
-from lockd.cli.output.hints import command_line
-from lockd.cli.output.runs import describe_work
-from lockd.cli.output.terminal import log_time
-from lockd.cli.run.command import Command
-from lockd.cli.run.loss_reason import describe_loss
-from lockd.cli.run.messages import Messages
-from lockd.cli.run.minimum_hold import MinimumHold
-from lockd.cli.run.nesting import Nesting
-from lockd.cli.run.notices import Notices
-from lockd.cli.run.outcome import Answer, Cause, Facts, Release, decide
-from lockd.cli.run.scripts import find_launches
-from lockd.cli.run.signals import Recipients, Signals
-from lockd.cli.run.supervisor import Supervisor
 from lockd.escape import escaped
-from lockd.supervision.child import Child
-from lockd.wording import shorten_grpc_error
+from lockd.run.descriptions import describe_work
+from lockd.run.loss_reason import describe_loss
+from lockd.run.messages import Console, Messages
+from lockd.run.minimum_hold import MinimumHold
+from lockd.run.nesting import Nesting
+from lockd.run.notices import Notices
+from lockd.run.options import RunOptions
+from lockd.run.outcome import Answer, Cause, Facts, Outcome, Release, decide
+from lockd.run.scripts import find_launches
+from lockd.run.signals import Signals
+from lockd.run.supervisor import Supervisor
+from lockd.supervision.child import BY_SIGNAL, Child
+from lockd.wording import log_time, shorten_grpc_error
 
 if TYPE_CHECKING:
     from lockd_client import Lock, LockdClient
@@ -34,38 +31,33 @@ BREAK_TIMEOUT_S = 1.0
 """By default, a command whose lock is being broken gets at most this long between SIGTERM and SIGKILL."""
 
 
-class Settings(NamedTuple):
-    """Holds the options of `lockd run` that say how its command is supervised."""
+class Command(NamedTuple):
+    """A command line to execute, with the name by which messages and the default reason call it."""
 
-    stop_timeout: float | None
-    time_limit: float | None
-    at_least: float
-    has_lock_delay: bool
-    may_have_record: bool
-    trusts_exit_code: bool
-    waits_for_background: bool
-    is_independent: bool
-    forward_to: Recipients
-    single_sigterm: bool
-    when_wanted: signal.Signals | None
-    when_asked: signal.Signals | None
+    arguments: list[str]
+    name: str
 
 
 class Execution:
     """Manages the processes and signal handlers of one run, as a context manager.
 
     It forks, so create it before connecting to the cluster. Acquire the lock and call `supervise()` inside
-    `guarding()`. Then call `finish()`, and after the context has ended, `pass_on_interrupt()`.
+    `guarding()`. Then call `finish()`, and after the context has ended, `must_die_of_sigint()`.
     """
 
-    def __init__(self, command: Command, settings: Settings, variables: dict[str, str]) -> None:
+    def __init__(
+        self, command: Command, options: RunOptions, console: Console, variables: dict[str, str], *, has_ticket: bool
+    ) -> None:
         """Prepares to run the command with these variables added to its environment."""
-        self._what, self._settings, self._variables = escaped(command.name), settings, variables
+        self._what = escaped(command.name)
+        self._options = options
+        self._variables = variables
         self._launches = find_launches(command.arguments, os.environ | variables)
-        self._child = Child(command.arguments, has_witness=settings.may_have_record or settings.single_sigterm)
-        self._signals = Signals(self._child, settings.forward_to, single_sigterm=settings.single_sigterm)
-        self._messages = Messages()
-        self.nesting = Nesting(independent=settings.is_independent, may_keep_hold=settings.at_least > 0)
+        may_have_record = has_ticket or bool(options.record_option)
+        self._child = Child(command.arguments, has_witness=may_have_record or options.single_sigterm)
+        self._signals = Signals(self._child, options.forward_to, single_sigterm=options.single_sigterm)
+        self._messages = Messages(console)
+        self.nesting = Nesting(independent=options.independent, may_keep_hold=options.at_least > 0)
 
     def __enter__(self) -> Self:
         self._signals.__enter__()
@@ -83,12 +75,12 @@ class Execution:
     @contextmanager
     def guarding(self, client: "LockdClient", lock: "Lock") -> Iterator[None]:
         """Prepares to run under this lock. If the block raises, it ends the command and releases the lock."""
-        settings = self._settings
+        options = self._options
         self._client, self._lock = client, lock
         self.nesting.apply_to(lock)
-        self._notices = Notices(lock, settings.when_wanted, settings.when_asked)
+        self._notices = Notices(lock, options.when_wanted, options.when_asked)
         self._minimum = MinimumHold(
-            client, lock, settings.at_least, self._signals, may_expire=not settings.has_lock_delay
+            client, lock, options.at_least, self._signals, self._messages.console, may_expire=not options.lock_delay
         )
         self._supervisor = Supervisor(
             self._child,
@@ -96,10 +88,10 @@ class Execution:
             self._what,
             *self._stop_timeouts(),
             self._signals,
-            settings.waits_for_background,
+            not options.close,
             self._notices,
             self._messages,
-            settings.time_limit,
+            options.time_limit,
         )
         try:
             yield
@@ -110,24 +102,24 @@ class Execution:
 
     def supervise(self) -> None:
         """Runs the command until it and its background processes have exited."""
-        lock, settings = self._lock, self._settings
+        lock, options = self._lock, self._options
         # The cluster may have lowered the TTL.
         self._supervisor.stop_timeout, self._supervisor.break_timeout = self._stop_timeouts()
         self._minimum.begin(lock.ttl)
         lock.on_lost(self._signals.wake)
         self._notices.listen(self._signals.wake)
-        self._child.needs_witness = bool(lock.key) and not settings.trusts_exit_code
+        self._child.needs_witness = bool(lock.key) and not options.trust_exit_code
         with self._signals.job_control():
-            variables = self.nesting.environment(lock.token, waits_for_background=settings.waits_for_background)
+            variables = self.nesting.environment(lock.token, waits_for_background=not options.close)
             self._supervisor.start(self._variables | _environment(lock) | variables)
             self._supervisor.watch()
 
-    def finish(self) -> int:
-        """Releases the lock as the outcome demands, and returns the exit code or exits with it."""
+    def finish(self) -> Outcome:
+        """Releases the lock as the outcome demands, and returns that outcome. The caller prints its error."""
         if not self._supervisor.termination:
             self._supervisor.warn_about_daemons()
         self._child.close()
-        self._signals.note_sightings()
+        self._signals.handle_group_signals()
         facts = self._facts()
         names, token = [name for name, _ in self._lock.names], self._lock.token
         self._signals.ended_by = 0  # Only a further signal ends the wait for --at-least.
@@ -142,20 +134,17 @@ class Execution:
         loss = describe_loss(self._client, names, token, may_remain=may_remain) if needs_reason else ""
         outcome = decide(facts._replace(at=log_time(), answer=answer, error=error, loss=loss))
         self._say(outcome.notes[len(planned.notes) :])
-        if outcome.error:
-            exits.fail(outcome.error, outcome.code)
-        return outcome.code
+        return outcome
 
-    def pass_on_interrupt(self, code: int) -> None:
-        """Dies of SIGINT if that signal ended the run, because a shell script otherwise goes on after Ctrl-C."""
+    def must_die_of_sigint(self, code: int) -> bool:
+        """Returns whether SIGINT ended the run. Unless this process dies of it, a calling script would go on."""
         is_in_script = os.getpgrp() != os.getpid()  # A group leader is not part of a script.
-        stops_script = code and self._signals.got_ctrl_c and is_in_script
-        if stops_script or (code == exits.INTERRUPTED and self._signals.got_sigint):
-            exits.die_of_sigint()
+        stops_script = code != 0 and self._signals.got_ctrl_c and is_in_script
+        return stops_script or (code == BY_SIGNAL + signal.SIGINT and self._signals.got_sigint)
 
     def _stop_timeouts(self) -> tuple[float, float]:
         """Returns the seconds between SIGTERM and SIGKILL if the lock cannot be renewed, and if it is being broken."""
-        ttl, given = self._lock.ttl, self._settings.stop_timeout
+        ttl, given = self._lock.ttl, self._options.grace
         stop_timeout = min(STOP_TIMEOUT_MAX_S, ttl / STOP_TIMEOUT_DIVISOR) if given is None else min(given, ttl / 2)
         return stop_timeout, min(stop_timeout, BREAK_TIMEOUT_S) if given is None else stop_timeout
 
@@ -168,11 +157,11 @@ class Execution:
             code=child.code,
             at=log_time(),
             work=describe_work(lock.record) if lock.record else "",
-            runs_command=command_line("runs list", lock.names[0][0]),
-            trusts_exit_code=self._settings.trusts_exit_code,
-            waits_for_background=self._settings.waits_for_background,
+            runs_command=self._messages.console.suggest("runs list", lock.names[0][0]),
+            trusts_exit_code=self._options.trust_exit_code,
+            waits_for_background=not self._options.close,
             has_minimum_left=self._minimum.left() > 0,
-            has_lock_delay=self._settings.has_lock_delay,
+            has_lock_delay=self._options.lock_delay > 0,
             is_being_broken=lock.time_to_stop() is not None,
             termination=supervisor.termination,
             exceeded_limit=supervisor.exceeded_limit,

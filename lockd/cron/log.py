@@ -4,9 +4,9 @@ import threading
 import time
 from collections import Counter
 
-from lockd.cli.output.text import counted
 from lockd.escape import escaped
 from lockd.logs.writer import BYTES_MAX, LINE_OVERHEAD, LogQueue, Rank
+from lockd.wording import counted
 from lockd_client.clock import unix_time
 
 STDOUT = 1

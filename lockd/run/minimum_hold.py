@@ -1,16 +1,11 @@
 """Keeps the lock of `lockd run` for the time that --at-least asks for."""
 
-import sys
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-import click
-
-from lockd.cli import exits
-from lockd.cli.output import hints
-from lockd.cli.output.terminal import is_terminal, print_stderr, time_of_day
-from lockd.cli.output.text import duration
-from lockd.cli.run.signals import Signals
+from lockd.run.messages import Console
+from lockd.run.signals import Signals
+from lockd.wording import duration, time_of_day
 
 if TYPE_CHECKING:
     from lockd_client import Lock, LockdClient
@@ -28,26 +23,22 @@ class MinimumHold:
     lock: "Lock"
     seconds: float
     signals: Signals
+    console: Console
     may_expire: bool
     _until: float = 0.0
 
     def begin(self, ttl: float) -> None:
         """Starts the minimum hold time once the lock is acquired.
 
-        It extends the lease to cover that time, so the lock stays held even if this process or its host dies.
+        It extends the lease to cover that time, so the lock stays held even if this process or its host dies. It raises
+        InvalidArgument if the cluster allows no lease that long.
         """
-        from lockd_client import InvalidArgument, now
+        from lockd_client import now
 
         if self.seconds:
             self._until = now() + self.seconds
         if self.seconds > ttl:
-            try:
-                self.client.renew(self.lock.token, self.seconds)
-            except InvalidArgument as error:  # The node rejects a TTL, but the user typed --at-least.
-                arguments = hints.arguments_of(click.get_current_context())
-                if text := hints.explain_range(arguments, error.last_error, ttl_option="--at-least"):
-                    exits.fail(text, exits.DATA)
-                raise
+            self.client.renew(self.lock.token, self.seconds)
 
     def left(self) -> float:
         """Returns the seconds that remain of the minimum hold time."""
@@ -65,9 +56,9 @@ class MinimumHold:
         self.client.mark_finished(self.lock.token)
         left = self.left()
         leaves = self.may_expire and left >= self.lock.remaining()
-        if is_terminal(sys.stderr):
+        if self.console.is_terminal:
             how = "" if leaves else "; press Ctrl-C to exit and let it expire"
-            print_stderr(
+            self.console.print(
                 f"lockd: --at-least keeps the lock for another {duration(left)}, until {time_of_day(left)}{how}"
             )
         while not leaves and (left := self.left()) and self.lock.remaining() > 0:

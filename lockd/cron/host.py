@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from lockd.cli.cron.crontab import Crontab, CrontabJob, Problem, parse
+from lockd.cron.crontab import Crontab, CrontabJob, Problem, parse
 
 _USER_AND_COMMAND = re.compile(r"([a-z_][a-z0-9_.-]*)[ \t]+(\S+)")
 _BUILTINS = re.compile(

@@ -5,10 +5,9 @@ import threading
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from lockd.cli.output.locks import describe_asker
-from lockd.cli.output.terminal import time_of_day
-from lockd.cli.output.text import duration
 from lockd.escape import escaped
+from lockd.run.descriptions import describe_asker
+from lockd.wording import duration, time_of_day
 
 if TYPE_CHECKING:
     from lockd_client import Event, LockdClient

@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from lockd.cli.run import loss_reason
-from lockd.cli.run.loss_reason import describe_loss
+from lockd.run import loss_reason
+from lockd.run.loss_reason import describe_loss
 from lockd_client import Compacted, PermissionDenied
 from tests.support.eventually import TIMEOUT_S
 

@@ -5,23 +5,23 @@ import os
 import stat
 import sys
 
-from lockd.cli.output.terminal import print_stderr
+from lockd.run.messages import Console
 
 _ADVICE = "Put the redirection under the lock, as in -c 'COMMAND > FILE', or append with >>."
 
 
-def warn_before_run() -> None:
+def warn_before_run(console: Console) -> None:
     """Warns if the standard output of a job that is started again and again is a file that each start empties."""
     if _overwritten_file():
         problem = "the output goes to a file that the shell empties at every start, even if the job is then skipped"
-        print_stderr(f"lockd: warning: {problem}. {_ADVICE}")
+        console.print(f"lockd: warning: {problem}. {_ADVICE}")
 
 
-def warn_after_skip() -> None:
+def warn_after_skip(console: Console) -> None:
     """Warns if the standard output of a skipped command is a file that was left empty."""
     file = _overwritten_file()
     if file and not file.st_size:
-        print_stderr(f"lockd: warning: the command was skipped, but the shell has emptied its output file. {_ADVICE}")
+        console.print(f"lockd: warning: the command was skipped, but the shell has emptied its output file. {_ADVICE}")
 
 
 def _overwritten_file() -> os.stat_result | None:

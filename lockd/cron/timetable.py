@@ -4,8 +4,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from lockd.cli.cron.crontab import CrontabJob
-from lockd.cli.output.text import duration
+from lockd.cron.crontab import CrontabJob
+from lockd.wording import duration
 from lockd_client import PeriodicJob
 from lockd_client._schedules.cron import Occurrence
 from lockd_client._schedules.other_schedules import differs, label_in
@@ -22,7 +22,7 @@ class Due(NamedTuple):
 
 
 class Note(NamedTuple):
-    """Holds a message about a job, such as why one of its runs is not started."""
+    """Contains a message about a job, such as why one of its runs is not started."""
 
     job: CrontabJob
     text: str
@@ -38,7 +38,7 @@ class _Entry:
 
 
 class Timetable:
-    """Tracks the next scheduled time of each job. A time that is at most `catch_up` seconds old is made up for."""
+    """Tracks the next scheduled time of each job. A time that is at most `catch_up` seconds old is caught up on."""
 
     def __init__(self, catch_up: float) -> None:
         self._catch_up = catch_up

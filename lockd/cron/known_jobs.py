@@ -5,13 +5,21 @@ import os
 import subprocess
 from typing import Any
 
-from lockd.cli import exits
-from lockd.cli.cron.commands import Lockd
+from lockd.cron.commands import Lockd
 from lockd_client import PeriodicJob, RunRecord
 
 
+class ClusterError(Exception):
+    """The cluster's jobs could not be fetched. `code` is the exit code of `lockd` for that."""
+
+    def __init__(self, message: str, code: int) -> None:
+        super().__init__(message)
+        self.message = message
+        self.code = code
+
+
 def fetch_jobs(lockd: Lockd, names: list[str]) -> list[PeriodicJob]:
-    """Returns those of the named jobs that the cluster knows, and maybe others. Raises exits.Failure if it cannot."""
+    """Returns those of the named jobs that the cluster knows, and maybe others. Raises ClusterError if it cannot."""
     prefix = os.path.commonprefix(names)  # noqa: RUF071  # lock names are not paths
     command = [*lockd.command("runs", "jobs"), "--json", "--", prefix]
     try:
@@ -19,13 +27,13 @@ def fetch_jobs(lockd: Lockd, names: list[str]) -> list[PeriodicJob]:
             command, env=lockd.environment(), stdin=subprocess.DEVNULL, capture_output=True, start_new_session=True
         )
     except OSError as error:
-        exits.fail(str(error), exits.IO)
+        raise ClusterError(str(error), os.EX_IOERR) from error
     if done.returncode:
-        exits.fail(done.stderr.decode(errors="replace").strip().removeprefix("lockd: "), done.returncode)
+        raise ClusterError(done.stderr.decode(errors="replace").strip().removeprefix("lockd: "), done.returncode)
     try:
         return [_job_of(each) for each in json.loads(done.stdout)["jobs"]]
     except (ValueError, KeyError) as error:
-        exits.fail(f"`lockd runs jobs` printed something unexpected: {error!r}", exits.SOFTWARE)
+        raise ClusterError(f"`lockd runs jobs` printed something unexpected: {error!r}", os.EX_SOFTWARE) from error
 
 
 def _job_of(values: dict[str, Any]) -> PeriodicJob:

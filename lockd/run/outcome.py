@@ -3,14 +3,14 @@
 `decide()` is a pure function of `Facts`. It is called once to choose the release, and again with the cluster's answer.
 """
 
+import os
 import signal
 from enum import Enum, auto
 from typing import NamedTuple
 
-from lockd.cli.exits import TEMPFAIL
-from lockd.cli.output.text import duration
 from lockd.supervision.child import BY_SIGNAL, exit_code
 from lockd.supervision.launchers import PARALLEL
+from lockd.wording import duration
 
 TIMED_OUT = 124
 """The exit code after --time-limit has ended the work. timeout(1) uses the same one."""
@@ -146,7 +146,7 @@ def _after_termination(facts: Facts, termination: Termination) -> Outcome:
         Cause.EXPIRED: f"{facts.names} was lost because it could not be renewed; {end}",
         Cause.TAKEN: f"{facts.loss}; {end}",
     }[termination.cause]
-    return Outcome(release, TEMPFAIL, error=f"{termination.at}: {text}{_what_goes_on(facts)}")
+    return Outcome(release, os.EX_TEMPFAIL, error=f"{termination.at}: {text}{_what_goes_on(facts)}")
 
 
 def _after_kill(facts: Facts) -> Outcome:
@@ -198,9 +198,9 @@ def _with_answer(facts: Facts, outcome: Outcome) -> Outcome:
     if facts.answer is Answer.OK or (facts.answer is Answer.LOST and facts.termination):
         return outcome
     if outcome.release is Release.AS_SUCCESS:
-        return outcome._replace(code=TEMPFAIL, error=f"{facts.at}: {_not_recorded(facts)}")
+        return outcome._replace(code=os.EX_TEMPFAIL, error=f"{facts.at}: {_not_recorded(facts)}")
     if facts.answer is Answer.LOST:
-        return outcome._replace(code=TEMPFAIL, error=f"{facts.at}: {facts.loss}, before {facts.what} exited")
+        return outcome._replace(code=os.EX_TEMPFAIL, error=f"{facts.at}: {facts.loss}, before {facts.what} exited")
     if facts.answer is Answer.LOST_LATER:
         note = f"{facts.loss}, before --at-least was over. Someone else may hold it now"
     else:
@@ -237,7 +237,9 @@ def _unfinished(facts: Facts) -> tuple[int, str]:
 
 def _submission_warning(facts: Facts) -> list[str]:
     """Returns the warning about a job that was only submitted, unless an option says that this is intended."""
-    if facts.trusts_exit_code if facts.work else not facts.waits_for_background:
+    if facts.work and facts.trusts_exit_code:
+        return []
+    if not facts.work and not facts.waits_for_background:
         return []
     recorded = f", and {facts.work} counts as done even if the job fails" if facts.work else ""
     waiting, option = _WAITING_OPTIONS[facts.submitter], "--trust-exit-code" if facts.work else "--close"

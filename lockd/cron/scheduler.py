@@ -9,19 +9,17 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from lockd.cli import exits
-from lockd.cli.cron import host
-from lockd.cli.cron.commands import Lockd
-from lockd.cli.cron.crontab import Crontab
-from lockd.cli.cron.job_run import JobRun
-from lockd.cli.cron.known_jobs import fetch_jobs
-from lockd.cli.cron.log import STDOUT, Log
-from lockd.cli.cron.timetable import Due, Note, Timetable
-from lockd.cli.cron.watching import Watcher
-from lockd.cli.output.hints import command_line
-from lockd.cli.output.text import counted
+from lockd.cron import host
+from lockd.cron.commands import Lockd
+from lockd.cron.crontab import Crontab
+from lockd.cron.job_run import JobRun
+from lockd.cron.known_jobs import ClusterError, fetch_jobs
+from lockd.cron.log import STDOUT, Log
+from lockd.cron.timetable import Due, Note, Timetable
+from lockd.cron.watching import Watcher
 from lockd.logs.writer import start_thread
 from lockd.supervision.child import BY_SIGNAL
+from lockd.wording import counted, shell_command, shell_word
 from lockd_client import PeriodicJob
 from lockd_client.clock import unix_time
 
@@ -31,7 +29,7 @@ TICK_S = 1.0
 RETRY_S = 10.0
 """The cluster is asked for its jobs again after this long, if it has not answered."""
 
-_MISCONFIGURED = (exits.USAGE, exits.DATA, exits.NOPERM, exits.CONFIG)
+_MISCONFIGURED = (os.EX_USAGE, os.EX_DATAERR, os.EX_NOPERM, os.EX_CONFIG)
 
 
 class Scheduler:
@@ -42,7 +40,7 @@ class Scheduler:
         self._lockd = lockd
         self._timetable = Timetable(catch_up)
         self._log = Log()
-        self._news: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
+        self._events: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
         self._runs: set[JobRun] = set()
         self._stops = 0  # The number of times that the scheduler was told to stop.
         self._exit_code = 0
@@ -67,7 +65,7 @@ class Scheduler:
                 self._tick()
             pause = TICK_S if self._stops else min(TICK_S, max(0.0, self._timetable.next_time - unix_time()))
             with suppress(queue.Empty):
-                self._news.get(timeout=pause)()
+                self._events.get(timeout=pause)()
         self._log.say("stopped")
         self._log.flush()
         return self._exit_code
@@ -94,7 +92,7 @@ class Scheduler:
     def _start(self, due: Due) -> None:
         self._log.say(f"{due.time.key} is due", due.job.name)
         try:
-            self._runs.add(JobRun(due, self._lockd, self._log, lambda run: self._news.put(partial(self._end, run))))
+            self._runs.add(JobRun(due, self._lockd, self._log, lambda run: self._events.put(partial(self._end, run))))
         except (OSError, ValueError) as error:  # ValueError: the locale cannot encode the command.
             self._log.say(f"did not run {due.time.key} ({error})", due.job.name)
 
@@ -103,7 +101,7 @@ class Scheduler:
         run.close()
 
     def _on_signal(self, number: int, _frame: object) -> None:
-        self._news.put(partial(self._stop, number))
+        self._events.put(partial(self._stop, number))
 
     def _stop(self, number: int) -> None:
         """Ends the waits at the first call, tells the jobs to stop at the second, and kills them at the third."""
@@ -130,7 +128,7 @@ class Scheduler:
             time.sleep(TICK_S)
             change = watcher.poll()
             if isinstance(change, bytes):
-                self._news.put(partial(self._use, host.load(self._file, change)))
+                self._events.put(partial(self._use, host.load(self._file, change)))
             elif change:
                 self._log.say(f"{self._file}: {change}. The jobs stay as they were")
 
@@ -147,9 +145,8 @@ class Scheduler:
         self._carry_out(self._timetable.replace(crontab.jobs, unix_time()))
         removed = before.keys() - self._timetable.jobs.keys()
         for name in sorted(removed):
-            self._log.say(
-                f"removed. Once no host has it, retire it: {command_line('runs forget', name, '--job')}", name
-            )
+            forget = shell_command("runs forget", name, "--job", map(shell_word, self._lockd.options))
+            self._log.say(f"removed. Once no host has it, retire it: {forget}", name)
         for run in self._runs:
             if run.name in removed:
                 run.end_wait()
@@ -158,9 +155,9 @@ class Scheduler:
 
     def _ask_cluster(self, names: list[str]) -> None:
         try:
-            self._news.put(partial(self._catch_up, names, fetch_jobs(self._lockd, names)))
-        except exits.Failure as failure:
-            self._news.put(partial(self._report_cluster_error, failure))
+            self._events.put(partial(self._catch_up, names, fetch_jobs(self._lockd, names)))
+        except ClusterError as failure:
+            self._events.put(partial(self._report_cluster_error, failure))
 
     def _catch_up(self, names: list[str], known: list[PeriodicJob]) -> None:
         if self._cluster_error or not self._has_reached_cluster:
@@ -170,7 +167,7 @@ class Scheduler:
         self._ask_at = 0.0
         self._carry_out(self._timetable.catch_up(names, known, unix_time()))
 
-    def _report_cluster_error(self, failure: exits.Failure) -> None:
+    def _report_cluster_error(self, failure: ClusterError) -> None:
         if failure.code in _MISCONFIGURED and not self._has_reached_cluster and not self._stops:
             self._log.say(f"cannot use the cluster: {failure.message}")
             self._exit_code = failure.code

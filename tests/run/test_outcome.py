@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from lockd.cli.run.outcome import Answer, Cause, Facts, Release, Termination, decide
+from lockd.run.outcome import Answer, Cause, Facts, Release, Termination, decide
 
 AS_SUCCESS, NOW, AFTER_MINIMUM, NEVER = Release
 PLAIN = Facts("job", "a", 0, "12:00", runs_command="lockd runs list a", error="no leader", loss="the lock a was lost")

@@ -1,0 +1,35 @@
+"""Describes run records, and requests to release a lock, in words."""
+
+from typing import TYPE_CHECKING
+
+from lockd.escape import escaped
+from lockd.wording import timestamp
+
+if TYPE_CHECKING:
+    from lockd_client import Asked, RunRecord
+
+
+def state_of(record: "RunRecord") -> str:
+    return "succeeded" if record.succeeded else "running" if record.running else "failed"
+
+
+def time_of(record: "RunRecord") -> str:
+    """Returns the local time at which the last attempt ended or, if it is running, began."""
+    return timestamp(int(1000 * (record.ended or record.began)))
+
+
+def describe_attempt(record: "RunRecord") -> str:
+    """Returns text such as `attempt 2 by ann@web1:7 succeeded at 2026-03-29 04:10:07`."""
+    state = "has been running since" if record.running else f"{state_of(record)} at"
+    return f"attempt {record.attempts} by {escaped(record.owner) or 'an unnamed owner'} {state} {time_of(record)}"
+
+
+def describe_work(record: "RunRecord") -> str:
+    return f"{escaped(record.name)} ({'period' if record.every or record.schedule else 'key'} {escaped(record.key)})"
+
+
+def describe_asker(asked: "Asked") -> str:
+    """Says who asked for a lock and why, as in `ann@web1 (deploy at 14:00)`."""
+    details = [f"identity {asked.by_identity}" if asked.by_identity else "", asked.reason]
+    known = ", ".join(filter(None, details))
+    return escaped(f"{asked.by or 'someone'} ({known})" if known else asked.by or "someone")
