@@ -15,14 +15,14 @@ RELEASES = Path(__file__).with_name("releases")
 
 CODE = ("lockd", "pyclient", "pyproject.toml")
 
-NEWEST = "f99b3903"
+NEWEST = "a9a92fbf"
 """The commit of the latest recorded release."""
 
-SUPERSEDED = {"c82624f": "ba8620c"}
-"""Maps a release to a later one with the same store format, machine version and protocols.
+SUPERSEDED = {"ba60fd5": "ba8620c", "c82624f": "ba8620c"}
+"""Maps a release to a later one with the same store format, whose protocols and programs include all of its own.
 
-Running the code of both would test the same thing twice. The stored data and the interfaces of a superseded release
-are still tested.
+Running the code of both would test nearly the same thing twice. The stored data and the interfaces of a superseded
+release are still tested.
 """
 
 

@@ -8,11 +8,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
 from lockd.cli import main
 from tests.compatibility import command_line, distributions, protocols, python_api, settings
 from tests.compatibility.interfaces import INTERFACES, compare
-from tests.compatibility.released import RELEASES, ROOT, SUPERSEDED, releases
+from tests.compatibility.released import RELEASES, ROOT, SUPERSEDED, distinct_releases, releases
 
 
 @pytest.mark.slow
@@ -29,12 +30,20 @@ def test_public_interfaces_are_backward_compatible_with_earlier_releases(commit:
 
 
 @pytest.mark.parametrize(("commit", "successor"), SUPERSEDED.items())
-def test_release_skipped_by_compatibility_tests_has_the_same_protobuf_schema_as_its_successor(
-    commit: str, successor: str
-):
-    """These protocols include the log's and the peers', so the slow tests lose nothing by leaving the release out."""
-    old, new = (gzip.decompress((RELEASES / each / "protocols.binpb.gz").read_bytes()) for each in (commit, successor))
-    assert old == new
+def test_successor_of_a_skipped_release_has_all_of_its_protobuf_messages_and_fields(commit: str, successor: str):
+    """These protocols include the log's and the peers'."""
+    assert successor in distinct_releases()
+    assert _fields_of(commit) <= _fields_of(successor)
+
+
+def _fields_of(commit: str) -> set[tuple[str, str, bytes]]:
+    image = FileDescriptorSet.FromString(gzip.decompress((RELEASES / commit / "protocols.binpb.gz").read_bytes()))
+    return {
+        (file.name, message.name, field.SerializeToString())
+        for file in image.file
+        for message in file.message_type
+        for field in message.field
+    }
 
 
 # ---- each comparison sees a break when there is one

@@ -26,6 +26,9 @@ COMMITS = [commit for commit in stored_releases() if Recorded(commit).archive.ex
 STAGED_GENES = {"homo_sapiens": 5, "mus_musculus": 4, "bos_taurus": 6}
 """How many genes each staged SQLite database has once all handovers are done. The number identifies the source."""
 
+GATED = ("running", "waiting", "waiting-too", "queued", "queued-too", "queued-last")
+"""The events that the release left unfinished for one command and one genome, in the order of their submission."""
+
 ANNOUNCED = [
     ("copied-0", "new_assembly"),
     *(
@@ -44,7 +47,7 @@ def test_jobs_and_reports_stored_by_a_release_are_read_completely(commit: str, k
     file = tmp_path / JOB_DATABASES[kind]
     stored = rows(file, "SELECT * FROM lockd_jobs ORDER BY number DESC")
     reports = rows(file, "SELECT * FROM lockd_job_reports ORDER BY id")
-    assert {row["state"] for row in stored} >= {"SUCCEEDED", "FAILED", "RUNNING", "WAITING"}
+    assert {row["state"] for row in stored} == {"SUCCEEDED", "FAILED", "RUNNING", "WAITING", "QUEUED"}
 
     with closing(Database(f"sqlite:///{file}")) as database:
         jobs = Jobs(database)
@@ -81,9 +84,12 @@ def test_upgraded_workflow_services_complete_unfinished_jobs_and_keep_finished_o
         cluster.wait_until_healthy()
         with (
             serving(Ensembl()) as announced,
-            workflows.services(site, cluster, smtp_port, event_uri=announced.url) as (handovers, events),
+            workflows.services(site, cluster, smtp_port, {"handover": ["at_once=1", f"event_uri={announced.url}"]}) as (
+                handovers,
+                events,
+            ),
         ):
-            _finish_ehive_job(site)
+            _finish_ehive_jobs(site)
             _check_handovers(site, handovers)
             assert sorted((event["event_id"], event["type"]) for event in announced.posted) == ANNOUNCED
             _check_events(site, events)
@@ -101,11 +107,18 @@ def _metadata(site: Site) -> dict[str, list[dict[str, Any]]]:
     return {table: rows(site.folder / METADATA, f"SELECT * FROM {table}") for table in ("lockd_loads", "lockd_genomes")}
 
 
-def _finish_ehive_job(site: Site) -> None:
-    """Do what an eHive worker would have done with the one job that the release started."""
+def _finish_ehive_jobs(site: Site) -> None:
+    """Do what an eHive worker would do with the job that the release started, and then with the one that it queued."""
     hive = site.folder / "hive.sqlite"
-    assert rows(hive, "SELECT status FROM job") == [{"status": "READY"}]
-    rows(hive, "UPDATE job SET status = 'DONE', when_completed = CURRENT_TIMESTAMP")
+
+    def statuses() -> list[str]:
+        return [row["status"] for row in rows(hive, "SELECT status FROM job ORDER BY job_id")]
+
+    finish = "UPDATE job SET status = 'DONE', when_completed = CURRENT_TIMESTAMP WHERE status = 'READY'"
+    assert statuses() == ["READY", "SEMAPHORED"]
+    rows(hive, finish)
+    eventually(lambda: statuses() == ["DONE", "READY"], every_s=0.1)
+    rows(hive, finish)
 
 
 def _final_states(site: Site, kind: str) -> list[State]:
@@ -127,7 +140,9 @@ def _check_handovers(site: Site, handovers: HandoverClient) -> None:
 
 
 def _check_events(site: Site, events: EventClient) -> None:
-    assert _final_states(site, "event") == [State.SUCCEEDED, State.FAILED, *[State.SUCCEEDED] * 3]
-    for process, count in (("gated", 2), ("dump_dna", 1)):
+    assert _final_states(site, "event") == [State.SUCCEEDED, State.FAILED, *[State.SUCCEEDED] * 8]
+    for process, count in (("gated", len(GATED)), ("dump_dna", 2)):
         assert [job["status"] for job in events.list_jobs(process)] == ["complete"] * count
-    assert len(rows(site.folder / "hive.sqlite", "SELECT * FROM job")) == 1, "the eHive job was started again"
+    assert len(rows(site.folder / "hive.sqlite", "SELECT * FROM job")) == 2, "an eHive job was created again"
+    runs = (site.folder / workflows.RUNS).read_text().splitlines()
+    assert sorted(runs) == sorted(f"{what} {id}" for id in GATED for what in ("start", "end"))

@@ -40,6 +40,8 @@ JOB_DATABASES = {"handover": "handover/jobs.db", "event": "event/jobs.db"}
 METADATA = "handover/metadata.db"
 GATE = "gate"
 """The process `gated` runs until the site has a file of this name."""
+RUNS = "runs"
+"""The process `gated` notes the start and the end of each of its runs in the site's file of this name."""
 
 
 class Site(NamedTuple):
@@ -116,16 +118,18 @@ def new_site(folder: Path) -> Iterator[Site]:
 
 @contextmanager
 def services(
-    site: Site, cluster: Cluster, smtp_port: int, under: Sequence[str] = (), event_uri: str = ""
+    site: Site, cluster: Cluster, smtp_port: int, settings: Mapping[str, Sequence[str]], under: Sequence[str] = ()
 ) -> Iterator[tuple[HandoverClient, EventClient]]:
     """Run both services on the site's files, and kill them at the end. `under` selects a release's code.
 
-    `event_uri` is the service that gets the handovers' events.
+    `settings` has the `--set` options of each service.
     """
+    gated = f"echo start $EVENT_JOB >> {site.folder / RUNS}; until [ -e {site.folder / GATE} ]; do sleep 0.1; done; "
+    gated += f"echo end $EVENT_JOB >> {site.folder / RUNS}; echo through"
     processes = {
         "list": {"command": ["sh", "-c", "echo listed $EVENT_GENOME"]},
         "fail": {"command": ["sh", "-c", "echo no space left >&2; exit 3"]},
-        "gated": {"command": ["sh", "-c", f"until [ -e {site.folder / GATE} ]; do sleep 0.1; done; echo through"]},
+        "gated": {"command": ["sh", "-c", gated]},
         "dump_dna": {"hive_uri": f"sqlite:///{site.folder}/hive.sqlite", "analysis": "dump_dna"},
     }
     (site.folder / "process_lookup.json").write_text(json.dumps(processes))
@@ -141,8 +145,7 @@ def services(
         started = {}
         for kind, port in ports.items():
             command = [*under, sys.executable, "-m", "lockd", kind, "serve", "--listen", f"127.0.0.1:{port}"]
-            command += ["--data-dir", str(site.folder / kind), *(["--set", "at_once=1"] if kind == "handover" else [])]
-            command += ["--set", f"event_uri={event_uri}"] if event_uri and kind == "handover" else []
+            command += ["--data-dir", str(site.folder / kind), *(f"--set={each}" for each in settings.get(kind, ()))]
             log = stack.enter_context((site.folder / f"{kind}.log").open("ab"))
             process = subprocess.Popen(command, cwd=site.folder, env=environment, stdout=log, stderr=log)
             started[kind] = stack.enter_context(process)
@@ -187,7 +190,8 @@ def make(commit: str, code: Path, folder: Path) -> None:
         Hive(Address.of(f"sqlite:///{site.folder}/hive.sqlite"))
         with cluster.client() as client:
             # Nothing listens on the mail port, so the mail about the failed handover stays in the job database.
-            with ExitStack() as obstacles, services(site, cluster, free_port(), under) as (handovers, events):
+            settings = {"handover": ["at_once=1"], "event": ["at_once=2"]}
+            with ExitStack() as obstacles, services(site, cluster, free_port(), settings, under) as (handovers, events):
                 _submit_events(site, events)
                 _submit_handovers(site, handovers, client, obstacles)
                 said = answers(handovers, events)
@@ -207,12 +211,21 @@ def _wait_for_job(site: Site, kind: str, id: str, condition: str) -> None:
 
 
 def _submit_events(site: Site, events: EventClient) -> None:
+    """Submit events for one genome, so that one process has running, waiting and queued jobs.
+
+    The service works on two jobs at a time, not counting those that wait for a lock.
+    """
     for id, process, condition in (
         ("succeeded", "list", "state = 'SUCCEEDED'"),
         ("failed", "fail", "state = 'FAILED'"),
         ("running", "gated", "message IN ('gated runs', 'gated is running')"),
         ("waiting", "gated", "state = 'WAITING'"),
+        ("waiting-too", "gated", "state = 'WAITING'"),
         ("in-ehive", "dump_dna", "message LIKE '%in eHive'"),
+        ("queued", "gated", "state = 'QUEUED'"),
+        ("queued-for-ehive", "dump_dna", "state = 'QUEUED'"),
+        ("queued-too", "gated", "state = 'QUEUED'"),
+        ("queued-last", "gated", "state = 'QUEUED'"),
     ):
         events.submit_event({"type": process, "genome": "homo_sapiens", "note": f"{id}, naïve"}, id=id)
         (job,) = rows(site.folder / JOB_DATABASES["event"], "SELECT id FROM lockd_jobs ORDER BY number DESC LIMIT 1")

@@ -10,7 +10,7 @@ from tests.drill.hosts import Hosts
 from tests.integration.damage import add_stray_record
 from tests.support.eventually import eventually
 
-OLD_VERSION = 9
+OLD_VERSION = 10
 """The machine version of the previous release."""
 
 OLD_SECRET, NEW_SECRET = "pki/peer.secret", "pki/peer-2.secret"
@@ -64,6 +64,8 @@ def upgrade_for_good(hosts: Hosts) -> None:
         hosts.restart(id)
     eventually(lambda: versions_in_force(hosts) == [VERSION] * 3)
     use_newest_commands(hosts)
+    if VERSION == OLD_VERSION:  # The previous release can still run every node.
+        return
     hosts.stop(1)
     hosts.on_old_release.add(1)
     refused = hosts.run_until_exit(1)
