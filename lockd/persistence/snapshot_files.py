@@ -17,6 +17,8 @@ class SnapshotDirectory:
 
     A name consists of letters, digits, '.', '_' and '-', and must not begin with '.' or end in '.part'. Other names
     raise ValueError. The constructor removes partial files that were left behind by a crash.
+
+    The files are only a cache, so the directory is created again if someone deletes it while the node runs.
     """
 
     def __init__(self, path: Path) -> None:
@@ -78,7 +80,8 @@ class SnapshotDirectory:
     def names(self) -> list[str]:
         """Returns the sorted names of the files, except for those that put() is still writing."""
         with translate_os_errors(self._path):
-            return sorted(file.name for file in self._path.iterdir() if _is_valid_name(file.name) and file.is_file())
+            files = self._directory().iterdir()
+            return sorted(file.name for file in files if _is_valid_name(file.name) and file.is_file())
 
     def remove(self, name: str) -> None:
         """Deletes a file if it exists."""
@@ -88,7 +91,12 @@ class SnapshotDirectory:
             sync_directory(self._path)
 
     def _file(self, name: str) -> Path:
-        return self._path / check_name(name)
+        return self._directory() / check_name(name)
+
+    def _directory(self) -> Path:
+        with translate_os_errors(self._path):
+            self._path.mkdir(mode=0o700, exist_ok=True)
+        return self._path
 
 
 def check_name(name: str) -> str:

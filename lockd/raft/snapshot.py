@@ -102,12 +102,35 @@ class Snapshots:
 
         The single worker thread runs jobs in order, so a read that was submitted while the snapshot was the newest runs
         before its file is removed.
+
+        A file that turns out to be missing or damaged is no longer offered, so the next offer creates a new one. Only a
+        transfer from the start can verify the checksum, but a peer starts again when it has received a damaged file.
         """
-        name = _created_name(manifest.index, manifest.term)
+        name, digest, is_whole = _created_name(manifest.index, manifest.term), hashlib.sha256(), offset == 0
+
+        def read(start: int) -> bytes:
+            chunk = self._files.read(name, start, CHUNK_BYTES) if self._files.size(name) == manifest.size else b""
+            digest.update(chunk)
+            return chunk
+
         while offset < manifest.size and self.newest == manifest and self.may_serve():
-            chunk = await self._offload(partial(self._files.read, name, offset, CHUNK_BYTES))
+            try:
+                chunk = await self._offload(partial(read, offset))
+            except Exception as error:
+                self._withdraw(manifest, str(error))
+                raise
             offset += len(chunk)
+            if not chunk:
+                self._withdraw(manifest, "its file is missing or has the wrong size")
+                return
+            if is_whole and offset == manifest.size and digest.digest() != manifest.sha256:
+                self._withdraw(manifest, "its file does not match its checksum")
             yield chunk
+
+    def _withdraw(self, manifest: SnapshotManifest, reason: str) -> None:
+        if self.newest == manifest:
+            self.newest = None
+            log.warning("snapshot discarded", index=manifest.index, reason=reason)
 
     def serve(self, sha256: bytes, offset: int) -> AsyncIterator[bytes] | None:
         manifest = self.newest

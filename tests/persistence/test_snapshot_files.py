@@ -36,6 +36,15 @@ def test_snapshot_file_is_written_and_read_in_chunks(shelf: SnapshotFiles):
     assert shelf.read("snapshot-1", 6, 100) == b""
 
 
+def test_snapshot_directory_is_created_again_after_it_was_deleted(tmp_path: Path):
+    files = SnapshotDirectory(tmp_path / "snapshots")
+    (tmp_path / "snapshots").rmdir()
+    assert files.names() == []
+    (tmp_path / "snapshots").rmdir()
+    files.put("snapshot-1", [b"abc"])
+    assert whole(files, "snapshot-1") == b"abc"
+
+
 def test_snapshot_file_can_be_overwritten_and_removed(shelf: SnapshotFiles):
     shelf.put("b", [b"old"])
     shelf.put("b", [b"new"])

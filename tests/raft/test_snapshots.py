@@ -173,6 +173,26 @@ def lagging() -> Cluster:
     return cluster
 
 
+@pytest.mark.parametrize("damage", ["deleted", "truncated", "changed"])
+def test_leader_replaces_a_snapshot_whose_file_is_damaged(damage: str):
+    cluster = lagging()
+    leader = cluster.leader
+    follower = next(member for member in cluster.members.values() if (member.id, leader.id) in cluster.cut)
+    leader.replica.compaction.request_snapshot()
+    cluster.until(lambda: leader.replica.snapshots.newest and not leader.replica.snapshots.is_creating)
+    files, term = leader.disk.snapshot_files, leader.replica.engine.term
+    (name,) = files.names()
+    data = files.read(name, 0, files.size(name))
+    if damage == "deleted":
+        files.remove(name)
+    else:
+        files.put(name, [data[:-1] if damage == "truncated" else garbled(data)])
+    cluster.heal()
+    cluster.settle()
+    assert len(follower.replica.state.holds) == 40
+    assert leader.replica.engine.term == term
+
+
 def test_a_follower_installs_no_garbled_snapshot_and_asks_again(monkeypatch: pytest.MonkeyPatch):
     cluster = lagging()
     leader = cluster.leader
