@@ -57,6 +57,9 @@ A lapsed hold cannot be asked for, and a release can leave a stopping hold alone
 FINISHED_HOLDS = 10
 """From this version on, a hold whose holder has finished is broken at once, without a stop or a lock delay."""
 
+PLACEHOLDERS = 10
+"""From this version on, the table of members may list a voter whose storage ID is not known (members.py)."""
+
 RESENT_ATTEMPTS = 11
 """From this version on, a retry with the same attempt number takes over a waiting request (locking.py)."""
 

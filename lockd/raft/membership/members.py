@@ -23,6 +23,8 @@ lists no members, and nodes vote by their node IDs alone. Each rule below preven
 - A removed storage ID gets no reply except the RemovalNotice. Otherwise it could depose leaders.
 - If the first change is a removal, it lists a placeholder for each voter that the leader has not heard from. Otherwise
   a lost host could never be removed. A placeholder never votes, and a voter that comes back replaces it as a learner.
+- A voter that stays gets a placeholder only once the cluster cannot be rolled back to a release that does not know
+  them. Otherwise that release would list the voter for ever, and never count its vote.
 - Messages from unlisted storage IDs are handled, because a lagging node must be able to vote for a newer member.
 """
 
@@ -38,6 +40,7 @@ from lockd.machine import commands as c
 from lockd.machine.members import RANDOM_STORAGE_ID_MIN, Configuration, placeholder_for
 from lockd.machine.state import State
 from lockd.machine.tables import LEARNER, REMOVED, VOTER, Scalars
+from lockd.machine.versions import PLACEHOLDERS
 from lockd.raft.engine.adapter import Engine
 from lockd.raft.errors import Removed, VotersDropped
 from lockd.raft.journal import Journal
@@ -59,6 +62,10 @@ TRANSFER_S = 2.0
 
 BUSY = "another membership change is in progress"
 UNHEARD = "node {} has not responded since this leader was elected"
+START_IT_FIRST = (
+    "start it first, with an empty data directory if its disk is lost. The upgrade is not finished, and the previous "
+    "release could not take this node back"
+)
 
 REPLACED_AFTER_S = 10.0
 """A member's store is considered lost if it is silent this long while another store asks to join in its place."""
@@ -374,8 +381,11 @@ class Members:
         )
         if reason := self._refusal_reason(node, part, storage_id, silent):
             return replace(change, refused=reason)
-        if (staying := [voter for voter in silent if voter != node]) and self._silence_s(staying[0]) < REPLACED_AFTER_S:
+        staying = [voter for voter in silent if voter != node]
+        if staying and self._silence_s(staying[0]) < REPLACED_AFTER_S:
             return replace(change, refused=UNHEARD.format(staying[0]), is_passing=True)  # It may only be restarting.
+        if staying and self.scalars.version < PLACEHOLDERS:
+            return replace(change, refused=f"{UNHEARD.format(staying[0])}: {START_IT_FIRST}")
         return replace(
             change,
             disk=storage_id,
