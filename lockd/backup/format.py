@@ -15,6 +15,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
+from pathlib import Path
 from typing import IO, Any, cast
 
 import msgspec
@@ -159,6 +160,13 @@ def read_header(data: bytes) -> BackupHeader:
         with suppress(ValueError, RecursionError, msgspec.ValidationError):
             return msgspec.convert(json.loads(line), BackupHeader)
     raise BadBackup("is damaged or cut short: its second line is not a valid header")
+
+
+def read_header_of(path: Path) -> BackupHeader | None:
+    """Returns the header of a file, or None if it does not begin like a backup. Raises OSError."""
+    with path.open("rb") as file, suppress(BadBackup):
+        return read_header(file.read(_FIRST_LINE_BYTES_MAX + _HEADER_BYTES_MAX))
+    return None
 
 
 def _after_first_line(data: bytes) -> int:

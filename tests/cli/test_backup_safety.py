@@ -129,6 +129,26 @@ def test_a_backup_that_arrives_damaged_replaces_nothing(node: Node, file: Path, 
 # ---- where it goes
 
 
+@pytest.mark.parametrize(
+    ("previous", "warning"),
+    [
+        ({"cluster_id": "00000000000000ab"}, "the previous backup is of cluster 00000000000000ab, but this one is of"),
+        ({"index": 18}, "the previous backup has later changes"),
+        ({"last_token": 10**9}, "the previous backup has later changes"),
+    ],
+)
+def test_backup_keeps_a_previous_one_with_data_that_it_lacks(
+    node: Node, file: Path, previous: dict[str, object], warning: str
+):
+    old = b"".join(with_head(**{"index": 17, **previous}))
+    file.write_bytes(old)
+    first, second = backup([node], file), backup([node], file)
+    assert (first.exit_code, second.exit_code, second.stderr) == (0, 0, "")
+    assert warning in first.stderr
+    assert f"kept as {file}.kept-" in first.stderr
+    assert (file.read_bytes(), contents(file.parent)) == (node.backup, sorted([old, node.backup]))
+
+
 @pytest.mark.parametrize("exists", [True, False])
 def test_backup_writes_through_symlinks_without_replacing_them(node: Node, file: Path, exists: bool):
     if not exists:

@@ -38,6 +38,8 @@ class Target:
 
     file: IO[bytes]
     is_stdout: bool = False
+    replaces: Path | None = None
+    """The regular file that the backup will become. It may not exist yet."""
     keeps_previous: bool = False
     kept: Path | None = None
 
@@ -148,7 +150,7 @@ def _replacing(path: Path) -> Iterator[Target]:
     descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{_short_name(path)}.")
     try:
         with open(descriptor, "wb") as file:
-            target = Target(file)
+            target = Target(file, replaces=path)
             yield target
             file.flush()
             os.fsync(descriptor)

@@ -51,8 +51,9 @@ def backup_command(file: str, allow_incomplete: bool, output: str, cluster: Clus
     none, the backup may lack the latest changes. It is still written, but the command prints a warning, keeps the
     previous FILE under another name, and exits with 75. A node whose state has diverged gives no backup.
 
-    A regular file is replaced only once the new backup is verified and on disk. Symbolic links are followed. Pipes and
-    devices are written to directly, and - means stdout.
+    A regular file is replaced only once the new backup is verified and on disk. If it holds a backup of another
+    cluster, or one with later changes, that is kept under another name. Symbolic links are followed. Pipes and devices
+    are written to directly, and - means stdout.
 
     Use `lockd restore` to create a cluster from the backup, and `lockd restore --check FILE` to verify it. The backup
     does not include lock history, cluster.yml, certificates or secrets.
@@ -60,11 +61,14 @@ def backup_command(file: str, allow_incomplete: bool, output: str, cluster: Clus
     \b
     Examples:
       lockd backup /backups/lockd-$(date +%F).backup
-      lockd backup - | ssh backups 'cat > lockd.backup'
+      lockd backup - | ssh backups "cat > lockd-$(date +%F).backup"
     """
     with open_target(file, timeout) as target:
         head, size = _fetch(target.file, cluster, timeout)
-        target.keeps_previous = not head.is_complete
+        from lockd.cli.backup.previous import reason_to_keep
+
+        difference = reason_to_keep(target.replaces, head) if target.replaces else ""
+        target.keeps_previous = bool(difference) or not head.is_complete
     kept = str(target.kept) if target.kept else None
     if not head.is_complete:
         warning = (
@@ -72,8 +76,10 @@ def backup_command(file: str, allow_incomplete: bool, output: str, cluster: Clus
             f"changes. It has the data of node {head.node}; {see('status')}."
         )
         print_stderr(f"lockd: warning: {warning}")
-        if kept:
-            print_stderr(f"lockd: the previous backup was kept as {escaped(kept)}")
+    elif difference:
+        print_stderr(f"lockd: warning: {difference}")
+    if kept:
+        print_stderr(f"lockd: the previous backup was kept as {escaped(kept)}")
     if not target.is_stdout:
         summary = f"{escaped(file)}: {_counts(head)}, as of {head.taken}, from node {head.node}"
         parts = {"file": str(Path(file)), "bytes": size, "kept": kept, **asdict(head)}
