@@ -19,12 +19,17 @@ from lockd.raft.codec import encode_change, version_markers
 from lockd.raft.journal import NO_OP, Journal, RestorePoint, WriteBatch
 from lockd.raft.ports import Store
 
-AHEAD = 10_000_000_000
 AHEAD_PER_S = 100_000
-"""Tokens, session IDs and revisions of a restored cluster start from the wall clock: AHEAD_PER_S for each second since
-1970, plus AHEAD for each restore in the cluster's ancestry. No cluster hands out numbers that fast. So a later restore
-starts above all numbers of an earlier one, from whichever backup of the same cluster that was made.
+"""Tokens, session IDs and revisions of a restored cluster start from the wall clock, at this many for each second since
+1970. No cluster hands out numbers that fast. So a later restore starts above all numbers of an earlier one, whichever
+backups the two were made from.
 """
+
+AHEAD = 10_000_000_000
+"""A counter that is ahead of the clock skips this many more, because a clock that was wrong once may be wrong again."""
+
+CLOCK_BASE = 10_000 * AHEAD
+"""This is added to the clock's value. Releases before 0.11 added AHEAD for each restore in a cluster's ancestry."""
 
 IDS_AHEAD = 100_000
 """The IDs of access tokens and registry entries skip ahead by only this much, because people type them."""
@@ -33,7 +38,7 @@ GENERATION = 2**33
 """A restored cluster starts at a term that is a random multiple of this.
 
 Nodes ignore a peer whose term is that far ahead (TERM_JUMP_MAX in raft/engine/adapter.py), so a node that returns with
-an old data directory can neither disturb the new cluster nor follow it.
+an old data directory can neither disturb the new cluster nor follow it. A node with an empty one can join.
 """
 
 _GENERATIONS = 2**12
@@ -62,17 +67,17 @@ def rebase_state(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) 
     if age_ms < 0:
         raise ClockBehind
     scalars = state.scalars
-    ancestors = (scalars.cluster_id, *scalars.restored_from)
-    by_clock = AHEAD * len(ancestors) + AHEAD_PER_S * now_ms // 1000
+    by_clock = CLOCK_BASE + AHEAD_PER_S * now_ms // 1000
 
     def further(number: int) -> int:
         """Returns a counter's new value. The clock decides, unless it was wrong at this restore or an earlier one."""
-        return max(by_clock, number + AHEAD + AHEAD_PER_S * age_ms // 1000)
+        reachable = number + AHEAD_PER_S * age_ms // 1000
+        return by_clock if reachable <= by_clock else reachable + AHEAD
 
     state.set_scalars(
         version=max(scalars.version, SCHEDULES if _uses_schedules(state) else IDENTITY),
         cluster_id=1 + secrets.randbelow(2**64 - 1),
-        restored_from=ancestors,
+        restored_from=(scalars.cluster_id, *scalars.restored_from),
         last_token=min(further(scalars.last_token), TOKEN_MAX),
         last_lease=further(scalars.last_lease),
         revision=further(scalars.revision),

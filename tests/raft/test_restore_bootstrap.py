@@ -2,20 +2,23 @@
 
 import asyncio
 from dataclasses import replace
+from random import Random
 from unittest.mock import patch
 
 import pytest
 from structlog.testing import capture_logs
 
 from lockd.backup.format import BackupHeader, encode_backup, header_fields, read
-from lockd.backup.rebase import AHEAD_PER_S, GENERATION, rebase_state, seed_records
+from lockd.backup.rebase import AHEAD, AHEAD_PER_S, GENERATION, rebase_state, seed_records
 from lockd.machine import commands as c
 from lockd.machine.constants import TOKEN_MAX
 from lockd.machine.state import State
+from lockd.machine.tables import LEARNER
 from lockd.persistence.memory import MemoryStore
 from lockd.raft.errors import Fatal
 from lockd.raft.snapshot import Snapshots
 from tests.raft.cluster import Cluster, Member
+from tests.raft.membership import ask, restart, start, voters, waiting
 
 HEAD = BackupHeader(lockd="0", machine=1, taken="", taken_unix_ms=0, node=1)
 DAY_MS = 86_400_000
@@ -247,6 +250,66 @@ def test_node_rolled_back_to_the_backup_that_its_cluster_started_from_rejoins_an
     assert len(again.replica.state.holds) == 9
 
 
+@pytest.mark.parametrize("size", [1, 3])
+def test_restored_cluster_adds_nodes_and_replaces_a_lost_disk(backup: bytes, size: int):
+    cluster = fresh(size)
+    restore(cluster.members[1], backup)
+    boot(cluster)
+    cluster.do(range(5, 6))
+    new = [size + 1, size + 2]
+    start(cluster, *new)
+    restart(cluster.members[1])
+    cluster.until(lambda: waiting(cluster) == new)
+    assert [ask(cluster, LEARNER, node) for node in new] == ["", ""]
+    cluster.until(lambda: len(voters(cluster)) == size + 2)
+    cluster.settle()
+
+    lost = cluster.followers[0]
+    lost.kill()
+    lost.lose_disk()
+    lost.boot()
+    cluster.until(lambda: lost.replica.journal.joined and lost.replica.engine.is_voter)
+    cluster.leader.kill()
+    cluster.do(range(6, 7))
+    assert len(cluster.leader.replica.state.holds) == 7
+
+
+def backup_of_state(state: State) -> bytes:
+    view = MemoryStore(dict(seed_records(state, MemoryStore(), index=7, quiet_ms=0))).view()
+    return b"".join(part for part, _ in encode_backup(HEAD, view))
+
+
+def counters(state: State) -> tuple[int, int, int]:
+    return state.scalars.last_token, state.scalars.last_lease, state.scalars.revision
+
+
+def test_counters_rise_with_every_restore_whichever_backup_it_uses(backup: bytes):
+    now_ms, rng = 1_800_000_000_000, Random(1)
+    backups, highest = [(backup, now_ms)], 0
+    for _ in range(30):
+        now_ms += 1000
+        chosen, taken_ms = rng.choice(backups)
+        state = restored_state(chosen, taken_ms=taken_ms, now_ms=now_ms)
+        assert min(counters(state)) > highest
+        state.set_scalars(last_token=state.scalars.last_token + AHEAD_PER_S // 2)
+        highest = max(counters(state))
+        now_ms += 1000
+        backups.append((backup_of_state(state), now_ms))
+
+
+def test_counters_start_above_those_of_nested_restores_by_an_earlier_release(backup: bytes):
+    now_ms, restores = 1_800_000_000_000, 1000
+    earlier = AHEAD * restores + AHEAD_PER_S * now_ms // 1000
+    assert min(counters(restored_state(backup, taken_ms=0, now_ms=now_ms))) > earlier
+
+
+def test_counters_that_a_wrong_clock_has_put_ahead_keep_a_margin(backup: bytes):
+    now_ms = 1_800_000_000_000
+    ahead = restored_state(backup, taken_ms=0, now_ms=now_ms + 365 * DAY_MS)
+    state = restored_state(backup_of_state(ahead), taken_ms=now_ms, now_ms=now_ms)
+    assert min(counters(state)) >= max(counters(ahead)) + AHEAD
+
+
 def restored_state(backup: bytes, *, taken_ms: int, now_ms: int) -> State:
     state = read(backup).state
     rebase_state(state, now_ms - taken_ms, now_ms, keeps_tokens=True)
@@ -281,10 +344,7 @@ def test_later_backup_restore_starts_with_higher_fencing_tokens_lease_ids_and_re
 ):
     day_ms, taken_ms = 86_400_000, 1_800_000_000_000
     if was_restored_before:
-        store = MemoryStore()
-        state = restored_state(backup, taken_ms=0, now_ms=taken_ms - day_ms)
-        view = MemoryStore(dict(seed_records(state, store, index=7, quiet_ms=0))).view()
-        backup = b"".join(part for part, _ in encode_backup(HEAD, view))
+        backup = backup_of_state(restored_state(backup, taken_ms=0, now_ms=taken_ms - day_ms))
     first = restored_state(backup, taken_ms=taken_ms, now_ms=taken_ms + 2 * day_ms).scalars
     second = restored_state(
         backup, taken_ms=taken_ms + 1000 * second_taken_s, now_ms=taken_ms + 2 * day_ms + 1000

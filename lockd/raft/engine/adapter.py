@@ -41,6 +41,9 @@ The time limit is needed because a tiny entry can expire thousands of locks.
 TERM_JUMP_MAX = 2**32
 """A peer whose term is further ahead than this is ignored. Terms rise by one, and must never reach their maximum."""
 
+FIRST_TERM_MAX = 2**62
+"""A node with an empty store accepts any term up to this one, because a restored cluster starts at a very high term."""
+
 TRANSFER_EVERY_S = 0.3
 """The time that a follower gets to take over leadership before another one is asked."""
 
@@ -263,7 +266,7 @@ class Engine:
 
     def deliver(self, peer: int, term: int, message: Message) -> None:
         """Handles a message that a peer sent in `term`. Raises Diverged if it contradicts a committed entry."""
-        if term - self.journal.term > TERM_JUMP_MAX:
+        if self._is_too_far_ahead(term):
             self._limited_log.warning(
                 "peer ignored: its term is too far ahead. It belongs to a cluster that was restored from a backup, and "
                 "this node does not. Check which data directory each node was started with",
@@ -279,6 +282,10 @@ class Engine:
             else:
                 self.mailbox._onMessageReceived(_Peer(peer), admitted)
         self._ack_index = None
+
+    def _is_too_far_ahead(self, term: int) -> bool:
+        is_empty = not self.journal.joined and self.journal.last <= 1
+        return term > (FIRST_TERM_MAX if is_empty else self.journal.term + TERM_JUMP_MAX)
 
     def _admit(self, peer: int, term: int, message: Message) -> Message | None:
         """Returns the message in a form that is safe for PySyncObj, or None if PySyncObj must not see it."""
@@ -360,7 +367,7 @@ class Engine:
         """Adopts a peer's higher term. PySyncObj ignores a deposed leader, which otherwise never learns of that
         term.
         """
-        if 0 < term - self.journal.term <= TERM_JUMP_MAX:
+        if term > self.journal.term and not self._is_too_far_ahead(term):
             with self._context:
                 self._raft._SyncObj__setCurrentTerm(term, None)
                 self._raft._SyncObj__setState(_FOLLOWER)

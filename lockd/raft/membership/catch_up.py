@@ -63,7 +63,7 @@ class CatchUp:
         The reply acknowledges this node's commit index, because every leader has all committed entries.
         """
         self._engine.deliver(peer, term, {"type": "append_entries", "term": term, "serialized": None})
-        if term < self._journal.term or not self._engine.accepts_leaders:
+        if term != self._journal.term or not self._engine.accepts_leaders:
             return
         commit = self._journal.commit
         self._engine.acknowledge(peer, commit + 1, success=True)
