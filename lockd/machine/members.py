@@ -3,7 +3,7 @@
 A member is a node ID together with a storage ID (the field `disk`), which identifies the node's data directory. A
 change takes effect when its entry is applied, so every configuration in use is a committed one. The leader appends
 nothing after a change until it has applied it, so two changes never overlap. Until the first change creates the
-table, the node IDs in cluster.yml are the voters.
+table, the nodes that founded the cluster are the voters.
 """
 
 from collections.abc import Mapping
@@ -70,7 +70,7 @@ class Configuration(Struct, frozen=True):
     removed: frozenset[int] = frozenset()
     """The storage IDs of the members that were removed."""
     is_replicated: bool = False
-    """True if the members come from the replicated table, and False if they still come from cluster.yml."""
+    """True if the members come from the replicated table, and False if they are still the founders."""
 
     @classmethod
     def of(cls, state: State, founders: frozenset[int]) -> "Configuration":

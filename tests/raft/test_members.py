@@ -1,4 +1,4 @@
-"""Tests membership, which comes from the log once it lists members, and before that from cluster.yml and the store."""
+"""Tests membership, which comes from the log once it lists members, and before that from each node's store."""
 
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -108,7 +108,7 @@ def test_rejoin_attempt_by_a_node_that_is_already_a_member_leaves_membership_unc
     member = cluster.followers[0]
     cluster.settle()
     before = member.replica.members.config
-    member.process.start(member.replica.joiner._catch_up(highest_term=0))
+    member.process.start(member.replica.joiner._catch_up(highest_term=0, answered=frozenset({1, 2, 3})))
     cluster.run(1.0)
     assert member.replica.members.config == before
 
@@ -286,15 +286,34 @@ def test_first_change_cannot_add_a_node_while_a_voter_is_missing():
     assert "remove it first" in refusal
 
 
-def test_cluster_grows_by_config_file_if_a_majority_has_data():
+@pytest.mark.parametrize("restarted", [(1,), (1, 2), (1, 2, 3)])
+def test_restarts_with_a_longer_cluster_file_add_no_voters_until_they_are_added(restarted: tuple[int, ...]):
     cluster = Cluster(3)
     cluster.do(range(3))
-    start(cluster, 4)
-    for node in (1, 2, 3):
+    start(cluster, 4, 5)
+    for node in restarted:
         restart(cluster.members[node])
-    cluster.until(lambda: cluster.members[4].replica.journal.joined)
-    assert voters(cluster) == [1, 2, 3, 4]
-    assert not cluster.leader.replica.members.config.is_replicated
+        cluster.run(3.0)
+    assert [list(cluster.members[node].replica.members.config.voters) for node in (1, 2, 3)] == [[1, 2, 3]] * 3
+    assert waiting(cluster) == [4, 5]
+    assert [ask(cluster, LEARNER, node) for node in (4, 5)] == ["", ""]
+    cluster.until(lambda: voters(cluster) == [1, 2, 3, 4, 5])
+    cluster.settle()
+    for node in (1, 2):
+        cluster.members[node].kill()
+    cluster.do(range(3, 6))
+
+
+def test_node_with_a_lost_disk_does_not_wait_for_nodes_that_only_its_cluster_file_names():
+    cluster = Cluster(3)
+    cluster.do(range(3))
+    lost = cluster.followers[0]
+    lost.kill()
+    lost.lose_disk()
+    lost.file = frozenset(range(1, 6))
+    lost.boot()
+    cluster.until(lambda: lost.replica.journal.joined)
+    assert list(lost.replica.members.config.voters) == [1, 2, 3]
 
 
 def test_node_with_a_lost_disk_rejoins_while_another_waits_to_be_added():

@@ -98,6 +98,20 @@ def test_restored_cluster_waits_for_all_nodes_before_serving(backup: bytes):
     assert not failures(cluster)
 
 
+def test_restored_cluster_waits_until_all_cluster_files_name_the_same_nodes(backup: bytes):
+    cluster = fresh()
+    restore(cluster.members[1], backup)
+    cluster.members[2].file = frozenset({1, 2})
+    boot(cluster)
+    cluster.run(5.0)
+    assert not any(member.replica.journal.joined for member in cluster.members.values())
+    cluster.members[2].file = frozenset()
+    restart(cluster.members[2])
+    cluster.do(range(5, 6))
+    cluster.settle()
+    assert {tuple(member.replica.members.config.voters) for member in cluster.alive} == {(1, 2, 3)}
+
+
 def test_restore_completes_after_a_crash_during_the_fetch(backup: bytes):
     for after in (0.2, 0.21, 0.22, 0.25, 0.3, 0.42, 0.45):
         cluster = fresh()

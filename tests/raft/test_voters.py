@@ -1,12 +1,14 @@
-"""A store remembers its voters, so that a stale cluster.yml cannot make a second quorum."""
+"""A store remembers its voters, so that an edited or stale cluster.yml never changes them."""
 
 import pytest
+from structlog.testing import capture_logs
 
 from lockd.machine.outcomes import Granted
 from lockd.machine.tables import REMOVED
 from lockd.raft.errors import RaftError, VotersDropped
+from lockd.raft.journal import _MEMBERS
 from tests.raft.cluster import Cluster, Member
-from tests.raft.membership import ask, grown
+from tests.raft.membership import ask, grown, voters
 from tests.raft.safeguards import started
 
 
@@ -74,33 +76,44 @@ def test_stale_cluster_files_on_two_nodes_remove_no_voters():
     assert list(one.replica.members.config.voters) == [1, 2, 3, 4, 5]
 
 
-def test_voters_can_be_removed_one_at_a_time_by_updating_every_cluster_file():
+def test_voter_that_every_cluster_file_omits_stays_a_voter_until_it_is_removed():
     cluster = started(5)
-    for gone in (5, 4):
-        cluster.members.pop(gone).kill()
-        for member in cluster.members.values():
-            restart_with(member)
-        cluster.run(3.0)
-    cluster.members[3].kill()
-    assert is_granted(cluster.members[1], 9)
+    cluster.members.pop(5).kill()
+    for member in cluster.members.values():
+        restart_with(member)
+    cluster.run(3.0)
+    assert voters(cluster) == [1, 2, 3, 4, 5]
+    assert "lockd member remove" in cluster.leader.replica.members.config_warning
+    assert ask(cluster, REMOVED, 5) == ""
+    assert voters(cluster) == [1, 2, 3, 4]
 
 
-def test_stale_cluster_file_does_not_restore_a_replaced_voter():
-    """Node 3 was replaced by node 4 in the file and left running. It would elect a node with the old file."""
-    cluster = Cluster(4, boot=False)
-    one, two, three, four = cluster.members.values()
-    for member in (one, two, three):
-        restart_with(member, 1, 2, 3)
+def test_node_counts_the_voters_that_an_earlier_release_added_while_it_was_stopping():
+    cluster = started(5)
+    member = cluster.members[1]
+    member.kill()
+    member.disk.records[_MEMBERS] = b"1 2 3"
+    member.boot()
+    cluster.until(lambda: member.disk.journal.known_voters == {1, 2, 3, 4, 5})
+    assert list(member.replica.members.config.voters) == [1, 2, 3, 4, 5]
+
+
+def test_new_cluster_waits_until_all_cluster_files_name_the_same_nodes():
+    cluster = Cluster(3, boot=False)
+    one, two, three = cluster.members.values()
+    restart_with(one, 1, 2)
+    with capture_logs() as logs:
+        for member in (two, three):
+            member.boot()
+        one.file = frozenset()  # It is reloaded with all three nodes, so that it can reach them.
+        cluster.run(5.0)
+    assert not any(member.replica.journal.joined for member in (one, two))
+    assert any("restart all with the same file" in line["event"] for line in logs)
+    restart_with(one)
+    for member in (two, three):
+        restart_with(member)
     cluster.do(range(3))
-    for member in (one, two, four):
-        restart_with(member, 1, 2, 4)
-        cluster.run(3.0)
-    cluster.until(lambda: four.replica.journal.joined)
-    one.kill()
-    assert is_granted(four, 9)
-    cluster.cut |= {(1, 2), (2, 1)}
-    restart_with(one, 1, 2, 3)
-    assert not is_granted(one, 9)
+    assert {tuple(member.replica.members.config.voters) for member in cluster.alive} == {(1, 2, 3)}
 
 
 @pytest.mark.parametrize("wrong", [(1, 2, 4), (1, 2, 3, 4, 5)])

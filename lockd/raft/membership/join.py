@@ -8,9 +8,10 @@ import structlog
 from lockd.raft.engine.adapter import Engine
 from lockd.raft.errors import NoLeader, OutcomeUnknown
 from lockd.raft.membership.members import Members
-from lockd.raft.membership.peer_reports import QUERY_EVERY_S, PeerReports
+from lockd.raft.membership.peer_reports import FILES_DIFFER, QUERY_EVERY_S, PeerReports
 from lockd.raft.peer_messages import Content, LogQuery, LogReport
 from lockd.raft.pending_calls import PendingCalls
+from lockd.raft.safeguards.problems import name_nodes
 
 log = structlog.get_logger("lockd.raft.entering")
 
@@ -32,6 +33,7 @@ class Joiner:
         self._is_no_voter = self._is_searching = False
         self._voters = members.configured_nodes
         self._queried_at = float("-inf")
+        self._differing: list[int] = []
 
     @property
     def missing(self) -> list[int]:
@@ -72,15 +74,26 @@ class Joiner:
         if self.awaits_admission:
             self._engine.accepts_leaders = True
         elif reports.may_bootstrap and self._journal.last <= 1:
-            self._engine.abstain_through(reports.highest_term)
-            self._members.join_by_node_id(self._voters)
-            log.info("a new cluster: every member's log is empty", members=sorted(self._voters))
+            self._bootstrap()
         elif not reports.missing and not self._is_searching:
             self._engine.abstain_through(reports.highest_term)
-            self._start(self._catch_up(reports.highest_term))
+            self._start(self._catch_up(reports.highest_term, reports.other_voters))
 
-    async def _catch_up(self, highest_term: int) -> None:
-        """Rejoins after this node lost its store, once it has every entry that it may have acknowledged before."""
+    def _bootstrap(self) -> None:
+        """Founds a new cluster, unless its nodes disagree about the voters, which no later file could correct."""
+        logged, self._differing = self._differing, self.reports.other_files(self._voters)
+        if not self._differing:
+            self._engine.abstain_through(self.reports.highest_term)
+            self._members.join_by_node_id(self._voters)
+            log.info("a new cluster: every member's log is empty", members=sorted(self._voters))
+        elif self._differing != logged:
+            log.error(FILES_DIFFER.format(name_nodes(self._differing)))
+
+    async def _catch_up(self, highest_term: int, answered: frozenset[int]) -> None:
+        """Rejoins after this node lost its store, once it has every entry that it may have acknowledged before.
+
+        `highest_term` is the highest one that the voters in `answered` have reported.
+        """
         self._is_searching = True
         for peer in sorted(self.reports.begin_search()):
             self._send(peer, LogQuery())
@@ -93,6 +106,6 @@ class Joiner:
             self._is_searching = False
         if self._journal.joined or self.awaits_admission:
             return  # a log entry has added this store, or must do so
-        if self._members.scalars.epoch >= highest_term:
+        if self._members.scalars.epoch >= highest_term and self.reports.other_voters <= answered:
             self._members.join_by_node_id(self._voters)
             log.info("rejoined with an empty store", applied=self._journal.applied)

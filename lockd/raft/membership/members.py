@@ -1,8 +1,11 @@
 """Tracks the cluster's members and the nodes that ask to join, and decides a leader's next membership change.
 
 A member is a node ID together with a storage ID, which identifies one data directory. Until the first change the log
-lists no members, and nodes vote by their node IDs alone. Each rule below prevents a specific failure:
+lists no members, and the nodes that founded the cluster vote by their node IDs alone. Each rule below prevents a
+specific failure:
 
+- A store remembers the founders, and cluster.yml cannot change them. Otherwise the voters would depend on which nodes
+  have restarted since the file was edited.
 - A change takes effect when it is applied, and carries the number of earlier changes (machine/members.py). Otherwise
   two changes could overlap.
 - A leader appends nothing after a change until it has applied it (pipeline.py). Otherwise the old voters could commit
@@ -95,6 +98,7 @@ class Members:
     ) -> None:
         self.me, self.configured_nodes = me, configured_nodes
         """This node's ID, and the IDs of all nodes in cluster.yml."""
+        self._first_file = configured_nodes
         self.journal, self.engine, self._clock, self._send = engine.journal, engine, clock, send
         self._responsive_within_s = timing.election_min
         if not self.journal.joined and not self.journal.storage_id:
@@ -146,7 +150,7 @@ class Members:
     def update_from(self, state: State) -> None:
         """Updates the configuration from the applied state."""
         self._state = state
-        self._set(Configuration.of(state, initial_voters(self.journal, self.configured_nodes)))
+        self._set(Configuration.of(state, initial_voters(self.journal, self._first_file)))
 
     def _set(self, now: Configuration) -> None:
         before, self.config = self.config, now
@@ -193,7 +197,7 @@ class Members:
                 f"cluster.yml does not name {name_nodes(unnamed)}, which this node still counts among the voters: "
                 "list all members in the file, and remove nodes with `lockd member remove`"
             )
-        if not self.config.is_replicated or self.configured_nodes == members:
+        if self.configured_nodes == members:
             return ""
         if unknown := sorted(self.configured_nodes - members):
             return f"cluster.yml names node {unknown[0]}, which is not a member: delete it from the file, or add it"
@@ -201,7 +205,7 @@ class Members:
         return f"cluster.yml does not name node {missing}, which is a member: this node cannot reach it"
 
     def set_configured_nodes(self, configured_nodes: frozenset[int]) -> None:
-        """Records the nodes in a reloaded cluster.yml. This does not change the voters before the next start."""
+        """Records the nodes in a reloaded cluster.yml. This does not change the voters."""
         self.configured_nodes = configured_nodes
         if self.config_warning:
             log.warning(self.config_warning)
@@ -212,18 +216,18 @@ class Members:
             self.journal.set_known_voters(frozenset(self.config.voters))
 
     def note_voters(self, voters_of_peers: Mapping[int, frozenset[int]]) -> None:
-        """Remembers a change of the voters that cluster.yml has made, given the voters according to each peer.
+        """Counts the voters that joined under an earlier release, given the voters according to each joined peer.
 
-        A new voter is remembered once it has joined. One that the file leaves out is forgotten once all remaining
-        voters count without it. Until then the file may be wrong, so the next one is compared with the real voters.
+        Releases before 0.11 let cluster.yml add voters, once every node ran with the new file. A node that stopped
+        before it had heard from them has not stored them. It counts one when that node and a known voter both do.
         """
-        voters, known = frozenset(self.config.voters), self.journal.known_voters
-        if voters == known or not known or not self.journal.joined or self.config.is_replicated:
+        known = self.journal.known_voters
+        if not known or not self.journal.joined or self.config.is_replicated:
             return
-        if all(voters_of_peers.get(peer) == voters for peer in self.others):
-            self.journal.set_known_voters(voters)
-        elif joined := {peer for peer in voters - known if voters_of_peers.get(peer)}:
+        counted = {node for peer in self.others for node in voters_of_peers.get(peer, ())} - known
+        if joined := {node for node in counted - self.journal.dropped if node in voters_of_peers.get(node, ())}:
             self.journal.set_known_voters(known | joined)
+            self.update_from(self._state)
 
     # -- messages from peers
 
@@ -448,17 +452,6 @@ class Members:
 def initial_voters(journal: Journal, configured_nodes: frozenset[int]) -> frozenset[int]:
     """Returns the voters to use while the log does not list the members.
 
-    cluster.yml may add voters as long as most of the nodes that it names have voted before. The new nodes query all the
-    others, and join by their node IDs. If it names more new nodes than that, the old voters continue and the new nodes
-    wait.
-
-    It may drop one voter of three or more, because any quorum of the rest overlaps any quorum of all. If it drops more,
-    the voters that the store remembers still count. Otherwise two of five nodes could form their own quorum.
-
-    It cannot bring back a voter that it has dropped. That node may still be running with its old list of voters.
+    cluster.yml decides only for a store that is empty, or that comes from a release which did not remember its voters.
     """
-    configured_nodes -= journal.dropped
-    known = journal.known_voters & configured_nodes
-    if len(journal.known_voters - configured_nodes) > 1 or 2 * len(known) <= len(journal.known_voters):
-        return journal.known_voters or configured_nodes
-    return known if 2 * len(known) <= len(configured_nodes) else configured_nodes
+    return journal.known_voters or configured_nodes

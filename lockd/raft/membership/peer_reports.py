@@ -9,7 +9,8 @@ it has forgotten. So it neither votes nor campaigns until one of two conditions 
   reported term appended. Everything that it once acknowledged precedes that entry
   (docs/adr/0012-a-node-that-lost-its-disk-rejoins-through-a-barrier.md has the argument).
 
-Every member must answer, because the missing one may be the only one that remembers.
+Every member must answer, because the missing one may be the only one that remembers. Peers that have joined say who the
+members are. If there are none, the cluster is new, and all its nodes must have the same nodes in their cluster.yml.
 """
 
 from dataclasses import dataclass, field
@@ -18,6 +19,10 @@ from lockd.raft.errors import Fatal
 from lockd.raft.peer_messages import LogReport
 
 QUERY_EVERY_S = 0.2
+
+FILES_DIFFER = (
+    "the cluster cannot start, because the cluster.yml of {} names other nodes: restart all with the same file"
+)
 
 
 @dataclass(slots=True)
@@ -29,17 +34,32 @@ class PeerReports:
     empty_logs: dict[int, bool] = field(default_factory=dict)
     are_blank: dict[int, bool] = field(default_factory=dict)
     """Whether each peer has yet to join, according to its latest report in the current search for a leader."""
+    voters_of: dict[int, frozenset[int]] = field(default_factory=dict)
+    """The voters according to each peer that has joined."""
+    files_of: dict[int, frozenset[int]] = field(default_factory=dict)
+    """The nodes in the cluster.yml of each peer that has not."""
 
     def note(self, peer: int, term: int, report: LogReport) -> None:
         """Records a peer's report. A log that was empty at any time since this process started counts as empty."""
         self.terms[peer] = max(self.terms.get(peer, 0), term)
         self.empty_logs.setdefault(peer, report.last_index <= 1)
         self.are_blank[peer] = report.blank
+        if report.members:
+            (self.files_of if report.blank else self.voters_of)[peer] = report.members
 
     def forget(self, peer: int) -> None:
         """Discards the report of a peer that has turned out to be of another cluster."""
-        for reported in (self.terms, self.empty_logs, self.are_blank):
+        for reported in (self.terms, self.empty_logs, self.are_blank, self.voters_of, self.files_of):
             reported.pop(peer, None)
+
+    @property
+    def other_voters(self) -> frozenset[int]:
+        """The peers that must answer. They exclude nodes that cluster.yml names, but that have not been added."""
+        return self.others & frozenset().union(*self.voters_of.values()) if self.voters_of else self.others
+
+    def other_files(self, own: frozenset[int]) -> list[int]:
+        """Returns the peers that would found a cluster with other nodes than `own`, unless one has been founded."""
+        return [] if self.voters_of else sorted(peer for peer, nodes in self.files_of.items() if nodes != own)
 
     @property
     def highest_term(self) -> int:
@@ -52,8 +72,9 @@ class PeerReports:
 
     def end_search(self) -> None:
         """Ends a search that found no leader. Raises Fatal if too few members have data to ever elect one."""
-        members, new = len(self.others) + 1, 1 + sum(self.are_blank.values())
-        if len(self.are_blank) == len(self.others) and 2 * (members - new) <= members:
+        voters = self.other_voters
+        members, new = len(voters) + 1, 1 + sum(self.are_blank.get(peer, False) for peer in voters)
+        if voters <= self.are_blank.keys() and 2 * (members - new) <= members:
             raise Fatal(
                 f"this node can never join: {new} of the {members} members have empty data directories, including "
                 "this one, so the others are not a quorum. If nodes were added to cluster.yml, start the old ones once "
@@ -64,7 +85,7 @@ class PeerReports:
 
     @property
     def missing(self) -> list[int]:
-        return sorted(self.others - self.empty_logs.keys())
+        return sorted(self.other_voters - self.empty_logs.keys())
 
     @property
     def may_bootstrap(self) -> bool:

@@ -23,7 +23,7 @@ from lockd.raft.errors import Fatal
 from lockd.raft.journal import RestorePoint
 from lockd.raft.membership.grace import Grace
 from lockd.raft.membership.members import Members
-from lockd.raft.membership.peer_reports import QUERY_EVERY_S, PeerReports
+from lockd.raft.membership.peer_reports import FILES_DIFFER, QUERY_EVERY_S, PeerReports
 from lockd.raft.peer_messages import Content, LogQuery, LogReport, SnapshotManifest
 from lockd.raft.safeguards.peer_monitor import PeerMonitor
 from lockd.raft.safeguards.problems import name_nodes
@@ -159,9 +159,13 @@ class RestoreBootstrap:
                 self._compaction.request_snapshot()
             self._log_once(f"restored: sending the state to {name_nodes(empty)}")
             return True
+        voters = self._others | {self._members.me}
+        if differing := [peer for peer in same if self._reports[peer][1].members not in (voters, frozenset())]:
+            self._log_once(FILES_DIFFER.format(name_nodes(differing)))
+            return True
         self._engine.abstain_through(max((term for term, _ in self._reports.values()), default=restored.term))
-        self._members.join_by_node_id(self._members.configured_nodes)
-        log.info("started a new cluster from a backup", members=sorted(self._members.configured_nodes))
+        self._members.join_by_node_id(voters)
+        log.info("started a new cluster from a backup", members=sorted(voters))
         return True
 
     def _conflict_message(self, conflicting: list[int]) -> str:
