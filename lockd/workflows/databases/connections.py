@@ -191,15 +191,16 @@ def remove_database(path: str) -> None:
 
 
 @contextmanager
-def connected(address: Address, *, write: bool = False) -> Iterator[Connection]:
+def connected(address: Address, *, write: bool = False, timeout: float | None = None) -> Iterator[Connection]:
     """Opens a connection in a transaction, which is committed if the `with` block ends without an exception.
 
     A SQLite file is opened read-only unless `write` is set, and is never created. Driver errors, including those inside
-    the block, are raised as TryAgain or Failed.
+    the block, are raised as TryAgain or Failed. `timeout` limits each wait for a server, including that for its
+    greeting. A wait for a SQLite file is always limited, to BUSY_S.
     """
     engine = create_engine(
         f"{'mysql+pymysql' if address.engine == 'mysql' else 'sqlite'}://",
-        creator=lambda: raw_connection(address, write=write),
+        creator=lambda: raw_connection(address, write=write, read_timeout=timeout, write_timeout=timeout),
         poolclass=NullPool,
     )
     run = current_run.get() if write else None

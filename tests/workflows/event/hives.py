@@ -75,6 +75,17 @@ class Hive:
                 connection.execute(text("INSERT INTO analysis_base VALUES (:id, :name)"), {"id": id, "name": name})
                 connection.execute(text("INSERT INTO analysis_stats (analysis_id) VALUES (:id)"), {"id": id})
 
+    def create_anew(self) -> None:
+        """Replaces the pipeline with an empty one, whose ids start at 1 again."""
+        if self.address.engine == "sqlite":
+            Path(self.address.path).unlink()
+            Path(self.address.path).touch()
+        else:
+            with connected(self.address.location, write=True) as connection:
+                connection.execute(text(f"DROP DATABASE {self.address.name}"))
+                connection.execute(text(f"CREATE DATABASE {self.address.name} CHARACTER SET latin1"))
+        Hive(self.address)
+
     def execute(self, statement: str, **values: Any) -> Any:
         """Runs a statement, and returns its rows or the id of the row that it inserted."""
         with connected(self.address, write=True) as connection:

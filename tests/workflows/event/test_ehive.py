@@ -27,7 +27,7 @@ def test_added_ehive_job_stays_blocked_until_lockd_starts_it(either_hive):
 def test_ehive_job_counts_are_correct_after_jobs_are_added_started_and_withdrawn(either_hive):
     first, second = ehive.add(either_hive.address, [("dump_dna", EVENT), ("dump_dna", EVENT | {"timestamp": 2})])
     ehive.start(either_hive.address, first)
-    ehive.withdraw(either_hive.address, [second])
+    ehive.withdraw(either_hive.address, {second: None})
     stats = either_hive.execute("SELECT * FROM analysis_stats WHERE analysis_id = 1")[0]
     assert (stats.status, stats.total_job_count, stats.semaphored_job_count, stats.ready_job_count) == (
         "LOADING",
@@ -60,7 +60,7 @@ def test_withdrawing_ehive_jobs_keeps_the_running_and_finished_ones(either_hive)
     ids = ehive.add(either_hive.address, [("dump_dna", EVENT | {"timestamp": n}) for n in range(4)])
     for id, status in zip(ids, ("SEMAPHORED", "READY", "RUN", "DONE"), strict=True):
         either_hive.set(id, status)
-    ehive.withdraw(either_hive.address, ids)
+    ehive.withdraw(either_hive.address, dict.fromkeys(ids))
     assert either_hive.jobs() == {ids[2]: "RUN", ids[3]: "DONE"}
 
 

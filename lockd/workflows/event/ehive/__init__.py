@@ -3,11 +3,14 @@
 pipeline       creates, starts, resets and removes jobs
 status         reads the overall status of a job and its dependencies
 dependencies   finds those dependencies
+origin         recognises the job that was created for an event
+connections    opens connections, and isolates a pipeline that does not answer
 perl           writes and parses a job's input
 encoding       reads text in any encoding
 tables         declares the eHive tables and job statuses that lockd uses
 """
 
+from lockd.workflows.event.ehive.origin import Origin
 from lockd.workflows.event.ehive.pipeline import JobInProgress, add, check, remove, reset_failed, start, withdraw
 from lockd.workflows.event.ehive.status import JobState, NoSuchJob, Status, newest, read_state, read_states
 
@@ -15,6 +18,7 @@ __all__ = [
     "JobInProgress",
     "JobState",
     "NoSuchJob",
+    "Origin",
     "Status",
     "add",
     "check",

@@ -4,23 +4,9 @@ Perl's database drivers store a string as UTF-8 or as Latin-1 depending on its h
 declares. So text is fetched as bytes and decoded here.
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, LargeBinary, cast
-
-from lockd.workflows.databases import Address, connected
-
-
-@contextmanager
-def open_hive(address: Address, *, write: bool = False) -> Iterator[Connection]:
-    """Opens a transaction like databases.connected(). On SQLite, text that is not UTF-8 raises no error."""
-    with connected(address, write=write) as connection:
-        if connection.dialect.name == "sqlite":
-            driver: Any = connection.connection.driver_connection
-            driver.text_factory = decode
-        yield connection
 
 
 def undecoded(connection: Connection, column: ColumnElement[Any]) -> ColumnElement[Any]:

@@ -3,21 +3,27 @@
 A new job is blocked by a semaphore of its own, like an eHive job that waits for jobs in another database. No worker
 claims it until start() opens that semaphore.
 
+A function that is given an `origin` changes a job only if it matches, and otherwise treats it as missing.
+
 All functions raise Failed or TryAgain on database errors, like databases.connected().
 """
 
 import hashlib
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from sqlalchemy import ColumnElement, Connection, case, delete, insert, inspect, select, update
+from sqlalchemy.exc import IntegrityError
 
 from lockd.workflows.databases import Address
 from lockd.workflows.event.ehive import perl, tables
+from lockd.workflows.event.ehive.connections import open_hive
 from lockd.workflows.event.ehive.dependencies import Dependencies, batches
-from lockd.workflows.event.ehive.encoding import open_hive
-from lockd.workflows.event.ehive.status import NoSuchJob, Status, read_state
+from lockd.workflows.event.ehive.encoding import undecoded
+from lockd.workflows.event.ehive.origin import Origin
+from lockd.workflows.event.ehive.status import JobReplaced, NoSuchJob, Status, read_input, read_state
 from lockd.workflows.event.ehive.tables import (
     EXTENDED,
     INPUT_MAX,
@@ -53,19 +59,20 @@ def check(address: Address, analyses: Sequence[str]) -> None:
         _pipeline(connection, address, analyses)
 
 
-def add(address: Address, inputs: Sequence[tuple[str, Mapping[str, Any]]]) -> tuple[int, ...]:
-    """Creates a blocked job for each (analysis, input) pair in one transaction, and returns their ids."""
+def add(address: Address, inputs: Sequence[tuple[str, Mapping[str, Any]]], *, above: int = 0) -> tuple[int, ...]:
+    """Creates a blocked job for each (analysis, input) pair in one transaction, and returns their ids.
+
+    The ids are greater than `above`, even if the database has been created anew since it issued that id.
+    """
     with open_hive(address, write=True) as connection:
         pipeline = _pipeline(connection, address, [analysis for analysis, _ in inputs])
-        return tuple(_add(connection, pipeline, pipeline.analyses[analysis], input) for analysis, input in inputs)
+        return tuple(_add(connection, pipeline, pipeline.analyses[name], input, above) for name, input in inputs)
 
 
-def start(address: Address, id: int) -> None:
+def start(address: Address, id: int, origin: Origin | None = None) -> None:
     """Opens a job's semaphore so that eHive's workers can claim it. This is idempotent. Raises NoSuchJob."""
     with open_hive(address, write=True) as connection:
-        found = _job(connection, id)
-        if found is None:
-            raise NoSuchJob(f"{address} no longer has job {id}")
+        found = _job(connection, address, id, origin)
         ours = (semaphore.c.dependent_job_id == id) & (semaphore.c.remote_jobs_counter > 0)
         opened = connection.execute(update(semaphore).where(ours).values(remote_jobs_counter=0)).rowcount
         if opened and found.status == tables.SEMAPHORED:
@@ -74,16 +81,18 @@ def start(address: Address, id: int) -> None:
             _count(connection, _pipeline(connection, address), found.analysis_id, changes)
 
 
-def reset_failed(address: Address, id: int) -> int:
+def reset_failed(address: Address, id: int, origin: Origin | None = None) -> int:
     """Makes the failed jobs among a job and its dependencies ready again, and returns their number.
 
     Like `beekeeper.pl -reset_failed_jobs`, this sets `retry_count` to 1, so that workers run `pre_cleanup` first.
-    Semaphores need no change, because a failed job has never stopped blocking its funnel.
+    Semaphores need no change, because a failed job has never stopped blocking its funnel. Raises NoSuchJob.
     """
     with open_hive(address) as connection:
+        _job(connection, address, id, origin, lock=False)
         failed = Dependencies(connection).of(id).failed
     reset: Counter[int] = Counter()
     with open_hive(address, write=True) as connection:
+        _job(connection, address, id, origin)
         for ids in batches(failed):
             is_failed = job.c.job_id.in_(ids) & (job.c.status == tables.FAILED)
             reset.update(connection.scalars(select(job.c.analysis_id).where(is_failed).with_for_update()))
@@ -94,22 +103,21 @@ def reset_failed(address: Address, id: int) -> int:
     return reset.total()
 
 
-def withdraw(address: Address, ids: Iterable[int]) -> None:
-    """Removes those of the jobs that no eHive worker has claimed yet."""
+def withdraw(address: Address, jobs: Mapping[int, Origin | None]) -> None:
+    """Removes those of the jobs that no eHive worker has claimed yet. `jobs` maps their ids to their origins."""
     with open_hive(address, write=True) as connection:
-        for id in ids:
-            found = _job(connection, id)
-            if found and found.status in (tables.SEMAPHORED, tables.READY) and not found.retry_count:
-                _remove(connection, _pipeline(connection, address), found)
+        for id, origin in jobs.items():
+            with suppress(NoSuchJob):
+                found = _job(connection, address, id, origin)
+                if found.status in (tables.SEMAPHORED, tables.READY) and not found.retry_count:
+                    _remove(connection, _pipeline(connection, address), found)
 
 
-def remove(address: Address, id: int) -> None:
+def remove(address: Address, id: int, origin: Origin | None = None) -> None:
     """Removes one job with its result and messages, but not its descendants. Raises NoSuchJob or JobInProgress."""
-    state = read_state(address, id)
+    state = read_state(address, id, origin)
     with open_hive(address, write=True) as connection:
-        found = _job(connection, id)
-        if found is None:
-            raise NoSuchJob(f"{address} no longer has job {id}")
+        found = _job(connection, address, id, origin)
         if state.working or state.status is Status.RUNNING or found.status not in tables.IDLE:
             raise JobInProgress(
                 f"job {id} of {state.analysis} is running in eHive; it can be deleted once it has ended"
@@ -140,20 +148,34 @@ def _pipeline(connection: Connection, address: Address, analyses: Sequence[str] 
     return _Pipeline(found, has_triggers == "1", table_names)
 
 
-def _job(connection: Connection, id: int) -> Any:
-    """Returns a job's row, if it exists, and locks it. On SQLite the write transaction locks the whole file."""
-    query = select(job.c.job_id, job.c.analysis_id, job.c.status, job.c.retry_count)
-    return connection.execute(query.where(job.c.job_id == id).with_for_update()).one_or_none()
+def _job(connection: Connection, address: Address, id: int, origin: Origin | None, *, lock: bool = True) -> Any:
+    """Returns a job's row and locks it, or raises NoSuchJob. On SQLite the write transaction locks the whole file."""
+    input = undecoded(connection, job.c.input_id).label("input")
+    query = select(job.c.job_id, job.c.analysis_id, job.c.status, job.c.retry_count, input).where(job.c.job_id == id)
+    found = connection.execute(query.with_for_update() if lock else query).one_or_none()
+    if found is None:
+        raise NoSuchJob(f"{address} no longer has job {id}")
+    if origin:
+        name = select(analysis_base.c.logic_name).where(analysis_base.c.analysis_id == found.analysis_id)
+        if not origin.matches(connection.scalar(name) or "", read_input(connection, found.input)):
+            raise JobReplaced.of(address, id)
+    return found
 
 
-def _add(connection: Connection, pipeline: _Pipeline, analysis: int, input: Mapping[str, Any]) -> int:
+def _add(connection: Connection, pipeline: _Pipeline, analysis: int, input: Mapping[str, Any], above: int) -> int:
     text = perl.write(input)
     if len(text) > INPUT_MAX:
         checksum = hashlib.md5(text.encode(), usedforsecurity=False).hexdigest()
         row = connection.execute(insert(analysis_data).values(md5sum=checksum, data=text))
         text = f"{EXTENDED}{row.lastrowid}"
-    made = connection.execute(insert(job).values(analysis_id=analysis, input_id=text, status=tables.SEMAPHORED))
-    id = int(made.lastrowid)
+    new = insert(job).values(analysis_id=analysis, input_id=text, status=tables.SEMAPHORED)
+    id = int(connection.execute(new).lastrowid)
+    if id <= above:  # An explicit id makes the database continue counting from there.
+        connection.execute(delete(job).where(job.c.job_id == id))
+        try:
+            id = int(connection.execute(new.values(job_id=above + 1)).lastrowid)
+        except IntegrityError:  # A concurrent submission has just done the same.
+            id = int(connection.execute(new).lastrowid)
     closed = {"local_jobs_counter": 0, "remote_jobs_counter": 1, "dependent_job_id": id}
     connection.execute(insert(semaphore).values(closed))
     _count(connection, pipeline, analysis, {tables.SEMAPHORED: 1})

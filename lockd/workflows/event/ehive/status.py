@@ -11,14 +11,16 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from sqlalchemy import ColumnElement, Connection, inspect, select, text
 
 from lockd.workflows.databases import Address
 from lockd.workflows.event.ehive import perl, tables
+from lockd.workflows.event.ehive.connections import open_hive
 from lockd.workflows.event.ehive.dependencies import Dependencies, JobSet
-from lockd.workflows.event.ehive.encoding import decode, open_hive, undecoded
+from lockd.workflows.event.ehive.encoding import decode, undecoded
+from lockd.workflows.event.ehive.origin import Origin
 from lockd.workflows.event.ehive.tables import (
     EXTENDED,
     analysis_base,
@@ -47,6 +49,17 @@ class NoSuchJob(Failed, LookupError):
     """The pipeline has no such job."""
 
 
+class JobReplaced(NoSuchJob):
+    """The pipeline has a job with this id, but it is not the one that was created for the event."""
+
+    @classmethod
+    def of(cls, address: Address, id: int) -> Self:
+        return cls(
+            f"job {id} of {address} no longer belongs to this event. Its database has probably been created anew, "
+            "so submit the event again"
+        )
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobState:
     """The state of a job at one moment.
@@ -68,11 +81,13 @@ class JobState:
     completed: str | None
 
 
-def read_state(address: Address, id: int) -> JobState:
-    """Returns the current state of one job. Raises NoSuchJob if the pipeline does not have it."""
+def read_state(address: Address, id: int, origin: Origin | None = None) -> JobState:
+    """Returns the current state of one job. Raises NoSuchJob if there is none, or if it does not match `origin`."""
     found = read_states(address, [id])
     if id not in found:
         raise NoSuchJob(f"{address} has no job {id}")
+    if origin and not origin.matches(found[id].analysis, found[id].input):
+        raise JobReplaced.of(address, id)
     return found[id]
 
 
@@ -133,7 +148,7 @@ def _job_state(connection: Connection, own: Any, jobs: JobSet, table_names: Coll
         output = None if stored is None else _parsed(decode(stored))
     return JobState(
         analysis=own.logic_name,
-        input=_input(connection, decode(own.input)),
+        input=read_input(connection, own.input),
         status=status,
         message=message,
         complete=sum(jobs.statuses[each] for each in tables.ENDED),
@@ -168,7 +183,9 @@ def _last(
     return str(mask_passwords(decode(found).replace("\0", "").strip()[:_MESSAGE_READ_MAX]))[:MESSAGE_MAX]
 
 
-def _input(connection: Connection, stored: str) -> Any:
+def read_input(connection: Connection, input_id: object) -> Any:
+    """Parses a job's input, given the undecoded value of its column `input_id`."""
+    stored = decode(input_id)
     if stored.startswith(EXTENDED):
         id = stored.removeprefix(EXTENDED).strip()
         query = select(undecoded(connection, analysis_data.c.data)).where(analysis_data.c.analysis_data_id == id)
