@@ -15,7 +15,7 @@ from lockd.workflows.event import ehive
 from lockd.workflows.event.checks import DEPTH_MAX, check_for_ehive, processes_of, validate
 from lockd.workflows.event.lookups import PROCESS_MAX, Process
 from lockd.workflows.event.settings import Settings
-from lockd.workflows.event.submit import create_jobs, hive_of, jobs_of_event, jobs_of_request
+from lockd.workflows.event.submit import create_jobs, hive_of, jobs_of_event, jobs_of_request, origin_of
 from lockd.workflows.event.values import (
     KIND,
     AlreadyRunning,
@@ -186,7 +186,7 @@ class Events:
         """Removes a job from its eHive pipeline, if it has one. Raises AlreadyRunning if it may still be running."""
         try:
             if hive := hive_of(found.spec, self.settings.lookups):
-                _remove_from_ehive(hive, id)
+                _remove_from_ehive(hive, id, origin_of(found.spec, self.settings.lookups))
         except ehive.NoSuchJob:
             pass
         except Failed as error:  # the job's pipeline is no longer configured, or cannot be read
@@ -296,9 +296,9 @@ def _locks(event: Mapping[str, Any], processes: Sequence[Process]) -> tuple[str,
     return tuple(lock_of(process.name, event["genome"]) for process in processes)
 
 
-def _remove_from_ehive(hive: Address, id: str) -> None:
+def _remove_from_ehive(hive: Address, id: str, origin: ehive.Origin | None = None) -> None:
     try:
-        ehive.remove(hive, int(id))
+        ehive.remove(hive, int(id), origin)
     except ehive.JobInProgress as error:
         raise AlreadyRunning(str(error)) from None
 

@@ -24,6 +24,7 @@ from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, TryAgain
 
 _MAIL: Final = re.compile(r"[^\s@,;<>]{1,64}@[^\s@,;<>]{1,255}")
+_RECENT: Final = 16  # Concurrent submissions may store their jobs in another order than that of their eHive ids.
 _log: Final = structlog.get_logger("lockd.event")
 
 
@@ -40,17 +41,18 @@ def create_jobs(
         if process.hive:
             by_hive[process.hive].append(process)
     job_ids = {process.name: id for process in processes}
-    created: list[tuple[Address, Sequence[int]]] = []
+    origins = {process.name: _new_origin(event, process, at) for at, process in enumerate(processes) if process.hive}
+    created: list[tuple[Address, Mapping[int, ehive.Origin]]] = []
     try:
         for hive, group in by_hive.items():
             ehive.check(hive, [process.analysis for process in group])
         for hive, group in by_hive.items():
-            inputs = [(process.analysis, _input(event, at)) for at, process in enumerate(group)]
-            numbers = ehive.add(hive, inputs)
-            created.append((hive, numbers))
+            new = [origins[process.name] for process in group]
+            numbers = ehive.add(hive, [(each.analysis, each.input) for each in new], above=_highest_id(jobs, group))
+            created.append((hive, dict(zip(numbers, new, strict=True))))
             job_ids |= {process.name: str(number) for process, number in zip(group, numbers, strict=True)}
         found = {"request": request} if request else {}
-        wanted = [_submission(id, event, process, job_ids[process.name], found) for process in processes]
+        wanted = [_submission(id, event, each, job_ids[each.name], origins.get(each.name), found) for each in processes]
         return jobs.submit_all(KIND, wanted)
     except DatabaseDown:
         # The commit may have succeeded. If this query fails too, the eHive jobs stay behind, blocked and harmless.
@@ -104,6 +106,11 @@ def hive_of(spec: Mapping[str, Any], lookups: Lookups) -> Address | None:
     return process.hive
 
 
+def origin_of(spec: Mapping[str, Any], lookups: Lookups) -> ehive.Origin:
+    """Returns what identifies a job's row in the pipeline that hive_of() has returned."""
+    return ehive.Origin(lookups.processes[spec["process"]].analysis, spec["event"], spec.get("timestamp"))
+
+
 def _is_of(event: Mapping[str, Any], job: Job) -> bool:
     """Returns whether a job was created for this event. Its passwords may have been erased since."""
     return job.spec.get("event") in (event, mask_passwords(event))
@@ -113,14 +120,25 @@ def _task(id: str, process: Process) -> str:
     return f"{id}:{process.name}"
 
 
-def _input(event: Mapping[str, Any], index: int) -> Mapping[str, Any]:
-    """Returns the input of an eHive job. Its timestamp is unique, because eHive merges jobs with identical inputs."""
+def _new_origin(event: Mapping[str, Any], process: Process, index: int) -> ehive.Origin:
+    """Describes a new eHive job. Its timestamp is unique, because eHive merges jobs with identical inputs."""
     now = datetime.now(UTC) + timedelta(microseconds=index)
-    return {"event": event, "timestamp": now.isoformat(timespec="microseconds")}
+    return ehive.Origin(process.analysis, event, now.isoformat(timespec="microseconds"))
+
+
+def _highest_id(jobs: Jobs, processes: Iterable[Process]) -> int:
+    """Returns the highest eHive id of these processes' jobs. Callers name a job by that id, so it must not recur."""
+    pages = (jobs.list(kind=KIND, labels={"process": process.name}, limit=_RECENT) for process in processes)
+    return max((int(job.spec["job"]) for page in pages for job in page.jobs if job.spec.get("hive")), default=0)
 
 
 def _submission(
-    id: str, event: Mapping[str, Any], process: Process, job: str, found_by: Mapping[str, str]
+    id: str,
+    event: Mapping[str, Any],
+    process: Process,
+    job: str,
+    origin: ehive.Origin | None,
+    found_by: Mapping[str, str],
 ) -> Submission:
     labels = {"process": process.name, "genome": event["genome"], "job": job, **found_by}
     contact = event.get("contact")
@@ -133,14 +151,15 @@ def _submission(
             "process": process.name,
             "job": job,
             "hive": process.hive.resource if process.hive else None,
+            **({"timestamp": origin.timestamp} if origin else {}),
         },
         labels=labels,
     )
 
 
-def _withdraw(created: Iterable[tuple[Address, Sequence[int]]]) -> None:
+def _withdraw(created: Iterable[tuple[Address, Mapping[int, ehive.Origin]]]) -> None:
     for hive, ids in created:
         try:
             ehive.withdraw(hive, ids)
         except (Failed, TryAgain) as error:  # they are blocked, so they do no harm
-            _log.warning("could not remove unused eHive jobs", hive=str(hive), jobs=ids, reason=str(error))
+            _log.warning("could not remove unused eHive jobs", hive=str(hive), jobs=list(ids), reason=str(error))

@@ -21,7 +21,7 @@ from lockd.workflows.event.client import post
 from lockd.workflows.event.lookups import Process
 from lockd.workflows.event.portable import portable
 from lockd.workflows.event.service import RESET_FAILED, UNFINISHED, Events
-from lockd.workflows.event.submit import hive_of
+from lockd.workflows.event.submit import hive_of, origin_of
 from lockd.workflows.event.values import KIND, STEP_NAMES, State, lock_of, name_of
 from lockd.workflows.jobs import IdConflict
 from lockd.workflows.jobs.values import Rejected
@@ -128,13 +128,14 @@ def _run_in_ehive(events: Events, run: Run) -> ehive.JobState:
     """Starts the eHive job, follows it to its end, and returns its last state. Raises Failed if it has failed."""
     hive, id = hive_of(run.spec, events.settings.lookups), int(run.spec["job"])
     assert hive
+    origin = origin_of(run.spec, events.settings.lookups)
     try:
         with reporting_stalls(run):
-            _start_in_ehive(hive, id, run)
+            _start_in_ehive(hive, id, origin, run)
         last, changed, wait = None, time.monotonic(), POLL_MIN_S
         while True:
             with reporting_stalls(run):  # Its thread ends with each poll, because a process runs many of these jobs.
-                remote = ehive.read_state(hive, id)
+                remote = ehive.read_state(hive, id, origin)
             if remote != last:
                 _report_state(run, remote, last)
                 last, changed, wait = remote, time.monotonic(), POLL_MIN_S
@@ -159,19 +160,19 @@ def _run_in_ehive(events: Events, run: Run) -> ehive.JobState:
     return remote
 
 
-def _start_in_ehive(hive: Address, id: int, run: Run) -> None:
+def _start_in_ehive(hive: Address, id: int, origin: ehive.Origin, run: Run) -> None:
     try:
         check_for_ehive(run.spec["event"])
     except Rejected as error:  # an earlier release accepted the event
-        if run.recall(RESET_FAILED) or ehive.read_state(hive, id).status is ehive.Status.SUBMITTED:
-            ehive.withdraw(hive, [id])
+        if run.recall(RESET_FAILED) or ehive.read_state(hive, id, origin).status is ehive.Status.SUBMITTED:
+            ehive.withdraw(hive, {id: origin})
             raise Failed(str(error)) from None
     if run.recall(RESET_FAILED):
         run.check()
-        if count := ehive.reset_failed(hive, id):
+        if count := ehive.reset_failed(hive, id, origin):
             run.report(f"failed jobs reset in eHive: {count}")
         run.remember(**{RESET_FAILED: False})
-    ehive.start(hive, id)
+    ehive.start(hive, id, origin)
 
 
 def _report_state(run: Run, remote: ehive.JobState, last: ehive.JobState | None) -> None:

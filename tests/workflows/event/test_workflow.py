@@ -122,6 +122,19 @@ def test_ehive_job_is_tracked_until_it_completes(events, hive, serve, jobs, lock
     eventually(lambda: not list(lockd_client.list()))
 
 
+def test_retry_fails_if_a_new_pipeline_has_given_the_jobs_id_to_another_job(events, hive, serve, jobs):
+    serve(events)
+    (job,) = events.submit(EVENT)
+    eventually(lambda: hive.jobs() == {1: "READY"})
+    hive.set(1, "FAILED")
+    eventually(lambda: jobs.get("event", job.task).state.is_final)
+    hive.create_anew()
+    hive.job("dump_dna", "DONE")
+    events.retry(job.process, job.id)
+    eventually(lambda: jobs.get("event", job.task).state.is_final)
+    assert "no longer belongs to this event" in is_now(events, job, State.FAILED).message
+
+
 def test_event_job_fails_with_the_error_of_a_nested_ehive_child_job(events, hive, serve, lockd_client):
     serve(events)
     (job,) = events.submit(EVENT)
