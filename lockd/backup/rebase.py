@@ -122,6 +122,7 @@ def seed_records(state: State, empty_store: Store, index: int, quiet_ms: int) ->
     journal.applied = index
     journal.note_state(is_stored=True)
     journal.set_restored(RestorePoint(term, index, quiet_ms))
+    journal.set_restored_token(state.scalars.last_token)
     batch.records |= version_markers(state.scalars.version)
     for key, value in chain(batch.take().items(), map(encode_change, state.all_records())):
         if value is not None:

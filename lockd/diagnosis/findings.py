@@ -21,13 +21,14 @@ from lockd.diagnosis.health import (
     why_no_leader,
 )
 from lockd.diagnosis.redis import refused_commands
+from lockd.diagnosis.tolerance import LAG_ENTRIES, behind, voters_of
 from lockd.escape import escaped
 from lockd.machine.versions import LIMIT_VARIABLE, VERSIONS
 from lockd.raft.safeguards.problems import REPAIR, UNDECIDED, ProblemKind, name_nodes
 from lockd.wording import counted, duration, shell_command, shell_word, shorten_grpc_error
 
 if TYPE_CHECKING:
-    from lockd_client import Status
+    from lockd_client import Member, Peer, Status
 
 NO_CONTACT = "has no contact with"
 """These words mark the error with which a node describes a peer that it cannot reach."""
@@ -42,7 +43,6 @@ REPEATED_REFUSALS = 3
 """A limit that has refused fewer recent calls than this is not a problem of the cluster."""
 
 CLOCKS_APART_S = 2.0
-LAG_ENTRIES = 1_000
 SLOW_WRITE_S, LONG_WRITE_S = 0.05, 1.0
 STATE_WARNING_RATIO = 0.8
 LOW_DISK_BYTES, LOW_DISK_DIVISOR = 1024**3, 5  # These copy metrics.disk, which would load structlog.
@@ -74,13 +74,14 @@ def diagnose(
 ) -> Iterator[Finding]:
     """Yields all problems that the nodes' statuses reveal. `file` is the path of cluster.yml, if it is known."""
     yield from identity(answers)
-    answers = _largest_cluster(answers)
+    answers = largest_cluster(answers)
     yield from undecided(answers, suggest)
     statuses = [answer.status for answer in answers if answer.status is not None]
     yield from nodes(answers, suggest)
     yield from links(statuses)
     yield from unheard_leader(statuses)
-    yield from files(statuses)
+    yield from stragglers(statuses)
+    yield from files(statuses, suggest)
     yield from priorities(statuses)
     yield from versions(statuses)
     yield from machine_version(answers)
@@ -95,7 +96,7 @@ def diagnose(
         yield Finding("certificates", what, do)
 
 
-def _largest_cluster(answers: tuple[StatusResult, ...]) -> tuple[StatusResult, ...]:
+def largest_cluster(answers: tuple[StatusResult, ...]) -> tuple[StatusResult, ...]:
     """Drops the replies of nodes from other clusters, because comparing with them gives misleading advice."""
     ours = ("", next(iter(endpoints_by_cluster(answers)), ""))
     return tuple(answer for answer in answers if answer.status is None or answer.status.cluster_id in ours)
@@ -225,7 +226,26 @@ def unheard_leader(statuses: Statuses) -> Iterator[Finding]:
             )
 
 
-def files(statuses: Statuses) -> Iterator[Finding]:
+def stragglers(statuses: Statuses) -> Iterator[Finding]:
+    """Reports the members that the leader reaches but that do not keep up, unless another check explains why."""
+    leader = next((status for status in statuses if status.role == "leader"), None)
+    if leader is None:
+        return
+    explained = {problem.node_id for problem in reported_problems(statuses)}
+    explained |= {status.node_id for status in statuses if status.role == "joining" or not status.leader_id}
+    explained |= {peer.node_id for peer in leader.peers if 0 < peer.match_index < leader.commit_index - LAG_ENTRIES}
+    known: list[Peer | Member] = [*leader.peers, *leader.members]
+    for node in sorted(behind(leader) & {each.node_id for each in known if each.connected} - explained):
+        yield Finding(
+            "nodes",
+            f"node {node} is connected, but does not keep up with the leader",
+            "It does not count towards the quorum until it catches up. If this persists, check its log and its disk, "
+            "and that it runs the same release as the leader. To replace its data, see "
+            "docs/members.md#replacing-a-disk-or-a-host.",
+        )
+
+
+def files(statuses: Statuses, suggest: Suggest = shell_command) -> Iterator[Finding]:
     """Reports nodes whose copies of cluster.yml disagree with each other or with the actual membership."""
     waiting = waiting_nodes(statuses)
     members = {status.node_id: _members(status) for status in statuses if status.node_id not in waiting}
@@ -233,7 +253,8 @@ def files(statuses: Statuses) -> Iterator[Finding]:
     for one, other in combinations(sorted(members), 2):
         if members[one] != members[other]:
             lists = [f"node {id} has the members {', '.join(map(str, members[id]))}" for id in (one, other)]
-            yield Finding("files", " and ".join(lists), do)
+            pair = [status for status in statuses if status.node_id in (one, other)]
+            yield Finding("files", " and ".join(lists), _how_to_agree(pair, waiting, suggest) or do)
     for status in statuses:
         if status.members_complaint:
             what = f"node {status.node_id}: {escaped(status.members_complaint)}"
@@ -246,6 +267,23 @@ def files(statuses: Statuses) -> Iterator[Finding]:
         if len(found) > 1:
             listed = " and ".join(f"at {escaped(address)} according to node {by}" for address, by in found.items())
             yield Finding("files", f"node {id} is {listed}", do)
+
+
+def _how_to_agree(pair: Statuses, waiting: set[int], suggest: Suggest) -> str:
+    """Returns the commands that make two members count the same voters, or an empty string if none apply.
+
+    Releases before 0.11 let cluster.yml change the voters node by node. Any change by command lists them in the log.
+    """
+    fewer, *_, more = sorted(pair, key=lambda status: len(voters_of(status)))
+    extra = sorted(voters_of(more) - voters_of(fewer))
+    if not extra or not fewer.members or not more.members:
+        return ""
+    if waiting.issuperset(extra):
+        leader, changes = fewer, [suggest("member add", options=" ".join(map(str, extra)))]
+    else:
+        leader, changes = more, [suggest("member remove", options=str(node)) for node in extra]
+    commands = " && ".join([suggest("transfer", options=f"--to {leader.node_id}"), *changes])
+    return f"If this persists while both nodes keep up with the leader, finish the change of members: {commands}"
 
 
 def priorities(statuses: Statuses) -> Iterator[Finding]:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from lockd.diagnosis.tolerance import Tolerance, tolerance
 from lockd.escape import escaped
 from lockd.machine.versions import LIMIT_VARIABLE, ON_DEMAND
 from lockd.wording import counted, duration, no_quorum, nodes_up, shell_word
@@ -13,7 +14,6 @@ from lockd.wording import counted, duration, no_quorum, nodes_up, shell_word
 if TYPE_CHECKING:
     from lockd_client import LockdError, Problem, Status
 
-_IGNORED = ("foreign_node", "rolled_back")  # A node with one of these problems does not count towards the quorum.
 EXPIRES_SOON_S = 30 * 24 * 3600
 
 
@@ -35,18 +35,14 @@ class StatusResult:
     """The node answered at most this many seconds before or after `queried_at`."""
 
 
-def _count(answers: tuple[StatusResult, ...]) -> tuple[int, int]:
-    """Returns how many voters are up, according to themselves or their peers, and how many there are in total.
+def tolerance_of(answers: tuple[StatusResult, ...]) -> Tolerance:
+    return tolerance([answer.status for answer in answers if answer.status is not None])
 
-    The result is (0, 0) if no node answered.
-    """
-    statuses = [answer.status for answer in answers if answer.status is not None]
-    up = {status.node_id for status in statuses}
-    linked = {peer.node_id for status in statuses for peer in status.peers if peer.connected}
-    total = up | {peer.node_id for status in statuses for peer in status.peers}
-    ignored = {problem.node_id for status in statuses for problem in status.problems if problem.kind in _IGNORED}
-    learners = {member.node_id for status in statuses for member in status.members if member.part == "learns"}
-    return len((up | linked) - ignored - learners), len(total - learners)
+
+def uncounted_voters(answers: tuple[StatusResult, ...]) -> list[str]:
+    """Returns a note for each voter that is up, but does not count towards the quorum."""
+    reasons = tolerance_of(answers).uncounted.items()
+    return [f"node {node} does not count towards the quorum: {reason}" for node, reason in reasons]
 
 
 def waiting_nodes(statuses: Iterable["Status"]) -> set[int]:
@@ -66,11 +62,14 @@ def why_no_leader(answers: tuple[StatusResult, ...]) -> str:
     if leader := next((status.leader_id for status in statuses if status.leader_id), 0):
         without = named_nodes(status.node_id for status in statuses if not status.leader_id)
         return f"node {leader} is the leader, but {without} cannot hear it"
-    up, total = _count(answers)
+    found = tolerance(statuses)
+    up, total = len(found.up), len(found.voters)
     if not total:
         return "no node answered: check that lockd is running, and that the addresses are right"
     if is_in_grace(answers):
         return "there is no leader until the grace period of the restore is over"
+    if not no_quorum(up, total) and no_quorum(up - len(found.uncounted), total):
+        return f"there is no leader: {nodes_up(up, total)}, but {named_nodes(found.uncounted)} cannot vote"
     return (
         no_quorum(up, total) or f"there is no leader, but {nodes_up(up, total)}: they should elect one within seconds"
     )
@@ -78,16 +77,20 @@ def why_no_leader(answers: tuple[StatusResult, ...]) -> str:
 
 def health(answers: tuple[StatusResult, ...]) -> str:
     """Summarises how many nodes are up and how many more may fail. At least one node must report a leader."""
-    up, total = _count(answers)
+    found = tolerance_of(answers)
+    up, total = len(found.up), len(found.voters)
     if why := no_quorum(up, total):
         return why
     leader = next(answer.status.leader_id for answer in answers if answer.status and answer.status.leader_id)
-    spare = up - (total // 2 + 1)
-    if spare:
-        tolerance = f"; the cluster tolerates {counted(spare, 'failure')}"
-    else:
-        tolerance = "; one more failure would lose the quorum" if total > 1 else ""
-    return f"{nodes_up(up, total)}; node {leader} is the leader{tolerance}"
+    parts = [nodes_up(up, total), f"node {leader} is the leader"]
+    if found.uncounted:
+        verb = "does" if len(found.uncounted) == 1 else "do"
+        parts[0] += f", but {named_nodes(found.uncounted)} {verb} not count towards the quorum"
+    if found.failures:
+        parts.append(f"the cluster tolerates {counted(found.failures, 'failure')}")
+    elif total > 1:
+        parts.append("one more failure would lose the quorum")
+    return "; ".join(parts)
 
 
 def expiring(answers: tuple[StatusResult, ...], cluster: Path | None) -> list[str]:

@@ -114,6 +114,8 @@ class PeerStatus:
     """It is None if the sender runs a release before 0.9.0."""
     grace_ms: int = 0
     """What is left of the grace period, if the backup was restored on the sender."""
+    in_sync: frozenset[int] = frozenset()
+    """The members that keep up with the sender, if it is the leader."""
 
 
 Content = Message | Propose | LogQuery | LogReport | RemovalNotice | SnapshotManifest | PeerStatus
@@ -183,6 +185,7 @@ def encode(envelope: Envelope) -> bytes:
                     rolled_back=status.is_rolled_back,
                     restoring=status.is_restoring,
                     grace_ms=status.grace_ms,
+                    in_sync=sorted(status.in_sync),
                     digest_index=status.digest_index,
                     digest=status.digest,
                     voters=sorted(status.voters),
@@ -302,6 +305,7 @@ def _decode_content(kind: str, term: int, body: Any) -> Content:
                 _decode_fitness(body.fitness) if body.HasField("fitness") else None,
                 _decode_testimony(body.testimony) if body.HasField("testimony") else None,
                 grace_ms=body.grace_ms,
+                in_sync=frozenset(body.in_sync),
             )
         case "pre_vote":
             return {

@@ -560,6 +560,7 @@ class Member:
         connected: Whether the responding node is connected to it.
         priority: Its priority for leadership in the responding node's `cluster.yml`.
         slow_disk: Whether it reports that its disk is far slower than those of a quorum of the others.
+        behind: Whether it does not keep up with the leader. A voter that is behind does not count towards the quorum.
     """
 
     node_id: int
@@ -568,6 +569,7 @@ class Member:
     connected: bool
     priority: int = 0
     slow_disk: bool = False
+    behind: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -682,6 +684,8 @@ class Status:
         has_next_peer_secret: Whether the node accepts a second peer secret, because one is being replaced.
         commit: The commit from which the node was built, followed by `-dirty` if the sources had other changes. It
             is empty if the node does not know.
+        restored_token: Holds with a fencing token up to this one come from the backup that the cluster was restored
+            from. It is 0 unless the node took part in the restore.
     """
 
     node_id: int
@@ -727,6 +731,7 @@ class Status:
     max_machine_version: int = 0
     has_next_peer_secret: bool = False
     commit: str = ""
+    restored_token: int = 0
 
 
 class Role(StrEnum):

@@ -98,6 +98,28 @@ def test_doctor_reports_an_unreachable_cluster(node: FakeNode):
 
 
 @pytest.mark.slow
+def test_doctor_mentions_only_the_freezes_that_came_back_with_a_restore(tmp_path: Path):
+    backup = str(tmp_path / "lockd.backup")
+    with running(tmp_path, size=1) as cluster:
+        node = cluster.nodes[1]
+        for prefix in ("first/", "second/"):
+            assert run(node.endpoint, "freeze", prefix, "--reason", "migration", "--owner", "ada").exit_code == 0
+            assert run(node.endpoint, "backup", backup).exit_code == 0
+            cluster.kill(1)
+            cluster.empty_data_directory(1)
+            where = ("--cluster", str(cluster.file), "--id", "1", "--data-dir", str(node.data))
+            assert run(None, "restore", backup, *where, "--grace", "0").exit_code == 0
+            cluster.start()
+            cluster.wait_until_healthy()
+        assert run(node.endpoint, "thaw", "first/").exit_code == 0
+        assert run(node.endpoint, "freeze", "third/", "--reason", "migration").exit_code == 0
+        said = run(node.endpoint, "doctor").stdout
+    assert "The freeze of second/ (ada: migration) came back with the backup that was restored." in said
+    assert "lockd thaw second/" in said
+    assert said.count("The freeze of") == 1
+
+
+@pytest.mark.slow
 def test_doctor_finds_a_stopped_node_in_a_real_cluster_and_leaves_no_files(tmp_path: Path):
     with running(tmp_path) as cluster:
         where = ("--cluster", str(cluster.file))

@@ -33,6 +33,7 @@ def test_member_list_prints_a_table_or_json(endpoint: str) -> None:
         "connected": True,
         "priority": 0,
         "slow_disk": False,
+        "behind": False,
     }
 
 

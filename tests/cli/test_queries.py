@@ -238,7 +238,7 @@ def test_wait_exits_1_after_its_timeout(node: FakeNode) -> None:
 def test_status_shows_a_row_for_each_node(node: FakeNode) -> None:
     with FakeNode(2) as second:
         node.peers = [
-            lockd_pb2.Peer(node_id=2, address=second.endpoint, connected=True),
+            lockd_pb2.Peer(node_id=2, address=second.endpoint, connected=True, match_index=17),
             lockd_pb2.Peer(node_id=3, address=NOWHERE, connected=False),
         ]
         options = [part for each in (node.endpoint, second.endpoint, NOWHERE) for part in ("--endpoint", each)]

@@ -72,6 +72,7 @@ def test_backup_restored_on_one_node_reaches_all_nodes(backup: bytes, size: int)
         held = sorted(member.replica.state.holds)
         assert held[:5] == [1, 2, 3, 4, 5]
         assert held[5] > 10**9
+        assert member.disk.journal.restored_token == held[5] - 1
         assert member.replica.journal.joined
 
 

@@ -12,6 +12,7 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
+from lockd.cli.diagnosis.freezes import describe_freezes, restored_freezes
 from lockd.cli.diagnosis.jobs import describe_jobs, troubled_jobs
 from lockd.cli.diagnosis.queries import query_cluster
 from lockd.cli.options import (
@@ -19,12 +20,12 @@ from lockd.cli.options import (
     output_option,
 )
 from lockd.cli.output.hints import command_line
-from lockd.cli.output.locks import as_json
+from lockd.cli.output.locks import all_json, as_json
 from lockd.cli.output.terminal import print_wrapped
 from lockd.cli.output.text import counted
 from lockd.diagnosis import findings
 from lockd.diagnosis.findings import Finding
-from lockd.diagnosis.health import StatusResult, endpoints_by_cluster
+from lockd.diagnosis.health import StatusResult, endpoints_by_cluster, health, tolerance_of
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -41,8 +42,9 @@ PROBES, PROBE_BYTES = 8, 4096
 def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float) -> None:
     """Check a cluster for problems, and suggest a fix for each. This command changes nothing.
 
-    It shows the cluster ID, and reports nodes from another cluster, duplicate node IDs and replicas that have diverged.
-    If the nodes cannot decide which state is right, it shows how to compare them and how to choose one.
+    It shows the cluster ID and how many more nodes may fail. It reports members that do not keep up with the leader,
+    nodes from another cluster, duplicate node IDs and replicas that have diverged. If the nodes cannot decide which
+    state is right, it shows how to compare them and how to choose one.
 
     It also checks that the nodes can reach each other, use the same cluster.yml and version, have enough disk space and
     fast disks, agree on the time and have certificates that do not expire soon. It reports limits that have refused
@@ -52,8 +54,8 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
     With --cluster, it validates that file too. On a node's host, this includes host names, certificates and secrets,
     and the disk if the node is down.
 
-    The exit code is 1 if it finds a problem. It also mentions scheduled jobs that have failed or are overdue, but these
-    do not change the exit code.
+    The exit code is 1 if it finds a problem. It also mentions scheduled jobs that have failed or are overdue, and
+    freezes that came back with a restore, but these do not change the exit code.
 
     \b
     Example:
@@ -62,23 +64,30 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
     with connected(cluster, timeout) as client:
         answers = query_cluster(client)
         jobs = troubled_jobs(client, answers)
+        freezes = restored_freezes(client, answers)
     found = [
         *findings.diagnose(answers, cluster.cluster, command_line),
         *(_check_file(cluster.cluster, answers) if cluster.cluster else ()),
     ]
-    clusters = endpoints_by_cluster(answers)
+    clusters, ours = endpoints_by_cluster(answers), findings.largest_cluster(answers)
+    has_leader = any(answer.status and answer.status.leader_id for answer in ours)
     if as_data or output == "json":
         cluster_id = next(iter(clusters)) if len(clusters) == 1 else None
         listed = [asdict(each) for each in found]
         content = {"ok": not found, "cluster_id": cluster_id, "clusters": clusters, "findings": listed}
-        click.echo(as_json(content | {"jobs": [asdict(job) for job in jobs]}))
+        content["tolerated_failures"] = tolerance_of(ours).failures if has_leader else None
+        click.echo(as_json(content | {"jobs": [asdict(job) for job in jobs], "restored_freezes": all_json(freezes)}))
     else:
         for id, endpoints in clusters.items():
             click.echo(escaped(f"Cluster {id}: {', '.join(endpoints)}"))
+        if has_leader:
+            print_wrapped(health(ours))
         for each in found:
             print_wrapped(f"{each.about}: {each.what}", f"    {each.do}")
         if jobs:
             print_wrapped(describe_jobs(jobs))
+        if freezes:
+            print_wrapped(*describe_freezes(freezes))
         healthy = f"No problems found on {counted(len(answers), 'node')}"
         click.echo(f"{counted(len(found), 'problem')} found" if found else healthy)
     raise SystemExit(exits.ANSWER_IS_NO if found else 0)

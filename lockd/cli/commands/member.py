@@ -22,6 +22,7 @@ from lockd.cli.output.hints import command_line, see
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.params import DurationRange
+from lockd.diagnosis.tolerance import behind
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -65,14 +66,15 @@ def list_command(output: str, cluster: Cluster, timeout: float) -> None:
     """List the members, and the nodes that are waiting to be added.
 
     ROLE is `voter`, `learner` (replicates the log but does not vote) or `waiting` (needs `lockd member add`). LINK
-    shows whether the responding node can reach this one.
+    is `down` if the responding node cannot reach this one, and `behind` if it does not keep up with the leader.
     """
     with connected(cluster, timeout) as client:
         status = _status(client)
     if output == "json":
         click.echo(as_json({"members": [asdict(member) for member in status.members]}))
         return
-    terminal.print_table(_HEADINGS, map(_row, status.members), flexible=("ADDRESS",))
+    rows = [_row(member, is_behind=member.node_id in behind(status)) for member in status.members]
+    terminal.print_table(_HEADINGS, rows, flexible=("ADDRESS",))
     if status.members_complaint:
         print_stderr(f"node {status.node_id}: {escaped(status.members_complaint)}")
 
@@ -82,7 +84,7 @@ def list_command(output: str, cluster: Cluster, timeout: float) -> None:
 @wait_option
 @cluster_options
 def add_command(nodes: tuple[int, ...], wait_s: float, cluster: Cluster, timeout: float) -> None:
-    """Add waiting nodes to the cluster, and wait until they are voters.
+    """Add waiting nodes to the cluster, and wait until they are voters and have caught up.
 
     First add the new nodes to cluster.yml on every host, and reload the existing members (systemctl reload lockd, or
     SIGHUP). Only a single node that has no peers yet must be restarted instead. Then start the new nodes with empty
@@ -246,11 +248,12 @@ def _await(client: "LockdClient", deadline: float, is_done: "Callable[[Status], 
 
 
 def _are_voters(status: "Status", nodes: tuple[int, ...]) -> bool:
-    """Returns whether the change has settled and the nodes are voters.
+    """Returns whether the change has settled, and the nodes are voters that keep up with the leader.
 
     One of them may remain a learner, if that keeps the number of voters odd.
     """
-    if not status.members_settled:
+    in_sync = {member.node_id for member in status.members if member.connected} - behind(status)
+    if not status.leader_id or not status.members_settled or not in_sync.issuperset(nodes):
         return False
     learners = [member.node_id for member in status.members if member.part == "learns"]
     voters = [member.node_id for member in status.members if member.part == "votes"]
@@ -266,12 +269,12 @@ def _role(status: "Status", node: int) -> str:
     return next((member.part for member in status.members if member.node_id == node), "")
 
 
-def _row(member: "Member") -> tuple[str, ...]:
+def _row(member: "Member", *, is_behind: bool) -> tuple[str, ...]:
     return (
         str(member.node_id),
         _ROLES.get(member.part, "?"),
         member.address or "?",
-        "ok" if member.connected else "down",
+        "down" if not member.connected else "behind" if is_behind else "ok",
     )
 
 

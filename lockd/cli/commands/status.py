@@ -3,6 +3,7 @@
 import os
 import sys
 import time
+from collections.abc import Collection
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
@@ -31,8 +32,11 @@ from lockd.diagnosis.health import (
     reported_problems,
     second_peer_secret,
     several_clusters,
+    tolerance_of,
+    uncounted_voters,
     why_no_leader,
 )
+from lockd.diagnosis.tolerance import behind
 from lockd.escape import escaped
 from lockd.wording import shorten_grpc_error
 
@@ -77,9 +81,10 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
     """Show which nodes are up, which is the leader, and whether the cluster can grant locks.
 
     The command queries the nodes given by --endpoint, --cluster or LOCKD_ENDPOINTS. By default, it queries
-    127.0.0.1:2080 and that node's peers. LINK shows whether a node can reach its peers, and CLUSTER is its cluster ID.
-    VERSION and COMMIT name the build that it runs. Problems that the nodes have noticed, such as a node from another
-    cluster, are printed on stderr.
+    127.0.0.1:2080 and that node's peers. LINK shows whether a node can reach its peers and keeps up with the leader,
+    and CLUSTER is its cluster ID. VERSION and COMMIT name the build that it runs. Problems that the nodes have noticed,
+    such as a node from another cluster, are printed on stderr. On a terminal, the last line says how many more nodes
+    may fail.
 
     The exit code is 69 if no node knows a leader. That is the case without a quorum (more than half of the voters),
     when no lock can be granted or released.
@@ -109,7 +114,8 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
     if output == "json":
         click.echo(as_json([_json(answer) for answer in answers]))
     else:
-        terminal.print_table(_HEADINGS, map(_row, answers), flexible=_FLEXIBLE, spare=_spare_columns(answers))
+        rows = [_row(answer, _behind(answers)) for answer in answers]
+        terminal.print_table(_HEADINGS, rows, flexible=_FLEXIBLE, spare=_spare_columns(answers))
     statuses = [answer.status for answer in answers if answer.status is not None]
     messages = dict.fromkeys(escaped(each.message) for each in reported_problems(statuses))
     for line in filter(None, [several_clusters(answers), *messages]):
@@ -119,11 +125,12 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
         exits.fail("\n".join([why_no_leader(answers), *unreachable]), exits.UNAVAILABLE)
     used_up = [finding.what for finding in quotas(statuses)]
     unfinished = [*pending_upgrade(answers), *second_peer_secret(answers)]
-    for line in (*unreachable, *expiring(answers, cluster.cluster), *unfinished, *used_up):
+    uncounted = [] if missing or several_clusters(answers) else uncounted_voters(answers)
+    for line in (*unreachable, *uncounted, *expiring(answers, cluster.cluster), *unfinished, *used_up):
         print_stderr(f"lockd: {line}")
     if missing:
         exits.fail("\n".join([f"the cluster is not ready after {duration(wait or 0)}:", *missing]), exits.ANSWER_IS_NO)
-    if output == "text" and terminal.is_terminal(sys.stdout):
+    if output == "text" and (terminal.is_terminal(sys.stdout) or uncounted):
         ids = list(endpoints_by_cluster(answers))
         if len(ids) < 2:  # A narrow terminal has no CLUSTER column.
             print_stderr("".join(f"cluster {escaped(id)}: " for id in ids) + health(answers))
@@ -139,13 +146,19 @@ def _spare_columns(answers: tuple[StatusResult, ...]) -> tuple[str, ...]:
     return _SPARE if len(builds) < 2 else tuple(column for column in _SPARE if column not in _BUILD)
 
 
-def _row(answer: StatusResult) -> tuple[str, ...]:
+def _behind(answers: tuple[StatusResult, ...]) -> set[int]:
+    """Returns the voters that do not count towards the quorum, and the learners that do not keep up with the leader."""
+    leaders = [answer.status for answer in answers if answer.status and answer.status.role == "leader"]
+    return {*tolerance_of(answers).uncounted, *(node for leader in leaders for node in behind(leader))}
+
+
+def _row(answer: StatusResult, lagging: Collection[int] = ()) -> tuple[str, ...]:
     status = answer.status
     if status is None:
         return ("?", answer.endpoint, "no answer", *["-"] * (_HEADINGS.index("CLUSTER") - 3), "", "", "")
     down = ",".join(str(peer.node_id) for peer in status.peers if not peer.connected)
     is_learner = any(member.node_id == status.node_id and member.part == "learns" for member in status.members)
-    link = "ok" if status.peers else "-"
+    link = "behind" if status.node_id in lagging else "ok" if status.peers else "-"
     return (
         str(status.node_id),
         answer.endpoint,

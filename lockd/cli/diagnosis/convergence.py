@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from lockd.cli.output.hints import command_line
-from lockd.diagnosis.health import StatusResult, reported_problems, several_clusters, waiting_nodes
+from lockd.diagnosis.health import StatusResult, reported_problems, several_clusters, uncounted_voters, waiting_nodes
 from lockd.escape import escaped
 from lockd.wording import shorten_grpc_error
 
@@ -40,6 +40,7 @@ class Convergence:
             elif reached < self._target_index:
                 missing.append(f"node {peer.node_id} is {self._target_index - reached} log entries behind")
         missing += [each for status in statuses.values() if (each := self._check_node(status, leader))]
+        missing = missing or uncounted_voters(answers)
         return missing or [  # The next restart may leave only these two nodes running.
             f"node {status.node_id} is not connected to node {peer.node_id}"
             for status in statuses.values()

@@ -433,12 +433,12 @@ class Members:
         """The IDs of the nodes that are currently asking to be added."""
         return sorted(node for node in self._join_requests if self.joining_storage_id(node))
 
-    def is_responsive(self, node: int) -> bool:
-        """Returns whether a member's listed store has sent a message within the minimum election timeout."""
+    def is_responsive(self, node: int, within_s: float = 0.0) -> bool:
+        """Returns whether a member's listed store has sent a message lately, by default within an election timeout."""
         if node == self.me:
             return True
         seen_at = self._last_seen_at.get(self._storage_id_of(node), float("-inf"))
-        return self._clock.monotonic() - seen_at < self._responsive_within_s
+        return self._clock.monotonic() - seen_at < (within_s or self._responsive_within_s)
 
     def _storage_id_of(self, node: int) -> int:
         """Returns a member's storage ID, or 0 if the node is not a member or its storage ID is not known yet."""

@@ -107,7 +107,7 @@ class RestoreBootstrap:
                 send(peer, LogQuery())
         return self._step_empty(fetch) if restored is None else self._step_restored(restored, now)
 
-    def on_snapshot_installed(self, manifest: SnapshotManifest) -> None:
+    def on_snapshot_installed(self, manifest: SnapshotManifest, last_token: int) -> None:
         """Marks this node as restored if the snapshot just installed is the backup's state.
 
         Call this before the write that stores the snapshot.
@@ -115,6 +115,7 @@ class RestoreBootstrap:
         origins = {_restore_point(report) for _, report in self._reports.values() if _is_restoring(report)}
         if not self._journal.joined and origins == {(manifest.index, manifest.term)}:
             self._journal.set_restored(RestorePoint(manifest.term, manifest.index))
+            self._journal.set_restored_token(last_token)
             self._engine.abstain_through(manifest.term)
             self._reports.clear()
 

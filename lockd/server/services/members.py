@@ -73,7 +73,7 @@ def list_members(replica: Replica, addresses: Mapping[int, str]) -> list[pb.Memb
     members, succession = replica.members, replica.succession
     if not members.journal.joined:
         return []
-    configuration = members.config
+    configuration, behind = members.config, replica.progress.behind()
     roles = {
         **dict.fromkeys(members.waiting, pb.WAITS),
         **dict.fromkeys(configuration.learners, pb.LEARNS),
@@ -87,6 +87,7 @@ def list_members(replica: Replica, addresses: Mapping[int, str]) -> list[pb.Memb
             connected=node == members.me or node in replica.connected,
             priority=succession.preferences.priorities.get(node, 0),
             slow_disk=node in succession.reports and succession.reports[node].is_slow,
+            behind=node in behind,
         )
         for node, role in sorted(roles.items())
     ]

@@ -129,6 +129,7 @@ class ClusterService:
             members_complaint=replica.members.config_warning,
             cluster_id=replica.cluster_id,
             restored_from=[format_id(each) for each in scalars.restored_from if each],
+            restored_token=journal.restored_token,
             problems=self._problems(),
             **self._totals(),
         )

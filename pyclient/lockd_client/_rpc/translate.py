@@ -260,6 +260,7 @@ def status_of(message: lockd_pb2.StatusResponse) -> Status:
         quotas=tuple(map(quota, message.quotas)),
         cluster_id=message.cluster_id,
         restored_from=tuple(message.restored_from),
+        restored_token=message.restored_token,
         slow_disk=message.slow_disk,
         problems=tuple(
             Problem(kind=problem.kind, node_id=problem.node_id, message=problem.message) for problem in message.problems
@@ -293,6 +294,7 @@ def _member(message: lockd_pb2.Member) -> Member:
         slow_disk=message.slow_disk,
         address=message.address,
         connected=message.connected,
+        behind=message.behind,
     )
 
 

@@ -17,12 +17,13 @@ export function members(node) {
     const id = each.nodeId;
     const isLearner = learners(node).some((learner) => learner.nodeId === id);
     const matched = Number(leader?.peers.find((peer) => peer.nodeId === id && peer.connected)?.matchIndex ?? 0);
+    const isBehind = (leader ?? node).members.some((member) => member.nodeId === id && member.behind);
     return {
       id,
       address: each.address,
       http: each.httpAddress ?? "",
       role: isLearner ? "learner" : id === node.leaderId ? "leader" : (statusOf(id)?.role ?? "follower"),
-      state: !each.connected ? "unreachable" : isIgnored(node, id) ? "ignored" : "up",
+      state: !each.connected ? "unreachable" : isIgnored(node, id) ? "ignored" : isBehind ? "behind" : "up",
       lag: matched ? Number(leader.lastLogIndex) - matched : null,
       status: statusOf(id),
     };
