@@ -1,5 +1,6 @@
 """Creates a CA and issues certificates as files. Existing files are replaced only when renewal is requested."""
 
+import secrets
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -65,7 +66,8 @@ def create_ca(paths: PairPaths) -> list[FileResult]:
     """Creates a CA at these paths unless one already exists. Raises CannotIssue or OSError on failure."""
     if paths.exists():
         return left_alone(paths)
-    return _write(paths, make_ca(f"lockd CA {datetime.now(UTC):%Y-%m-%d %H:%M}"), renew=False)
+    name = f"lockd CA {datetime.now(UTC):%Y-%m-%d %H:%M} {secrets.token_hex(4)}"  # OpenSSL confuses CAs of one name.
+    return _write(paths, make_ca(name), renew=False)
 
 
 def issue_node(

@@ -13,7 +13,7 @@ from tests.support.eventually import eventually
 OLD_VERSION = 10
 """The machine version of the previous release."""
 
-OLD_SECRET, NEW_SECRET = "pki/peer.secret", "pki/peer-2.secret"
+SECRET, NEXT_SECRET, RETIRED_SECRET = "pki/peer.secret", "pki/next.secret", "retired.secret"
 
 
 def versions_in_force(hosts: Hosts) -> list[int]:
@@ -78,18 +78,20 @@ def upgrade_for_good(hosts: Hosts) -> None:
 
 def replace_peer_secret(hosts: Hosts) -> None:
     """Follows docs/security.md. No node may refuse another meanwhile."""
-    hosts.configure(next_peer_secret_file=NEW_SECRET)
+    hosts.configure(next_peer_secret_file=NEXT_SECRET)
     hosts.lockd("certs", "init")
     for id in hosts.nodes:
-        hosts.copy(id, "cluster.yml", NEW_SECRET)
+        hosts.copy(id, "cluster.yml", NEXT_SECRET)
         hosts.reload(id)
     eventually(lambda: "two peer secrets are accepted by nodes 1, 2, 3" in hosts.wait())
 
-    hosts.configure(peer_secret_file=NEW_SECRET, next_peer_secret_file=None)
+    hosts.configure(next_peer_secret_file=None)
+    shutil.copy2(hosts.folder / SECRET, hosts.folder / RETIRED_SECRET)  # The next step of the drill needs it.
+    (hosts.folder / NEXT_SECRET).replace(hosts.folder / SECRET)
     for id in hosts.nodes:
-        hosts.copy(id, "cluster.yml")
+        hosts.copy(id, SECRET, "cluster.yml")
         hosts.reload(id)
-        (hosts.etc(id) / OLD_SECRET).unlink()
+        (hosts.etc(id) / NEXT_SECRET).unlink()
     eventually(lambda: "two peer secrets" not in hosts.wait())
     assert "no proof of the secret" not in "".join(node.log.read_text() for node in hosts.nodes.values())
 
@@ -97,13 +99,13 @@ def replace_peer_secret(hosts: Hosts) -> None:
 def return_with_old_secret(hosts: Hosts) -> None:
     """Checks that a node with the old secret is refused, and that it rejoins once it has the new one."""
     hosts.stop(2)
-    shutil.copy2(hosts.folder / OLD_SECRET, hosts.etc(2) / NEW_SECRET)
+    shutil.copy2(hosts.folder / RETIRED_SECRET, hosts.etc(2) / SECRET)
     hosts.start(2)
     eventually(lambda: "no proof of the secret" in hosts.nodes[2].log.read_text())
     status = eventually(lambda: hosts.status(2))
     assert status is not None
     assert not any(peer.connected for peer in status.peers)
-    hosts.copy(2, NEW_SECRET)
+    hosts.copy(2, SECRET)
     hosts.reload(2)
     hosts.wait()
 

@@ -1,4 +1,4 @@
-"""Follows the transcripts of docs/runbooks.md and docs/compatibility.md on emulated machines.
+"""Follows the transcripts of docs/runbooks.md, docs/security.md and docs/compatibility.md on emulated machines.
 
     python -m tests.runbooks.run [--rewrite] [SCENARIO...]
 
@@ -18,7 +18,7 @@ from tests.conventions.sources import ROOT
 from tests.runbooks.machines import CURRENT, Machines, shell
 from tests.runbooks.transcripts import Page
 from tests.soak.network import INIT, OWN_NETWORK
-from tests.support.eventually import TIMEOUT_S
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.examples import DOCS, blocks
 
 PREVIOUS = "f99b3903"
@@ -41,10 +41,28 @@ def set_up_cluster(machines: Machines) -> None:
     machines.run("lockd lock db/orders --owner ada@web1 --reason migration --cluster cluster.yml")
 
 
+def replace_secret_and_ca(machines: Machines) -> None:
+    """Follows docs/security.md, and checks that the operator's directory ends with the same files, but new ones."""
+    page, home = Page(DOCS / "security.md", machines, rewrite=False), machines.home()
+    before = {file.name: file.read_bytes() for file in home.iterdir() if file.is_file()}
+    (line,) = blocks("security.md", "Changing a running cluster", "yaml")
+    (home / "cluster.yml").write_bytes(before["cluster.yml"] + line.encode())
+    page.follow("accept-secret")
+    eventually(lambda: "accepted by nodes 1, 2, 3" in machines.run("lockd status --cluster cluster.yml 2>&1"))
+    (home / "cluster.yml").write_bytes(before["cluster.yml"])
+    page.follow("switch-secret")
+    page.follow("replace-ca")
+    after = {file.name: file.read_bytes() for file in home.iterdir() if file.is_file()}
+    assert after.keys() == before.keys()
+    assert all(after[name] != before[name] for name in ("peer.secret", "ca.crt", "ca.key", "node-1.crt"))
+
+
 def lost_hosts(folder: Path, *, rewrite: bool) -> Page:
     machines = Machines(folder, HOSTS, {CURRENT: LOCKD})
     page = Page(DOCS / "runbooks.md", machines, rewrite=rewrite)
     set_up_cluster(machines)
+    for _ in range(2):
+        replace_secret_and_ca(machines)
     page.follow("healthy")
 
     machines.lose("db3")
