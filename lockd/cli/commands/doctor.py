@@ -75,8 +75,9 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
         cluster_id = next(iter(clusters)) if len(clusters) == 1 else None
         listed = [asdict(each) for each in found]
         content = {"ok": not found, "cluster_id": cluster_id, "clusters": clusters, "findings": listed}
-        content["tolerated_failures"] = tolerance_of(ours).failures if has_leader else None
-        click.echo(as_json(content | {"jobs": [asdict(job) for job in jobs], "restored_freezes": all_json(freezes)}))
+        tolerated = tolerance_of(ours).failures if has_leader else None
+        notes = {"jobs": [asdict(job) for job in jobs], "restored_freezes": all_json(freezes)}
+        click.echo(as_json({**content, "tolerated_failures": tolerated, **notes}))
     else:
         for id, endpoints in clusters.items():
             click.echo(escaped(f"Cluster {id}: {', '.join(endpoints)}"))
