@@ -22,6 +22,7 @@ from lockd.access.validation import (
 from lockd.config import NAME, NAME_RULE, Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
+from lockd.machine.attempts import overlapping_wants
 from lockd.machine.commands import Role
 from lockd.machine.constants import (
     DAY_MS,
@@ -63,6 +64,9 @@ def check_acquire(command: c.Acquire, limits: Limits) -> None:
         raise invalid("reentrant", "requires a session_id, an agent and exactly one name")
     if command.once:
         _check_once(command, command.once)
+        if command.overlaps and (size := len(overlapping_wants(command)[1].name.encode())) > limits.name_bytes:
+            problem = f"needs the lock name@key, which has {size} bytes; the limit is {limits.name_bytes}"
+            raise invalid("overlap", problem, "name_bytes")
         if command.schedule:
             _check_schedule(command.once, command.schedule)
     _check_holder(command, limits)
@@ -243,7 +247,9 @@ def check_cancel(command: c.Cancel, _limits: Limits) -> None:
 
 def check_renew(command: c.Renew, limits: Limits) -> None:
     check_token(command.token)
-    if command.ttl_ms or not command.finished:
+    if not command.failure and (command.failure_code or command.is_final):
+        raise invalid("failure", "is missing; failure_code and is_final require it")
+    if command.ttl_ms or not (command.finished or command.failure):
         check_ttl(command.ttl_ms, limits, may_be_zero=False)
 
 

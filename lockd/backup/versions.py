@@ -12,7 +12,19 @@ from typing import Any
 from lockd.machine import tables as t
 from lockd.machine.commands import QuotaResource
 from lockd.machine.outcomes import RECORDED
-from lockd.machine.versions import HOLDERS, IDENTITY, MEMBERS, MODES, QUOTAS, RUNS, SCHEDULES, STEPS, STOPS
+from lockd.machine.versions import (
+    FAILURES,
+    HOLDERS,
+    IDENTITY,
+    MEMBERS,
+    MODES,
+    OVERLAPS,
+    QUOTAS,
+    RUNS,
+    SCHEDULES,
+    STEPS,
+    STOPS,
+)
 from lockd.machine.wants import PLAIN_MODES
 
 OLDEST = MEMBERS
@@ -36,6 +48,8 @@ async def version_needed(scalars: t.Scalars, rows: t.Rows) -> int:
 
 
 def _of_hold(hold: t.Hold) -> int:
+    if hold.once and len(hold.wants) > 1:
+        return OVERLAPS
     if hold.stop:
         return STOPS
     if hold.in_use or hold.global_agent:
@@ -44,6 +58,8 @@ def _of_hold(hold: t.Hold) -> int:
 
 
 def _of_waiter(waiter: t.Waiter) -> int:
+    if waiter.once and len(waiter.wants) > 1:
+        return OVERLAPS
     if waiter.needs_search:
         return STEPS
     if waiter.in_use or waiter.global_agent:
@@ -61,6 +77,8 @@ def _of_wants(row: t.Hold | t.Waiter) -> int:
 def _of_run(run: t.Run | None) -> int:
     if run is None:
         return OLDEST
+    if run.is_final:
+        return FAILURES
     return SCHEDULES if run.schedule else RUNS
 
 

@@ -6,22 +6,33 @@ and is removed with its last waiter.
 
 A grant counts as an attempt at once, because its holder may die without a word. If it is cancelled, withdrawn or
 released as unused instead, the record and its job go back to what they were.
+
+Runs that may *overlap* hold their lock in shared mode, together with an exclusive lock for their key. Each key thus
+still has one attempt at a time, and a request that does not overlap waits for all of them.
 """
 
 from msgspec.structs import replace
 
 from lockd.machine import jobs
-from lockd.machine.commands import Acquire, Schedule
-from lockd.machine.outcomes import AttemptsExhausted, Done
+from lockd.machine.commands import Acquire, Failure, Mode, Renew, Schedule, Want
+from lockd.machine.outcomes import AttemptsExhausted, Done, EventKind
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Run, RunKey, Undo, Waiter
-from lockd.machine.versions import SCHEDULES
+from lockd.machine.versions import FAILURES, OVERLAPS, SCHEDULES
+
+_FAILURES = {EventKind.EXPIRED: Failure.EXPIRED, EventKind.BROKEN: Failure.BROKEN}
 
 
 def run_key(row: Acquire | Waiter | Hold) -> RunKey:
     """Returns the key of the run record that a request or hold refers to."""
     assert row.once is not None
     return row.wants[0].name, row.once.key
+
+
+def overlapping_wants(command: Acquire) -> tuple[Want, ...]:
+    """Returns the locks that a run holds if it may overlap with others."""
+    name, key = run_key(command)
+    return Want(name, Mode.SHARED), Want(f"{name}@{key}", Mode.EXCLUSIVE)
 
 
 def dismissal(state: State, row: Acquire | Waiter) -> Done | AttemptsExhausted | None:
@@ -74,6 +85,7 @@ def begin(state: State, hold: Hold, schedule: Schedule | None, since_ms: int, un
         keep_ms=hold.once.keep_ms,
         period_ms=hold.once.period_ms,
         schedule=schedule.text if schedule else "",
+        next_due_unix_ms=schedule.due_unix_ms if schedule and state.scalars.version >= OVERLAPS else 0,
     )
     undo = Undo(before if before.attempts else None, state.jobs.get(name) if run.is_periodic else None)
     state.put_run(run)
@@ -86,10 +98,8 @@ def revert(state: State, hold: Hold) -> None:
     """Restores a run record and its scheduled job to what they were before a grant that was never used."""
     assert hold.undo is not None
     name, key = run_key(hold)
-    if hold.undo.job:
-        state.put_job(hold.undo.job)
-    elif state.runs[name, key].is_periodic:
-        state.drop_job(name)
+    if state.runs[name, key].is_periodic:
+        jobs.revert(state, state.runs[name, key], hold.undo.job)
     if hold.undo.run:
         state.put_run(hold.undo.run)
     else:
@@ -100,19 +110,30 @@ def succeed(state: State, hold: Hold, unix_ms: int) -> None:
     """Records the success of a current hold."""
     run = state.runs[run_key(hold)]
     if not run.succeeded:
-        run = replace(run, succeeded=True, ended_unix_ms=unix_ms)
+        run = replace(run, succeeded=True, ended_unix_ms=unix_ms, failure=None, failure_code=0, is_final=False)
         state.put_run(run)
         if run.is_periodic:
             jobs.succeed(state, run)
 
 
-def end(state: State, hold: Hold, successor: Hold | None, unix_ms: int) -> bool:
+def fail(state: State, hold: Hold, command: Renew) -> None:
+    """Records why the run of a current hold has failed. Its scheduled job learns of that when the hold ends."""
+    run = state.runs[run_key(hold)]
+    if not run.succeeded:
+        state.put_run(
+            replace(run, failure=command.failure, failure_code=command.failure_code, is_final=command.is_final)
+        )
+
+
+def end(state: State, hold: Hold, kind: EventKind, successor: Hold | None, unix_ms: int) -> bool:
     """Records the end of a hold, and returns whether it had succeeded. A successor continues the same attempt."""
     run = state.runs[run_key(hold)]
     if successor:
         run = replace(run, token=successor.token, owner=successor.owner, identity=successor.key.caller)
     else:
         run = replace(run, ended_unix_ms=run.ended_unix_ms or unix_ms, until_ms=state.scalars.clock_ms + run.keep_ms)
+        if state.scalars.version >= FAILURES and not (run.succeeded or run.failure):
+            run = replace(run, failure=_FAILURES.get(kind))
     state.put_run(run)
     if run.is_periodic:
         jobs.update(state, run)

@@ -2,6 +2,9 @@
 
 The state machine parses no schedule. A request says how long it is until the next run is due, and that time is kept on
 the cluster clock, so no wall clock decides whether a job is overdue.
+
+If the runs of a job overlap, its last attempt is the one that began or ended most recently. The job can then be
+forgotten while an earlier run goes on, and is not listed again until the next attempt.
 """
 
 from msgspec.structs import replace
@@ -28,7 +31,9 @@ def begin(state: State, run: Run, schedule: Schedule | None, since_ms: int) -> N
 
 def succeed(state: State, run: Run) -> None:
     """Records the success of a scheduled job, which from then on is expected to succeed at its next run."""
-    job = state.jobs[run.name]
+    job = state.jobs.get(run.name)
+    if job is None:
+        return
     if state.scalars.version >= SCHEDULES:
         job = replace(job, expected=_expected_after(job, run, state.scalars.clock_ms), is_retrying=False)
     _store(state, job, run)
@@ -36,7 +41,21 @@ def succeed(state: State, run: Run) -> None:
 
 def update(state: State, run: Run) -> None:
     """Copies a run record into its scheduled job, after the attempt has ended or has been taken over."""
-    _store(state, state.jobs[run.name], run)
+    if job := state.jobs.get(run.name):
+        _store(state, job, run)
+
+
+def revert(state: State, run: Run, before: Job | None) -> None:
+    """Restores a job to what it was `before` a grant that was never used, unless an overlapping run has changed it."""
+    job = state.jobs.get(run.name)
+    if job is None or job.last.token != run.token:
+        return
+    if before and (not before.last.is_held or before.last.token in state.holds):
+        state.put_job(before)
+    elif before and before.success:  # Its last attempt was an overlapping run that was never used either.
+        _store(state, before, before.success)
+    else:
+        state.drop_job(run.name)
 
 
 def overdue_ms(state: State, job: Job) -> int:

@@ -52,7 +52,7 @@ from lockd.machine.validation import (
     check_ttl,
     check_wants,
 )
-from lockd.machine.versions import LATE_RELEASES, RESENT_ATTEMPTS, SCHEDULES
+from lockd.machine.versions import FAILURES, LATE_RELEASES, OVERLAPS, RESENT_ATTEMPTS, SCHEDULES
 from lockd.machine.wants import PLAIN_MODES, contains, covers
 
 # -- Acquire
@@ -125,6 +125,8 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
     state, request = txn.state, command.request
     if command.schedule and state.scalars.version < SCHEDULES:
         command = replace(command, schedule=None)
+    if command.overlaps and command.once and state.scalars.version >= OVERLAPS:
+        command = replace(command, wants=attempts.overlapping_wants(command))
     if command.session and state.session(command.session, request.key.caller) is None:
         return record_outcome(txn, request, SessionEnded())
     is_unused = _are_unused(state, command.wants)
@@ -391,6 +393,8 @@ def renew(txn: Transaction, command: Renew) -> Outcome:
         return NotHeld()
     if command.finished and state.scalars.version >= SCHEDULES:
         state.put_hold(replace(hold, is_finished=True))
+    if command.failure and hold.once and state.scalars.version >= FAILURES:
+        attempts.fail(state, hold, command)
     lease = state.leases[hold.lease]
     deadline_ms = txn.now + command.ttl_ms
     if deadline_ms >= lease.deadline_ms:

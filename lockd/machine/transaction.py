@@ -267,7 +267,7 @@ class Transaction:
         if is_unused and hold.undo:
             attempts.revert(state, hold)
             hold = replace(hold, once=None, run_attempt=0)  # the history must not show a failed attempt either
-        succeeded = hold.once is not None and attempts.end(state, hold, successor, self.unix_ms)
+        succeeded = hold.once is not None and attempts.end(state, hold, kind, successor, self.unix_ms)
         self._ended.append(Ended(hold, event, with_session, succeeded))
 
     def end_with_lease(self, hold: Hold) -> None:

@@ -63,6 +63,12 @@ PLACEHOLDERS = 10
 RESENT_ATTEMPTS = 11
 """From this version on, a retry with the same attempt number takes over a waiting request (locking.py)."""
 
+FAILURES = 11
+"""From this version on, a run record says why its attempt failed, and a failure can be final (attempts.py)."""
+
+OVERLAPS = 11
+"""From this version on, runs with different keys can overlap, and a record says when its period ends (attempts.py)."""
+
 LIMIT_VARIABLE = "LOCKD_MAX_MACHINE_VERSION"
 """This environment variable holds the version back. Unlike a field of cluster.yml, it is ignored by older releases."""
 
@@ -108,7 +114,7 @@ VERSIONS = {
         Version(RUNS, "run records", marker="!upgrade this node: it does not know run records"),
         Version(SCHEDULES, "forgetting run records by prefix"),
         Version(LATE_RELEASES, risk="a holder that releases a lock which it has lost can skip the lock delay"),
-        Version(RESENT_ATTEMPTS),
+        Version(RESENT_ATTEMPTS, "recording why a run failed"),
     )
 }
 

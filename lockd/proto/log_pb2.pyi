@@ -273,7 +273,7 @@ class Command(_message.Message):
     def __init__(self, acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., cancel: _Optional[_Union[Cancel, _Mapping]] = ..., withdraw: _Optional[_Union[Withdraw, _Mapping]] = ..., renew: _Optional[_Union[Renew, _Mapping]] = ..., open_session: _Optional[_Union[OpenSession, _Mapping]] = ..., keep_alive: _Optional[_Union[KeepAlive, _Mapping]] = ..., close_session: _Optional[_Union[CloseSession, _Mapping]] = ..., open_node: _Optional[_Union[OpenNode, _Mapping]] = ..., is_locked: _Optional[_Union[IsLocked, _Mapping]] = ..., get: _Optional[_Union[Get, _Mapping]] = ..., list_holds: _Optional[_Union[ListHolds, _Mapping]] = ..., check_token: _Optional[_Union[CheckToken, _Mapping]] = ..., register: _Optional[_Union[Register, _Mapping]] = ..., unregister: _Optional[_Union[Unregister, _Mapping]] = ..., list_registered: _Optional[_Union[ListRegistered, _Mapping]] = ..., barrier: _Optional[_Union[Barrier, _Mapping]] = ..., create_credential: _Optional[_Union[CreateCredential, _Mapping]] = ..., revoke_credential: _Optional[_Union[RevokeCredential, _Mapping]] = ..., list_credentials: _Optional[_Union[ListCredentials, _Mapping]] = ..., deny: _Optional[_Union[Deny, _Mapping]] = ..., change_member: _Optional[_Union[ChangeMember, _Mapping]] = ..., set_quota: _Optional[_Union[SetQuota, _Mapping]] = ..., list_quotas: _Optional[_Union[ListQuotas, _Mapping]] = ..., convert: _Optional[_Union[Convert, _Mapping]] = ..., take_over: _Optional[_Union[TakeOver, _Mapping]] = ..., ask: _Optional[_Union[Ask, _Mapping]] = ..., set_size: _Optional[_Union[SetSize, _Mapping]] = ..., list_sizes: _Optional[_Union[ListSizes, _Mapping]] = ..., list_runs: _Optional[_Union[ListRuns, _Mapping]] = ..., list_jobs: _Optional[_Union[ListPeriodicJobs, _Mapping]] = ..., forget_run: _Optional[_Union[ForgetRun, _Mapping]] = ...) -> None: ...
 
 class Acquire(_message.Message):
-    __slots__ = ("call", "request", "wants", "attempt", "session", "agent", "ttl_ms", "wait_ms", "lock_delay_ms", "reentrant", "owner", "reason", "metadata", "by_name", "slots", "in_use", "global_agent", "once", "schedule")
+    __slots__ = ("call", "request", "wants", "attempt", "session", "agent", "ttl_ms", "wait_ms", "lock_delay_ms", "reentrant", "owner", "reason", "metadata", "by_name", "slots", "in_use", "global_agent", "once", "schedule", "overlaps")
     CALL_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
     WANTS_FIELD_NUMBER: _ClassVar[int]
@@ -293,6 +293,7 @@ class Acquire(_message.Message):
     GLOBAL_AGENT_FIELD_NUMBER: _ClassVar[int]
     ONCE_FIELD_NUMBER: _ClassVar[int]
     SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    OVERLAPS_FIELD_NUMBER: _ClassVar[int]
     call: Call
     request: Request
     wants: _containers.RepeatedCompositeFieldContainer[Want]
@@ -312,7 +313,8 @@ class Acquire(_message.Message):
     global_agent: bool
     once: Once
     schedule: Schedule
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., attempt: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., reentrant: bool = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., by_name: bool = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., in_use: bool = ..., global_agent: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ..., schedule: _Optional[_Union[Schedule, _Mapping]] = ...) -> None: ...
+    overlaps: bool
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., attempt: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., reentrant: bool = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., by_name: bool = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., in_use: bool = ..., global_agent: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ..., schedule: _Optional[_Union[Schedule, _Mapping]] = ..., overlaps: bool = ...) -> None: ...
 
 class Release(_message.Message):
     __slots__ = ("call", "request", "token", "name", "session", "agent", "by_name", "force", "reason", "owner", "credential", "succeeded", "stop_ms", "unused", "lost", "unless_stopping")
@@ -369,18 +371,24 @@ class Withdraw(_message.Message):
     def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., ended: _Optional[_Union[Call, _Mapping]] = ...) -> None: ...
 
 class Renew(_message.Message):
-    __slots__ = ("call", "token", "ttl_ms", "caller", "finished")
+    __slots__ = ("call", "token", "ttl_ms", "caller", "finished", "failure", "failure_code", "is_final")
     CALL_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     CALLER_FIELD_NUMBER: _ClassVar[int]
     FINISHED_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_CODE_FIELD_NUMBER: _ClassVar[int]
+    IS_FINAL_FIELD_NUMBER: _ClassVar[int]
     call: Call
     token: int
     ttl_ms: int
     caller: str
     finished: bool
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., caller: _Optional[str] = ..., finished: bool = ...) -> None: ...
+    failure: int
+    failure_code: int
+    is_final: bool
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., caller: _Optional[str] = ..., finished: bool = ..., failure: _Optional[int] = ..., failure_code: _Optional[int] = ..., is_final: bool = ...) -> None: ...
 
 class OpenSession(_message.Message):
     __slots__ = ("call", "request", "ttl_ms", "owner")
@@ -1027,7 +1035,7 @@ class Size(_message.Message):
     def __init__(self, name: _Optional[str] = ..., size: _Optional[int] = ...) -> None: ...
 
 class Run(_message.Message):
-    __slots__ = ("name", "key", "attempts", "succeeded", "first_token", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "keep_ms", "period_ms", "until_ms", "schedule")
+    __slots__ = ("name", "key", "attempts", "succeeded", "first_token", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "keep_ms", "period_ms", "until_ms", "schedule", "failure", "failure_code", "is_final", "next_due_unix_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
@@ -1042,6 +1050,10 @@ class Run(_message.Message):
     PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
     UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
     SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_CODE_FIELD_NUMBER: _ClassVar[int]
+    IS_FINAL_FIELD_NUMBER: _ClassVar[int]
+    NEXT_DUE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     key: str
     attempts: int
@@ -1056,7 +1068,11 @@ class Run(_message.Message):
     period_ms: int
     until_ms: int
     schedule: str
-    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., attempts: _Optional[int] = ..., succeeded: bool = ..., first_token: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., schedule: _Optional[str] = ...) -> None: ...
+    failure: int
+    failure_code: int
+    is_final: bool
+    next_due_unix_ms: int
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., attempts: _Optional[int] = ..., succeeded: bool = ..., first_token: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., failure: _Optional[int] = ..., failure_code: _Optional[int] = ..., is_final: bool = ..., next_due_unix_ms: _Optional[int] = ...) -> None: ...
 
 class Job(_message.Message):
     __slots__ = ("last", "success", "since_unix_ms", "until_ms", "next", "expected", "is_retrying")

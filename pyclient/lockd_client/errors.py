@@ -348,8 +348,8 @@ class AlreadyDone(LockdError):
 
 
 class AttemptsExhausted(LockdError):
-    """The work has failed too often, so the lock was not acquired. To try again, allow more attempts, or remove the
-    record with forget_run() or `lockd runs forget`.
+    """The work has failed too often, or its failure is final, so the lock was not acquired. To try again, remove the
+    record with forget_run() or `lockd runs forget`. Unless the failure is final, you can also allow more attempts.
 
     Attributes:
         record: The run record, which has the number of attempts.

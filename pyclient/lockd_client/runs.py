@@ -1,6 +1,9 @@
 """Defines the values that describe work that runs once."""
 
 from dataclasses import dataclass
+from typing import Literal
+
+FailureCause = Literal["exit_code", "signal", "time_limit", "stopped", "error", "expired", "broken"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -21,6 +24,12 @@ class RunRecord:
         expires_in: The seconds until the record expires, or None while the work is running.
         every: The period of a scheduled job in seconds, or 0.
         schedule: The cron expression of a scheduled job that has one. Otherwise it is empty.
+        failure: Why the last attempt failed, if that is known: `exit_code`, `signal`, `time_limit`, `stopped` (it was
+            told to stop), `error` (it raised an exception), `expired` (its holder was lost) or `broken`.
+        failure_code: The exit code or the number of the signal, or 0.
+        is_final: Whether that failure is final, so that nobody repeats the work.
+        next_due: With a cron expression, the Unix time at which the run after this one is due. It is None before
+            machine version 11.
     """
 
     name: str
@@ -36,6 +45,10 @@ class RunRecord:
     expires_in: float | None
     every: float
     schedule: str = ""
+    failure: FailureCause | None = None
+    failure_code: int = 0
+    is_final: bool = False
+    next_due: float | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

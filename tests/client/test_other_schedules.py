@@ -56,13 +56,15 @@ def test_second_job_on_a_name_warns_with_both_schedules_when_it_is_skipped(start
     assert "give each a name of its own" in caplog.text
 
 
-def test_other_spelling_or_zone_of_a_schedule_is_skipped_without_a_warning(start, lockd_client, caplog):
+def test_other_spelling_of_a_schedule_is_skipped_without_a_warning(start, caplog):
     assert [start("07T12:00", "@daily"), start("07T12:00", "0 0 * * 0-6")] == ["2024-01-07T00:00", None]
-    assert lockd_client.run_once("job", cron="0 0 * * *", timezone="Asia/Tokyo")(lambda: "ran")() is None
     assert not caplog.text
 
 
-def test_job_that_has_moved_west_warns_if_its_key_was_used_in_the_old_zone(lockd_server, lockd_client, caplog):
+def test_job_that_has_moved_west_is_skipped_with_a_warning_before_version_11(
+    lockd_server, lockd_client, caplog, monkeypatch
+):
+    monkeypatch.setattr("lockd.machine.attempts.OVERLAPS", 99)  # The records do not say when their periods end.
     lockd_server.advance(70 - clock.unix_time() % 60)
     assert lockd_client.run_once("job", cron="* * * * *", timezone="Etc/GMT-1")(lambda: "ran")() == "ran"
     lockd_server.advance(3600)
@@ -83,7 +85,7 @@ def test_job_that_has_moved_west_warns_if_its_key_was_used_in_the_old_zone(lockd
 def test_late_start_after_an_edit_does_not_repeat_the_job(start, lockd_client, caplog, old, new):
     key = start("01T06:00", old)
     assert start("01T11:00", new) is None
-    assert "is not made up for" in caplog.text
+    assert "is not caught up on" in caplog.text
     assert "lockd runs forget --job job" in caplog.text
     eventually(lambda: [run.key for run in lockd_client.runs()] == [key])
     (job,) = lockd_client.periodic_jobs()

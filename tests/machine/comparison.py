@@ -18,7 +18,7 @@ from lockd.machine import tables as t
 from lockd.machine.blocking import is_wanted
 from lockd.machine.gates import is_due
 from lockd.machine.state import State
-from lockd.machine.versions import FINISHED_HOLDS, LAPSES, LATE_RELEASES, RUNS, SCHEDULES, STOPS
+from lockd.machine.versions import FAILURES, FINISHED_HOLDS, LAPSES, LATE_RELEASES, RUNS, SCHEDULES, STOPS
 from tests.machine.driver import EXCLUSIVE, FOREVER, SHARED, client_key, free_key, whole
 from tests.machine.expiry import more_is_due
 from tests.machine.model import Model
@@ -665,6 +665,30 @@ class ComparisonWithSchedules(ComparisonWithRuns):
             is_prefix=True,
             after=self.pick(["", "", "a/b"]),
             after_token=self.some_token(),
+        )
+
+
+class ComparisonWithFailures(ComparisonWithSchedules):
+    """Lets runs overlap, and records why they have failed. It may start before version 11."""
+
+    def __init__(self, pick: Pick) -> None:
+        super().__init__(pick)
+        self.version = pick([SCHEDULES, FAILURES, FAILURES, FAILURES])
+        self.kinds += ["failure"] * 6
+
+    def new_lock(self, call: c.CallId) -> c.Acquire:
+        ask = super().new_lock(call)
+        if ask.once:
+            ask = self.locks[ask.request.key] = replace(ask, overlaps=self.pick([True, True, False]))
+        return ask
+
+    def new_failure(self, call: c.CallId) -> c.Command:
+        if self.model.scalars.version < FAILURES:
+            return c.Barrier(call=call)
+        token = self.pick([*[run.token for run in self.model.runs.values()], self.some_token()])
+        failure, is_final = self.pick([c.Failure.EXIT_CODE, c.Failure.SIGNAL]), self.pick([True, False])
+        return c.Renew(
+            call=call, caller="ann", token=token, ttl_ms=0, failure=failure, failure_code=3, is_final=is_final
         )
 
 

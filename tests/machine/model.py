@@ -272,7 +272,7 @@ class Model(ModelLeases):
             self.undo_attempt(hold, hold.undo)
             hold = replace(hold, once=None, run_attempt=0)
         if hold.once:
-            self.end_attempt(hold, hold.once)
+            self.end_attempt(hold, hold.once, what)
         if hold.lease and not hold.session:
             del self.leases[hold.lease]
         for key, record in self.records.items():
@@ -343,6 +343,9 @@ class Model(ModelLeases):
         return o.Queued(self.position(waiter))
 
     def first_attempt(self, ask: c.Acquire) -> o.Outcome:
+        if ask.overlaps and self.is_v11:
+            own = c.Want("@".join(run_of(ask)), c.Mode.EXCLUSIVE)
+            ask = replace(ask, wants=(ask.wants[0]._replace(mode=c.Mode.SHARED), own))
         key, names = ask.request.key, names_of(ask.wants)
         if ask.session and not self.session(ask.session, key.caller):
             self.note(key, "SessionEnded")
@@ -583,6 +586,8 @@ class Model(ModelLeases):
             return self.answer(ask.call, o.NotHeld())
         if ask.finished and self.is_v9:
             self.holds[hold.token] = replace(hold, is_finished=True)
+        if ask.failure and hold.once and self.is_v11:
+            self.record_failure(hold, ask)
         lease = self.leases[hold.lease]
         if self.now + ask.ttl_ms >= lease.deadline_ms:
             self.leases[lease.id] = replace(lease, deadline_ms=self.now + ask.ttl_ms, ttl_ms=ask.ttl_ms)

@@ -21,6 +21,10 @@ class ModelRuns(ModelQuotas):
     def is_v9(self) -> bool:
         return self.scalars.version >= 9
 
+    @property
+    def is_v11(self) -> bool:
+        return self.scalars.version >= 11
+
     def is_running(self, run: t.Run) -> bool:
         return run.token in self.holds
 
@@ -36,6 +40,8 @@ class ModelRuns(ModelQuotas):
             return None
         if run.succeeded:
             return o.Done
+        if run.is_final and not self.is_running(run):
+            return o.AttemptsExhausted
         failures = run.attempts - 1 if self.is_running(run) else run.attempts
         return o.AttemptsExhausted if row.once.max_attempts and failures >= row.once.max_attempts else None
 
@@ -51,6 +57,8 @@ class ModelRuns(ModelQuotas):
         schedule, job = waiter.schedule or c.Schedule(), self.jobs.get(name)
         is_periodic = bool(once.period_ms or schedule.text)
         undo = t.Undo(run if run.attempts else None, job if is_periodic else None)
+        if is_periodic and not job:
+            self.jobs[name] = t.Job(last=run, since_unix_ms=self.wall_ms)
         self.update_run(
             hold,
             attempts=run.attempts + 1,
@@ -61,11 +69,15 @@ class ModelRuns(ModelQuotas):
             keep_ms=once.keep_ms,
             period_ms=once.period_ms,
             schedule=schedule.text,
+            failure=None,
+            failure_code=0,
+            is_final=False,
+            next_due_unix_ms=schedule.due_unix_ms if self.is_v11 else 0,
         )
         if is_periodic and self.is_v9:
             due = self.next_due(once, waiter, job)
             expected = due if job is None else job.expected or t.Due(self.overdue_at(job), job.overdue_unix_ms)
-            is_retrying = job is not None and not job.last.succeeded
+            is_retrying = job is not None and not job.last.succeeded and (job.is_retrying or job.last.until_ms > 0)
             self.jobs[name] = replace(self.jobs[name], next=due, expected=expected, is_retrying=is_retrying)
         return replace(hold, run_attempt=run.attempts + 1, undo=undo if self.is_v9 else None)
 
@@ -93,7 +105,7 @@ class ModelRuns(ModelQuotas):
 
     def record_success(self, hold: t.Hold) -> None:
         run = self.runs[run_of(hold)]
-        if self.is_v9 and (run.period_ms or run.schedule):
+        if self.is_v9 and (run.period_ms or run.schedule) and run.name in self.jobs:
             job = self.jobs[run.name]
             candidates = [job.next]
             if run.period_ms:
@@ -103,30 +115,46 @@ class ModelRuns(ModelQuotas):
                 candidates.append(job.expected)
             expected = max(filter(None, candidates), key=lambda due: due.clock_ms)
             self.jobs[run.name] = replace(job, expected=expected, is_retrying=False)
-        self.update_run(hold, succeeded=True, ended_unix_ms=self.wall_ms)
+        self.update_run(hold, succeeded=True, ended_unix_ms=self.wall_ms, failure=None, failure_code=0, is_final=False)
+
+    def record_failure(self, hold: t.Hold, ask: c.Renew) -> None:
+        run = self.runs[run_of(hold)]
+        if not run.succeeded:
+            self.runs[run_of(hold)] = replace(
+                run, failure=ask.failure, failure_code=ask.failure_code, is_final=ask.is_final
+            )
 
     def undo_attempt(self, hold: t.Hold, undo: t.Undo) -> None:
         run = self.runs.pop(run_of(hold))
-        if run.period_ms or run.schedule:
+        is_last = run.name in self.jobs and self.jobs[run.name].last.token == run.token
+        if is_last:
             del self.jobs[run.name]
         if undo.run:
             self.runs[run_of(hold)] = undo.run
-        if undo.job:
-            self.jobs[run.name] = undo.job
+        if is_last and undo.job:
+            if undo.job.last.until_ms or self.is_running(undo.job.last):
+                self.jobs[run.name] = undo.job
+            elif undo.job.success:
+                self.update_job(undo.job, undo.job.success)
         self.update_reservations()
 
-    def end_attempt(self, hold: t.Hold, once: c.Once) -> None:
-        ended_unix_ms = self.runs[run_of(hold)].ended_unix_ms or self.wall_ms
-        self.update_run(hold, ended_unix_ms=ended_unix_ms, until_ms=self.now + once.keep_ms)
+    def end_attempt(self, hold: t.Hold, once: c.Once, how: o.EventKind) -> None:
+        run = self.runs[run_of(hold)]
+        ended_unix_ms, failure = run.ended_unix_ms or self.wall_ms, run.failure
+        if self.is_v11 and not run.succeeded and not failure and how is not o.EventKind.RELEASED:
+            failure = c.Failure[how.name]
+        self.update_run(hold, failure=failure, ended_unix_ms=ended_unix_ms, until_ms=self.now + once.keep_ms)
 
     def update_run(self, hold: t.Hold, **fields: Any) -> None:
         run = replace(self.runs[run_of(hold)], token=hold.token, owner=hold.owner, identity=hold.key.caller, **fields)
         self.runs[run_of(hold)] = run
-        if run.period_ms or run.schedule:
-            job = self.jobs.get(run.name) or t.Job(last=run, since_unix_ms=self.wall_ms)
-            ends = [run.until_ms, self.now + JOB_KEEP_MS, self.overdue_at(job) + JOB_KEEP_MS if job.expected else 0]
-            success = run if run.succeeded else job.success
-            self.jobs[run.name] = replace(job, last=run, success=success, until_ms=run.until_ms and max(ends))
+        if (run.period_ms or run.schedule) and run.name in self.jobs:
+            self.update_job(self.jobs[run.name], run)
+
+    def update_job(self, job: t.Job, run: t.Run) -> None:
+        ends = [run.until_ms, self.now + JOB_KEEP_MS, self.overdue_at(job) + JOB_KEEP_MS if job.expected else 0]
+        success = run if run.succeeded else job.success
+        self.jobs[run.name] = replace(job, last=run, success=success, until_ms=run.until_ms and max(ends))
 
     def expire_runs(self) -> None:
         idle = [(run.until_ms, key) for key, run in self.runs.items() if not self.is_running(run)]

@@ -9,6 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from tests.machine.comparison import (
     Comparison,
+    ComparisonWithFailures,
     ComparisonWithLapses,
     ComparisonWithRuns,
     ComparisonWithSchedules,
@@ -40,6 +41,16 @@ def test_state_machine_matches_the_reference_model_on_long_random_histories(seed
     chance = random.Random(seed)
     kinds = (ComparisonWithRuns, Comparison, ComparisonWithStops, Comparison, ComparisonWithSchedules)
     comparison = kinds[seed % len(kinds)](chance.choice)
+    comparison.begin()
+    for _ in range(STEPS_EACH):
+        getattr(comparison, chance.choice(STEPS))()
+        comparison.check()
+
+
+@pytest.mark.parametrize("seed", mostly_slow(range(LONG_RUNS // 2), quick_every=5))
+def test_state_machine_matches_the_reference_model_with_failed_and_overlapping_runs(seed):
+    chance = random.Random(seed)
+    comparison = ComparisonWithFailures(chance.choice)
     comparison.begin()
     for _ in range(STEPS_EACH):
         getattr(comparison, chance.choice(STEPS))()

@@ -39,7 +39,8 @@ Wants = tuple[tuple[c.Want, ...], tuple[c.Slots, ...]]
 
 _MODES = (c.Mode.EXCLUSIVE, c.Mode.SHARED, c.Mode.SLOTS, c.Mode.EXCLUSIVE_TREE, c.Mode.SHARED_TREE, c.Mode.EXCLUSIVE)
 """The last of these is for ONCE. A key needs a mode of its own, because older nodes ignore unknown fields."""
-_ONCE_FIELDS = (*c.Once._fields, "schedule", "due_in_ms", "due_unix_ms", "allowance_ms")
+_ONCE_FIELDS = (*c.Once._fields, "schedule", "due_in_ms", "due_unix_ms", "allowance_ms", "overlap")
+_FAILURES = (None, *c.Failure)
 _FILTERS = (None, c.Mode.EXCLUSIVE, c.Mode.SHARED)
 _IS_STALE = (False, True)
 
@@ -149,8 +150,9 @@ def acquire(message: pb.LockRequest, call: c.CallId, context: RequestContext) ->
         owner=message.owner,
         reason=message.reason,
         metadata=metadata,
-        once=_once(message) if is_once or has_schedule else None,
+        once=_once(message) if is_once or has_schedule or message.overlap else None,
         schedule=_schedule(message) if has_schedule else None,
+        overlaps=message.overlap,
     )
 
 
@@ -299,7 +301,14 @@ def close_session(message: pb.CloseSessionRequest, call: c.CallId, context: Requ
 
 def renew(message: pb.RenewRequest, call: c.CallId, context: RequestContext) -> c.Renew:
     return c.Renew(
-        call=call, caller=context.identity, token=message.token, ttl_ms=message.ttl_ms, finished=message.finished
+        call=call,
+        caller=context.identity,
+        token=message.token,
+        ttl_ms=message.ttl_ms,
+        finished=message.finished,
+        failure=_one_of(_FAILURES, "failure", message.failure),
+        failure_code=message.failure_code,
+        is_final=message.is_final,
     )
 
 
@@ -596,6 +605,10 @@ def run(found: Run | None) -> Fields | None:
         "keep_ms": found.keep_ms,
         "period_ms": found.period_ms,
         "schedule": found.schedule,
+        "failure": found.failure.value if found.failure else 0,
+        "failure_code": found.failure_code,
+        "is_final": found.is_final,
+        "next_due_unix_ms": found.next_due_unix_ms,
     }
 
 

@@ -29,8 +29,8 @@ from lockd_client._runtime.decorated import working_under
 from lockd_client._schedules.run_spec import RunSpec
 from lockd_client._slips import explaining_keywords
 from lockd_client._sync.transport import Transport
-from lockd_client.errors import AlreadyDone, LockTimeout
-from lockd_client.runs import PeriodicJob, RunRecord
+from lockd_client.errors import AlreadyDone, AttemptsExhausted, LockdError, LockTimeout
+from lockd_client.runs import FailureCause, PeriodicJob, RunRecord
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -100,6 +100,7 @@ class _Runs:
         overdue_after: float | timedelta | None = None,
         keep: float | timedelta | None = None,
         attempts: int | None = None,
+        retry: bool = True,
         wait: float | timedelta | None = None,
         at_least: float | timedelta | None = None,
         ttl: float | timedelta | None = None,
@@ -124,6 +125,8 @@ class _Runs:
             overdue_after: How many seconds after a run is due it counts as overdue, as for `run_lock()`.
             keep: How many seconds the record lasts after the last attempt, as for `run_lock()`.
             attempts: Do not run if this many attempts have failed. By default, there is no limit.
+            retry: If False, an exception from the function is final, and later calls return None without running. They
+                still run it if the process died, was interrupted or lost the lock. This needs machine version 11.
             wait: How many seconds a call waits for the lock. None waits indefinitely, or until the period ends.
             at_least: For how many seconds from its start a call keeps others from running. Choose a time that is longer
                 than the differences between the hosts' schedules, and shorter than the interval between runs.
@@ -143,8 +146,10 @@ class _Runs:
             "attempts": attempts,
             "wait": wait,
         }
-        check_once_arguments(at_least, options, key=key, **for_records)
-        skipping = AlreadyDone if at_least is None else LockTimeout
+        check_once_arguments(at_least, options, key=key, retry=None if retry else False, **for_records)
+        skipping: tuple[type[LockdError], ...] = (AlreadyDone,) if at_least is None else (LockTimeout,)
+        if not retry:
+            skipping += (AttemptsExhausted,)
 
         def new_lock(name: str, key: str | None) -> locks.Lock:
             if at_least is not None:
@@ -167,7 +172,12 @@ class _Runs:
                     with lock:
                         has_started = True
                         with running_under(lock), allowing_retries(lock._holding):
-                            result = function(*arguments, **keywords)
+                            try:
+                                result = function(*arguments, **keywords)
+                            except Exception:
+                                if not retry:
+                                    self._record_final_error(lock)
+                                raise
                             return checked_result(function, result, is_async=False, is_recorded=at_least is None)
                 except skipping as reason:
                     if has_started:
@@ -181,6 +191,14 @@ class _Runs:
             return once
 
         return decorate
+
+    def _record_final_error(self, lock: locks.Lock) -> None:
+        """Keeps others from repeating a run that has raised an exception, unless its lock was lost first."""
+        try:
+            if lock.owned:
+                self.record_failure(lock.token, "error", final=True)
+        except LockdError as error:
+            logging.getLogger("lockd_client").warning("The failed run %r may be repeated: %s", lock.key, error)
 
     @explaining_keywords
     def run_lock(
@@ -253,6 +271,22 @@ class _Runs:
         wants.run = run
         wants.needs_contact = run.schedule is None or self._timeout != TIMEOUT_S
         return self._lock(wants, wait, True, progress_within, None, independent)
+
+    def record_failure(self, token: int, cause: FailureCause, code: int = 0, *, final: bool = False) -> bool:
+        """Record why the work under a `run_lock()` has failed, before you release the lock.
+
+        It returns False if the hold has ended or is being broken.
+
+        Args:
+            token: The fencing token of the hold.
+            cause: Why the work has failed, as in `RunRecord.failure`.
+            code: The exit code or the number of the signal.
+            final: Allow no further attempt. Callers then get `AttemptsExhausted`.
+
+        Raises:
+            Unsupported: Machine version 11 is not in force.
+        """
+        return self._transport.run(runs.record_failure(token, cause, code, is_final=final))
 
     def runs(self, prefix: str = "", *, name: str = "") -> Iterator[RunRecord]:
         """Yield the run records, sorted by name and then newest first. They are fetched in pages as you iterate.

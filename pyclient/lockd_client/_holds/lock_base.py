@@ -236,10 +236,12 @@ class _Lock(_WithCallbacks):
         outage_limit: float | timedelta | None = None,
         scheduled_at: float | None = None,
         forget_command: str = "",
+        overlap: bool | None = None,
+        extra_run: str = "",
     ) -> None:
         """Set the options for a program that runs the work of others, as `lockd run` does. Call it before acquiring.
 
-        An option that is omitted stays as it is. The last four apply only to a `run_lock()` with a schedule.
+        An option that is omitted stays as it is. The last six apply only to a `run_lock()` with a schedule.
 
         Args:
             agent: The label to use instead of that of the calling thread or task, so that nested processes can count as
@@ -250,6 +252,8 @@ class _Lock(_WithCallbacks):
             outage_limit: How many seconds to keep trying if the cluster is down at the start.
             scheduled_at: The Unix time at which the run was due. A start up to 15 minutes later keeps that period.
             forget_command: The command that warnings suggest instead of `lockd runs forget`.
+            overlap: Do not wait for the runs of other periods that also set this. It needs machine version 11.
+            extra_run: A label that is added to the key, for a run in addition to the scheduled one.
         """
         wants = self._holding.wants
         if agent:
@@ -268,6 +272,10 @@ class _Lock(_WithCallbacks):
             run.scheduled_at = scheduled_at
         if forget_command:
             run.forget_command = forget_command
+        if overlap is not None:
+            run.overlaps = overlap
+        if extra_run:
+            run.extra_run = extra_run
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickles a lock that is not held as its settings and its client, without its callbacks."""

@@ -9,11 +9,11 @@ from lockd_client._holds.hold_changes import ChangeableLockState
 from lockd_client._rpc import runs
 from lockd_client._rpc.calls import Flow
 from lockd_client._rpc.patience import Patience
-from lockd_client._schedules import other_schedules
+from lockd_client._schedules import other_schedules, other_zones
 from lockd_client._schedules.periods import DAY_S, HOUR_S, Period, Schedule
 from lockd_client._schedules.run_spec import PUNCTUAL_S, RunSpec
 from lockd_client.clock import now, unix_time
-from lockd_client.errors import AlreadyDone, InvalidArgument, LockTimeout
+from lockd_client.errors import AlreadyDone, AttemptsExhausted, InvalidArgument, LockTimeout
 from lockd_client.runs import RunRecord
 
 if TYPE_CHECKING:
@@ -43,13 +43,17 @@ class PeriodicState(ChangeableLockState):
         began = unix_time()
         self._warn_of_unknown_zone(period)
         try:
-            yield from self._acquire_in_steps(agent, min(end, run.due), self._queued_by(end))
+            yield from self._acquire_period(period, agent, min(end, run.due), self._queued_by(end))
         except AlreadyDone as done:
             if self._starts_after(period, done.record.began + ZONES_APART_S + AHEAD_MAX_S):
                 self._warn(period, "was run more than a day before its start, by a host whose clock may be wrong")
-            # After a move to a zone further west, the keys of the next hours belong to runs that are long over.
+            # Before machine version 11, only the zone's name shows that a job has moved further west.
             is_early = done.record.began < self._schedule.start_at(began) - PUNCTUAL_S
-            has_moved = is_early and other_schedules.has_other_zone(self._schedule, done.record)
+            has_moved = (
+                is_early
+                and done.record.next_due is None
+                and other_schedules.has_other_zone(self._schedule, done.record)
+            )
             if has_moved or other_schedules.differs(self._schedule, done.record):
                 self._warn_of_shared_name(period, done.record)
             raise
@@ -68,9 +72,12 @@ class PeriodicState(ChangeableLockState):
             if self._starts_after(period, self.run.began + AHEAD_MAX_S):
                 self._warn(period, "starts more than an hour ahead of the cluster's clock. Check this host's clock")
             # No other run can succeed while the lock is held, so the last success cannot change after this check.
-            if self.run.attempts == 1 and (success := (yield from self._success_before_edit(began))):
-                self._warn_of_edit(period, success)
-                raise runs.refusal_by(success)
+            if self.run.attempts == 1 and not run.extra_run:
+                if success := (yield from self._success_before_edit(began)):
+                    self._warn_of_edit(period, success)
+                    raise runs.refusal_by(success)
+                if self.run.next_due and (success := (yield from self._success_in_other_zone(period))):
+                    raise runs.refusal_by(success)
         except BaseException:
             self.roll_back(0, self.token)
             raise
@@ -91,6 +98,21 @@ class PeriodicState(ChangeableLockState):
         if self._spec.outage_limit is not None:
             return now() + self._spec.outage_limit
         return math.inf if end < math.inf or self.wants.is_patient else now() + OUTAGE_S
+
+    def _acquire_period(self, period: Period, agent: str, end: float, queued_by: float) -> Flow[bool]:
+        """Acquires the lock with the period's key, or with another if that was used earlier in a zone further east."""
+        schedule = self._schedule
+        try:
+            return (yield from self._acquire_in_steps(agent, end, queued_by))
+        except (AlreadyDone, AttemptsExhausted) as refusal:
+            if isinstance(schedule, Schedule):
+                raise
+            if other_zones.is_from_other_zone(schedule, refusal.record):
+                self._warn_of_other_zone(refusal.record)
+            if not other_zones.ended_before(schedule, period, refusal.record):
+                raise
+        self._spec.key = other_zones.key_in_this_zone(schedule, period)
+        return (yield from self._acquire_in_steps(agent, end, queued_by))
 
     def _acquire_in_steps(self, agent: str, end: float, queued_by: float) -> Flow[bool]:
         """Waits until `end`, in several requests if the nodes limit the length of a wait. Raises LockTimeout then."""
@@ -138,6 +160,17 @@ class PeriodicState(ChangeableLockState):
                 return None
         return success
 
+    def _success_in_other_zone(self, period: Period) -> Flow[RunRecord | None]:
+        """Returns the success that a host in another zone has recorded for this period under its own key, if any."""
+        schedule = self._schedule
+        assert not isinstance(schedule, Schedule)
+        success = yield from Patience(now() + self.remaining()).apply_to(runs.last_success(self._names()))
+        if success is None or not other_zones.is_from_other_zone(schedule, success):
+            return None
+        if self._spec.key == period.key:  # Otherwise the record with the usual key has caused this warning already.
+            self._warn_of_other_zone(success)
+        return success if other_zones.covers(schedule, period, success) else None
+
     def _period_blocked_by(self, age: float) -> str:
         """Returns the key of the first period that has begun and ended during a hold of this age, if there is one."""
         schedule, moment = self._schedule, unix_time()
@@ -167,9 +200,16 @@ class PeriodicState(ChangeableLockState):
             *(period.key, self._names(), self._schedule.label, other_schedules.label_in(success)),
         )
 
+    def _warn_of_other_zone(self, record: RunRecord) -> None:
+        logging.getLogger("lockd_client").warning(
+            "%s counted the run %s of %s in another time zone than this host does. Unless you have just changed the "
+            "zone, give all hosts the same one",
+            *(record.owner or "another host", record.key, self._names()),
+        )
+
     def _warn_of_edit(self, period: Period, success: RunRecord) -> None:
         logging.getLogger("lockd_client").warning(
-            "the run %s of %s with the schedule %r is not made up for, because the job last succeeded with the "
+            "the run %s of %s with the schedule %r is not caught up on, because the job last succeeded with the "
             "schedule %r, which is not due again yet. If these are two jobs, give each a name of its own. To run it "
             "anyway, first forget that schedule: %s",
             *(period.key, self._names(), self._schedule.label, other_schedules.label_in(success), self._forget_line()),

@@ -1,16 +1,18 @@
 """Lists and forgets run records and scheduled jobs, and converts their messages."""
 
 import time
-from typing import NamedTuple
+from typing import NamedTuple, get_args
 
 from lockd_client._arguments import build, checked_key
-from lockd_client._rpc import methods
+from lockd_client._rpc import methods, translate
 from lockd_client._rpc.calls import PAGE, Call, Flow
 from lockd_client._rpc.old_nodes import if_supported
 from lockd_client._rpc.retry import Repeat
 from lockd_client.errors import AlreadyDone, AttemptsExhausted, HoldBusy, InvalidArgument, Unsupported
 from lockd_client.proto import lockd_pb2
-from lockd_client.runs import PeriodicJob, RunRecord
+from lockd_client.runs import FailureCause, PeriodicJob, RunRecord
+
+_CAUSES: dict[int, FailureCause] = dict(enumerate(get_args(FailureCause), 1))
 
 
 class Forgotten(NamedTuple):
@@ -35,6 +37,10 @@ def record_of(message: lockd_pb2.Run, clock_ms: int) -> RunRecord:
         expires_in=None if message.held else max(0, message.expires_ms - clock_ms) / 1000,
         every=message.period_ms / 1000,
         schedule=message.schedule,
+        failure=_CAUSES.get(message.failure),
+        failure_code=message.failure_code,
+        is_final=message.is_final,
+        next_due=message.next_due_unix_ms / 1000 or None,
     )
 
 
@@ -47,6 +53,22 @@ def refusal_by(record: RunRecord) -> AlreadyDone | AttemptsExhausted:
     )
     error.record = record
     return error
+
+
+def record_failure(token: int, cause: FailureCause, code: int, *, is_final: bool) -> Flow[bool]:
+    """Records why a hold's run has failed. Returns false if the hold has ended, and raises Unsupported if it cannot."""
+    if cause not in _CAUSES.values():
+        raise InvalidArgument(f"cause must be one of {', '.join(_CAUSES.values())}, not {cause!r}")
+    message = build(
+        lockd_pb2.RenewRequest, token=token, failure=f"FAILURE_{cause.upper()}", failure_code=code, is_final=is_final
+    )
+    try:
+        answer = yield from if_supported(Call(methods.RENEW, message, translate.renew_answer, Repeat.SAFE))
+    except InvalidArgument as error:
+        if "ttl_ms" in error.last_error:  # An older node sees only a renewal without a TTL.
+            raise Unsupported("The node cannot record failures.", endpoints=error.endpoints) from None
+        raise
+    return answer.renewed
 
 
 def page(

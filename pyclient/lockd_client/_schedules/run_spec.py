@@ -38,6 +38,10 @@ class RunSpec:
     """The Unix time for which `lockd cron` has started this run. A punctual run keeps that period if it has ended."""
     forget_command = "lockd runs forget"
     """The command that warnings suggest, without its arguments."""
+    overlaps = False
+    """Whether the run shares its lock with those of other periods."""
+    extra_run = ""
+    """If this is a run in addition to the scheduled one, the label that is added to its key."""
     overdue_after = 0.0
     """The seconds after which a run that is due counts as overdue, or 0 for the default."""
     _end = 0.0  # The Unix time at which the current period ends.
@@ -91,6 +95,8 @@ class RunSpec:
         moment, reading = unix_time(), now()
         period = self.schedule.period_at(self.scheduled_at if moment - self.scheduled_at <= PUNCTUAL_S else moment)
         self.key, self._end, self.due = period.key, period.end, reading + period.end - moment
+        if self.extra_run:
+            self.key += f"/{self.extra_run}"
         self._gap = self.schedule.period_at(period.end).end - period.end
         return period
 
@@ -99,6 +105,7 @@ class RunSpec:
         message.mode, message.key = lockd_pb2.ONCE, self.key
         message.keep_ms, message.max_attempts = milliseconds(self.keep), self.attempts
         message.period_ms = 1000 * self.length
+        message.overlap = self.overlaps
         if isinstance(self.schedule, Schedule):
             message.allowance_ms = milliseconds(self.overdue_after)
         elif self.schedule is not None:

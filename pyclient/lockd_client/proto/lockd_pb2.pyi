@@ -41,6 +41,17 @@ class Consistency(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     LINEARIZABLE: _ClassVar[Consistency]
     STALE: _ClassVar[Consistency]
 
+class Failure(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    FAILURE_UNSPECIFIED: _ClassVar[Failure]
+    FAILURE_EXIT_CODE: _ClassVar[Failure]
+    FAILURE_SIGNAL: _ClassVar[Failure]
+    FAILURE_TIME_LIMIT: _ClassVar[Failure]
+    FAILURE_STOPPED: _ClassVar[Failure]
+    FAILURE_ERROR: _ClassVar[Failure]
+    FAILURE_EXPIRED: _ClassVar[Failure]
+    FAILURE_BROKEN: _ClassVar[Failure]
+
 class ModeFilter(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     ANY_MODE: _ClassVar[ModeFilter]
@@ -139,6 +150,14 @@ ATTEMPTS_EXHAUSTED: Outcome
 STOPPING: Outcome
 LINEARIZABLE: Consistency
 STALE: Consistency
+FAILURE_UNSPECIFIED: Failure
+FAILURE_EXIT_CODE: Failure
+FAILURE_SIGNAL: Failure
+FAILURE_TIME_LIMIT: Failure
+FAILURE_STOPPED: Failure
+FAILURE_ERROR: Failure
+FAILURE_EXPIRED: Failure
+FAILURE_BROKEN: Failure
 ANY_MODE: ModeFilter
 ONLY_EXCLUSIVE: ModeFilter
 ONLY_SHARED: ModeFilter
@@ -348,7 +367,7 @@ class CycleLink(_message.Message):
     def __init__(self, owner: _Optional[str] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
 
 class LockRequest(_message.Message):
-    __slots__ = ("name", "ttl_ms", "owner", "reason", "metadata", "request", "mode", "wants", "session_id", "agent", "wait_ms", "reentrant", "lock_delay_ms", "attempt", "take", "slots", "in_use", "global_agent", "key", "keep_ms", "max_attempts", "period_ms", "schedule", "due_in_ms", "due_unix_ms", "allowance_ms")
+    __slots__ = ("name", "ttl_ms", "owner", "reason", "metadata", "request", "mode", "wants", "session_id", "agent", "wait_ms", "reentrant", "lock_delay_ms", "attempt", "take", "slots", "in_use", "global_agent", "key", "keep_ms", "max_attempts", "period_ms", "schedule", "due_in_ms", "due_unix_ms", "allowance_ms", "overlap")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -382,6 +401,7 @@ class LockRequest(_message.Message):
     DUE_IN_MS_FIELD_NUMBER: _ClassVar[int]
     DUE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     ALLOWANCE_MS_FIELD_NUMBER: _ClassVar[int]
+    OVERLAP_FIELD_NUMBER: _ClassVar[int]
     name: str
     ttl_ms: int
     owner: str
@@ -408,7 +428,8 @@ class LockRequest(_message.Message):
     due_in_ms: int
     due_unix_ms: int
     allowance_ms: int
-    def __init__(self, name: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., mode: _Optional[_Union[Mode, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., wait_ms: _Optional[int] = ..., reentrant: bool = ..., lock_delay_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ..., key: _Optional[str] = ..., keep_ms: _Optional[int] = ..., max_attempts: _Optional[int] = ..., period_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., due_in_ms: _Optional[int] = ..., due_unix_ms: _Optional[int] = ..., allowance_ms: _Optional[int] = ...) -> None: ...
+    overlap: bool
+    def __init__(self, name: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., mode: _Optional[_Union[Mode, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., wait_ms: _Optional[int] = ..., reentrant: bool = ..., lock_delay_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ..., key: _Optional[str] = ..., keep_ms: _Optional[int] = ..., max_attempts: _Optional[int] = ..., period_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., due_in_ms: _Optional[int] = ..., due_unix_ms: _Optional[int] = ..., allowance_ms: _Optional[int] = ..., overlap: bool = ...) -> None: ...
 
 class LockResponse(_message.Message):
     __slots__ = ("outcome", "acquired", "token", "lease_remaining_ms", "holders", "clock_ms", "waited_ms", "queue_position", "cycle", "delayed_until_ms", "waiters", "count", "granted", "run")
@@ -562,7 +583,7 @@ class SemaphoreSize(_message.Message):
     def __init__(self, name: _Optional[str] = ..., size: _Optional[int] = ..., held: _Optional[int] = ..., waiters: _Optional[int] = ...) -> None: ...
 
 class Run(_message.Message):
-    __slots__ = ("name", "key", "succeeded", "held", "attempts", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "expires_ms", "keep_ms", "period_ms", "schedule")
+    __slots__ = ("name", "key", "succeeded", "held", "attempts", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "expires_ms", "keep_ms", "period_ms", "schedule", "failure", "failure_code", "is_final", "next_due_unix_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
@@ -577,6 +598,10 @@ class Run(_message.Message):
     KEEP_MS_FIELD_NUMBER: _ClassVar[int]
     PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
     SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_CODE_FIELD_NUMBER: _ClassVar[int]
+    IS_FINAL_FIELD_NUMBER: _ClassVar[int]
+    NEXT_DUE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     key: str
     succeeded: bool
@@ -591,7 +616,11 @@ class Run(_message.Message):
     keep_ms: int
     period_ms: int
     schedule: str
-    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., succeeded: bool = ..., held: bool = ..., attempts: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., schedule: _Optional[str] = ...) -> None: ...
+    failure: Failure
+    failure_code: int
+    is_final: bool
+    next_due_unix_ms: int
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., succeeded: bool = ..., held: bool = ..., attempts: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., failure: _Optional[_Union[Failure, str]] = ..., failure_code: _Optional[int] = ..., is_final: bool = ..., next_due_unix_ms: _Optional[int] = ...) -> None: ...
 
 class ListRunsRequest(_message.Message):
     __slots__ = ("prefix", "name", "key", "after", "limit")
@@ -856,14 +885,20 @@ class ListResponse(_message.Message):
     def __init__(self, holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ..., waiters: _Optional[_Iterable[_Union[Waiter, _Mapping]]] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ...) -> None: ...
 
 class RenewRequest(_message.Message):
-    __slots__ = ("token", "ttl_ms", "finished")
+    __slots__ = ("token", "ttl_ms", "finished", "failure", "failure_code", "is_final")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     FINISHED_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_CODE_FIELD_NUMBER: _ClassVar[int]
+    IS_FINAL_FIELD_NUMBER: _ClassVar[int]
     token: int
     ttl_ms: int
     finished: bool
-    def __init__(self, token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., finished: bool = ...) -> None: ...
+    failure: Failure
+    failure_code: int
+    is_final: bool
+    def __init__(self, token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., finished: bool = ..., failure: _Optional[_Union[Failure, str]] = ..., failure_code: _Optional[int] = ..., is_final: bool = ...) -> None: ...
 
 class RenewResponse(_message.Message):
     __slots__ = ("outcome", "lease_remaining_ms", "clock_ms")

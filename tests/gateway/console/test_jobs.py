@@ -32,3 +32,13 @@ def test_jobs_page_lists_overdue_jobs_first_and_links_to_their_runs(page, node):
     expect(page.locator("#runs th")).to_have_text(["day 0"])
     page.goto("/ui/lock?name=cron/sync")
     expect(page.locator("#runs .badge.bad")).to_have_text("failed")
+
+
+def test_jobs_page_and_run_records_say_why_an_attempt_failed(page, node):
+    token = node.post("lock", name="cron/sync", mode="ONCE", key="1", periodMs=DAY_MS, ttlMs=600_000)["token"]
+    node.post("renew", token=token, failure="FAILURE_EXIT_CODE", failureCode=3)
+    node.post("unlock", token=token)
+    page.goto("/ui/jobs")
+    expect(row(page, "cron/sync")).to_contain_text("exit code 3")
+    page.goto("/ui/lock?name=cron/sync")
+    expect(page.locator("#runs tr")).to_contain_text("exit code 3")

@@ -6,7 +6,7 @@ import { byId, cell, h, put, said } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
 import { live, node } from "./frame.js";
 import { lockLink } from "./links.js";
-import { runBadge, runner } from "./runs.js";
+import { failureNote, runBadge, runner } from "./runs.js";
 import { briefMoment, count, duration, plural } from "./times.js";
 
 const ROWS = 50;
@@ -78,6 +78,7 @@ function line({ name, periodMs, schedule, lastAttempt, lastSuccess, overdue, ove
       "Since then",
       !lastAttempt.succeeded && [
         `attempt ${count(lastAttempt.attempts)} ${lastAttempt.held ? "is running" : "failed"}`,
+        failureNote(lastAttempt),
         note(runner(lastAttempt), `, ${briefMoment(lastAttempt.beganUnixMs)}`),
       ],
     ),

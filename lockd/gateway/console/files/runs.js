@@ -13,6 +13,20 @@ const EVERY_MS = 10_000;
 /** Returns a badge with the state of a run's last attempt. */
 export const runBadge = ({ succeeded, held }) => badge(succeeded ? "succeeded" : held ? "running" : "failed");
 
+const FAILURES = {
+  FAILURE_EXIT_CODE: (code) => `exit code ${code}`,
+  FAILURE_SIGNAL: (code) => `killed by signal ${code}`,
+  FAILURE_TIME_LIMIT: () => "time limit",
+  FAILURE_STOPPED: (code) => (code ? `stopped by signal ${code}` : "stopped"),
+  FAILURE_ERROR: () => "exception",
+  FAILURE_EXPIRED: () => "host lost",
+  FAILURE_BROKEN: () => "lock broken",
+};
+
+/** Returns a note that says why a run's last attempt failed, if the cluster knows that. */
+export const failureNote = ({ failure, failureCode }) =>
+  failure in FAILURES && h("small", {}, FAILURES[failure](failureCode));
+
 export const runner = (run) => said(run.owner || run.identity || "someone");
 
 /** Keeps the page's table of run records up to date, and returns a function that reloads it. */
@@ -46,7 +60,7 @@ function line(run) {
     "tr",
     { key: run.key },
     h("th", { scope: "row", class: "name" }, said(run.key)),
-    cell("Status", runBadge(run)),
+    cell("Status", [runBadge(run), failureNote(run)]),
     cell("Ran on", runner(run)),
     cell("Attempts", count(run.attempts)),
     cell("Start", briefMoment(run.beganUnixMs, true)),
