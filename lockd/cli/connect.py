@@ -40,6 +40,22 @@ class Cluster:
     token_file: Path | None = None
     insecure: bool = False
 
+    def as_environment(self) -> dict[str, str]:
+        """Returns the variables that have the same effect as these options. Exits if the --cluster file is invalid."""
+        from_file = Cluster() if self.cluster is None else _read_cluster_file(self.cluster)
+        variables = {}
+        if endpoints := self.endpoints or from_file.endpoints:
+            variables["LOCKD_ENDPOINTS"] = ",".join(endpoints)
+        if token_file := self.token_file or from_file.token_file:
+            variables |= {"LOCKD_TOKEN_FILE": str(token_file), "LOCKD_TOKEN": ""}
+        if cacert := self.cacert or from_file.cacert:
+            variables["LOCKD_CACERT"] = str(cacert)
+        if self.cert or self.key:
+            variables |= {"LOCKD_CERT": str(self.cert or ""), "LOCKD_KEY": str(self.key or "")}
+        if self.insecure:
+            variables["LOCKD_INSECURE"] = "1"
+        return variables
+
     def client(self, timeout: float) -> "LockdClient":
         """Creates a client, taking any missing options from the --cluster file. Exits if that file is invalid."""
         from lockd_client import LockdClient

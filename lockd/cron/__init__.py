@@ -1,4 +1,8 @@
-"""This package implements `lockd cron`, which reads a crontab and starts each line through `lockd run` when it is due.
+"""This package implements `lockd cron`, which runs each line of a crontab on one of several hosts.
 
-`lockd run` keeps all the rules about locks, run records and supervision. The scheduler never connects to the cluster.
+    scheduler        scheduler.py decides what is due, and turn.py waits for each job's lock
+    └─ fork server   spawning.py
+       └─ run        a `lockd run` for each job that this host has won, followed by job_run.py
+
+A run takes its lock over from the scheduler, so all the rules for supervising a command stay in `lockd.run`.
 """

@@ -2,20 +2,19 @@
 
 import getopt
 import math
-import os
-import re
 import shlex
 from collections.abc import Callable
 from typing import Any, NamedTuple, get_args
 
 from lockd.escape import escaped
 from lockd.run.options import ConflictingOptions, InvalidOption, Recipients, RunOptions, option_name
+from lockd.run.scripts import main_program
 from lockd.run.values import FOREVER, SECONDS_MAX, parse_duration, parse_signal
 from lockd_client._config.files import paste_hint
 
 NAME_BYTES_MAX = 512
-
-_WRAPPERS = re.compile(r"(ba|da|z)?sh|python[0-9.]*|php[0-9.]*|perl|ruby|node|env|exec|nice|ionice|nohup|sudo|timeout")
+OVERLAPPING_NAME_BYTES_MAX = 460
+"""An overlapping run also holds a lock whose name ends with its key."""
 
 
 class BadComment(ValueError):
@@ -23,11 +22,11 @@ class BadComment(ValueError):
 
 
 class Comment(NamedTuple):
-    """Contains a job's name, and its options both as they were written and as values."""
+    """Contains a job's name, and its options."""
 
     name: str
-    words: tuple[str, ...]
     options: RunOptions
+    overlaps: bool = False
 
 
 def parse_comment(text: str, expression: str, zone: str | None) -> Comment:
@@ -41,8 +40,11 @@ def parse_comment(text: str, expression: str, zone: str | None) -> Comment:
     if not name.isprintable() or len(name.encode()) > NAME_BYTES_MAX:
         raise BadComment(f"the name must be 1 to {NAME_BYTES_MAX} bytes of printable characters{paste_hint(name)}")
     values: dict[str, Any] = {"cron": expression, "timezone": zone, **_parse_options(words)}
+    overlaps = values.pop("overlap", False)
+    if overlaps and len(name.encode()) > OVERLAPPING_NAME_BYTES_MAX:
+        raise BadComment(f"with --overlap, the name must be at most {OVERLAPPING_NAME_BYTES_MAX} bytes")
     try:
-        return Comment(name, tuple(words), RunOptions(**values))
+        return Comment(name, RunOptions(**values, no_retry="attempts" not in values), overlaps)
     except (ConflictingOptions, InvalidOption) as error:
         raise BadComment(str(error)) from None
 
@@ -80,13 +82,13 @@ _PARSERS: dict[str, Callable[[str], object]] = {
     "when_asked": parse_signal,
 }
 """The fields of `RunOptions` that a comment can give a value, each with the function that parses it."""
-_FLAGS = ("close", "no_wait", "quiet", "trust_exit_code")
+_FLAGS = ("close", "no_wait", "overlap", "quiet", "trust_exit_code")
 _FIELDS = {option_name(field): field for field in (*_PARSERS, *_FLAGS)}
 _SHORT_FIELDS = {"-w": "wait", "-n": "no_wait", "-o": "close", "-q": "quiet"}
 
 
 def _parse_options(words: list[str]) -> dict[str, object]:
-    """Returns the fields of `RunOptions` that the words after a job's name set."""
+    """Returns the options that follow a job's name, by the names of their fields."""
     long_options = [option[2:] + ("" if field in _FLAGS else "=") for option, field in _FIELDS.items()]
     try:
         pairs, rest = getopt.getopt(words, "w:noq", long_options)
@@ -114,8 +116,4 @@ def _unknown(option: str) -> str:
 
 def suggest_name(command: str) -> str:
     """Returns a name for a job, after the program that seems to do its work."""
-    for word in re.sub(r"^\W*cd\s[^;&]*[;&]+", "", command).split():
-        stem = os.path.basename(word.strip("\"'();"))
-        if "=" not in word and re.fullmatch(r"[A-Za-z][\w.-]*", stem) and not _WRAPPERS.fullmatch(stem):
-            return f"cron/{stem.partition('.')[0]}"
-    return "cron/job"
+    return "cron/" + ((main_program(command) or "").partition(".")[0] or "job")

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from lockd.cron import dialects
 from lockd.cron.comment import BadComment, Comment, parse_comment, suggest_name
 from lockd.run.options import RunOptions, split_error
 from lockd_client import InvalidArgument
@@ -20,7 +21,9 @@ _COMMENT = re.compile(r"#+\s*lockd\s*:(.*)", re.IGNORECASE)
 _VARIABLE = re.compile(r"""("[^"=]+"|'[^'=]+'|[^\s="']+)[ \t]*=[ \t]*(.*?)[ \t]*""")
 _JOB = re.compile(r"(@[^ \t]*|(?:[^ \t]+[ \t]+){4}[^ \t]+)[ \t]*(.*)")
 _DISABLED_JOB = re.compile(r"#+\s*(@[a-z]+|([0-9*][0-9*,/-]*\s+){3}\S+\s+\S+)\s+\S.*")
-_TIME_FIELD = re.compile(r"([0-9*?][0-9*,/-]*|(sun|mon|tue|wed|thu|fri|sat)([,-]\w{3})*)([ \t]|$)", re.IGNORECASE)
+_TIME_FIELD = re.compile(
+    r"([0-9*?][0-9*,/#L-]*|(sun|mon|tue|wed|thu|fri|sat)([,-]\w{3})*(#[1-5])?)([ \t]|$)", re.IGNORECASE
+)
 
 _CONNECTION_VARIABLES = frozenset(
     f"LOCKD_{each}" for each in ("ENDPOINTS", "CONFIG", "TOKEN", "TOKEN_FILE", "CACERT", "CERT", "KEY", "INSECURE")
@@ -38,7 +41,8 @@ class CrontabJob:
     name: str
     line: int
     schedule: CronSchedule
-    options: tuple[str, ...] = ()
+    options: RunOptions = field(default_factory=RunOptions)
+    overlaps: bool = False
     command: str
     input: str = ""
     variables: Mapping[str, str] = field(default_factory=dict)
@@ -101,6 +105,7 @@ class _Parser:
         self._zone: str | None = None
         self._comment: tuple[int, str] | None = None  # The `# lockd:` comment that awaits its job, with its line.
         self._lines_by_name: dict[str, int] = {}
+        self._unused_variables: dict[str, int] = {}  # The line of each variable that no job has followed yet.
 
     def read(self, number: int, line: str) -> None:
         if "\0" in line:
@@ -121,6 +126,8 @@ class _Parser:
     def finish(self) -> Crontab:
         if self._comment:
             self._report(self._comment[0], "no job follows this comment. It belongs above the job's line")
+        for name, number in self._unused_variables.items() if self._crontab.jobs else ():
+            self._report(number, f"{name} has no effect, because {dialects.VARIABLES_APPLY_BELOW}", is_error=False)
         return self._crontab
 
     def _report(self, line: int, text: str, *, is_error: bool = True) -> None:
@@ -141,12 +148,22 @@ class _Parser:
                 self._zone = value or None
             except InvalidArgument as error:
                 self._report(number, f"CRON_TZ {split_error(error)[1]}")
+        if name not in _WITHOUT_EFFECT:
+            self._unused_variables[name] = number
+        for job in self._crontab.jobs:
+            if name not in job.variables and dialects.uses_variable(job.command, name):
+                self._unused_variables.pop(name, None)
+                problem = (
+                    f"the job on line {job.line} does not get this {name}, because {dialects.VARIABLES_APPLY_BELOW}"
+                )
+                self._report(number, problem, is_error=False)
         if name != "LOGNAME":  # cron does not let a crontab change it.
             self._variables = self._variables | {name: value}
 
     def _read_job(self, number: int, line: str) -> None:
         parts, named_by = _JOB.fullmatch(line), self._comment
         self._comment = None
+        self._unused_variables = {}
         if parts is None or line[0] not in "0123456789*@":
             expected = "expected five time fields and a command, or NAME=VALUE"
             self._report(number, expected + files.paste_hint(line))
@@ -166,11 +183,14 @@ class _Parser:
             return
         comment = self._read_comment(number, named_by, command, parts[1])
         schedule = checked_cron(parts[1], comment.options.timezone or self._zone)
+        for warning in dialects.differences(schedule.fields, parts[2]):
+            self._report(number, warning, is_error=False)
         job = CrontabJob(
             name=comment.name,
             line=number,
             schedule=schedule,
-            options=comment.words,
+            options=comment.options,
+            overlaps=comment.overlaps,
             command=command,
             input=text,
             variables=self._variables,
@@ -182,12 +202,12 @@ class _Parser:
         advice = "Put a comment like this above it, with a name that nothing else in the cluster uses"
         if named_by is None:
             self._report(number, f"the job has no name. {advice}:\n  # lockd: {self._new_name(number, command)}")
-            return Comment("", (), RunOptions())
+            return Comment("", RunOptions())
         try:
             comment = parse_comment(named_by[1], expression, self._zone)
         except BadComment as error:
             self._report(named_by[0], str(error))
-            return Comment("", (), RunOptions())
+            return Comment("", RunOptions())
         if (first := self._lines_by_name.setdefault(comment.name, number)) != number:
             problem = f"the job on line {first} is also named {comment.name}, and only one of them would run"
             self._report(named_by[0], f"{problem}. Use another name:\n  # lockd: {comment.name}-{number}")

@@ -9,6 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from lockd.cron.crontab import Crontab, CrontabJob, Problem, parse
+from lockd.run.scripts import refuses_commands
+from lockd_client._schedules.system_zone import unknown_zone
 
 _USER_AND_COMMAND = re.compile(r"([a-z_][a-z0-9_.-]*)[ \t]+(\S+)")
 _BUILTINS = re.compile(
@@ -28,10 +30,13 @@ def load(file: Path, content: bytes, *, is_check: bool = False) -> Crontab:
     reported: set[str] = set()
     for job in crontab.jobs:
         crontab.problems += _check_first_word(job, is_system_file=is_system_file)
-        for text in _missing_places(job):
+        for text in missing_places(job):
             if text not in reported:
                 reported.add(text)
                 crontab.problems.append(Problem(job.line, text, is_error=not is_check))
+    if (zone := unknown_zone()) and any(job.schedule.uses_system_zone for job in crontab.jobs):
+        text = f"TZ is {zone!r}, which is not in this host's tzdata, so the schedules are in UTC. Install or correct it"
+        crontab.problems.append(Problem(0, text, is_error=False))
     crontab.problems.sort(key=lambda problem: problem.line)
     return crontab
 
@@ -46,11 +51,15 @@ def variables_of(job: CrontabJob) -> dict[str, str]:
     defaults = {}
     with suppress(KeyError):  # A container can run as a user who has no name.
         defaults["LOGNAME"] = pwd.getpwuid(os.getuid()).pw_name
+        defaults["USER"] = os.environ.get("USER") or defaults["LOGNAME"]
     return defaults | dict(job.variables) | {"HOME": home_of(job), "SHELL": job.shell}
 
 
-def _missing_places(job: CrontabJob) -> Iterator[str]:
-    if not (os.path.isabs(job.shell) and shutil.which(job.shell)):
+def missing_places(job: CrontabJob) -> Iterator[str]:
+    """Yields a message if this host lacks the shell of a job, and one if it lacks its directory."""
+    if refuses_commands(job.shell):
+        yield f"SHELL is {job.shell!r}, which runs no commands"
+    elif not (os.path.isabs(job.shell) and shutil.which(job.shell)):
         yield f"SHELL is {job.shell!r}, which is not the full path of a program on this host"
     if not (os.path.isabs(home_of(job)) and os.path.isdir(home_of(job))):
         yield f"the job would run in {home_of(job)!r}, which is not a directory on this host. Set HOME above the job"

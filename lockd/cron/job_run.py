@@ -1,21 +1,17 @@
-"""Starts one run of a job as a `lockd run` process, and logs its output and its result."""
+"""Starts a `lockd run` process for a job whose lock the scheduler has won, and logs its output and its result."""
 
 import os
 import select
 import signal
 import socket
-import subprocess
 import time
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from concurrent.futures import Future
+from contextlib import ExitStack
 
-from lockd.cron import host
-from lockd.cron.commands import Lockd
 from lockd.cron.log import Log
-from lockd.cron.timetable import Due
+from lockd.cron.spawning import Files, Request, Spawner
 from lockd.logs.writer import start_thread
-from lockd.run import scheduler_link
-from lockd.run.scheduler_link import Event, Order
+from lockd.run.scheduler_link import Event
 from lockd.supervision.kernel import is_readable
 from lockd.wording import duration
 
@@ -26,19 +22,17 @@ BACKLOG_CHUNKS = 16
 
 
 class JobRun:
-    """Runs a `lockd run` process for one scheduled time. The constructor raises OSError if it cannot be started.
+    """Starts a process, and follows it in a thread. The constructor may block, and raises OSError if it fails."""
 
-    A thread follows the process, and calls `on_end` once it has logged the result.
-    """
-
-    def __init__(self, due: Due, lockd: Lockd, log: Log, on_end: Callable[["JobRun"], None]) -> None:
-        self.name = due.job.name
-        self.started_at: float | None = None
-        """The monotonic time at which the job got its lock, or None while it waits."""
-        self._key = due.time.key
+    def __init__(self, name: str, key: str, request: Request, job_input: str, spawner: Spawner, log: Log) -> None:
+        self.started: Future[bool] = Future()
+        """This becomes true when the job starts, or false if the process ends before that."""
+        self.ended: Future[int] = Future()
+        """The exit status of the process. It is set once the job's result has been logged."""
+        self._name = name
+        self._key = key
         self._log = log
-        self._on_end = on_end
-        self._verdict = ""
+        self._started_at = 0.0
         self._partial_line = b""
         self._partial_event = b""
         with ExitStack() as theirs, ExitStack() as ours:
@@ -48,38 +42,18 @@ class JobRun:
             self._output, output = os.pipe()
             ours.callback(os.close, self._output)
             theirs.callback(os.close, output)
-            job_input = _pipe_with(due.job.input.encode())
-            theirs.callback(os.close, job_input)
-            self._process = self._spawn(due, lockd, link.fileno(), job_input, output)
+            input_fd = _pipe_with(job_input.encode())
+            theirs.callback(os.close, input_fd)
+            self._process = spawner.spawn(request, Files(link.fileno(), input_fd, output, self._output))
             try:
                 start_thread(self._follow, "lockd-job")
-            except RuntimeError as error:  # The process ends its wait when it finds the link closed.
+            except RuntimeError as error:
+                self._process.send_signal(signal.SIGTERM)
                 raise OSError(str(error)) from error
             ours.pop_all()
 
-    def end_wait(self) -> None:
-        """Makes the process give up if it still waits for its lock. A job that has started goes on."""
-        with suppress(OSError):
-            self._link.send(scheduler_link.END_WAIT)
-
     def send_signal(self, number: int) -> None:
         self._process.send_signal(number)
-
-    def _spawn(self, due: Due, lockd: Lockd, link: int, job_input: int, output: int) -> "subprocess.Popen[bytes]":
-        job = due.job
-        order = Order(link=link, output=self._output, due=due.time.moment, variables=host.variables_of(job))
-        zone = [f"--timezone={job.schedule.zone}"] if job.schedule.zone else []
-        options = [f"--cron={job.schedule.text}", *zone, *job.options]
-        return subprocess.Popen(
-            [*lockd.command("run"), job.name, *options, f"--command={job.command}"],
-            cwd=host.home_of(job),
-            env=lockd.environment() | {"SHELL": job.shell} | order.as_environment(),
-            stdin=job_input,
-            stdout=output,
-            stderr=output,
-            pass_fds=(link, self._output),
-            start_new_session=True,  # Ctrl-C must reach only the scheduler.
-        )
 
     def _follow(self) -> None:
         poll = select.poll()
@@ -97,16 +71,16 @@ class JobRun:
         for _ in range(BACKLOG_CHUNKS):
             self._read_output(within=0)
         self._finish_line()
-        self._log.say(self._verdict or self._describe_exit(code), self.name)
-        self._on_end(self)
+        self._link.close()
+        if self.started.done():
+            self._log_result(code)
+        else:
+            self.started.set_result(False)
+        self.ended.set_result(code)
         while self._read_output():  # A daemon that the job has started may still write.
             pass
         self._finish_line()
         os.close(self._output)
-
-    def close(self) -> None:
-        """Closes the link after `on_end` was called."""
-        self._link.close()
 
     def _read_events(self) -> bool:
         """Handles what the process has reported, and returns false once it has closed the link."""
@@ -118,12 +92,9 @@ class JobRun:
         for line in lines:
             event, _, detail = line.decode().partition(" ")
             if event == Event.STARTED:
-                self.started_at = time.monotonic()
-                self._log.say(f"started {detail}", self.name)
-            elif event == Event.SKIPPED:
-                self._verdict = f"skipped {self._key}: {detail}"
-            elif event == Event.WITHDRAWN:
-                self._verdict = f"left {self._key} to the other hosts"
+                self._started_at = time.monotonic()
+                self._log.say(f"started {detail}", self._name)
+                self.started.set_result(True)
         return bool(data)
 
     def _read_output(self, within: float | None = None) -> bool:
@@ -133,22 +104,26 @@ class JobRun:
         data = os.read(self._output, CHUNK_BYTES)
         *lines, self._partial_line = (self._partial_line + data).split(b"\n")
         if lines:
-            self._log.relay(self.name, lines)
+            self._log.relay(self._name, lines)
         if len(self._partial_line) >= CHUNK_BYTES:
             self._finish_line()
         return bool(data)
 
     def _finish_line(self) -> None:
         if self._partial_line:
-            self._log.relay(self.name, [self._partial_line])
+            self._log.relay(self._name, [self._partial_line])
             self._partial_line = b""
 
-    def _describe_exit(self, code: int) -> str:
-        how = f"exit code {code}" if code >= 0 else f"lockd run got signal {-code}, {signal.strsignal(-code)}"
-        if self.started_at is None:
-            return f"did not run {self._key} ({how})"
-        took = duration(time.monotonic() - self.started_at)
-        return f"failed {self._key} after {took} ({how})" if code else f"finished {self._key} in {took}"
+    def _log_result(self, code: int) -> None:
+        took = duration(time.monotonic() - self._started_at)
+        if code:
+            self._log.say(f"failed {self._key} after {took} ({describe_exit(code)})", self._name)
+        else:
+            self._log.say(f"finished {self._key} in {took}", self._name)
+
+
+def describe_exit(status: int) -> str:
+    return f"exit code {status}" if status >= 0 else "lockd run was killed"
 
 
 def _pipe_with(content: bytes) -> int:

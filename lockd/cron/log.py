@@ -1,5 +1,6 @@
 """Writes the scheduler's messages and its jobs' output to stdout, without depending on a reader."""
 
+import logging
 import threading
 import time
 from collections import Counter
@@ -44,6 +45,17 @@ class Log:
 
     def flush(self) -> None:
         self._queue.flush()
+
+
+class ClientWarnings(logging.Handler):
+    """Adds the warnings of the client library to a log."""
+
+    def __init__(self, log: Log) -> None:
+        super().__init__(logging.WARNING)
+        self._log = log
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self._log.say(f"warning: {record.getMessage()}")
 
 
 def _line(text: str) -> bytes:

@@ -1,134 +1,150 @@
-"""Runs the loop of `lockd cron`. Other threads and signal handlers send it events through one queue."""
+"""Runs the event loop of `lockd cron`, which starts a turn for each job that is due, and handles signals."""
 
+import asyncio
+import logging
 import os
-import queue
 import signal
 import time
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
 from lockd.cron import host
-from lockd.cron.commands import Lockd
-from lockd.cron.crontab import Crontab
-from lockd.cron.job_run import JobRun
-from lockd.cron.known_jobs import ClusterError, fetch_jobs
-from lockd.cron.log import STDOUT, Log
+from lockd.cron.crontab import Crontab, CrontabJob
+from lockd.cron.log import STDOUT, ClientWarnings
 from lockd.cron.timetable import Due, Note, Timetable
+from lockd.cron.turn import Services, Turn
 from lockd.cron.watching import Watcher
 from lockd.logs.writer import start_thread
 from lockd.supervision.child import BY_SIGNAL
-from lockd.wording import counted, shell_command, shell_word
-from lockd_client import PeriodicJob
+from lockd.wording import counted, shorten_grpc_error
+from lockd_client import InvalidArgument, LockdError, PermissionDenied, Unauthenticated
 from lockd_client.clock import unix_time
 
-SIGNALS = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGHUP})
+SIGNALS = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP})
 TICK_S = 1.0
 """The clock and the file are read at least this often."""
 RETRY_S = 10.0
 """The cluster is asked for its jobs again after this long, if it has not answered."""
 
-_MISCONFIGURED = (os.EX_USAGE, os.EX_DATAERR, os.EX_NOPERM, os.EX_CONFIG)
+_MISCONFIGURED: dict[type[LockdError], int] = {
+    InvalidArgument: os.EX_DATAERR,
+    PermissionDenied: os.EX_NOPERM,
+    Unauthenticated: os.EX_NOPERM,
+}
+"""These errors end a scheduler that has never reached the cluster, each with its exit code."""
 
 
 class Scheduler:
     """Starts the jobs of a crontab when they are due, until a signal stops it."""
 
-    def __init__(self, file: Path, lockd: Lockd, catch_up: float) -> None:
+    def __init__(self, file: Path, services: Services, catch_up: float) -> None:
         self._file = file
-        self._lockd = lockd
+        self._services = services
+        self._log = services.log
         self._timetable = Timetable(catch_up)
-        self._log = Log()
-        self._events: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
-        self._runs: set[JobRun] = set()
+        self._turns: set[Turn] = set()
         self._stops = 0  # The number of times that the scheduler was told to stop.
+        self._stopping = asyncio.Event()
         self._exit_code = 0
-        self._ask_at = 0.0  # The monotonic time from which the cluster may be asked for its jobs.
+        self._catching_up: asyncio.Task[None] | None = None
         self._has_reached_cluster = False
-        self._cluster_error = ""
         self._zone = time.tzname, time.timezone
 
-    def run(self, content: bytes, crontab: Crontab) -> int:
+    async def run(self, content: bytes, crontab: Crontab) -> int:
         """Runs a crontab that was parsed from `content`, and returns the exit code once all its runs have ended."""
+        with self._running():
+            self._use(crontab)
+            if self._file.is_file():  # A pipe can be read only once.
+                watcher = Watcher(self._file, content)
+                start_thread(partial(self._watch, watcher, asyncio.get_running_loop()), "lockd-crontab")
+            while not self._stops:
+                self._tick()
+                pause = min(TICK_S, max(0.0, self._timetable.next_time - unix_time()))
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._stopping.wait(), pause)
+            if self._catching_up:
+                self._catching_up.cancel()
+            if self._turns:
+                await asyncio.wait([turn.task for turn in self._turns])
+            self._log.say("stopped")
+        return self._exit_code
+
+    async def run_now(self, job: CrontabJob) -> int:
+        """Runs one job in addition to its scheduled times, and returns its exit code."""
+        with self._running():
+            due = Due(job, job.schedule.latest(int(unix_time())))
+            return await self._start(due, extra_run=f"manual-{os.urandom(3).hex()}").task
+
+    @contextmanager
+    def _running(self) -> Iterator[None]:
+        """Handles signals and the client's warnings, and flushes the log at the end."""
         hangs_up = os.isatty(STDOUT) and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN
         for number in SIGNALS:
             stops = hangs_up or number != signal.SIGHUP  # Without a terminal, SIGHUP is ignored.
-            signal.signal(number, self._on_signal if stops else lambda _number, _frame: None)
+            asyncio.get_running_loop().add_signal_handler(number, self._stop if stops else lambda _: None, number)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If it were ignored, every job would seem to exit with 0.
         signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
-        self._use(crontab)
-        if self._file.is_file():  # A pipe can be read only once.
-            start_thread(partial(self._watch, Watcher(self._file, content)), "lockd-crontab")
-        while self._runs or not self._stops:
-            if not self._stops:
-                self._tick()
-            pause = TICK_S if self._stops else min(TICK_S, max(0.0, self._timetable.next_time - unix_time()))
-            with suppress(queue.Empty):
-                self._events.get(timeout=pause)()
-        self._log.say("stopped")
-        self._log.flush()
-        return self._exit_code
+        logging.getLogger("lockd_client").addHandler(ClientWarnings(self._log))
+        try:
+            yield
+        finally:
+            self._log.flush()
 
     def _tick(self) -> None:
-        time.tzset()  # Each `lockd run` reads the host's zone afresh, and must agree with the timetable.
+        time.tzset()  # The host's zone may have changed.
         before, self._zone = self._zone, (time.tzname, time.timezone)
         self._carry_out(self._timetable.advance(unix_time(), has_new_zone=self._zone != before))
-        if time.monotonic() >= self._ask_at and (names := self._timetable.undecided):
-            self._ask_at = time.monotonic() + RETRY_S
-            with suppress(RuntimeError):  # The jobs have used up the limit on processes.
-                start_thread(partial(self._ask_cluster, names), "lockd-jobs")
-                self._ask_at = float("inf")
+        if self._timetable.undecided and (self._catching_up is None or self._catching_up.done()):
+            self._catching_up = asyncio.create_task(self._catch_up())
 
     def _carry_out(self, decisions: Iterable[Due | Note]) -> None:
         for each in decisions:
             if isinstance(each, Note):
                 self._log.say(each.text, each.job.name)
             elif not self._stops:
+                self._log.say(f"{each.time.key} is due", each.job.name)
                 self._start(each)
 
-    # ---- runs
+    # ---- turns
 
-    def _start(self, due: Due) -> None:
-        self._log.say(f"{due.time.key} is due", due.job.name)
-        try:
-            self._runs.add(JobRun(due, self._lockd, self._log, lambda run: self._events.put(partial(self._end, run))))
-        except (OSError, ValueError) as error:  # ValueError: the locale cannot encode the command.
-            self._log.say(f"did not run {due.time.key} ({error})", due.job.name)
-
-    def _end(self, run: JobRun) -> None:
-        self._runs.remove(run)
-        run.close()
-
-    def _on_signal(self, number: int, _frame: object) -> None:
-        self._events.put(partial(self._stop, number))
+    def _start(self, due: Due, *, extra_run: str = "") -> Turn:
+        turn = Turn(due, self._services, extra_run=extra_run)
+        self._turns.add(turn)
+        turn.task.add_done_callback(lambda _: self._turns.remove(turn))
+        return turn
 
     def _stop(self, number: int) -> None:
         """Ends the waits at the first call, tells the jobs to stop at the second, and kills them at the third."""
         self._stops += 1
-        running = ", ".join(sorted(run.name for run in self._runs if run.started_at is not None))
+        self._stopping.set()
+        running = ", ".join(sorted({turn.name for turn in self._turns if turn.has_started}))
         if self._stops == 1:
             if running:
                 self._log.say(f"waiting for these jobs to finish: {running}. A second signal stops them")
-            for run in self._runs:
-                run.end_wait()
+            for turn in self._turns:
+                turn.end_wait()
             return
         if running:
             self._exit_code = BY_SIGNAL + number
             self._log.say(
                 f"stopping {running}. A third signal kills them" if self._stops == 2 else f"killing {running}"
             )
-        for run in self._runs:
-            run.send_signal(signal.SIGTERM if self._stops == 2 else signal.SIGKILL)
+        for turn in self._turns:
+            turn.send_signal(signal.SIGTERM if self._stops == 2 else signal.SIGKILL)
 
     # ---- the file
 
-    def _watch(self, watcher: Watcher) -> None:
-        while True:
+    def _watch(self, watcher: Watcher, loop: asyncio.AbstractEventLoop) -> None:
+        """Reads the file in a thread of its own, because a network file system can block."""
+        while not self._stops:
             time.sleep(TICK_S)
             change = watcher.poll()
             if isinstance(change, bytes):
-                self._events.put(partial(self._use, host.load(self._file, change)))
+                crontab = host.load(self._file, change)
+                with suppress(RuntimeError):  # The loop has ended.
+                    loop.call_soon_threadsafe(self._use, crontab)
             elif change:
                 self._log.say(f"{self._file}: {change}. The jobs stay as they were")
 
@@ -145,34 +161,35 @@ class Scheduler:
         self._carry_out(self._timetable.replace(crontab.jobs, unix_time()))
         removed = before.keys() - self._timetable.jobs.keys()
         for name in sorted(removed):
-            forget = shell_command("runs forget", name, "--job", map(shell_word, self._lockd.options))
+            forget = self._services.suggest("runs forget", name, "--job")
             self._log.say(f"removed. Once no host has it, retire it: {forget}", name)
-        for run in self._runs:
-            if run.name in removed:
-                run.end_wait()
+        for turn in self._turns:
+            if turn.name in removed:
+                turn.end_wait()
 
     # ---- the cluster's jobs
 
-    def _ask_cluster(self, names: list[str]) -> None:
-        try:
-            self._events.put(partial(self._catch_up, names, fetch_jobs(self._lockd, names)))
-        except ClusterError as failure:
-            self._events.put(partial(self._report_cluster_error, failure))
-
-    def _catch_up(self, names: list[str], known: list[PeriodicJob]) -> None:
-        if self._cluster_error or not self._has_reached_cluster:
+    async def _catch_up(self) -> None:
+        """Asks the cluster about the jobs that have been loaded until it answers, and starts those that were missed."""
+        has_warned = False
+        while True:
+            names = self._timetable.undecided
+            try:
+                async with self._services.connection.client() as client:
+                    pages = [await client.periodic_jobs(name) for name in names]
+                break
+            except LockdError as error:
+                problem = shorten_grpc_error(str(error))
+                if type(error) in _MISCONFIGURED and not self._has_reached_cluster and not self._stops:
+                    self._log.say(f"cannot use the cluster: {problem}")
+                    self._exit_code = _MISCONFIGURED[type(error)]
+                    self._stop(signal.SIGTERM)
+                    return
+            if not has_warned:
+                has_warned = True
+                self._log.say(f"warning: cannot reach the cluster, and keeps trying: {problem}")
+            await asyncio.sleep(RETRY_S)
+        if has_warned or not self._has_reached_cluster:
             self._log.say("connected to the cluster")
         self._has_reached_cluster = True
-        self._cluster_error = ""
-        self._ask_at = 0.0
-        self._carry_out(self._timetable.catch_up(names, known, unix_time()))
-
-    def _report_cluster_error(self, failure: ClusterError) -> None:
-        if failure.code in _MISCONFIGURED and not self._has_reached_cluster and not self._stops:
-            self._log.say(f"cannot use the cluster: {failure.message}")
-            self._exit_code = failure.code
-            self._stop(signal.SIGTERM)
-        elif not self._cluster_error:
-            self._log.say(f"warning: cannot reach the cluster, and keeps trying: {failure.message}")
-        self._cluster_error = failure.message or "unknown"
-        self._ask_at = time.monotonic() + RETRY_S
+        self._carry_out(self._timetable.catch_up(names, (job for page in pages for job in page), unix_time()))

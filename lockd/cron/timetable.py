@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from lockd.cron.crontab import CrontabJob
 from lockd.wording import duration
-from lockd_client import PeriodicJob
+from lockd_client import PeriodicJob, RunRecord
 from lockd_client._schedules.cron import Occurrence
 from lockd_client._schedules.other_schedules import differs, label_in
 
@@ -83,12 +83,12 @@ class Timetable:
                 entry.earlier = entry.job.schedule.latest(int(now))
 
     def catch_up(self, names: Iterable[str], known: Iterable[PeriodicJob], now: float) -> Iterator[Due | Note]:
-        """Yields the runs from before these jobs were loaded that must be made up for, given the cluster's jobs."""
+        """Yields the runs from before these jobs were loaded that must be caught up on, given the cluster's jobs."""
         by_name = {each.name: each for each in known}
         for entry in filter(None, map(self._entries.get, names)):
             time, entry.earlier = entry.earlier, None
             if time:
-                yield from self._make_up(entry, time, by_name.get(entry.job.name), now)
+                yield from self._catch_up_on(entry, time, by_name.get(entry.job.name), now)
 
     def _take(self, entry: _Entry, now: float) -> Iterator[Due | Note]:
         job, time = entry.job, entry.job.schedule.latest(int(now))
@@ -101,18 +101,20 @@ class Timetable:
             entry.started = time
             yield Due(job, time)
 
-    def _make_up(self, entry: _Entry, time: Occurrence, known: PeriodicJob | None, now: float) -> Iterator[Due | Note]:
+    def _catch_up_on(
+        self, entry: _Entry, time: Occurrence, known: PeriodicJob | None, now: float
+    ) -> Iterator[Due | Note]:
         job, is_recent = entry.job, now - time.moment <= self._catch_up
         if known is None:
             if is_recent:
-                yield Note(job, f"{time.key} is not made up for, because the cluster has never seen this job")
+                yield Note(job, f"{time.key} is not caught up on, because the cluster has never seen this job")
             return
         last, success = known.last_attempt, known.last_success
-        if success and (success.key == time.key or (success.key > time.key and not differs(job.schedule, success))):
+        if success and _settles(success, job, time):
             return
         # After an edit, the last attempt stands for the nearest time of the new schedule.
         if differs(job.schedule, last) and last.began > (job.schedule.latest(time.moment - 1).moment + time.moment) / 2:
-            yield Note(job, f"{time.key} is not made up for, because the job has just run as {label_in(last)!r}")
+            yield Note(job, f"{time.key} is not caught up on, because the job has just run as {label_in(last)!r}")
             return
         if known.due_at and known.due_at < time.moment and not differs(job.schedule, last):
             yield Note(job, f"no host ran {_span(job, job.schedule.latest(round(known.due_at)), time)}")
@@ -122,7 +124,14 @@ class Timetable:
             yield Due(job, time)
         elif entry.started != time:
             age, what = duration(now - time.moment), "has not succeeded" if last.key == time.key else "was missed"
-            yield Note(job, f"{time.key} is not made up for, because it is {age} old. It {what}")
+            yield Note(job, f"{time.key} is not caught up on, because it is {age} old. It {what}")
+
+
+def _settles(success: RunRecord, job: CrontabJob, time: Occurrence) -> bool:
+    """Returns whether a success was that of a scheduled time, or of a later one."""
+    if success.next_due is not None and success.next_due <= time.moment:  # Its key may be from a zone further east.
+        return False
+    return success.key == time.key or (success.key > time.key and not differs(job.schedule, success))
 
 
 def _span(job: CrontabJob, first: Occurrence, end: Occurrence) -> str:

@@ -1,5 +1,6 @@
 """Describes run records, and requests to release a lock, in words."""
 
+import signal
 from typing import TYPE_CHECKING
 
 from lockd.escape import escaped
@@ -13,6 +14,26 @@ def state_of(record: "RunRecord") -> str:
     return "succeeded" if record.succeeded else "running" if record.running else "failed"
 
 
+def signal_name(number: int) -> str:
+    return next((each.name for each in signal.Signals if each == number), f"signal {number}")
+
+
+def describe_failure(record: "RunRecord") -> str:
+    """Returns why the last attempt failed, such as `exit code 3`, or an empty string if that is not known."""
+    code = record.failure_code
+    descriptions = {
+        None: "",
+        "exit_code": f"exit code {code}",
+        "signal": f"killed by {signal_name(code)}",
+        "time_limit": "time limit",
+        "stopped": f"stopped by {signal_name(code)}" if code else "stopped",
+        "error": "exception",
+        "expired": "host lost",
+        "broken": "lock broken",
+    }
+    return descriptions[record.failure]
+
+
 def time_of(record: "RunRecord") -> str:
     """Returns the local time at which the last attempt ended or, if it is running, began."""
     return timestamp(int(1000 * (record.ended or record.began)))
@@ -21,7 +42,8 @@ def time_of(record: "RunRecord") -> str:
 def describe_attempt(record: "RunRecord") -> str:
     """Returns text such as `attempt 2 by ann@web1:7 succeeded at 2026-03-29 04:10:07`."""
     state = "has been running since" if record.running else f"{state_of(record)} at"
-    return f"attempt {record.attempts} by {escaped(record.owner) or 'an unnamed owner'} {state} {time_of(record)}"
+    why = f" ({describe_failure(record)})" if record.failure else ""
+    return f"attempt {record.attempts} by {escaped(record.owner) or 'an unnamed owner'} {state} {time_of(record)}{why}"
 
 
 def describe_work(record: "RunRecord") -> str:

@@ -2,7 +2,8 @@
 
 import os
 import signal
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple, Self
 
@@ -14,11 +15,11 @@ from lockd.run.minimum_hold import MinimumHold
 from lockd.run.nesting import Nesting
 from lockd.run.notices import Notices
 from lockd.run.options import RunOptions
-from lockd.run.outcome import Answer, Cause, Facts, Outcome, Release, decide
+from lockd.run.outcome import Answer, Cause, Facts, Failure, Outcome, Release, decide, failure_of
 from lockd.run.scripts import find_launches
 from lockd.run.signals import Signals
 from lockd.run.supervisor import Supervisor
-from lockd.supervision.child import BY_SIGNAL, Child
+from lockd.supervision.child import BY_SIGNAL, Child, exit_code
 from lockd.wording import log_time, shorten_grpc_error
 
 if TYPE_CHECKING:
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
 STOP_TIMEOUT_DIVISOR = 6
 """By default, the stop timeout is the TTL divided by this number."""
 STOP_TIMEOUT_MAX_S = 10.0
+RECORD_TIMEOUT_S = 60.0
+"""During an outage, a run tries for this long to record a final failure, unless its lease ends sooner."""
 BREAK_TIMEOUT_S = 1.0
 """By default, a command whose lock is being broken gets at most this long between SIGTERM and SIGKILL."""
 
@@ -100,8 +103,15 @@ class Execution:
             self._supervisor.end(releases=not (is_started and (self._minimum.left() or self._launches.launchers)))
             raise
 
-    def supervise(self) -> None:
-        """Runs the command until it and its background processes have exited."""
+    def supervise(self, on_start: Callable[[], object]) -> None:
+        """Runs the command until it and its background processes have exited.
+
+        `on_start` is called first, unless someone has killed the process that was waiting to execute the command.
+        """
+        self._child.poll()
+        self._has_started = self._child.status is None and not self._child.lost_helper
+        if self._has_started:
+            on_start()
         lock, options = self._lock, self._options
         # The cluster may have lowered the TTL.
         self._supervisor.stop_timeout, self._supervisor.break_timeout = self._stop_timeouts()
@@ -125,6 +135,8 @@ class Execution:
         self._signals.ended_by = 0  # Only a further signal ends the wait for --at-least.
         planned = decide(facts)
         self._say(planned.notes)
+        if failure := failure_of(facts, planned):
+            self._record(failure)
         answer, error = self._release(planned.release)
         if facts.termination:
             needs_reason = facts.termination.cause is Cause.TAKEN
@@ -150,11 +162,11 @@ class Execution:
 
     def _facts(self) -> Facts:
         child, lock, supervisor = self._child, self._lock, self._supervisor
-        assert child.code is not None
+        assert child.status is not None
         return Facts(
             what=self._what,
             names=supervisor.names(),
-            code=child.code,
+            code=exit_code(child.status),
             at=log_time(),
             work=describe_work(lock.record) if lock.record else "",
             runs_command=self._messages.console.suggest("runs list", lock.names[0][0]),
@@ -163,6 +175,8 @@ class Execution:
             has_minimum_left=self._minimum.left() > 0,
             has_lock_delay=self._options.lock_delay > 0,
             is_being_broken=lock.time_to_stop() is not None,
+            has_started=self._has_started,
+            killed_by=max(0, -child.status),
             termination=supervisor.termination,
             exceeded_limit=supervisor.exceeded_limit,
             lost_helper=child.lost_helper,
@@ -173,6 +187,25 @@ class Execution:
             launchers=tuple(sorted(child.launchers | self._launches.launchers)),
             submitter=self._launches.submitter,
         )
+
+    def _record(self, failure: Failure) -> None:
+        """Tells the cluster why the run has failed, and warns if a failure that should be final may be repeated."""
+        from lockd_client import LockdError, OutcomeUnknown, Unavailable
+
+        lock, is_final = self._lock, failure.has_had_turn and self._options.no_retry
+        end = time.monotonic() + (RECORD_TIMEOUT_S if is_final else 0)
+        problem = "the lock was lost first"
+        while lock.owned:
+            try:
+                if self._client.record_failure(lock.token, failure.cause, failure.code, final=is_final):
+                    return
+                break
+            except LockdError as error:
+                problem = escaped(shorten_grpc_error(error.last_error))
+                if not isinstance(error, (OutcomeUnknown, Unavailable)) or time.monotonic() >= end:
+                    break
+        if is_final:
+            self._say((f"warning: the failure of {self._what} was not recorded, so it may run again: {problem}",))
 
     def _release(self, release: Release) -> tuple[Answer, str]:
         """Carries out a release, and returns its result with the text of any error."""

@@ -67,6 +67,7 @@ class RunOptions:
     overdue_after: float | None = None
     keep: float | None = None
     attempts: int | None = None
+    no_retry: bool = False
     trust_exit_code: bool = False
 
     time_limit: float | None = None

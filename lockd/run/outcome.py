@@ -6,11 +6,15 @@
 import os
 import signal
 from enum import Enum, auto
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
+from lockd.run.descriptions import signal_name
 from lockd.supervision.child import BY_SIGNAL, exit_code
 from lockd.supervision.launchers import PARALLEL
 from lockd.wording import duration
+
+if TYPE_CHECKING:
+    from lockd_client.runs import FailureCause
 
 TIMED_OUT = 124
 """The exit code after --time-limit has ended the work. timeout(1) uses the same one."""
@@ -90,6 +94,10 @@ class Facts(NamedTuple):
     has_lock_delay: bool = False
     is_being_broken: bool = False
 
+    has_started: bool = True
+    """This is false if the command's process, or one of its helpers, was killed before the command could start."""
+    killed_by: int = 0
+    """The signal that killed the command's own process."""
     termination: Termination | None = None
     exceeded_limit: float = 0.0
     """The value of --time-limit, if the work was ended because of it."""
@@ -122,6 +130,30 @@ class Outcome(NamedTuple):
     code: int
     notes: tuple[str, ...] = ()
     error: str = ""
+
+
+class Failure(NamedTuple):
+    """Says why a run has failed, for its record."""
+
+    cause: "FailureCause"
+    code: int = 0
+    has_had_turn: bool = False
+    """Whether the work ended by itself or at its time limit, as opposed to being cut off."""
+
+
+def failure_of(facts: Facts, outcome: Outcome) -> Failure | None:
+    """Returns the failure to record before the release. The cluster knows by itself if the lock was the cause."""
+    if not facts.work or not outcome.code or facts.termination:
+        return None
+    if facts.exceeded_limit:
+        return Failure("time_limit", has_had_turn=True)
+    if facts.lost_helper or not facts.has_started:
+        return Failure("signal", facts.killed_by or signal.SIGKILL)
+    if facts.stopped_by or facts.ended_by:
+        return Failure("stopped", facts.stopped_by or facts.ended_by)
+    if facts.killed_by:
+        return Failure("signal", facts.killed_by, has_had_turn=True)
+    return Failure("exit_code", outcome.code, has_had_turn=True)
 
 
 def decide(facts: Facts) -> Outcome:
@@ -227,10 +259,10 @@ def _what_goes_on(facts: Facts) -> str:
 def _unfinished(facts: Facts) -> tuple[int, str]:
     """Returns an exit code and the reason if the work is unfinished although the command exited with 0, or 0."""
     if facts.stopped_by:
-        return BY_SIGNAL + facts.stopped_by, f"{facts.what} exited with 0 after {_signal_name(facts.stopped_by)}"
+        return BY_SIGNAL + facts.stopped_by, f"{facts.what} exited with 0 after {signal_name(facts.stopped_by)}"
     if facts.waits_for_background and facts.background_failure:
         pid, status = facts.background_failure
-        how = f"exited with {status}" if status > 0 else f"was killed by {_signal_name(-status)}"
+        how = f"exited with {status}" if status > 0 else f"was killed by {signal_name(-status)}"
         return exit_code(status), f"{facts.what} exited with 0, but its background process {pid} {how}"
     return 0, ""
 
@@ -257,7 +289,3 @@ def _not_recorded(facts: Facts) -> str:
         f"{facts.what} succeeded, but it is not known whether its success was recorded, so it may run again: "
         f"{why}\nTo find out: {facts.runs_command}"
     )
-
-
-def _signal_name(number: int) -> str:
-    return next((each.name for each in signal.Signals if each == number), f"signal {number}")

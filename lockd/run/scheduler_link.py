@@ -1,7 +1,10 @@
 """Connects a `lockd run` process to the `lockd cron` that has started it.
 
-The scheduler passes an `Order` in an environment variable. Over a socket, it can then end the wait for the lock, and
-the run reports an `Event` on each line. lockd can be upgraded while a scheduler runs, so this format must not change.
+The scheduler passes an `Order` in an environment variable, and the run reports an `Event` on each line of a socket.
+lockd can be upgraded while a scheduler runs, so both sides ignore what they do not know, and nothing may be removed.
+
+A scheduler of release 0.10 lets the run wait for the lock, and ends that wait by writing to the socket. Later ones wait
+themselves, and pass a ticket.
 """
 
 import json
@@ -19,7 +22,6 @@ if TYPE_CHECKING:
     from lockd_client import Lock
 
 VARIABLE = "LOCKD_CRON_ORDER"
-END_WAIT = b"\n"
 
 
 class Order(NamedTuple):
@@ -29,10 +31,14 @@ class Order(NamedTuple):
     """The file descriptor of the socket that connects the two processes."""
     output: int
     """The file descriptor of the read end of the pipe to which the job writes."""
-    due: int
-    """The Unix time for which this run is scheduled."""
     variables: dict[str, str]
     """The crontab's variables. They apply to the job but not to lockd, and as arguments they would show in `ps`."""
+    due: int | None = None
+    """If the run has to wait for its lock, the Unix time for which it is scheduled."""
+
+    @classmethod
+    def parse(cls, text: str) -> "Order":
+        return cls(**{name: value for name, value in json.loads(text).items() if name in cls._fields})
 
     def as_environment(self) -> dict[str, str]:
         return {VARIABLE: json.dumps(self._asdict())}
@@ -55,7 +61,7 @@ class SchedulerLink:
 
     def __init__(self) -> None:
         text = os.environ.pop(VARIABLE, "")
-        self._order = Order(**json.loads(text)) if text else None
+        self._order = Order.parse(text) if text else None
         if self._order:
             os.set_inheritable(self._order.link, False)
             os.set_inheritable(self._order.output, False)
@@ -77,6 +83,10 @@ class SchedulerLink:
         if self._order is None:
             yield
             return
+        if self._order.due is None:
+            start_thread(self._discard_output, "lockd-scheduler")
+            yield
+            return
 
         def end_wait(_number: int, _frame: object) -> None:
             if not lock.token:
@@ -95,16 +105,21 @@ class SchedulerLink:
             raise SystemExit(os.EX_TEMPFAIL) from None
 
     def _listen(self) -> None:
-        """Ends the wait on request. If the scheduler dies, it also discards the job's output, so that the job goes on.
-
-        SIGPIPE could otherwise end one command of a line, and the line could still exit with 0.
-        """
+        """Ends the wait on request, or if the scheduler dies."""
         assert self._order is not None
         main = threading.main_thread().ident
         assert main is not None
         with suppress(OSError):
             os.read(self._order.link, 1)
         signal.pthread_kill(main, signal.SIGIO)
+        self._discard_output()
+
+    def _discard_output(self) -> None:
+        """Waits until the scheduler has died, and then discards the job's output, so that the job goes on.
+
+        SIGPIPE could otherwise end one command of a line, and the line could still exit with 0.
+        """
+        assert self._order is not None
         with suppress(OSError):
             while os.read(self._order.link, 1):
                 pass

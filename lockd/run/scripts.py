@@ -77,9 +77,22 @@ def find_launches(arguments: Sequence[str], environment: Mapping[str, str]) -> L
 
 
 def main_program(script: str) -> str | None:
-    """Returns the name of the first program that does a script's work. It never returns one of its arguments."""
-    names = (os.path.basename(words[1] if words[0] == "exec" and words[1:] else words[0]) for words in _split(script))
-    return next((name for name in names if name not in _PREPARATIONS and _PLAIN_NAME.fullmatch(name)), None)
+    """Returns the name of the first program that does a script's work, also behind a wrapper such as nice.
+
+    Others can see that name, so it is never an argument that is not itself a program.
+    """
+    for words in _split(script):
+        while os.path.basename(words[0]) in _WRAPPERS and (inner := _wrapped(words[1:], _Files(os.environ))):
+            words = inner[0]
+        name = os.path.basename(words[1] if words[0] == "exec" and words[1:] else words[0])
+        if name not in _PREPARATIONS and _PLAIN_NAME.fullmatch(name):
+            return name
+    return None
+
+
+def refuses_commands(shell: str) -> bool:
+    """Returns whether a shell is one of the programs that keep a service account from logging in."""
+    return os.path.basename(shell) in ("false", "nologin", "true")
 
 
 def _waits(submitter: str, arguments: Sequence[str], environment: Mapping[str, str]) -> bool:

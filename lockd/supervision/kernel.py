@@ -107,6 +107,11 @@ def become_helper(title: str, keep: Set[int]) -> None:
     for fd in descriptors - keep:
         with contextlib.suppress(OSError):  # One of them was the listing's own.
             os.close(fd)
+    set_title(title)
+
+
+def set_title(title: str) -> None:
+    """Changes the name and the command line that `ps` and `pkill` see, as far as the original one has room."""
     # Slurm's proctrack/linuxproc overlooks a process with a space in its name, and all its descendants.
     _prctl(_PR_SET_NAME, title.replace(" ", "-").encode())
     start, end = title_area()

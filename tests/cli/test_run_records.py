@@ -210,7 +210,7 @@ def test_runs_jobs_shows_the_schedule_the_state_and_the_next_run(lockd, sh):
     for name, command in ("fails", "false"), ("works", "true"):
         sh.run(f"lockd run {name} --cron '0 0 1 1 *' --timezone UTC -- {command}")
     table = lockd("runs", "jobs").stdout
-    assert re.search(r"^fails +0 0 1 1 \* UTC +failed +1 +never +20", table, re.MULTILINE)
+    assert re.search(r"^fails +0 0 1 1 \* UTC +failed +exit code 1 +1 +never +20", table, re.MULTILINE)
     assert re.search(r"^works +0 0 1 1 \* UTC +succeeded +1 +20", table, re.MULTILINE)
     jobs = json.loads(lockd("runs", "jobs", "--json").stdout)["jobs"]
     assert [(job["failed"], job["overdue_at"] - job["due_at"]) for job in jobs] == [(True, 43_200), (False, 43_200)]
@@ -294,3 +294,11 @@ def test_explicit_wait_outlasts_an_outage_that_began_before_the_command(tmp_path
         assert "the cluster is not responding" in process.popen.stderr.readline()
         cluster.start()
         assert process.end()[0] == 0
+
+
+def test_run_without_retries_is_not_repeated_after_its_failure(sh):
+    line = "lockd run a --once v1 --no-retry -c 'echo ran; exit 3'"
+    code, stdout, stderr = sh.run(f"{line}; {line}")
+    assert (code, stdout) == (1, "ran\n")
+    assert "has had its turn" in stderr
+    assert "(exit code 3)" in stderr

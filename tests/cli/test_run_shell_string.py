@@ -13,7 +13,10 @@ def test_skipped_run_performs_no_redirection_and_no_second_command(sh):
     assert sh.run(f"{line}; {line}; cat dump") == (0, "sent\na\n", "")
 
 
-@pytest.mark.parametrize(("shell", "used"), [("", "/bin/sh"), ("/bin/../bin/sh", "/bin/../bin/sh")])
+@pytest.mark.parametrize(
+    ("shell", "used"),
+    [("", "/bin/sh"), ("/bin/false", "/bin/sh"), ("/sbin/nologin", "/bin/sh"), ("/bin/../bin/sh", "/bin/../bin/sh")],
+)
 def test_string_runs_in_the_shell_of_the_environment(sh, shell, used):
     assert sh.run(f"SHELL={shell} lockd run a -c 'echo $0; exit 3'") == (3, f"{used}\n", "")
 
@@ -34,6 +37,8 @@ def test_default_reason_names_the_program_without_its_arguments(sh, lockd_client
         ("set -e; . /etc/profile\n# Back up.\nexec backup", "backup"),
         ("test -x /usr/sbin/anacron || { cd / && run-parts /etc/cron.daily; }", "run-parts"),
         (">log 2>&1 $HOME/sync.sh", "sync.sh"),
+        ("(cd /app && nice -n 19 cat x)", "cat"),
+        ("nice no-such-program secret", "nice"),
         ('"$JOB" secret', None),
         ("A=1", None),
     ],

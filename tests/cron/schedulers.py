@@ -20,7 +20,13 @@ import pathlib
 from lockd_client import clock
 clock.unix_time = lambda: float(pathlib.Path(__file__).with_name("now").read_text())
 """
-_FAST = "from lockd.cli import main; from lockd.cron import scheduler; scheduler.TICK_S = 0.05; main()"
+_FAST = """\
+import importlib.util
+from lockd.cli import main
+package = "lockd.cron" if importlib.util.find_spec("lockd.cron") else "lockd.cli.cron"  # as in release 0.10
+importlib.import_module(f"{package}.scheduler").TICK_S = 0.05
+main()
+"""
 
 
 def unix(text: str) -> int:
@@ -60,8 +66,10 @@ class Scheduler:
         *options: str,
         under: Sequence[str] = (),
         stdout: int | None = None,
+        code: str = FOLDERS,
     ) -> None:
-        path = os.pathsep.join([str(clock.folder), FOLDERS]) if clock else FOLDERS
+        """Starts the scheduler. `code` is the PYTHONPATH with the release to run."""
+        path = os.pathsep.join([str(clock.folder), code]) if clock else code
         command = [
             *under,
             sys.executable,
@@ -103,6 +111,13 @@ class Scheduler:
         self._seen.update(found)
         return found
 
+    def fork_server(self) -> psutil.Process:
+        (server,) = psutil.Process(self.process.pid).children()
+        return server
+
+    def runs(self) -> list[psutil.Process]:
+        return self.fork_server().children()
+
     def send(self, number: int) -> None:
         self.descendants()  # They must be ended with the test, even if they outlive the scheduler.
         self.process.send_signal(number)
@@ -114,9 +129,10 @@ class Scheduler:
     def kill_all(self) -> None:
         """Kills the scheduler and all that it has started, as the failure of its host does."""
         self.send(signal.SIGSTOP)
-        self.descendants()
+        for number in (signal.SIGSTOP, signal.SIGSTOP, signal.SIGKILL):  # No process may see another one die.
+            self.descendants()
+            for each in self._seen:
+                with suppress(psutil.NoSuchProcess):
+                    each.send_signal(number)
         self.process.kill()
-        for each in self._seen:
-            with suppress(psutil.NoSuchProcess):
-                each.kill()
         self.process.wait(TIMEOUT_S)

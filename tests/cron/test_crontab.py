@@ -50,17 +50,35 @@ def test_crontab_gives_the_same_jobs_however_it_was_saved(content):
         (9, "the command ends at its first %", False)
     ]
     assert [
-        (job.name, job.schedule.label, job.options, job.command, job.input, job.variables) for job in crontab.jobs
+        (
+            job.name,
+            job.schedule.label,
+            job.options.time_limit,
+            job.options.reason,
+            job.command,
+            job.input,
+            job.variables,
+        )
+        for job in crontab.jobs
     ] == [
         (
             "first",
             "*/5 4 * * mon-fri",
-            ("--time-limit", "2h", "--reason", "two words"),
+            7200,
+            "two words",
             "dump > file && send # today",
             "",
             {"A": "one"},
         ),
-        ("second", "@daily Europe/London", (), "mail", "dear all\n", {"A": " two ", "CRON_TZ": "Europe/London"}),
+        (
+            "second",
+            "@daily Europe/London",
+            None,
+            None,
+            "mail",
+            "dear all\n",
+            {"A": " two ", "CRON_TZ": "Europe/London"},
+        ),
     ]
 
 
@@ -123,6 +141,11 @@ def test_variable_is_taken_literally_apart_from_its_quotes(line, variables):
         ("# lockd: a\u00a0--attempts\u00a01\n@daily true", "1: the name must be 1 to 512 bytes of printable"),
         ("# lockd: a --every 1d\n@daily true", "1: --every is not an option of a job. These are: --attempts, "),
         ("# lockd: a --time-limit soon\n@daily true", "1: Invalid value for '--time-limit': 'soon' is not a duration"),
+        ("# lockd: a\n0 0 9 * * 5L * true", "2: the schedule has more than five fields"),
+        ("# lockd: a --time-l 5\n@daily true", "1: options cannot be abbreviated. Write --time-limit"),
+        ("# lockd: a --ttl\n@daily true", "1: option --ttl requires argument"),
+        ("# lockd: a --overdue-after 0\n@daily true", "1: --overdue-after must be"),
+        ("# lockd: a -n -w5\n@daily true", "1: --no-wait and --wait cannot be combined"),
         ("# lockd: a --attempts 0\n@daily true", "1: --attempts must be from 1"),
         ("# lockd: a --grace 20\n* * * * * true", "1: --grace is 20s, but it must be at most half of the TTL of 30s"),
     ],
@@ -141,6 +164,7 @@ def test_check_names_the_line_and_the_cause_of_an_error(check, text, message):
         ('MAILTO=""', ""),
         ("HOME=/nowhere", "jobs:3: warning: the job would run in '/nowhere'"),
         ("SHELL=/bin/nosh", "jobs:3: warning: SHELL is '/bin/nosh'"),
+        ("SHELL=/bin/false", "jobs:3: warning: SHELL is '/bin/false', which runs no commands"),
         ("PATH=/nowhere", "jobs:3: warning: ls is not a program on PATH. If it is a user: "),
     ],
 )
@@ -157,13 +181,13 @@ def test_check_warns_of_a_user_column_whose_user_is_also_a_program(check, tmp_pa
 
 def test_number_sign_in_a_comment_is_an_ordinary_character():
     (job,) = parse(b"# lockd: sync#eu --reason OPS#12 --attempts 1\n@daily true").jobs
-    assert (job.name, job.options) == ("sync#eu", ("--reason", "OPS#12", "--attempts", "1"))
+    assert (job.name, job.options.reason, job.options.attempts) == ("sync#eu", "OPS#12", 1)
 
 
 def test_comments_that_check_suggests_make_an_ordinary_crontab_valid(check):
-    lines = ["@daily cd /srv && nice python3 ./report.py", "@hourly /opt/report --short", "@weekly A=b /bin/sh ~/x.sh"]
+    lines = ["@daily cd /srv && ./report.py", "@hourly /opt/report --short", "@weekly A=b nice -n 19 cat x"]
     comments = re.findall("  (# lockd: .*)", check("\n".join(lines))[2])
-    assert comments == ["# lockd: cron/report", "# lockd: cron/report-2", "# lockd: cron/x"]
+    assert comments == ["# lockd: cron/report", "# lockd: cron/report-2", "# lockd: cron/cat"]
     assert check("".join(f"{comment}\n{line}\n" for comment, line in zip(comments, lines, strict=True)))[0] == 0
 
 
@@ -188,3 +212,54 @@ def test_watcher_reports_a_change_once_and_only_after_the_file_has_stopped_chang
     file.unlink()
     seen += [watcher.poll() for _ in range(3)]
     assert seen == [None, None, None, b"@daily rm -r /srv/tmp", None, None, "No such file or directory", None]
+
+
+@pytest.mark.parametrize(
+    ("text", "warning"),
+    [
+        (r"@daily echo App\\Jobs", "2: warning: two backslashes become one"),
+        ("@daily echo a \\", "2: warning: a backslash does not continue the line"),
+        ("0 4 * * * -n true", "2: warning: -n is passed to the shell"),
+        ("0 4 */2 * mon true", "2: warning: a day must match both day fields"),
+        ("0 4 1 * 0-6 true", "2: warning: the job runs every day"),
+        ("@daily true\nCRON_TZ=UTC", "3: warning: CRON_TZ has no effect"),
+        ("@daily echo $LATE\nLATE=1\n# lockd: b\n@daily true", "3: warning: the job on line 2 does not get this LATE"),
+    ],
+)
+def test_check_warns_of_a_line_that_another_cron_reads_differently(check, text, warning):
+    code, _, stderr = check(f"# lockd: a\n{text}\n")
+    assert code == 0
+    assert stderr.startswith(f"jobs:{warning}")
+    assert stderr.count("\n") == 1
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        r"57 0 * * 0 if [ $(date +\%d) -le 7 ]; then echo check; fi",
+        r"0 3 */2 * * find /tmp -name '*.old' -exec rm {} \;",
+        "0 4 1,15 * 5 true",
+        "0 4 * * 0-6 true",
+        "@daily true\nPATH=/usr/bin:/bin\n# lockd: b\n@daily true",
+    ],
+)
+def test_check_has_no_warning_for_an_ordinary_debian_line(check, text):
+    assert check(f"# lockd: a\n{text}\n")[::2] == (0, "")
+
+
+def test_check_warns_of_a_step_in_the_days_only_on_a_host_with_busybox(check, tmp_path, monkeypatch):
+    (tmp_path / "busybox").touch(0o755)
+    (tmp_path / "crond").symlink_to("busybox")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert "BusyBox counts from 0" in check("# lockd: a\n0 3 */2 * * true\n")[2]
+
+
+@pytest.mark.parametrize(("setting", "warns"), [("", True), ("CRON_TZ=UTC", False)])
+def test_check_warns_if_a_schedule_depends_on_a_zone_without_data(check, monkeypatch, setting, warns):
+    monkeypatch.setenv("TZ", "Asia/Nowhere")
+    assert ("TZ is 'Asia/Nowhere'" in check(f"{setting}\n# lockd: a\n@daily true\n")[2]) == warns
+
+
+@pytest.mark.parametrize(("options", "no_retry"), [("", True), ("--attempts 3", False)])
+def test_failed_job_is_repeated_only_if_it_has_attempts(options, no_retry):
+    assert parse(f"# lockd: a {options}\n@daily true".encode()).jobs[0].options.no_retry == no_retry

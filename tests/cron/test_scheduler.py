@@ -10,54 +10,11 @@ import psutil
 import pytest
 
 from tests.cli.running import as_root
-from tests.cron.schedulers import FakeClock, Scheduler, replace_file, unix
+from tests.cron.hosts import KEY, UNTIL_GO
 from tests.support import examples
 from tests.support.eventually import TIMEOUT_S, eventually
 
 slow = pytest.mark.slow
-UNTIL_GO = "until [ -e go ]; do sleep 0.05; done"
-KEY = "2024-01-01T04:00"
-
-
-class Hosts:
-    """Starts schedulers that share a crontab, a home directory and a clock, which is first at 03:00."""
-
-    def __init__(self, folder, endpoint):
-        self.home = folder / "home"
-        self.home.mkdir()
-        self.crontab = self.home / "crontab"
-        self.clock = FakeClock(folder / "clock", unix("2024-01-01T03:00"))
-        self.environment = os.environ | {"LOCKD_ENDPOINTS": endpoint}
-        self.started: list[Scheduler] = []
-        self._folder = folder
-
-    def write(self, **commands):
-        """Writes a crontab with a job at 04:00 for each command."""
-        replace_file(self.crontab, "".join(f"# lockd: {name}\n0 4 * * * {line}\n" for name, line in commands.items()))
-
-    def start(self, *options, is_awaited=True, **more):
-        log = self._folder / f"log{len(self.started)}"
-        self.started.append(Scheduler(self.crontab, log, self.environment, self.clock, *options, **more))
-        if is_awaited:
-            self.started[-1].wait_for("lockd cron: connected to the cluster")
-        return self.started[-1]
-
-    def reach(self, time=KEY):
-        self.clock.set(unix(time))
-
-    def go(self):
-        (self.home / "go").touch()
-
-    def read(self, name):
-        return (self.home / name).read_text()
-
-
-@pytest.fixture
-def hosts(tmp_path, lockd_server):
-    hosts = Hosts(tmp_path, lockd_server.endpoint)
-    yield hosts
-    for each in hosts.started:
-        each.kill_all()
 
 
 def test_script_in_the_path_of_the_crontab_gets_a_warning_if_it_only_submits_a_job(hosts):
@@ -108,8 +65,7 @@ def test_job_gets_its_input_shell_home_and_variables_but_lockd_does_not(hosts):
     scheduler = hosts.start()
     hosts.reach()
     scheduler.wait_for("a | two")
-    (run,) = psutil.Process(scheduler.process.pid).children()
-    assert "hunter2" not in " ".join(run.cmdline())
+    assert not any("hunter2" in " ".join(each.cmdline()) for each in scheduler.runs())
     (hosts.home / "other/go").touch()
     scheduler.wait_for("a: finished")
     said = [line.removeprefix("a | ") for line in scheduler.lines if line.startswith("a | ")]
@@ -117,8 +73,8 @@ def test_job_gets_its_input_shell_home_and_variables_but_lockd_does_not(hosts):
 
 
 @slow
-def test_failed_job_is_logged_and_taken_over_by_the_other_host(hosts):
-    hosts.write(a='[ "$LOCKD_ATTEMPT" = 2 ] || exit 3')
+def test_failed_job_with_attempts_is_logged_and_repeated_by_the_other_host(hosts):
+    hosts.write(**{"a --attempts 2": '[ "$LOCKD_ATTEMPT" = 2 ] || exit 3'})
     both = [hosts.start(), hosts.start()]
     hosts.reach()
     eventually(lambda: any(line.startswith("a: finished") for each in both for line in each.lines))
@@ -194,7 +150,12 @@ def test_job_of_a_killed_scheduler_keeps_its_lock_and_can_still_write_output(hos
         scheduler.wait_for("running: started")
         lockd_server.until_waiting("waiting")
         scheduler.send(signal.SIGKILL)
-        eventually(lambda: not lockd_client.get("waiting").waiters_count)
+
+        def is_withdrawn():
+            lockd_server.advance(0.1)  # A node gives a client that has disconnected some time to come back.
+            return not lockd_client.get("waiting").waiters_count
+
+        eventually(is_withdrawn)
     assert lockd_client.run_record("running", KEY).running
     hosts.go()
     eventually(lambda: lockd_client.run_record("running", KEY).succeeded)
@@ -236,7 +197,7 @@ def test_restarted_scheduler_makes_up_only_for_a_job_that_the_cluster_knows(host
     second = hosts.start()
     second.wait_for("old: finished 2024-01-04T04:00")
     assert "old: no host ran the times from 2024-01-02T04:00 to 2024-01-03T04:00" in second.lines
-    assert "new: 2024-01-04T04:00 is not made up for, because the cluster has never seen this job" in second.lines
+    assert "new: 2024-01-04T04:00 is not caught up on, because the cluster has never seen this job" in second.lines
 
 
 @slow

@@ -90,7 +90,7 @@ def test_time_that_a_new_system_zone_moves_into_the_past_is_reported():
     with time_zone("EET-2"):
         assert told(timetable.advance(at("05T03:00"), has_new_zone=True)) == []
         (said,) = told(timetable.catch_up(timetable.undecided, [known("0 4 * * *", "04T04:00")], at("05T03:00")))
-    assert said.startswith("2024-01-05T04:00 is not made up for, because it is 1h")
+    assert said.startswith("2024-01-05T04:00 is not caught up on, because it is 1h")
 
 
 def test_edited_command_keeps_its_place_and_an_edited_schedule_gets_a_new_one():
@@ -105,21 +105,21 @@ def test_edited_command_keeps_its_place_and_an_edited_schedule_gets_a_new_one():
 @pytest.mark.parametrize(
     ("time", "jobs", "expected"),
     [
-        ("05T04:10", [], ["2024-01-05T04:00 is not made up for, because the cluster has never seen this job"]),
+        ("05T04:10", [], ["2024-01-05T04:00 is not caught up on, because the cluster has never seen this job"]),
         ("05T09:00", [], []),
         ("05T04:10", [known("0 4 * * *", "05T04:00")], []),
         ("05T04:10", [known("0 4 * * *", "04T04:00")], ["start 2024-01-05T04:00"]),
         ("05T04:10", [known("0 4 * * *", "05T04:00", succeeded=False)], ["start 2024-01-05T04:00"]),
         ("05T04:10", [known("0 4 * * *", "03T04:00")], ["no host ran 2024-01-04T04:00", "start 2024-01-05T04:00"]),
-        ("05T04:16", [known("0 4 * * *", "04T04:00")], ["2024-01-05T04:00 is not made up for, because it is 16m"]),
-        ("05T04:10", [known("55 3 * * *", "05T03:55")], ["2024-01-05T04:00 is not made up for, because the job has"]),
+        ("05T04:16", [known("0 4 * * *", "04T04:00")], ["2024-01-05T04:00 is not caught up on, because it is 16m"]),
+        ("05T04:10", [known("55 3 * * *", "05T03:55")], ["2024-01-05T04:00 is not caught up on, because the job has"]),
         ("05T04:10", [known("5 4 * * *", "05T04:05", succeeded=False, running=True)], ["2024-01-05T04:00 is not"]),
         ("10T04:02", [known("0 6 1 * *", "01T06:00")], ["start 2024-01-10T04:00"]),
         ("05T04:10", [known("0 6 * * *", "04T06:00")], ["start 2024-01-05T04:00"]),
         ("05T09:00", [known("0 4 * * *", "05T04:00", succeeded=False, running=True)], ["start 2024-01-05T04:00"]),
-        ("05T09:00", [known("0 4 * * *", "05T04:00", succeeded=False)], ["2024-01-05T04:00 is not made up for"]),
+        ("05T09:00", [known("0 4 * * *", "05T04:00", succeeded=False)], ["2024-01-05T04:00 is not caught up on"]),
         ("05T04:10", [known("55 3 * * *", "04T03:55")], ["start 2024-01-05T04:00"]),
-        ("05T04:10", [replace(known("0 4 * * *", "04T04:00"), name="ab")], ["2024-01-05T04:00 is not made up for"]),
+        ("05T04:10", [replace(known("0 4 * * *", "04T04:00"), name="ab")], ["2024-01-05T04:00 is not caught up on"]),
     ],
 )
 def test_time_before_the_start_is_made_up_for_according_to_the_clusters_records(time, jobs, expected):

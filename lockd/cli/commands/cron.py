@@ -2,6 +2,7 @@
 
 import os
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -9,14 +10,17 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.connect import Cluster
+from lockd.cli.imports import import_quickly
 from lockd.cli.options import cluster_options_without_timeout
+from lockd.cli.output.hints import command_line
 from lockd.cli.output.terminal import print_stderr, print_table
 from lockd.cli.output.text import counted
-from lockd.cli.params import DurationRange
+from lockd.cli.params import TEXT, DurationRange
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
     from lockd.cron.crontab import Crontab, CrontabJob
+    from lockd.cron.scheduler import Scheduler
 
 CATCH_UP_S = 15 * 60.0
 
@@ -25,6 +29,13 @@ CATCH_UP_S = 15 * 60.0
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option("--check", is_flag=True, help="Report all errors in FILE, or list its jobs. This needs no cluster.")
 @click.option(
+    "--run",
+    "job_name",
+    type=TEXT,
+    metavar="NAME",
+    help="Run this job once, now, as the scheduler would, and exit with its exit code. Its success clears a failure.",
+)
+@click.option(
     "--catch-up",
     type=DurationRange(max_days=366),
     default=CATCH_UP_S,
@@ -32,30 +43,32 @@ CATCH_UP_S = 15 * 60.0
     "Default: 15m.",
 )
 @cluster_options_without_timeout
-def cron_command(file: Path, check: bool, catch_up: float, cluster: Cluster) -> None:
+def cron_command(file: Path, check: bool, job_name: str | None, catch_up: float, cluster: Cluster) -> None:
     """Run the crontab FILE in the foreground. Start this on any number of hosts: for each scheduled time, one of them
-    runs the whole line under its lock, and another takes over if that fails.
+    runs the whole line under its lock, and another takes over if that host dies. As in cron, a job that fails is not
+    repeated, unless it has --attempts.
 
     FILE is an ordinary crontab, without a user column. A comment above each job gives its name, which is its lock. The
-    name can be followed by options of `lockd run`, such as --time-limit, --attempts and --ttl:
+    name can be followed by options of `lockd run`, such as --time-limit, --attempts and --ttl. With --overlap, the job
+    starts even if its previous run is still going.
 
     \b
       # lockd: cron/backup --time-limit 2h
       0 4 * * *  pg_dump shop > shop.sql && gzip -f shop.sql
 
     Each start, each result and the jobs' output go to stdout. Changes to FILE take effect by themselves, unless it has
-    errors. SIGTERM or Ctrl-C lets running jobs finish, a second one stops them, and a third kills them.
+    errors. SIGTERM, SIGQUIT or Ctrl-C lets running jobs finish, a second one stops them, and a third kills them.
 
     \b
     Examples:
       lockd cron --check jobs.crontab
       lockd cron jobs.crontab
+      lockd cron jobs.crontab --run cron/backup
     """
-    from lockd.cron import host, init, scheduler, watching
-    from lockd.cron.commands import Lockd
-    from lockd.logs.streams import open_closed_streams
-    from lockd.supervision.inherited import restore_locale
+    from lockd.cron import host, watching
 
+    if check and job_name is not None:
+        raise click.UsageError("--check and --run cannot be combined")
     content = watching.read(file)
     if isinstance(content, str):
         exits.fail(escaped(f"{file}: {content}"), exits.IO)
@@ -63,19 +76,46 @@ def cron_command(file: Path, check: bool, catch_up: float, cluster: Cluster) -> 
     if check or crontab.has_errors:
         _report(file, crontab)
         return
+    job = None if job_name is None else _find_job(file, crontab, job_name)
+    import asyncio
+
+    scheduler = _create_scheduler(file, cluster, catch_up, forks_runs=job is None)
+    raise SystemExit(asyncio.run(scheduler.run_now(job) if job else scheduler.run(content, crontab)))
+
+
+def _find_job(file: Path, crontab: "Crontab", name: str) -> "CrontabJob":
+    jobs = {job.name: job for job in crontab.jobs}
+    if name not in jobs:
+        exits.fail(escaped(f"{file} has no job named {name}. Its jobs are: {', '.join(jobs) or 'none'}"), exits.DATA)
+    return jobs[name]
+
+
+def _create_scheduler(file: Path, cluster: Cluster, catch_up: float, *, forks_runs: bool) -> "Scheduler":
+    import_quickly("lockd.cron.scheduler")
+    from lockd.cron import init
+    from lockd.cron.connection import Connection
+    from lockd.cron.log import Log
+    from lockd.cron.scheduler import SIGNALS, Scheduler
+    from lockd.cron.spawning import Spawner
+    from lockd.cron.turn import Services
+    from lockd.logs.streams import open_closed_streams
+    from lockd.supervision.inherited import restore_locale
+
+    options = cluster.as_environment()
+
+    def read_options() -> dict[str, str]:
+        with suppress(exits.Failure):  # The --cluster file has become invalid, so its last content applies.
+            options.update(cluster.as_environment())
+        return options
+
     open_closed_streams()
     restore_locale()
     if os.getpid() == 1:
-        init.fork_scheduler(scheduler.SIGNALS)
-    raise SystemExit(scheduler.Scheduler(file, Lockd(_connection_options(cluster)), catch_up).run(content, crontab))
-
-
-def _connection_options(given: Cluster) -> tuple[str, ...]:
-    files = {"cluster": given.cluster, "cacert": given.cacert, "cert": given.cert, "key": given.key}
-    files["token-file"] = given.token_file
-    options = [f"--{name}={path.expanduser().absolute()}" for name, path in files.items() if path]
-    options += [f"--endpoint={endpoint}" for endpoint in given.endpoints]
-    return (*options, *(["--insecure"] if given.insecure else []))
+        init.fork_scheduler(SIGNALS)
+    connection = Connection(read_options)
+    import_quickly("lockd.cli.commands.run")
+    spawner = Spawner(click.get_current_context().find_root().command if forks_runs else None)
+    return Scheduler(file, Services(connection, spawner, Log(), command_line), catch_up)
 
 
 def _report(file: Path, crontab: "Crontab") -> None:

@@ -48,6 +48,7 @@ HELP_SECTIONS = {
         "--overdue-after",
         "--keep",
         "--attempts",
+        "--no-retry",
         "--trust-exit-code",
     ),
     "Other kinds of lock": ("--shared", "--tree", "--slots", "--take", "--slot-of", "--take-over"),
@@ -172,8 +173,9 @@ def run_command(
     anyone else can acquire the lock. The exit code is then 75.
 
     With --once, --every or --cron, lockd records that COMMAND exited with 0, and other callers then skip it. If it
-    fails, or a signal told it to stop, the next caller runs it. COMMAND gets the key in LOCKD_RUN_KEY and the number of
-    its attempt in LOCKD_ATTEMPT. It must be safe to repeat, because a host can die just before its success is recorded.
+    fails without --no-retry, or a signal told it to stop, the next caller runs it. COMMAND gets the key in
+    LOCKD_RUN_KEY and the number of its attempt in LOCKD_ATTEMPT. It must be safe to repeat, because a host can die just
+    before its success is recorded.
 
     If the cluster is down, a run with --every or --cron keeps trying for its --wait, or else for 15 minutes, but never
     past its period. Pass --timeout to set another limit. To run a whole crontab, use `lockd cron`.
@@ -226,9 +228,9 @@ def run_command(
                 if options.once is not None:
                     redirection.warn_after_skip(console)
                 return _skip(attempt, lock, scheduler, escaped(command.name), conflict_code, quiet=options.quiet)
-            scheduler.report(Event.STARTED, lock.key + (f" (attempt {lock.attempt})" if lock.attempt > 1 else ""))
+            started = lock.key + (f" (attempt {lock.attempt})" if lock.attempt > 1 else "")
             with _explaining_minimum_hold(ctx):
-                execution.supervise()
+                execution.supervise(lambda: scheduler.report(Event.STARTED, started))
         outcome = execution.finish()
         if outcome.error:
             exits.fail(outcome.error, outcome.code)
@@ -257,6 +259,14 @@ def _skip(
         if not scheduler.report(Event.SKIPPED, describe_attempt(record)) and not quiet:
             print_stderr(f"lockd: {describe_work(record)} is already done: {describe_attempt(record)}")
         return 0
+    if record and record.is_final:
+        if quiet:  # The host that ran the work has reported its failure.
+            return exits.ANSWER_IS_NO
+        exits.fail(
+            f"{what} was not run, because {describe_work(record)} has had its turn: {describe_attempt(record)}\n"
+            f"To try again, forget the record: {forget_line(record)}",
+            exits.ANSWER_IS_NO,
+        )
     if record:
         exits.fail(
             f"{what} was not run, because {describe_work(record)} has no attempts left: {describe_attempt(record)}\n"

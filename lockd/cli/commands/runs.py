@@ -20,13 +20,13 @@ from lockd.cli.output.terminal import print_stderr, print_table
 from lockd.cli.output.text import duration, local_time
 from lockd.cli.params import NAME, TEXT
 from lockd.escape import escaped
-from lockd.run.descriptions import state_of
+from lockd.run.descriptions import describe_failure, state_of
 
 if TYPE_CHECKING:
     from lockd_client import PeriodicJob, RunRecord
 
-_RUN_HEADINGS = ("NAME", "KEY", "STATE", "ATTEMPTS", "WHEN", "TOOK", "OWNER", "EXPIRES IN")
-_JOB_HEADINGS = ("NAME", "SCHEDULE", "STATE", "ATTEMPTS", "LAST SUCCESS", "NEXT DUE", "BY")
+_RUN_HEADINGS = ("NAME", "KEY", "STATE", "REASON", "ATTEMPTS", "WHEN", "TOOK", "OWNER", "EXPIRES IN")
+_JOB_HEADINGS = ("NAME", "SCHEDULE", "STATE", "REASON", "ATTEMPTS", "LAST SUCCESS", "NEXT DUE", "BY")
 
 _output_options = combined(output_option, click.option("--json", "as_data", is_flag=True, help="Same as -o json."))
 
@@ -78,9 +78,9 @@ def list_command(prefix: str, limit: int | None, output: str, as_data: bool, clu
 def jobs_command(prefix: str, output: str, as_data: bool, cluster: Cluster, timeout: float) -> None:
     """List the jobs that use --every or --cron, or those whose names begin with PREFIX.
 
-    ATTEMPTS counts the attempts at the latest run, and BY is who succeeded last. A job stays failed until it succeeds
-    again. It is overdue if it has not succeeded by the time that a run is due plus an allowance. By default, that is
-    half the time between runs, and at most 12 hours.
+    REASON says why the last attempt failed, ATTEMPTS counts the attempts at the latest run, and BY is who succeeded
+    last. A job stays failed until it succeeds again. It is overdue if it has not succeeded by the time that a run is
+    due plus an allowance. By default, that is half the time between runs, and at most 12 hours.
     """
     with connected(cluster, timeout) as client:
         jobs = [job for each in visible_prefixes_with_note(client, prefix) for job in client.periodic_jobs(each)]
@@ -180,6 +180,7 @@ def _run_row(record: "RunRecord") -> tuple[str, ...]:
         escaped(record.name),
         escaped(record.key),
         state_of(record),
+        describe_failure(record),
         str(record.attempts),
         local_time(record.ended or record.began),
         "" if record.ended is None else duration(max(0.0, record.ended - record.began)),
@@ -196,6 +197,7 @@ def _job_row(job: "PeriodicJob") -> tuple[str, ...]:
         escaped(job.name),
         escaped(job.schedule) or in_units(job.every),
         state_of_job(job),
+        describe_failure(job.last_attempt),
         str(job.last_attempt.attempts),
         _minute(success.ended or success.began) if success else "never",
         _minute(job.due_at) if job.due_at else "",

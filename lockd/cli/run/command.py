@@ -12,7 +12,7 @@ from lockd.cli.groups import SectionedCommand
 from lockd.cli.output import hints
 from lockd.escape import escaped
 from lockd.run.execution import Command
-from lockd.run.scripts import main_program
+from lockd.run.scripts import main_program, refuses_commands
 from lockd.supervision.child import NOT_FOUND
 
 _AFTER_DASHES = "lockd.cli.run.command"
@@ -23,8 +23,8 @@ script_option = click.option(
     "--command",
     "script",
     metavar="STRING",
-    help="Instead of COMMAND, run this string with $SHELL, or else /bin/sh. Its redirections, pipes and && then happen "
-    "under the lock.",
+    help="Instead of COMMAND, run this string with $SHELL, or with /bin/sh if that is unset or is a program such as "
+    "nologin. Its redirections, pipes and && then happen under the lock.",
 )
 
 
@@ -60,7 +60,9 @@ def find_command(ctx: click.Context, names: tuple[str, ...], script: str | None)
         raise click.UsageError(f"-c takes one argument, but {escaped(names[len(before)])} follows it. Put it in quotes")
     if not script.strip():
         raise click.UsageError("-c requires a command, but its string is empty")
-    shell = os.environ.get("SHELL") or "/bin/sh"
+    shell = os.environ.get("SHELL", "")
+    if not shell or refuses_commands(shell):
+        shell = "/bin/sh"
     return Command([shell, "-c", script], main_program(script) or os.path.basename(shell))
 
 

@@ -67,6 +67,12 @@ once_options = combined(
         metavar="N",
         help="With --once, --every or --cron, fail without running COMMAND if it has failed N times, on any hosts.",
     ),
+    click.option(
+        "--no-retry",
+        is_flag=True,
+        help="With --once, --every or --cron, let nobody repeat COMMAND if it fails by itself or at --time-limit. It "
+        "is still repeated if it is told to stop, or loses its lock or its host.",
+    ),
 )
 
 
@@ -74,6 +80,8 @@ def check_once_arguments(names: tuple[str, ...], values: dict[str, Any]) -> None
     """Raises a usage error if the values of `once_options` show a mistake in quoting, or do not suit the locks."""
     kind = next((option_name(name) for name in ("once", "every", "cron") if values[name] is not None), None)
     if kind is None:
+        if values["no_retry"] and not is_given("ticket"):
+            raise click.UsageError("--no-retry requires --once, --every or --cron")
         return
     _check_expression(names, values)
     for parameter, (option, reason) in _CONFLICTS.items():

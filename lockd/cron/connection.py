@@ -1,0 +1,49 @@
+"""Connects the scheduler to the cluster, and gives its runs and their jobs the same settings."""
+
+import os
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
+
+from lockd_client import AsyncLockdClient
+
+_PATH_VARIABLES = ("LOCKD_CONFIG", "LOCKD_TOKEN_FILE", "LOCKD_CACERT", "LOCKD_CERT", "LOCKD_KEY")
+
+
+class Connection:
+    """Shares one client among all that need the cluster at the same time.
+
+    The client is closed when nobody needs it, so an idle scheduler has no connection, and the next one reads its
+    settings afresh. `read_options` returns the connection options of the command line as environment variables.
+    """
+
+    def __init__(self, read_options: Callable[[], Mapping[str, str]]) -> None:
+        self._read_options = read_options
+        self.environment = dict(os.environ)
+        """The environment for runs. Its connection settings work in any directory."""
+        self._client: AsyncLockdClient | None = None
+        self._users = 0
+        os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # Otherwise gRPC's C core logs among our messages.
+
+    @asynccontextmanager
+    async def client(self) -> AsyncIterator[AsyncLockdClient]:
+        """Yields the client. It raises InvalidArgument if the settings are invalid."""
+        if self._client is None:
+            self._apply_options()
+            self._client = AsyncLockdClient()
+        client = self._client
+        self._users += 1
+        try:
+            yield client
+        finally:
+            self._users -= 1
+            if not self._users:
+                self._client = None
+                await client.close()
+
+    def _apply_options(self) -> None:
+        settings = self.environment | dict(self._read_options())
+        for name, value in settings.items():
+            if value and name in _PATH_VARIABLES:
+                settings[name] = os.path.abspath(os.path.expanduser(value))
+        os.environ.update({name: value for name, value in settings.items() if os.environ.get(name) != value})
+        self.environment = settings

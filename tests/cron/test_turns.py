@@ -1,0 +1,198 @@
+"""Tests what happens to a scheduled time if its job fails, overlaps or cannot start, and how it is run by hand."""
+
+import shutil
+import signal
+import sys
+
+import pytest
+
+from tests.cli.command import run
+from tests.cron.hosts import KEY, UNTIL_GO
+from tests.support.eventually import TIMEOUT_S, eventually
+
+slow = pytest.mark.slow
+NEXT_DAY = "2024-01-02T04:00"
+
+
+def test_failed_job_is_repeated_neither_by_another_host_nor_after_a_restart(hosts, lockd_server):
+    hosts.write(a="echo sent >> mails; exit 3")
+    first, _ = hosts.start(), hosts.start()
+    hosts.reach()
+    hosts.wait_for(f"a: failed {KEY}")
+    hosts.wait_for(f"a: skipped {KEY}")
+    assert first.stop() == 0
+    skipped = hosts.start().wait_for(f"a: skipped {KEY}: attempt 1 by ")
+    assert " failed at " in skipped
+    assert skipped.endswith("(exit code 3)")
+    assert hosts.read("mails") == "sent\n"
+    assert "failed  exit code 3" in run(lockd_server.endpoint, "runs", "jobs").stdout
+
+
+@slow
+def test_cluster_knows_why_each_job_has_failed(hosts, lockd_client):
+    hosts.write(
+        **{"hung --time-limit 0.1": UNTIL_GO, "delayed --time-limit 0.1 --lock-delay 5": UNTIL_GO},
+        killed="kill -USR1 $$",
+        stopped=UNTIL_GO,
+    )
+    scheduler = hosts.start()
+    hosts.reach()
+    for awaited in ("hung: failed", "delayed: failed", "killed: failed", "stopped: started"):
+        scheduler.wait_for(awaited)
+    for awaited in ("lockd cron: waiting for", "stopped: failed"):
+        scheduler.send(signal.SIGTERM)
+        scheduler.wait_for(awaited)
+    assert {each.name: (each.failure, each.failure_code, each.is_final) for each in lockd_client.runs()} == {
+        "delayed": ("time_limit", 0, True),
+        "hung": ("time_limit", 0, True),
+        "killed": ("signal", signal.SIGUSR1, True),
+        "stopped": ("stopped", signal.SIGTERM, False),
+    }
+
+
+@slow
+def test_overlapping_job_starts_each_time_once_and_keeps_one_name(hosts, lockd_server, lockd_client):
+    hosts.write(**{"a --overlap": f"echo $LOCKD_RUN_KEY >> starts; {UNTIL_GO}"})
+    hosts.start()
+    hosts.start()
+    for key in (KEY, NEXT_DAY):
+        hosts.reach(key)
+        hosts.wait_for(f"a: started {key}")
+        lockd_server.until_waiting(f"a@{key}")
+    hosts.go()
+    hosts.wait_for("a: finished", 2)
+    hosts.wait_for("a: skipped", 2)
+    assert sorted(hosts.read("starts").split()) == [KEY, NEXT_DAY]
+    assert [(job.name, job.failed) for job in lockd_client.periodic_jobs()] == [("a", False)]
+
+
+@slow
+def test_time_that_is_lost_to_an_earlier_run_is_logged_with_the_option_to_use(hosts):
+    hosts.write(**{"a --no-wait": UNTIL_GO})
+    scheduler = hosts.start()
+    hosts.reach()
+    scheduler.wait_for("a: started")
+    hosts.reach(NEXT_DAY)
+    assert "add --overlap" in scheduler.wait_for(f"a: did not run {NEXT_DAY}: the run {KEY} by ")
+
+
+@slow
+def test_waiting_host_starts_no_process(hosts, lockd_server, lockd_client):
+    hosts.write(a="true")
+    scheduler = hosts.start()
+    with lockd_client.lock("a", ttl=600):
+        hosts.reach()
+        lockd_server.until_waiting("a")
+        assert scheduler.runs() == []
+    scheduler.wait_for("a: finished")
+
+
+@slow
+def test_run_that_dies_before_its_job_has_started_is_tried_again(hosts):
+    with (hosts.clock.folder / "sitecustomize.py").open("a") as file:
+        file.write(
+            "import os, lockd.run.nesting as nesting\n"
+            "def die_once(*_):\n"
+            "    if not os.path.exists('died'):\n"
+            "        os.mkdir('died')\n"
+            "        os.kill(os.getpid(), 9)\n"
+            "nesting.Nesting.apply_to = die_once\n"
+        )
+    hosts.write(a="echo ran >> runs")
+    scheduler = hosts.start()
+    hosts.reach()
+    scheduler.wait_for(f"a: could not start {KEY}, and tries again in 1s: lockd run was killed")
+    scheduler.wait_for(f"a: finished {KEY}")
+    assert hosts.read("runs") == "ran\n"
+
+
+@slow
+def test_host_that_has_lost_the_directory_of_a_job_uses_up_no_attempt(hosts):
+    directory = hosts.home / "app"
+    directory.mkdir()
+    hosts.crontab.write_text(f"HOME={directory}\n# lockd: a --attempts 1\n0 4 * * * true\n")
+    scheduler = hosts.start()
+    directory.rmdir()
+    hosts.reach()
+    scheduler.wait_for(f"a: could not start {KEY}")
+    directory.mkdir()
+    scheduler.wait_for(f"a: finished {KEY}")
+
+
+@slow
+def test_jobs_finish_and_start_after_the_fork_server_has_died(hosts):
+    hosts.write(a=UNTIL_GO)
+    scheduler = hosts.start()
+    hosts.reach()
+    scheduler.wait_for("a: started")
+    scheduler.descendants()
+    scheduler.fork_server().kill()
+    hosts.go()
+    scheduler.wait_for(f"a: finished {KEY}")
+    hosts.reach(NEXT_DAY)
+    scheduler.wait_for(f"a: finished {NEXT_DAY}")
+    scheduler.wait_for("a: warning: the fork server has died")
+
+
+@slow
+def test_scheduler_runs_jobs_while_its_installation_is_being_replaced(hosts, tmp_path):
+    code = tmp_path / "installed"
+    for name in ("lockd", "lockd_client"):
+        shutil.copytree(sys.modules[name].__path__[0], code / name)
+    hosts.write(a="true", b="exit 1")
+    scheduler = hosts.start(code=str(code))
+    shutil.rmtree(code)
+    hosts.write(a="true", b="exit 1", **{"c --timezone Europe/London": "true"})
+    scheduler.wait_for("c: next due")
+    hosts.reach()
+    for awaited in ("a: finished", "b: failed", "c: finished"):
+        scheduler.wait_for(awaited)
+    assert scheduler.stop() == 0
+    assert not any("Traceback" in line for line in scheduler.lines)
+
+
+@slow
+def test_run_by_hand_repeats_a_failed_job_and_clears_its_failure(hosts, lockd_client):
+    hosts.crontab.write_text("WORD=fixed\n# lockd: a\n0 4 * * * echo $WORD; cat; test -e go%input\n")
+    scheduler = hosts.start()
+    hosts.reach()
+    scheduler.wait_for("a: failed")
+    assert hosts.start("--run", "a", is_awaited=False).process.wait(TIMEOUT_S) == 1
+    assert lockd_client.periodic_jobs()[0].failed
+    hosts.go()
+    by_hand = hosts.start("--run", "a", is_awaited=False)
+    assert by_hand.process.wait(TIMEOUT_S) == 0
+    assert by_hand.lines[1:3] == ["a | fixed", "a | input"]
+    assert not lockd_client.periodic_jobs()[0].failed
+    hosts.reach(NEXT_DAY)
+    scheduler.wait_for(f"a: finished {NEXT_DAY}")
+
+
+def test_run_by_hand_lists_the_jobs_if_the_name_is_unknown(hosts):
+    hosts.write(a="true", b="true")
+    result = run(None, "cron", str(hosts.crontab), "--run", "c")
+    assert result.exit_code == 65
+    assert result.stderr.endswith("has no job named c. Its jobs are: a, b\n")
+
+
+@slow
+def test_connection_options_reach_a_lockd_run_inside_a_job(hosts):
+    endpoint = hosts.environment["LOCKD_ENDPOINTS"]
+    hosts.environment["LOCKD_ENDPOINTS"] = "127.0.0.1:1"
+    hosts.write(a=f"{sys.executable} -m lockd run inner -- echo nested")
+    scheduler = hosts.start("--endpoint", endpoint)
+    hosts.reach()
+    scheduler.wait_for("a | nested")
+
+
+@slow
+def test_sigquit_lets_a_running_job_finish_and_stops_the_scheduler(hosts, lockd_client):
+    hosts.write(a=UNTIL_GO)
+    scheduler = hosts.start()
+    hosts.reach()
+    scheduler.wait_for("a: started")
+    scheduler.send(signal.SIGQUIT)
+    scheduler.wait_for("lockd cron: waiting for")
+    hosts.go()
+    assert scheduler.process.wait(TIMEOUT_S) == 0
+    assert eventually(lambda: lockd_client.run_record("a", KEY)).succeeded
