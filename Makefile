@@ -198,8 +198,8 @@ schedules: $(STAMP)  ## simulate a year of 20 cron jobs on three hosts that rebo
 	@WHOLE_YEAR=1 $(BIN)/python -m pytest -rP $(NO_TIMEOUT) tests/schedules/test_year.py $(ARGS)
 
 .PHONY: crontabs
-crontabs: $(STAMP)  ## run 20 jobs on three schedulers that are killed, paused and restarted, 16 minutes; ARGS: --minutes N --seed N
-	@$(BIN)/python -m tests.cron.trial $(ARGS)
+crontabs: $(STAMP)  ## run 20 jobs, of which some fail, hang or overlap, on three hosts that crash and restart, 6 minutes; ARGS: as for faults
+	@$(FAULTS) crontabs $(ARGS)
 
 .PHONY: simulate-damage
 simulate-damage: $(STAMP)  ## simulate 500 clusters in which one node's state is damaged; ARGS: --first SEED --jobs N
@@ -247,7 +247,7 @@ bench-arrays: $(STAMP)  ## measure job arrays of 10,000 beside an unrelated clie
 	@$(BIN)/python -m bench.job_arrays $(ARGS)
 
 .PHONY: bench-crontab
-bench-crontab: $(STAMP)  ## measure 50 jobs that are due at once on three schedulers, about two minutes; ARGS: --jobs, --schedulers
+bench-crontab: $(STAMP)  ## measure the start and the memory of 50 jobs that are due at once, about two minutes; ARGS: --jobs, --rounds, --under
 	@$(BIN)/python -m bench.crontab $(ARGS)
 
 .PHONY: bench-greedy

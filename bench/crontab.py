@@ -1,78 +1,136 @@
-"""Measures `lockd cron` when many jobs are due in the same minute on several schedulers, and when it is idle."""
+"""Measures how fast `lockd cron` starts many jobs that are due together, and how much memory it needs for them.
+
+Each round starts the jobs once through a scheduler, and once as separate `lockd run` commands. The scheduler's clock is
+faked, so that no round waits for a full minute. It needs Linux.
+"""
 
 import argparse
 import os
+import re
+import shlex
+import statistics
+import subprocess
 import sys
 import tempfile
 import time
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-import psutil
+from lockd_client import LockdClient
+from tests.cron.schedulers import FakeClock, Scheduler, unix
+from tests.support.cluster import Cluster, running
+from tests.support.eventually import eventually
 
-from tests.cron.schedulers import Scheduler
-from tests.support.cluster import running
+SCHEDULE, DUE = "0 4 * * *", unix("2024-01-01T04:00")
+WORK = "echo >> starts; exec sleep 600"
+FEW_JOBS = 10
+START_TIMEOUT_S = 300
 
-MIB = 2**20
 
-
-def memory(schedulers: list[Scheduler]) -> int:
-    """Returns the proportional set size of the schedulers and all their descendants."""
+def memory(scheduler: Scheduler) -> float:
+    """Returns the MiB that a scheduler and all its descendants use: their proportional set sizes and page tables."""
     total = 0
-    for each in schedulers:
-        for process in [psutil.Process(each.process.pid), *each.descendants()]:
-            with suppress(psutil.Error):
-                total += process.memory_full_info().pss
-    return total
+    for pid in [scheduler.process.pid, *(each.pid for each in scheduler.descendants())]:
+        text = Path(f"/proc/{pid}/smaps_rollup").read_text() + Path(f"/proc/{pid}/status").read_text()
+        total += sum(map(int, re.findall(r"^(?:Pss|VmPTE):\s+(\d+)", text, re.MULTILINE)))
+    return total / 1024
 
 
-def cpu_seconds(scheduler: Scheduler) -> float:
-    return sum(psutil.Process(scheduler.process.pid).cpu_times()[:2])
+class Jobs:
+    """A set of sleeping jobs, which have a folder and a prefix of their own."""
+
+    def __init__(self, parent: Path, count: int, environment: Mapping[str, str]) -> None:
+        self.folder = Path(tempfile.mkdtemp(dir=parent))
+        self.names = [f"{self.folder.name}/{number}" for number in range(count)]
+        self._environment = environment
+        self._clock = FakeClock(self.folder / "clock", DUE - 60)
+        (self.folder / "starts").touch()
+        (self.folder / "crontab").write_text("".join(f"# lockd: {name}\n{SCHEDULE} {WORK}\n" for name in self.names))
+
+    @contextmanager
+    def scheduler(self, log: str, under: Sequence[str] = ()) -> Iterator[Scheduler]:
+        scheduler = Scheduler(self.folder / "crontab", self.folder / log, self._environment, self._clock, under=under)
+        try:
+            scheduler.wait_for("lockd cron: connected")
+            yield scheduler
+        finally:
+            scheduler.kill_all()
+
+    def make_due(self) -> float:
+        """Lets the schedulers start the jobs, and returns the seconds until the last one has started."""
+        self._clock.set(DUE)
+        return self._await_starts(time.monotonic())
+
+    def start_separately(self) -> float:
+        """Starts a `lockd run` for each job, and returns the seconds until the last job has started."""
+        began = time.monotonic()
+        with ExitStack() as stack:
+            for name in self.names:
+                command = [sys.executable, "-m", "lockd", "run", name, "--cron", SCHEDULE, "-c", WORK]
+                process = subprocess.Popen(command, cwd=self.folder, env=self._environment, stdin=subprocess.DEVNULL)
+                stack.enter_context(process)
+                stack.callback(process.kill)
+            return self._await_starts(began)
+
+    def await_waiters(self, client: LockdClient) -> None:
+        eventually(lambda: {each.name for each in client.waiters()} >= set(self.names), every_s=0.1)
+
+    def _await_starts(self, began: float) -> float:
+        eventually(lambda: (self.folder / "starts").stat().st_size >= len(self.names), START_TIMEOUT_S, every_s=0.02)
+        return time.monotonic() - began
 
 
-def count(schedulers: list[Scheduler], *words: str) -> int:
-    return sum(line.split()[1] in words for each in schedulers for line in each.lines)
-
-
-def measure(folder: Path, jobs: int, hosts: int, seconds: float) -> None:
-    with ExitStack() as stack:
-        cluster = stack.enter_context(running(folder / "cluster"))
-        due = (int(time.time()) + 40) // 60 * 60 + 60
-        schedule = time.strftime("%M %H * * *", time.gmtime(due))
-        crontab = folder / "crontab"
-        crontab.write_text("".join(f"# lockd: job{each}\n{schedule} sleep {seconds}\n" for each in range(jobs)))
-        schedulers = []
-        for host, environment in enumerate(cluster.client_environments(hosts)):
-            schedulers.append(Scheduler(crontab, folder / f"log{host}", environment, None))
-            stack.callback(schedulers[-1].kill_all)
-        for each in schedulers:
-            each.wait_for("lockd cron: connected")
-        idle_from, idle_cpu, idle_memory = time.time(), cpu_seconds(schedulers[0]), memory(schedulers[:1])
-        time.sleep(max(0.0, due - 1 - time.time()))
-        share = (cpu_seconds(schedulers[0]) - idle_cpu) / (time.time() - idle_from)
-        load, peak = os.getloadavg()[0], 0
-        while count(schedulers, "finished", "skipped", "failed", "did") < jobs * hosts:
-            time.sleep(1)
-            peak = max(peak, memory(schedulers))
-        with cluster.client() as client:
-            records = list(client.runs())
-        assert [(run.succeeded, run.attempts) for run in records] == [(True, 1)] * jobs, records
-        last = max(run.ended or 0 for run in records) - due
-        sys.stdout.write(
-            f"idle: {share:.2%} of a core and {idle_memory / MIB:.0f} MiB for one scheduler\n"
-            f"{jobs} jobs of {seconds:g} s on {hosts} schedulers (load {load:.1f} before): each succeeded at its first "
-            f"attempt, the last after {last:.1f} s. All schedulers used up to {peak / MIB:.0f} MiB together.\n"
+def measure(folder: Path, cluster: Cluster, count: int, rounds: int, under: Sequence[str]) -> dict[str, list[float]]:
+    (environment,) = cluster.client_environments(1)
+    rows = []
+    for _ in range(rounds):
+        separate_s = Jobs(folder, count, environment).start_separately()
+        jobs = Jobs(folder, count, environment)
+        with jobs.scheduler("running") as first, cluster.client() as client:
+            idle = memory(first)
+            scheduled_s = jobs.make_due()
+            each_running = (memory(first) - idle) / count
+            with jobs.scheduler("waiting") as second:
+                jobs.await_waiters(client)
+                waiting = memory(second)
+        few = Jobs(folder, FEW_JOBS, environment)
+        with few.scheduler("few", under) as scheduler:
+            few.make_due()
+            total = memory(scheduler)
+            assert not [line for line in scheduler.lines if "failed" in line or "could not" in line], scheduler.lines
+        rows.append(
+            {
+                f"last of {count} starts, with lockd cron (s)": scheduled_s,
+                f"last of {count} starts, with separate lockd run commands (s)": separate_s,
+                "ratio of the two": scheduled_s / separate_s,
+                "idle scheduler (MiB)": idle,
+                "each running job (MiB)": each_running,
+                f"scheduler that waits for {count} jobs (MiB)": waiting,
+                f"scheduler with {FEW_JOBS} running jobs (MiB)": total,
+            }
         )
+    return {title: [row[title] for row in rows] for title in rows[0]}
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--jobs", type=int, default=50)
-    parser.add_argument("--schedulers", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=1, help="how long each job takes")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument(
+        "--under",
+        type=shlex.split,
+        default=[],
+        metavar="COMMAND",
+        help=f"start the scheduler with {FEW_JOBS} jobs under this, such as 'systemd-run --scope -p MemoryMax=256M'",
+    )
     arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="lockd-bench-") as folder:
-        measure(Path(folder), arguments.jobs, arguments.schedulers, arguments.seconds)
+    load = os.getloadavg()[0]
+    with tempfile.TemporaryDirectory(prefix="lockd-bench-") as name, running(Path(name) / "cluster") as cluster:
+        figures = measure(Path(name), cluster, arguments.jobs, arguments.rounds, arguments.under)
+    sys.stdout.write(f"load average before: {load:.1f}\n\n| | median (range) |\n| --- | ---: |\n")
+    for title, values in figures.items():
+        sys.stdout.write(f"| {title} | {statistics.median(values):.3g} ({min(values):.3g} to {max(values):.3g}) |\n")
     return 0
 
 

@@ -1,13 +1,19 @@
-"""Runs a short share of `make crontabs` on a fake clock."""
+"""Runs a short share of `make crontabs`, without the faults that wait for a lease to expire."""
+
+import os
+from contextlib import closing
 
 import pytest
 
-from tests.cron.trial import run_trial
+from tests.cron.trial import Trial
 
 
 @pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.external  # flock
-def test_each_due_run_succeeds_once_through_each_kind_of_fault(tmp_path):
-    summary = run_trial(tmp_path, jobs=2, rounds=7, seed=1, is_fake=True)
-    assert summary.count("': 1") == 6, summary
+def test_each_due_run_ends_once_through_restarts_and_edits(tmp_path, lockd_server, lockd_client):
+    environment = os.environ | {"LOCKD_ENDPOINTS": lockd_server.endpoint}
+    with closing(Trial(tmp_path, lockd_client, environment, jobs=5, seed=1, ttl=600)) as trial:
+        for fault in (trial.outlast_period, trial.stop_scheduler, trial.restart_all, trial.edit_file):
+            trial.play(fault)
+        assert len(trial.due) == 25

@@ -32,7 +32,7 @@ SUITES = [
     Suite("slurm", 6, "--seed"),
     Suite("one-build", 2),
     Suite("schedules", 3),
-    Suite("crontabs", 16, "--seed"),
+    Suite("crontabs", 7, "--seed"),
     Suite("redis-clients", 20, "--seed"),
     Suite("frameworks", 16),
     Suite("fuzz", 52, "--seed"),

@@ -22,7 +22,7 @@ class Plan:
     """The faults, the workloads and the cluster of a trial. `faults` may include the names of groups."""
 
     faults: Sequence[str]
-    workloads: Sequence[str] = tuple(WORKLOADS)
+    workloads: Sequence[str] = tuple(name for name, kind in WORKLOADS.items() if kind.is_default)
     nodes: int = 3
     tls: bool = True
     rounds: int = 1
@@ -51,6 +51,7 @@ PRESETS = {
     "queues": Plan(["kill", "kill-leader", "stop-leader", "transfer"], [*QUEUE_WORKLOADS], tls=False, rounds=5),
     "failovers": Plan(["leader"], ["holders"], rounds=25, ttl=10),
     "losses": Plan(["clients"], ["holders"], tls=False, rounds=25),
+    "crontabs": Plan(["kill", "kill-leader", "stop-leader", "transfer"], ["crontabs"], rounds=2, minutes=5),
     "everything": Plan([*GROUPS]),
 }
 

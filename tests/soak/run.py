@@ -42,7 +42,7 @@ def describe_choices() -> str:
 @click.option("--fault", "faults", type=click.Choice([*GROUPS, *FAULTS]), multiple=True, metavar="NAME",
               help="A fault or a group of faults. Repeatable.")  # fmt: skip
 @click.option("--workload", "workloads", type=click.Choice([*WORKLOADS]), multiple=True, metavar="NAME",
-              help="A workload. Repeatable. Default: all.")  # fmt: skip
+              help="A workload. Repeatable. Default: all but crontabs.")  # fmt: skip
 @click.option("--nodes", type=click.IntRange(3, 5), help="The initial number of nodes. Default: 3.")
 @click.option("--tls/--no-tls", default=None, help="Whether to use TLS and access tokens. Default: yes.")
 @click.option("--seed", type=int, help="The seed for the faults and their order. Default: random.")

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from lockd_client import LockdError
-from tests.soak.workloads import commands, holders, modes, redis_port, runs, turns, watches
+from tests.soak.workloads import commands, crontabs, holders, modes, redis_port, runs, turns, watches
 from tests.soak.workloads.host import RELIABLE, UNLUCKY, UNLUCKY_TTL_S, ClientHost, lockd_http
 from tests.support.load import Workload
 
@@ -16,6 +16,8 @@ class Kind(NamedTuple):
 
     open: Callable[[ClientHost], AbstractAsyncContextManager[Workload]]
     hosts: tuple[int, ...] = (*RELIABLE, UNLUCKY)
+    is_default: bool = True
+    """Whether a trial has this workload without naming it."""
 
 
 WORKLOADS = {
@@ -33,6 +35,7 @@ WORKLOADS = {
     "redis": Kind(redis_port.redis),
     "commands": Kind(commands.commands),
     "holders": Kind(holders.holders),
+    "crontabs": Kind(crontabs.crontabs, RELIABLE[:1], is_default=False),  # It would slow the others down too much.
 }
 
 
