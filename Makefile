@@ -182,7 +182,7 @@ stalls: $(STAMP) mysql57 mysql8  ## fill the disk and block the tables of MariaD
 	@ALL_STALLS=1 $(BIN)/python -m pytest -rP tests/workflows/handover/test_stalls.py $(ARGS)
 
 .PHONY: trial
-trial: $(STAMP)  ## perform operators' tasks in random order while callers take 500 locks a second; ARGS: --minutes N, or as for faults
+trial: $(STAMP)  ## take one cluster on a random walk through operators' tasks while callers take 500 locks a second; ARGS: --minutes N, or as for faults
 	@$(FAULTS) operations $(ARGS)
 
 .PHONY: drill
@@ -206,11 +206,16 @@ simulate-damage: $(STAMP)  ## simulate 500 clusters in which one node's state is
 	@$(BIN)/python -m tests.simulation.damage --seeds 350 --nodes 3 $(ARGS)
 	@$(BIN)/python -m tests.simulation.damage --seeds 150 --nodes 5 $(ARGS)
 
+.PHONY: simulate-sequences
+simulate-sequences: $(STAMP)  ## simulate 500 sequences of restores, membership changes and lost disks; ARGS: --first SEED --jobs N
+	@$(BIN)/python -m tests.simulation.sequences --seeds 500 $(ARGS)
+
 .PHONY: mutants
 mutants: $(STAMP)  ## disable each defence in turn, and check that the simulator notices
 	@$(BIN)/python -m tests.simulation.run --hunt --seeds 1000 $(ARGS)
 	@$(BIN)/python -m tests.simulation.members --hunt --seeds 1000
 	@$(BIN)/python -m tests.simulation.damage --hunt --seeds 1000
+	@$(BIN)/python -m tests.simulation.sequences --hunt --seeds 1000
 
 .PHONY: fuzz
 fuzz: $(STAMP)  ## send bad input to each interface for ten minutes; ARGS: --surface rpc|redis|peers|disk|connections --seconds N --seed N

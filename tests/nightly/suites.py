@@ -18,6 +18,7 @@ HYPOTHESIS = "--hypothesis-seed"
 SUITES = [
     Suite("simulate", 25, "--first"),
     Suite("simulate-damage", 5, "--first"),
+    Suite("simulate-sequences", 5, "--first"),
     Suite("mutants", 12),
     Suite("integration", 3),
     Suite("faults", 22, "--seed"),
