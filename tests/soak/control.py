@@ -3,11 +3,14 @@
 import json
 import signal
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
+from contextlib import AbstractContextManager
 from pathlib import Path
 from random import Random
+from typing import Any
 
 from lockd.access.redis_refusals import Cause
+from lockd.machine.versions import LIMIT_VARIABLE
 from lockd_client import Status
 from tests.cli.command import run
 from tests.compatibility.data import wire_to
@@ -25,12 +28,17 @@ MEMBERS_MIN, MEMBERS_MAX = 3, 5
 
 DOWN_MAX_S = 3.0
 
+PREVIOUS, PREVIOUS_VERSION = "a9a92fbf", 10
+"""The commit and the machine version of the release to which a node can be rolled back while the version is held."""
+
 
 class Operator:
     """Controls the nodes and the network of one trial. `rng` makes every random choice of a node or a duration."""
 
     load: LoadProcesses
     """The clients, which are started once the cluster is up."""
+    without_clients: Callable[[], AbstractContextManager[None]]
+    """Ends the clients with their final checks, and starts new ones after the block."""
 
     def __init__(self, folder: Path, network: Network, rng: Random, *, tls: bool, ttl: float) -> None:
         """Configures a node for each host of the network, without starting it. `ttl` is that of the holders."""
@@ -53,9 +61,18 @@ class Operator:
         """The folder with the code of the release that the nodes run, until they are upgraded."""
         self.has_changed_members = False
         """Until the members first change, a node with an empty disk rejoins by itself, and no command replaces it."""
+        self.can_hold_version = False
+        """Whether the trial holds the machine version at its start, and again after each restore."""
+        self.holds_version = False
+        """Whether the nodes that start from now on hold the machine version at PREVIOUS_VERSION."""
+        self.backups: dict[Path, dict[str, int]] = {}
+        """Every backup so far, with the fencing tokens of the kept locks in it."""
+        self.between_steps: Callable[[], None] = lambda: None
+        """A task calls this between two of its steps. A walk then interrupts it."""
 
     def _wrapper(self, id: int) -> list[str]:
-        return [*self.network.nodes[id].under, *self._under[id]]
+        limit = ["env", f"{LIMIT_VARIABLE}={PREVIOUS_VERSION}"] if self.holds_version else []
+        return [*self.network.nodes[id].under, *limit, *self._under[id]]
 
     def begin(self, size: int, released: Path | None = None) -> None:
         """Starts the first nodes, with the code in the folder `released` if that is given."""
@@ -73,13 +90,19 @@ class Operator:
         """Waits until the cluster is healthy, and asserts that `lockd doctor` finds only what the trial causes."""
         self.cluster.wait_until_healthy()
         self.lockd("status", "--wait", "120")
-        wrong = [each for each in self.findings() if not _is_expected(each)]
+        wrong = [each for each in self.findings() if not _is_expected(each) and not self._is_about_hold(each)]
         assert not wrong, wrong
+
+    def _is_about_hold(self, finding: dict[str, str]) -> bool:
+        return self.holds_version and f"is held at {PREVIOUS_VERSION}" in finding["what"]
+
+    def diagnosis(self) -> dict[str, Any]:
+        """Returns the report of `lockd doctor`."""
+        return dict(json.loads(run(None, "doctor", "--cluster", str(self.cluster.file), "-o", "json").stdout))
 
     def findings(self) -> list[dict[str, str]]:
         """Returns the findings of `lockd doctor`."""
-        report = json.loads(run(None, "doctor", "--cluster", str(self.cluster.file), "-o", "json").stdout)
-        return [*report["findings"]]
+        return [*self.diagnosis()["findings"]]
 
     def status(self, id: int) -> Status:
         """Waits until a node answers, and returns its status."""
@@ -109,10 +132,13 @@ class Operator:
 
     def start_and_wait(self, id: int, under: Sequence[str] = (), options: Sequence[str] = ()) -> None:
         """Starts a node and waits until the cluster is healthy, as a rolling procedure does before its next step."""
+        self.start(id, under, options)
+        self.lockd("status", "--wait", "120")
+
+    def start(self, id: int, under: Sequence[str] = (), options: Sequence[str] = ()) -> None:
         self._under[id] = under
         self.nodes[id].options = [*options]
         self.cluster.start(id)
-        self.lockd("status", "--wait", "120")
 
     def pick_node(self) -> int:
         """Picks a random member. The leader is as likely as all the others together."""

@@ -1,17 +1,19 @@
 """Defines what a trial consists of, lists the presets behind the make targets, and carries a plan out."""
 
 from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from random import Random
 
 from tests.compatibility.released import unpack_code
-from tests.soak.control import MEMBERS_MAX, Operator
-from tests.soak.faults.catalog import FAULTS, GROUPS, UPGRADE
+from tests.soak.control import MEMBERS_MAX, PREVIOUS, Operator
+from tests.soak.faults.catalog import FAULTS, FINISH_UPGRADE, GROUPS, UPGRADE
 from tests.soak.faults.tasks import RELEASE, check_quotas
 from tests.soak.network import Network
 from tests.soak.trial import QUEUE_WORKLOADS, Trial
+from tests.soak.walk import Walk
 from tests.soak.workloads.catalog import WORKLOADS
 from tests.soak.workloads.host import RELIABLE
 from tests.support.load import LoadProcesses
@@ -30,11 +32,15 @@ class Plan:
     rate: float = 30.0
     pace: float = 10.0
     ttl: float = 30.0
+    is_walk: bool = False
+    """Whether the tasks are interrupted, checked and ordered as walk.py describes."""
 
     @property
     def fault_names(self) -> list[str]:
-        """The single faults. Without TLS, there are no certificates to renew."""
+        """The single faults. A restore needs a backup. Without TLS, there are no certificates to renew."""
         names = dict.fromkeys(name for each in self.faults for name in GROUPS.get(each, [each]))
+        if "restore" in names:
+            names["back-up"] = None
         return [name for name in names if self.tls or name != "renew-certificates"]
 
     @property
@@ -45,7 +51,7 @@ class Plan:
 
 
 PRESETS = {
-    "operations": Plan(["processes", "tasks", "members", "hosts", "mistakes"], minutes=5, rate=500),
+    "operations": Plan(["processes", "tasks", "members", "hosts", "mistakes"], minutes=5, rate=500, is_walk=True),
     "network": Plan(["network"]),
     "crashes": Plan(["kill-leader", "stop-leader", "kill-all"], tls=False, rounds=2),
     "queues": Plan(["kill", "kill-leader", "stop-leader", "transfer"], [*QUEUE_WORKLOADS], tls=False, rounds=5),
@@ -63,38 +69,64 @@ def carry_out(plan: Plan, seed: int, folder: Path) -> Trial:
     network = Network(MEMBERS_MAX if "add" in faults else plan.nodes, len(RELIABLE) + has_unlucky_host)
     operator = Operator(folder / "cluster", network, Random(seed), tls=plan.tls, ttl=plan.ttl)
     addresses = {id: host.address for id, host in network.nodes.items()}
-    with operator.cluster as cluster:
+    operator.can_hold_version = operator.holds_version = FINISH_UPGRADE in faults
+    walk = None
+    if plan.is_walk:
+        walk = Walk(operator, faults, unpack_code(PREVIOUS, folder / PREVIOUS), Random(f"walk/{seed}"))
+        operator.between_steps = walk.interrupt
+    with operator.cluster as cluster, ExitStack() as clients:
         endpoints = cluster.endpoints()  # The clients also know the nodes that may be added, and where they may move.
         if "move" in faults or "lose-host" in faults:
             endpoints += [f"{addresses[id]}:{port}" for id, (port, _) in operator.spare_ports.items()]
         environments = cluster.client_environments(len(network.clients), endpoints)
+
+        def open_load() -> LoadProcesses:
+            load = LoadProcesses(None, environments, under=lambda index: network.clients[index].under)
+            operator.load = clients.enter_context(load)
+            return load
+
+        @contextmanager
+        def without_clients() -> Iterator[None]:
+            _end(trial, operator)
+            clients.close()
+            yield
+            trial.change_load(open_load())
+            start(plan.workload_names, addresses)
+
+        operator.without_clients = without_clients
         try:
-            with LoadProcesses(None, environments, under=lambda index: network.clients[index].under) as load:
-                operator.load = load
-                operator.begin(plan.nodes, unpack_code(RELEASE, folder / RELEASE) if UPGRADE in faults else None)
-                trial = Trial(cluster, load, operator.check_health)
-                start = partial(trial.start_workloads, seed=seed, rate=plan.rate, pace=plan.pace, ttl=plan.ttl)
-                if UPGRADE in faults:  # The old release lacks what the other workloads use.
-                    start(["steady"], addresses)
-                    trial.do(UPGRADE, partial(FAULTS[UPGRADE].inject, operator))
-                    workloads.remove("steady")
-                start(workloads, addresses)
-                for name in _schedule(plan, trial, operator, Random(f"order/{seed}")):
-                    trial.do(name, partial(FAULTS[name].inject, operator), FAULTS[name].promises)
-                assert not (left := {*faults} - {*trial.done}), f"the cluster never had the right size for {left}"
-                trial.end()
-                assert trial.done, "no fault was injected"
-                assert load.checker.grants, "no workload took a lock"
-                check_quotas(operator)
+            trial = Trial(cluster, open_load(), operator.check_health)
+            operator.begin(plan.nodes, unpack_code(RELEASE, folder / RELEASE) if UPGRADE in faults else None)
+            start = partial(trial.start_workloads, seed=seed, rate=plan.rate, pace=plan.pace, ttl=plan.ttl)
+            if UPGRADE in faults:  # The old release lacks what the other workloads use.
+                start(["steady"], addresses)
+                trial.do(UPGRADE, partial(FAULTS[UPGRADE].inject, operator))
+                workloads.remove("steady")
+            start(workloads, addresses)
+            for name in _schedule(plan, trial, operator, Random(f"order/{seed}"), walk):
+                inject = FAULTS[name].inject
+                step = partial(walk.do, name, inject) if walk else partial(inject, operator)
+                trial.do(name, step, FAULTS[name].promises)
+            assert not (left := {*faults} - {*trial.done}), f"the cluster never had the right size for {left}"
+            assert trial.done, "no fault was injected"
+            _end(trial, operator)
         finally:
             cluster.nodes = operator.nodes  # Leaving the block must end every node, and show every log.
+    trial.remarks += [walk.report()] if walk else []
     return trial
 
 
-def _schedule(plan: Plan, trial: Trial, operator: Operator, rng: Random) -> Iterator[str]:
+def _end(trial: Trial, operator: Operator) -> None:
+    trial.end()
+    assert trial.load.checker.grants, "no workload took a lock"
+    check_quotas(operator)
+
+
+def _schedule(plan: Plan, trial: Trial, operator: Operator, rng: Random, walk: Walk | None) -> Iterator[str]:
     """Yields rounds of all faults in random order, until there were enough rounds and the time is up.
 
-    A fault that does not suit the size of the cluster waits until it does, or else is left out of its round.
+    A fault that does not suit the size of the cluster waits until it does, or else is left out of its round. After
+    the rounds that the plan asks for, a walk chooses the faults itself.
     """
     rounds = 0
     while rounds < plan.rounds or trial.took_s < 60 * plan.minutes:
@@ -105,5 +137,8 @@ def _schedule(plan: Plan, trial: Trial, operator: Operator, rng: Random) -> Iter
         while possible := [name for name in pending if FAULTS[name].is_possible(operator)]:
             if rounds > plan.rounds and trial.took_s >= 60 * plan.minutes:
                 return
+            if walk and rounds > plan.rounds:
+                yield walk.choose(possible)
+                continue
             pending.remove(possible[0])
             yield possible[0]

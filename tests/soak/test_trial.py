@@ -3,6 +3,7 @@
 import pytest
 from click.testing import CliRunner
 
+from tests.soak.control import PREVIOUS
 from tests.soak.faults.catalog import FAULTS
 from tests.soak.faults.hosts import Clock
 from tests.soak.faults.tasks import RELEASE
@@ -12,11 +13,11 @@ from tests.soak.run import main
 from tests.soak.workloads.catalog import WORKLOADS
 
 
-def run_trial(*, faults: str, workloads: str) -> str:
+def run_trial(*arguments: str, faults: str, workloads: str) -> str:
     if missing := missing_packages():
         pytest.skip(f"needs {', '.join(missing)}")
     options = [f"--fault={name}" for name in faults.split()] + [f"--workload={name}" for name in workloads.split()]
-    done = run_isolated("tests.soak.run", [*options, "--seed=1", "--pace=20", "--isolated"], capture=True)
+    done = run_isolated("tests.soak.run", [*arguments, *options, "--seed=1", "--pace=20", "--isolated"], capture=True)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -26,9 +27,12 @@ def run_trial(*, faults: str, workloads: str) -> str:
 def test_clients_carry_on_through_every_task_and_mistake_of_an_operator(code_of):
     if Clock.library() is None:
         pytest.skip("libfaketime is not installed")
-    code_of(RELEASE)  # This skips the test in a shallow clone.
-    output = run_trial(faults="pause tasks members hosts mistakes", workloads="steady blocking semaphores redis")
-    assert "19 faults in" in output
+    for commit in (RELEASE, PREVIOUS):
+        code_of(commit)  # This skips the test in a shallow clone.
+    faults, workloads = "pause tasks members hosts mistakes", "steady blocking semaphores redis"
+    output = run_trial("operations", "--minutes=0", "--rate=30", faults=faults, workloads=workloads)
+    assert "22 faults in" in output
+    assert "8 of 81 ordered pairs of tasks occurred" in output
 
 
 @pytest.mark.external

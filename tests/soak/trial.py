@@ -53,6 +53,9 @@ class Trial:
         self.cluster, self.load, self._check_health = cluster, load, check_health
         self.done: Counter[str] = Counter()
         """How often each fault has been injected."""
+        self.remarks: list[str] = []
+        """Further lines for the report."""
+        self._earlier_loads: list[LoadProcesses] = []
         self._longest_gap_s, self._longest_gap_at = 0.0, ""
         self._checks_places = False
         self._watchers: Collection[str] = ()
@@ -62,6 +65,11 @@ class Trial:
     @property
     def took_s(self) -> float:
         return time.monotonic() - self._began
+
+    def change_load(self, load: LoadProcesses) -> None:
+        """Goes on with new clients, after `end()` has checked those so far."""
+        self._earlier_loads.append(self.load)
+        self.load = load
 
     def start_workloads(
         self, names: Collection[str], hosts: dict[int, str], *, seed: int, rate: float, pace: float, ttl: float
@@ -180,19 +188,24 @@ class Trial:
         assert not (extra := unexpected()), f"through node {id}, these locks are held, but by no client: {extra}"
 
     def report(self) -> str:
-        total, checker = self.load.total, self.load.checker
-        successes = sum(attempt.outcome == "succeeded" for attempt in checker.attempts)
+        loads, total = [*self._earlier_loads, self.load], Tally()
+        for load in loads:
+            total.add_counts(load.total)
+        checkers = [load.checker for load in loads]
+        successes = sum(attempt.outcome == "succeeded" for checker in checkers for attempt in checker.attempts)
         faults = ", ".join(f"{count} {name}" for name, count in sorted(self.done.items()))
-        revisions, waits = min(checker.revisions.values(), default=0), checker.queues.contested
+        grants, waits = sum(each.grants for each in checkers), sum(each.queues.contested for each in checkers)
+        revision = min(self.load.checker.revisions.values(), default=0)
         lines = [
             f"{self.done.total()} faults in {self.took_s:.0f} s: {faults}",
-            f"{checker.grants} grants, {waits} waits, {successes} successful runs, {revisions} watched revisions",
+            f"{grants} grants, {waits} waits, {successes} successful runs, watched up to revision {revision}",
             f"{total.calls} calls with {total.retries} retries",
+            *self.remarks,
         ]
         if len(self.load.processes) > UNLUCKY:
             lines.append(f"{total.tolerated} lost locks and other errors on the host that was paused or cut off")
-        if checker.compactions:
-            lines.append(f"{checker.compactions} watches were told that a restarted node no longer had their events")
+        if compactions := sum(checker.compactions for checker in checkers):
+            lines.append(f"{compactions} watches were told that a restarted node no longer had their events")
         if self._longest_gap_s:
             lines.append(f"the longest time without a new lock: {self._longest_gap_s:.1f} s ({self._longest_gap_at})")
         lines.append("no overlap, no lost success, no gap in a watch, and no lock lost within reach of a majority")

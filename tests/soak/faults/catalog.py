@@ -7,7 +7,7 @@ from tests.soak.control import MEMBERS_MAX, MEMBERS_MIN, Operator
 from tests.soak.faults import clients, hosts, members, mistakes, packets, processes, tasks
 from tests.soak.trial import Promise
 
-UPGRADE = "upgrade"
+UPGRADE, FINISH_UPGRADE = "upgrade", "finish-upgrade"
 
 
 class Fault(NamedTuple):
@@ -30,9 +30,12 @@ GROUPS = {
     },
     "tasks": {
         UPGRADE: Fault(tasks.upgrade, needs="steady", is_possible=lambda operator: operator.released is not None),
+        FINISH_UPGRADE: Fault(tasks.finish_upgrade, is_possible=lambda operator: operator.holds_version),
         "transfer": Fault(tasks.transfer, Promise.PLACES_KEPT),
         "restart-all": Fault(tasks.restart_all),
         "back-up": Fault(tasks.back_up, needs="steady"),
+        "restore": Fault(tasks.restore, needs="steady", is_possible=lambda operator: bool(operator.backups)),
+        "replace-secret": Fault(tasks.replace_peer_secret),
         "renew-certificates": Fault(tasks.renew_certificates),
         "set-quota": Fault(tasks.set_quota, needs="steady"),
     },

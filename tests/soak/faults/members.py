@@ -13,9 +13,11 @@ def add(operator: Operator) -> str:
     new = spare[: operator.rng.randint(1, len(spare))]
     operator.configure(*cluster.nodes, *new)
     operator.reload(but=new)
+    operator.between_steps()
     cluster.start(*new)
     for id in new:
         operator.status(id)
+    operator.between_steps()
     operator.lockd("member", "add", *map(str, new))
     operator.has_changed_members = True
     return nodes(new)
@@ -28,6 +30,7 @@ def remove(operator: Operator) -> str:
     operator.has_changed_members = True
     assert cluster.wait_for_exit(gone) == EXIT_REMOVED
     cluster.empty_data_directory(gone)
+    operator.between_steps()
     operator.configure(*cluster.others(gone))
     operator.reload()
     return nodes([gone])
@@ -38,6 +41,7 @@ def lose_disk(operator: Operator) -> str:
     lost = operator.pick_node()
     operator.cluster.kill(lost)
     operator.cluster.empty_data_directory(lost)
+    operator.between_steps()
     operator.cluster.start(lost)
     return f"{nodes([lost])}, {_replace(operator, lost)}"
 
@@ -65,6 +69,7 @@ def _start_elsewhere(operator: Operator, id: int) -> None:
     node.port, node.peer_port = ports
     operator.configure(*operator.cluster.nodes)
     operator.reload(but=[id])
+    operator.between_steps()
     operator.cluster.start(id)
 
 

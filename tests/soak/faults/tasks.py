@@ -1,14 +1,15 @@
 """Performs an operator's routine tasks, as the manual describes them."""
 
 import json
-import shutil
 
+from lockd.private_files import NewFile, replace
+from lockd_client import LockdClient
 from tests.cli.command import run
 from tests.compatibility.released import as_released
 from tests.integration.checks import held_through
-from tests.soak.control import Operator, nodes, run_ok
-from tests.support.cluster import Cluster
-from tests.support.eventually import eventually
+from tests.soak.control import MEMBERS_MIN, PREVIOUS_VERSION, Operator, nodes, run_ok
+from tests.support.cluster import new_secret
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.workloads import KEPT, SHARED, SHARED_LOCKS, STEADY_PROCESSES, STEADY_TASKS
 
 RELEASE = "ba8620c"
@@ -74,23 +75,71 @@ def check_quotas(operator: Operator) -> None:
         assert quota["holds"]["used"] == len(held), quota
 
 
+def finish_upgrade(operator: Operator) -> str:
+    """Stops holding the machine version, after which no node can be rolled back."""
+    operator.holds_version = False
+    restart_all(operator)
+    eventually(lambda: all(operator.status(id).version_in_force > PREVIOUS_VERSION for id in operator.cluster.nodes))
+    return nodes(operator.cluster.nodes)
+
+
 def back_up(operator: Operator) -> str:
-    """Takes a backup, restores it into a new cluster, and checks that the kept locks are there."""
-    folder = operator.cluster.folder / "restored"
-    with Cluster(folder, 1) as restored:
-        file = folder / "lockd.backup"
-        operator.lockd("backup", str(file))
-        there = ["--cluster", str(restored.file), "--id", "1", "--data-dir", str(restored.nodes[1].data)]
-        run_ok("restore", "--check", str(file))
-        run_ok("restore", str(file), *there, "--grace", "0")
-        restored.start()
-        restored.wait_until_healthy()
-        found = held_through(restored, 1, KEPT)
-        assert found == held_through(operator.cluster, operator.pick_node(), KEPT) != {}
-        assert restored.stop(1) == [0]
-    size = file.stat().st_size
-    shutil.rmtree(folder)
-    return f"{size // 1024} KiB"
+    """Takes a backup, and keeps it for any later restore."""
+    file = operator.cluster.folder / f"{len(operator.backups) + 1}.backup"
+    operator.lockd("backup", str(file))
+    run_ok("restore", "--check", str(file))
+    operator.backups[file] = held_through(operator.cluster, operator.pick_node(), KEPT)
+    return f"{file.name}, {file.stat().st_size // 1024} KiB"
+
+
+def restore(operator: Operator) -> str:
+    """Loses all disks, restores any of the backups on a new choice of hosts, and goes on with that cluster."""
+    cluster, rng = operator.cluster, operator.rng
+    file = rng.choice([*operator.backups])
+    with operator.without_clients():
+        cluster.kill(*cluster.nodes)
+        for id in cluster.nodes:
+            cluster.empty_data_directory(id)
+        operator.configure(*rng.sample([*operator.nodes], rng.randint(MEMBERS_MIN, len(operator.nodes))))
+        operator.has_changed_members, operator.holds_version = False, operator.can_hold_version
+        first = operator.nodes[rng.choice([*cluster.nodes])]
+        operator.lockd("restore", str(file), "--id", str(first.id), "--data-dir", str(first.data), "--grace", "0")
+        cluster.start()
+        operator.between_steps()
+        operator.lockd("status", "--wait", "120")
+        assert held_through(cluster, operator.pick_node(), KEPT) == operator.backups[file] != {}
+        with cluster.client(timeout=TIMEOUT_S) as client:
+            eventually(lambda: _clear(client), 2 * TIMEOUT_S)
+    return f"{file.name} on {nodes(cluster.nodes)}"
+
+
+def _clear(client: LockdClient) -> bool:
+    """Ends what the clients of the backup have left, and returns whether there was nothing."""
+    waiters, tokens, records = [*client.waiters()], {holder.token for holder in client.list()}, [*client.runs()]
+    for token in tokens:
+        client.break_hold(token, reason="its holder ended with the old cluster")
+    for record in records:
+        client.forget_run(record.name, record.key)
+    return not (waiters or tokens or records)
+
+
+def replace_peer_secret(operator: Operator) -> str:
+    """Replaces the peer secret, while the nodes accept both the old and the new one."""
+    cluster = operator.cluster
+
+    def reload(*, accepts_two: bool) -> None:
+        operator.configure(*cluster.nodes)
+        operator.reload()
+        eventually(lambda: all(operator.status(id).has_next_peer_secret == accepts_two for id in cluster.nodes))
+
+    cluster.settings["next_peer_secret_file"] = "next.secret"
+    replace(NewFile(cluster.folder / "next.secret", new_secret().encode()))
+    reload(accepts_two=True)
+    operator.between_steps()
+    del cluster.settings["next_peer_secret_file"]
+    (cluster.folder / "next.secret").replace(cluster.folder / str(cluster.settings["peer_secret_file"]))
+    reload(accepts_two=False)
+    return nodes(cluster.nodes)
 
 
 def renew_certificates(operator: Operator) -> str:
