@@ -4,11 +4,11 @@ import pytest
 from structlog.testing import capture_logs
 
 from lockd.machine.outcomes import Granted
-from lockd.machine.tables import REMOVED
+from lockd.machine.tables import LEARNER, REMOVED
 from lockd.raft.errors import RaftError, VotersDropped
 from lockd.raft.journal import _MEMBERS
 from tests.raft.cluster import Cluster, Member
-from tests.raft.membership import ask, grown, voters
+from tests.raft.membership import ask, grown, start, voters
 from tests.raft.safeguards import started
 
 
@@ -96,6 +96,21 @@ def test_node_counts_the_voters_that_an_earlier_release_added_while_it_was_stopp
     member.boot()
     cluster.until(lambda: member.disk.journal.known_voters == {1, 2, 3, 4, 5})
     assert list(member.replica.members.config.voters) == [1, 2, 3, 4, 5]
+
+
+def test_member_add_makes_a_node_agree_that_an_earlier_release_left_with_voters_that_never_joined():
+    cluster = started()
+    odd = cluster.followers[0]
+    odd.kill()
+    odd.disk.records[_MEMBERS] = b"1 2 3 4 5"
+    start(cluster, 4, 5)
+    odd.boot()
+    cluster.run(3.0)
+    assert voters(cluster) == [1, 2, 3]
+    assert [ask(cluster, LEARNER, node) for node in (4, 5)] == ["", ""]
+    cluster.until(lambda: len(voters(cluster)) == 5)
+    cluster.settle()
+    assert all(member.replica.members.config == odd.replica.members.config for member in cluster.alive)
 
 
 def test_new_cluster_waits_until_all_cluster_files_name_the_same_nodes():
