@@ -60,6 +60,7 @@ class Turn:
         self._is_waiting = False
         self._may_wait = True
         self._pending_signal = 0
+        self._grants = 0  # The cluster counts each as an attempt, even if the job could not be started.
         self.task = asyncio.create_task(self._take())
 
     def end_wait(self) -> None:
@@ -119,10 +120,13 @@ class Turn:
     async def _acquire(self, client: AsyncLockdClient) -> AsyncLock | None:
         """Returns the lock once it is held, or logs why it was not granted."""
         options, wait = self._job.options, self._job.options.longest_wait
-        assert options.record_arguments is not None
+        arguments = options.record_arguments
+        assert arguments is not None
+        if options.attempts:
+            arguments["attempts"] += self._grants
         lock = client.run_lock(
             self.name,
-            **options.record_arguments,
+            **arguments,
             ttl=options.ttl,
             owner=options.owner,
             reason=self._reason,
@@ -167,6 +171,7 @@ class Turn:
         """Starts a run that takes the lock over, and returns once its job has started. Raises _StartFailed."""
         spawner, ttl = self._services.spawner, lock.ttl
         self._key = lock.key
+        self._grants += 1
         try:
             ticket = await lock.detach(ttl)
         except LockdError as error:

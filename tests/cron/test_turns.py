@@ -88,7 +88,7 @@ def test_waiting_host_starts_no_process(hosts, lockd_server, lockd_client):
 
 
 @slow
-def test_run_that_dies_before_its_job_has_started_is_tried_again(hosts):
+def test_run_that_dies_before_its_job_has_started_is_tried_again_even_with_one_attempt(hosts):
     with (hosts.clock.folder / "sitecustomize.py").open("a") as file:
         file.write(
             "import os, lockd.run.nesting as nesting\n"
@@ -98,7 +98,7 @@ def test_run_that_dies_before_its_job_has_started_is_tried_again(hosts):
             "        os.kill(os.getpid(), 9)\n"
             "nesting.Nesting.apply_to = die_once\n"
         )
-    hosts.write(a="echo ran >> runs")
+    hosts.write(**{"a --attempts 1": "echo ran >> runs"})
     scheduler = hosts.start()
     hosts.reach()
     scheduler.wait_for(f"a: could not start {KEY}, and tries again in 1s: lockd run was killed")

@@ -1,7 +1,6 @@
 """A workload in which three schedulers run one crontab, with faults of their own (see tests/cron/trial.py)."""
 
 import os
-import tempfile
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
@@ -19,7 +18,8 @@ ROUND_S = 15.0
 @asynccontextmanager
 async def crontabs(host: ClientHost) -> AsyncIterator[Workload]:
     """Three schedulers run 20 jobs, of which some fail, hang or overlap, while their hosts crash and restart."""
-    folder = Path(tempfile.mkdtemp(prefix="crontabs-", dir=os.environ.get("XDG_STATE_HOME")))
+    folder = Path(os.environ["XDG_STATE_HOME"], "crontabs")  # This is among the logs that a failed trial leaves.
+    folder.mkdir(parents=True)
 
     def play(tally: Tally) -> None:
         seen = len(trial.ledger())
