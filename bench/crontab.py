@@ -64,11 +64,13 @@ class Jobs:
 
     def start_separately(self) -> float:
         """Starts a `lockd run` for each job, and returns the seconds until the last job has started."""
-        began = time.monotonic()
+        began = time.monotonic()  # Like the scheduler's runs, each has a session, by which Linux shares out the CPU.
         with ExitStack() as stack:
             for name in self.names:
                 command = [sys.executable, "-m", "lockd", "run", name, "--cron", SCHEDULE, "-c", WORK]
-                process = subprocess.Popen(command, cwd=self.folder, env=self._environment, stdin=subprocess.DEVNULL)
+                process = subprocess.Popen(
+                    command, cwd=self.folder, env=self._environment, stdin=subprocess.DEVNULL, start_new_session=True
+                )
                 stack.enter_context(process)
                 stack.callback(process.kill)
             return self._await_starts(began)

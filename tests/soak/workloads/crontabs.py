@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.cron.trial import Trial
 from tests.soak.workloads.host import ClientHost
 from tests.support.load import Workload
-from tests.support.tally import Hold, Tally
+from tests.support.tally import Attempt, Hold, Tally
 
 JOBS = 20
 ROUND_S = 15.0
@@ -29,6 +29,10 @@ async def crontabs(host: ClientHost) -> AsyncIterator[Workload]:
         tally.holds += [
             Hold([name], int(token), now, now) for what, name, _, token in trial.ledger()[seen:] if what == "start"
         ]
+        ends = {int(token) for what, _, _, token in trial.ledger()[seen:] if what == "end"}
+        for run in client.runs():
+            if run.token in ends:
+                tally.attempts.append(Attempt(run.name, run.key, run.token, "succeeded" if run.succeeded else "failed"))
         tally.calls += len(tally.holds)
 
     with host.client() as client:
