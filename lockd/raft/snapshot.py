@@ -179,19 +179,28 @@ class Snapshots:
         await self._offload(lambda: self._files.remove(_fetched_name(manifest)))
 
     async def _receive(self, link: PeerLink, peer: int, manifest: SnapshotManifest, name: str) -> None:
+        def append(start: int, chunk: bytes) -> None:
+            self._check_size(name, start)
+            self._files.append(name, start, chunk)
+
         offset = await self._offload(lambda: self._files.size(name))
         if offset >= manifest.size:
             return
         async for chunk in link.fetch(peer, manifest.sha256, offset):
             if offset + len(chunk) > manifest.size:
                 raise CodecError(f"received more than the announced {manifest.size} bytes")
-            await self._offload(partial(self._files.append, name, offset, chunk))
+            await self._offload(partial(append, offset, chunk))
             offset += len(chunk)
         if offset < manifest.size:
             raise LinkError(f"received only {offset} of {manifest.size} bytes")
 
+    def _check_size(self, name: str, size: int) -> None:
+        if self._files.size(name) != size:
+            raise CodecError("the fetched file was deleted or changed")
+
     def _read(self, manifest: SnapshotManifest, name: str, peer: int) -> LoadedSnapshot:
         """Decodes a fetched file and removes it. Raises CodecError if it does not match its manifest."""
+        self._check_size(name, manifest.size)
         data = self._files.read(name, 0, manifest.size + 1)
         self._files.remove(name)
         if len(data) != manifest.size or hashlib.sha256(data).digest() != manifest.sha256:

@@ -121,6 +121,23 @@ def test_partly_downloaded_snapshot_is_deleted_when_another_snapshot_is_fetched(
     assert files.names() == []
 
 
+@pytest.mark.parametrize("is_complete", [False, True])
+def test_snapshot_whose_file_is_deleted_during_its_fetch_is_rejected(made, is_complete: bool):
+    manifest, body = made
+    files = MemorySnapshots()
+
+    class Deleting(Source):
+        async def fetch(self, peer: int, sha256: bytes, offset: int) -> AsyncIterator[bytes]:
+            yield body if is_complete else body[:50]
+            files.remove(*files.names())
+            if not is_complete:
+                yield body[50:]
+
+    snapshots = Snapshots(files, offload)
+    assert asyncio.run(snapshots.fetch(Deleting(), 2, manifest)) is None
+    assert asyncio.run(snapshots.fetch(Source(body), 2, manifest)) is not None
+
+
 def test_snapshot_with_a_wrong_checksum_is_rejected(made):
     manifest, body = made
     lie = SnapshotManifest(manifest.index, manifest.term, manifest.size, hashlib.sha256(b"other").digest())

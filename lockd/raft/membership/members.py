@@ -27,7 +27,7 @@ specific failure:
 - If the first change is a removal, it lists a placeholder for each voter that the leader has not heard from. Otherwise
   a lost host could never be removed. A placeholder never votes, and a voter that comes back replaces it as a learner.
 - A voter that stays gets a placeholder only once the cluster cannot be rolled back to a release that does not know
-  them. Otherwise that release would list the voter for ever, and never count its vote.
+  them. Otherwise that release would keep listing the voter, but never count its vote.
 - Messages from unlisted storage IDs are handled, because a lagging node must be able to vote for a newer member.
 """
 
