@@ -156,6 +156,10 @@ redis-clients: $(STAMP)  ## check Redis libraries, applications and scripts agai
 kills: $(STAMP)  ## run handovers while services, workers, RabbitMQ and lockd's leader are killed 100 times; ARGS: --kills N --seed N
 	@$(BIN)/python -m tests.workflows.trial.run $(ARGS)
 
+.PHONY: backlog
+backlog: $(STAMP)  ## run 10,000 events while the service, workers and lockd's leader are killed; ARGS: --events N --broker yes|no --seed N
+	@$(BIN)/python -m tests.workflows.trial.backlog $(ARGS)
+
 $(VENV)/frameworks: | $(STAMP)
 	$(BIN)/python -m pip install --quiet --target $@ 'dask[distributed]' joblib uwsgi
 
@@ -254,6 +258,10 @@ bench-arrays: $(STAMP)  ## measure job arrays of 10,000 beside an unrelated clie
 .PHONY: bench-crontab
 bench-crontab: $(STAMP)  ## measure the start and the memory of 50 jobs that are due at once, about two minutes; ARGS: --jobs, --rounds, --under
 	@$(BIN)/python -m bench.crontab $(ARGS)
+
+.PHONY: bench-events
+bench-events: $(STAMP)  ## measure the event service with 1,000 jobs in eHive and 10,000 queued, about seven minutes; ARGS: --baseline COMMIT
+	@$(BIN)/python -m bench.event_backlog $(ARGS)
 
 .PHONY: bench-greedy
 bench-greedy: $(STAMP)  ## measure how a greedy caller slows down another, about two minutes; ARGS: --kind

@@ -10,8 +10,9 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.completion import candidates
+from lockd.durations import DAY_S, SECONDS_MAX, parse_duration
 from lockd.escape import escaped
-from lockd.run.values import DAY_S, FOREVER, SECONDS_MAX, parse_duration, parse_signal
+from lockd.run.values import FOREVER, parse_signal
 
 TOKEN_MAX = 2**53 - 1
 SIZE_MAX = 4096

@@ -6,8 +6,8 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.params import NumberType
+from lockd.durations import parse_units
 from lockd.escape import escaped
-from lockd.run.values import parse_units
 
 _TIMES = ("%H:%M", "%H:%M:%S")
 _DATES = ("%Y-%m-%d", "%Y-%m-%d %H:%M", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:%S")

@@ -6,10 +6,11 @@ import shlex
 from collections.abc import Callable
 from typing import Any, NamedTuple, get_args
 
+from lockd.durations import SECONDS_MAX, parse_duration
 from lockd.escape import escaped
 from lockd.run.options import ConflictingOptions, InvalidOption, Recipients, RunOptions, option_name
 from lockd.run.scripts import main_program
-from lockd.run.values import FOREVER, SECONDS_MAX, parse_duration, parse_signal
+from lockd.run.values import FOREVER, parse_signal
 from lockd_client._config.files import paste_hint
 
 NAME_BYTES_MAX = 512

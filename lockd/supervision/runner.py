@@ -1,13 +1,14 @@
 """Supervises a command for a workflow service, and makes sure that neither it nor its descendants outlive the job.
 
-The service runs `main()` in a new process. It writes one line of JSON with `command`, `environment`, `input` and
-`deadline` to standard input, and then keeps sending further deadlines, one on each line. A deadline is the time on
-`kernel.clock()` at which someone else may get the job's locks. The command is killed by then, even if the service is
-paused. It is also terminated on a stopping signal, and when the input ends, as it does if the service dies.
+The service runs `main()` in a new process. It writes one line of JSON with `command`, `environment`, `input`,
+`time_limit`, `tails_fd` and `deadline` to standard input, and then keeps sending further deadlines, one on each line. A
+deadline is the time on `kernel.clock()` at which someone else may get the job's locks. The command is killed by then,
+even if the service is paused. It is also terminated at its time limit, on a stopping signal, and when the input ends,
+as it does if the service dies. Meanwhile, the file `tails_fd` has the latest `stdout` and `stderr` as JSON.
 
-The result is one line of JSON with `status`, the tails of `stdout` and `stderr`, and the `leftovers` that were killed.
-It has `error` instead if the command could not be started or supervised, or `interrupted` if it was not allowed to
-finish.
+The result is one line of JSON with `status`, `timed_out`, the tails of `stdout` and `stderr`, and the `leftovers` that
+were killed. It has `error` instead if the command could not be started or supervised, or `interrupted` if it was not
+allowed to finish.
 """
 
 import json
@@ -16,6 +17,7 @@ import os
 import selectors
 import signal
 import sys
+from contextlib import suppress
 from typing import Any
 
 from lockd.supervision import kernel
@@ -26,6 +28,8 @@ from lockd.supervision.witness import STOPPING
 
 OUTPUT_MAX = 64 * 1024
 """This many bytes are kept from the end of each output stream."""
+TAILS_INTERVAL_S = 0.5
+"""New output reaches the file of tails after this long."""
 STOP_TIMEOUT_S = 5.0
 """The time between SIGTERM and SIGKILL, unless the deadline comes first."""
 TERM_MARGIN_S, KILL_MARGIN_S = 1.0, 0.4
@@ -55,6 +59,13 @@ class _Runner:
         self._partial_line = b""
         self._stop_by = math.inf
         self._interruption = ""
+        # A service of an earlier release, whose installation has been upgraded, sends neither of these two fields.
+        self._time_out_at = clock() + (request.get("time_limit") or math.inf)
+        self._tails_fd: int | None = request.get("tails_fd")
+        if self._tails_fd is not None:
+            os.set_inheritable(self._tails_fd, False)
+        self._has_timed_out = False
+        self._write_tails_at = math.inf
         self._leftovers: list[str] = []
         for number in (*STOPPING, signal.SIGUSR1, signal.SIGUSR2, signal.SIGCHLD):
             signal.signal(number, self._on_signal)
@@ -81,8 +92,11 @@ class _Runner:
         child.enforce(self._time_left, TERM_MARGIN_S - KILL_MARGIN_S)
         child.start(self._environment)
         while child.code is None:
-            self._step()
-        if child.is_terminated or child.is_killed:
+            if clock() >= self._time_out_at:
+                self._time_out_at, self._has_timed_out = math.inf, not (child.is_terminated or self._interruption)
+                self._stop()
+            self._step(longest=self._time_out_at - clock())
+        if (child.is_terminated or child.is_killed) and not self._has_timed_out:
             self._interruption = self._interruption or _LEASE_ENDS
         tidy_until = clock() + TIDY_S
         while tracked := child.remaining_work():
@@ -95,18 +109,33 @@ class _Runner:
         return self._result()
 
     def _result(self) -> dict[str, Any]:
+        for fd, text in self._kept.items():
+            self._kept[fd] = (text + kernel.read_available(fd))[-OUTPUT_MAX:]
+        self._write_tails()
         if self._child.start_error:
             return {"error": f"cannot be started: {self._child.start_error}"}
         if self._child.lost_helper:
             return {"error": "was killed from outside: its supervising process was killed"}
-        if self._interruption:  # Its exit status means nothing, because it may have handled SIGTERM by exiting with 0.
+        if self._interruption and not self._has_timed_out:  # It may have handled SIGTERM by exiting with 0.
             return {"interrupted": self._interruption}
-        tails = [(text + kernel.read_available(fd))[-OUTPUT_MAX:] for fd, text in self._kept.items()]
-        stdout, stderr = (tail.decode(errors="replace") for tail in tails)
-        return {"status": self._child.status, "stdout": stdout, "stderr": stderr, "leftovers": self._leftovers}
+        ending = {"status": self._child.status, "timed_out": self._has_timed_out, "leftovers": self._leftovers}
+        return ending | self._tails()
+
+    def _tails(self) -> dict[str, Any]:
+        stdout, stderr = (tail.decode(errors="replace") for tail in self._kept.values())
+        return {"stdout": stdout, "stderr": stderr}
+
+    def _write_tails(self) -> None:
+        self._write_tails_at = math.inf
+        if self._tails_fd is not None:
+            with suppress(OSError):  # A full disk must not end the supervision.
+                os.ftruncate(self._tails_fd, os.pwrite(self._tails_fd, json.dumps(self._tails()).encode(), 0))
 
     def _step(self, longest: float = math.inf) -> None:
         """Enforces the deadline, and then waits for the next event and handles it."""
+        if clock() >= self._write_tails_at:
+            self._write_tails()
+        longest = min(longest, self._write_tails_at - clock())
         stop_timeout = TERM_MARGIN_S - KILL_MARGIN_S if self._stop_by == math.inf else math.inf
         for key, _ in self._selector.select(min(longest, self._child.enforce(self._time_left, stop_timeout))):
             if key.fd == self._stdin:
@@ -120,7 +149,7 @@ class _Runner:
         return min(self._deadline - KILL_MARGIN_S, self._stop_by) - clock()
 
     def _stop(self, why: str = "") -> None:
-        """Begins to end the work. `why` is empty if only what a finished command has left behind is ended."""
+        """Begins to end the work. `why` is empty at the time limit, and for what a finished command has left behind."""
         self._interruption = self._interruption or why
         self._stop_by = min(self._stop_by, clock() + STOP_TIMEOUT_S)
 
@@ -150,6 +179,7 @@ class _Runner:
             self._selector.unregister(fd)
         if fd in self._kept:
             self._kept[fd] = (self._kept[fd] + data)[-OUTPUT_MAX:]
+            self._write_tails_at = min(self._write_tails_at, clock() + TAILS_INTERVAL_S)
         elif fd == sys.stdin.fileno():
             *lines, self._partial_line = (self._partial_line + data).split(b"\n")
             self._deadline = float(lines[-1]) if lines else self._deadline

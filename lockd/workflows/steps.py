@@ -6,8 +6,11 @@ idempotent, and use Run.recall() to find out what an earlier attempt has done.
 
 from collections.abc import Callable, Collection, Mapping
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
+
+OUTPUT = "output"
+"""The key in a job's memory for the output that its callers see."""
 
 
 class Failed(Exception):
@@ -25,7 +28,7 @@ class TryAgain(Exception):
 class Stopped(Exception):
     """This worker must stop running the job: it is shutting down, a lock was lost, or the job was cancelled or deleted.
 
-    Steps must not catch this exception.
+    Steps must not catch this exception. A step may raise it to put its job back into the queue.
     """
 
 
@@ -53,6 +56,10 @@ class Run(Protocol):
 
     def remember(self, **values: Any) -> None:
         """Stores JSON-serializable values with the job. They are durable when this returns. Raises Stopped."""
+        ...
+
+    def show_output(self, output: Mapping[str, Any]) -> None:
+        """Stores the output so far under OUTPUT, also while the job is being stopped. It never raises."""
         ...
 
     def report(self, message: str, level: str = "INFO") -> None:
@@ -125,7 +132,7 @@ class Run(Protocol):
     def pause(self, seconds: float) -> None:
         """Sleeps between two polls, and raises Stopped as soon as this worker must stop running the job.
 
-        A pause counts as progress, so the next transient error starts a new `outage_max` timeout.
+        A pause counts as progress unless it is 0, so the next transient error starts a new `outage_max` timeout.
         """
         ...
 
@@ -139,6 +146,35 @@ class Step(NamedTuple):
 
     name: str
     action: Callable[[Run], None]
+    needs_slot: bool = True
+    """False for a step that only waits for others, and so does not count towards any limit on running jobs."""
+
+
+class Place(NamedTuple):
+    """Describes where an unfinished job stands in relation to the others."""
+
+    queue: str = ""
+    """Jobs with the same queue run one at a time, oldest first. A job without one has no such order."""
+    name: str = ""
+    """The name under which the job is shown to those that wait for it."""
+    lane: str = ""
+    """The key in Workflow.lanes of the limit that applies to the job."""
+    group: str = ""
+    """Jobs that one cause may hold up share a group. At most SUSPENDED_MAX of them are claimed without a slot."""
+    is_under_way: bool = False
+    """True if the job's work goes on without a worker, so that it must end before even an older job starts."""
+    ttl: float | None = None
+    """The TTL of the job's locks in seconds, if it is not the engine's usual one."""
+    stage: str = ""
+    """The workflow's own word for the job's progress, by which its API can count jobs."""
+
+    def rank(self, number: int) -> tuple[bool, int]:
+        """Returns the key by which the job with this number is ordered within its queue."""
+        return not self.is_under_way, number
+
+
+PlaceOf = Callable[[str, Mapping[str, Any], Mapping[str, Any]], Place]
+"""A function that returns a job's place, given its id, its spec and its memory. It does no I/O, and never raises."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,7 +182,7 @@ class Workflow:
     """The steps that every job of one kind goes through.
 
     `kind` is also the name of the broker queue. `at_once` limits how many of these jobs one process runs at a time, not
-    counting those that are waiting for locks.
+    counting those that are waiting for locks or for their next attempt.
     """
 
     kind: str
@@ -157,6 +193,9 @@ class Workflow:
     The job's locks are still held. Like a step, it is restarted after a crash or a transient error.
     """
     at_once: int = 4
+    lanes: Mapping[str, float] = field(default_factory=dict)
+    """The most jobs of each lane that one process runs at a time. See Slots for how lanes share `at_once`."""
+    place_of: PlaceOf = lambda _id, _spec, _memory: Place()
 
     def owner(self, job_id: str) -> str:
         """Returns the owner that a job's locks show, such as handover:ID."""

@@ -20,6 +20,7 @@ from lockd.supervision.watchdog import TICK_S
 from lockd.workflows.steps import Failed, TryAgain
 
 KEEPALIVE_TIMEOUT_S: Final = 8.0  # how long a command without a lease may run while this process is paused
+OUTPUT_INTERVAL_S: Final = 2.0
 _KEEPALIVE_INTERVAL_S: Final = 0.1
 _POLL_MIN_S: Final = 0.05
 _POLL_MAX_S: Final = 1.0
@@ -39,6 +40,8 @@ class CommandResult:
     stdout: str
     stderr: str
     leftovers: tuple[str, ...] = ()
+    has_timed_out: bool = False
+    """True if the command was stopped at its time limit. Its exit status then means nothing."""
 
 
 def run(
@@ -47,6 +50,9 @@ def run(
     environment: Mapping[str, str | None],
     pause: Callable[[float], object],
     lease_remaining: Callable[[], float] = lambda: KEEPALIVE_TIMEOUT_S,
+    *,
+    time_limit: float | None = None,
+    on_output: Callable[[Mapping[str, str]], object] = lambda _output: None,
 ) -> CommandResult:
     """Runs a command to completion, with `environment` added to this process's own. Raises Failed if it cannot start.
 
@@ -57,6 +63,9 @@ def run(
     `lease_remaining` returns the seconds until the locks that protect the command may expire, and is called from
     another thread. If they are not renewed, the command is killed before they expire, and TryAgain is raised. So it is
     if a signal from outside tells the command to stop, whatever its exit status.
+
+    The command is stopped after `time_limit` seconds. `on_output` receives the tails of `stdout` and `stderr` every few
+    seconds if they have changed, and once more if the command does not end by itself.
     """
 
     def deadline() -> float:
@@ -64,7 +73,9 @@ def run(
 
     request = {"command": [*command], "environment": {**environment}, "input": input, "deadline": deadline()}
     inherited = {name: value for name, value in os.environ.items() if environment.get(name, value) is not None}
-    with tempfile.TemporaryFile() as result:
+    with tempfile.TemporaryFile() as result, tempfile.TemporaryFile() as tails:
+        request |= {"time_limit": time_limit, "tails_fd": tails.fileno()}
+        output = _Output(tails.fileno(), on_output)
         program = [sys.executable, "-I", "-S", "-c", _SUPERVISOR, os.path.dirname(lockd.__path__[0])]
         process = subprocess.Popen(
             program,
@@ -72,16 +83,49 @@ def run(
             stdout=result,
             stderr=subprocess.STDOUT,
             env=inherited,
+            pass_fds=[tails.fileno()],
             start_new_session=True,
         )
         try:
             _send(process, json.dumps(request).encode() + b"\n")
             with _extending_deadline(process, deadline):
-                _wait(process, pause)
-        finally:
+                _wait(process, pause, output)
+        except BaseException:
             _clean_up(process)
+            output.publish()
+            raise
+        _clean_up(process)
         result.seek(0)
-        return _parse_result(result.read(), command[0])
+        try:
+            return _parse_result(result.read(), command[0])
+        except (Failed, TryAgain):
+            output.publish()
+            raise
+
+
+class _Output:
+    """Passes on the latest output of a running command, which its supervisor keeps in a file."""
+
+    def __init__(self, fd: int, on_output: Callable[[Mapping[str, str]], object]) -> None:
+        self._fd, self._on_output = fd, on_output
+        self._last = b""
+        self._due = time.monotonic() + OUTPUT_INTERVAL_S
+
+    def publish_if_due(self) -> None:
+        if time.monotonic() >= self._due:
+            self.publish()
+            self._due = time.monotonic() + OUTPUT_INTERVAL_S
+
+    def publish(self) -> None:
+        content = os.pread(self._fd, os.fstat(self._fd).st_size, 0)
+        if content == self._last:
+            return
+        try:
+            tails = json.loads(content)
+        except ValueError:  # The supervisor is writing it.
+            return
+        self._last = content
+        self._on_output(tails)
 
 
 @contextmanager
@@ -113,7 +157,7 @@ def _send(process: "subprocess.Popen[bytes]", data: bytes) -> None:
         process.stdin.flush()
 
 
-def _wait(process: "subprocess.Popen[bytes]", pause: Callable[[float], object]) -> None:
+def _wait(process: "subprocess.Popen[bytes]", pause: Callable[[float], object], output: _Output) -> None:
     """Waits for the supervisor to exit. If `pause` raises, it first has the supervisor terminate the command.
 
     The supervisor's input stays open meanwhile, because a break can still bring the deadline forward.
@@ -123,6 +167,7 @@ def _wait(process: "subprocess.Popen[bytes]", pause: Callable[[float], object]) 
         while process.poll() is None:
             process.send_signal(signal.SIGCONT)  # a stopped supervisor would block the job forever
             pause(wait)
+            output.publish_if_due()
             wait = min(wait * 1.5, _POLL_MAX_S)
     finally:
         process.terminate()
@@ -163,4 +208,6 @@ def _parse_result(result: bytes, name: str) -> CommandResult:
         raise Failed(f"{name} {found['error']}")
     if "interrupted" in found:
         raise TryAgain(f"{name} was stopped, because {found['interrupted']}")
-    return CommandResult(found["status"], found["stdout"], found["stderr"], tuple(found["leftovers"]))
+    return CommandResult(
+        found["status"], found["stdout"], found["stderr"], tuple(found["leftovers"]), found["timed_out"]
+    )

@@ -28,7 +28,7 @@ def workers_of_service(
         from lockd.workflows.jobs.broker import BrokerNotifier
 
         return BrokerNotifier(jobs, [workflow], common)
-    return WorkerPool(jobs, [workflow], common, prepare_report=reports.prepare)
+    return WorkerPool(jobs, workflow, common, prepare_report=reports.prepare)
 
 
 def run_worker(jobs: Jobs, workflow: Workflow, common: CommonSettings) -> None:
@@ -44,7 +44,7 @@ def run_worker(jobs: Jobs, workflow: Workflow, common: CommonSettings) -> None:
 
             has_ended = run_with_broker(jobs, workflow, common, prepare_report=reports.prepare)
         else:
-            has_ended = _run_until_signal(WorkerPool(jobs, [workflow], common, prepare_report=reports.prepare))
+            has_ended = _run_until_signal(WorkerPool(jobs, workflow, common, prepare_report=reports.prepare))
         if not has_ended:
             log.warning("a step did not stop in time; another worker will resume its job")
     finally:

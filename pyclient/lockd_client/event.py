@@ -109,13 +109,14 @@ class EventClient:
         """Return a job as `retrieve_job()` does, with the given email address added."""
         return self._job(process, job_id, format="email", email=email)
 
-    def retry_job(self, process: str, job_id: int | str) -> dict[str, Any]:
-        """Runs a failed job again under the same id, and returns it as retrieve_job() does.
+    def retry_job(self, process: str, job_id: int | str, *, out_of_order: bool = False) -> dict[str, Any]:
+        """Run a failed or cancelled job again under the same id, and return it as `retrieve_job()` does.
 
-        Raises NotFound, or Conflict if the job has not failed or was not started by an event.
+        Raises NotFound, or Conflict if the job is in another state or was not started by an event. It also raises
+        Conflict if a newer job has already run the process for the same genome, unless `out_of_order` is true.
         """
-        request_id = str(uuid.uuid4())
-        found: dict[str, Any] = self._service.post(_JOBS, process, str(job_id), "retry", body={}, request_id=request_id)
+        query = {"request_id": str(uuid.uuid4()), "out_of_order": "true" if out_of_order else None}
+        found: dict[str, Any] = self._service.post(_JOBS, process, str(job_id), "retry", body={}, **query)
         return found
 
     def delete_job(self, process: str, job_id: int | str, kill: bool = False) -> bool:

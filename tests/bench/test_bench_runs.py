@@ -165,3 +165,11 @@ def test_startup_benchmark_prints_its_table(tmp_path):
     table = rows(printed("startup", "--rounds", "1", "--folder", str(tmp_path)))
     assert table["python -c 'import grpc'"][1] == "1.00"
     assert all(float(cell) > 0 for cell in table["lockd run x -- true"])
+
+
+@pytest.mark.long_bench
+def test_event_backlog_benchmark_prints_its_table(tmp_path):
+    few = ("--in-ehive", "2", "--queued", "10", "--settle", "0", "--seconds", "0.1")
+    table = rows(printed("event_backlog", *few, "--folder", str(tmp_path)))
+    assert int(table["threads"][0]) > 2
+    assert list(tmp_path.iterdir()) == []

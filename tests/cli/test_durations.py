@@ -8,7 +8,7 @@ import pytest
 from lockd.cli import main
 from lockd.cli.output.hints import explain_range
 from lockd.cli.params import DURATION
-from lockd.run.values import parse_units
+from lockd.durations import parse_units
 from lockd_client.proto import lockd_pb2
 from tests.cli.command import run
 from tests.client.fake_node import FakeNode

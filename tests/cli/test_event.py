@@ -121,7 +121,8 @@ def test_failed_event_job_can_be_retried_from_the_cli_and_the_python_client(serv
 
     job = run(service, "submit", "broken", "homo_sapiens").stdout.split()
     refused = run(service, "retry", *job)
-    assert (refused.exit_code, "only a failed job can be retried" in refused.stderr) == (exits.ANSWER_IS_NO, True)
+    assert refused.exit_code == exits.ANSWER_IS_NO
+    assert "only a failed or cancelled job can be retried" in refused.stderr
     fail()
     assert json.loads(run(service, "retry", *job, "-o", "json").stdout)["state"] == "SUBMITTED"
     client = EventClient(f"http://127.0.0.1:{service.server.http_port}/")
@@ -129,6 +130,39 @@ def test_failed_event_job_can_be_retried_from_the_cli_and_the_python_client(serv
         client.retry_job(*job)
     fail()
     assert client.retry_job(*job)["status"] == "submitted"
+
+
+@pytest.fixture
+def failed(service: Service) -> list[str]:
+    """Returns the ids of two jobs of the process `fail` for one genome, which have both run and failed."""
+    ids = [run(service, "submit", "broken", "newt").stdout.split()[1] for _ in range(2)]
+    with service.jobs.database.writing() as connection:
+        values = {"state": "FAILED", "ended_ms": 1, "fence": 1, "memory": {"under_way": False}}
+        connection.execute(update(tables.jobs).values(**values, created_ms=tables.jobs.c.number))
+    return ids
+
+
+def test_retry_of_an_older_job_needs_a_confirmation(service: Service, failed: list[str]) -> None:
+    older, newer = failed
+    asked = run(service, "retry", "fail", older)
+    assert asked.exit_code == exits.USAGE  # There is no terminal to confirm on.
+    assert f"fail {older} is older than job {newer}, which has already run for newt" in asked.stderr
+    assert run(service, "retry", "fail", older, "--yes").stdout == f"fail {older}\n"
+
+
+def test_python_client_retries_an_older_job_only_out_of_order(service: Service, failed: list[str]) -> None:
+    client = EventClient(f"http://127.0.0.1:{service.server.http_port}/")
+    with pytest.raises(Conflict, match="set out_of_order"):
+        client.retry_job("fail", failed[0])
+    assert client.retry_job("fail", failed[0], out_of_order=True)["status"] == "submitted"
+
+
+def test_several_jobs_are_retried_oldest_first_or_not_at_all(service: Service, failed: list[str]) -> None:
+    older, newer = failed
+    queued = run(service, "submit", "broken", "toad").stdout.split()[1]
+    assert run(service, "retry", "fail", newer, queued).exit_code == exits.ANSWER_IS_NO
+    assert run(service, "retry", "fail", newer, older).stdout == f"fail {older}\nfail {newer}\n"
+    assert f"queued: Waiting for fail {older} to end" in run(service, "get", "fail", newer).stdout
 
 
 def test_job_cancelled_through_the_event_service_cli_is_shown_as_cancelled(service: Service) -> None:

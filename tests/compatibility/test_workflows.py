@@ -145,4 +145,4 @@ def _check_events(site: Site, events: EventClient) -> None:
         assert [job["status"] for job in events.list_jobs(process)] == ["complete"] * count
     assert len(rows(site.folder / "hive.sqlite", "SELECT * FROM job")) == 2, "an eHive job was created again"
     runs = (site.folder / workflows.RUNS).read_text().splitlines()
-    assert sorted(runs) == sorted(f"{what} {id}" for id in GATED for what in ("start", "end"))
+    assert runs == [f"{what} {id}" for id in GATED for what in ("start", "end")]

@@ -38,6 +38,7 @@ SUITES = [
     Suite("frameworks", 16),
     Suite("fuzz", 52, "--seed"),
     Suite("kills", 10, "--seed"),
+    Suite("backlog", 40, "--seed"),
     Suite("copies", 45, HYPOTHESIS),
     Suite("pauses", 10),
     Suite("retries", 10),

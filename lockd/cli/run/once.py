@@ -9,9 +9,9 @@ from lockd.cli.options import combined
 from lockd.cli.output.hints import command_line, is_given
 from lockd.cli.params import CRON_FIELDS, DURATION, PERIOD, TEXT
 from lockd.cli.wants import MODE_PARAMETERS
+from lockd.durations import parse_units
 from lockd.escape import escaped
 from lockd.run.options import option_name
-from lockd.run.values import parse_units
 
 if TYPE_CHECKING:
     from lockd_client import Lock

@@ -129,7 +129,7 @@ def submit_command(
         click.echo(as_json({"jobs": list(map(as_dict, jobs))}))
         return
     for job in jobs:
-        click.echo(f"{escaped(job.process)} {escaped(job.id)}")
+        click.echo(_name(job))
     if not jobs:
         print_stderr(f"the event type {escaped(type)} starts no processes")
 
@@ -244,7 +244,7 @@ def _details(job: Any) -> Iterator[str]:
 
 def _state_line(job: Any) -> str:
     """Describes a job's state in one line, with the owners that block it and its last message."""
-    waits = f", blocked by {', '.join(job.waits_for)}" if job.waits_for else ""
+    waits = f", blocked by {', '.join(job.waits_for)}" if job.waits_for and _state(job) != "queued" else ""
     message = f": {job.message}" if job.message else ""
     return escaped(f"{_state(job)}{waits}{message}")
 
@@ -310,28 +310,58 @@ def _row(job: Any) -> tuple[str, ...]:
     )
 
 
-@event_command.command("retry", short_help="Run a failed job again.")
+@event_command.command("retry", short_help="Run failed or cancelled jobs again.")
 @click.argument("process", type=TEXT)
-@click.argument("id", type=TEXT)
+@click.argument("ids", metavar="ID...", type=TEXT, nargs=-1, required=True)
+@yes_option
 @follow_option
 @output_option
 @service_options(EVENT)
-def retry_command(process: str, id: str, follow: bool, output: str, access: Access) -> None:
-    """Run the failed job ID of PROCESS again, under the same ID. The other jobs of its event are not affected.
+def retry_command(process: str, ids: tuple[str, ...], yes: bool, follow: bool, output: str, access: Access) -> None:
+    """Run failed or cancelled jobs of PROCESS again, oldest first. Their events' other jobs are not affected.
 
     A command runs again from the start. In an eHive pipeline, the jobs that failed are reset, and finished work is
-    kept. If the job has not failed, nothing changes and the exit code is 1.
+    kept. If only a follow-up event failed, only that is repeated. If one of the jobs has neither failed nor been
+    cancelled, nothing changes and the exit code is 1.
+
+    If a newer job has already run for the same genome, a retry could replace its results with older ones. The command
+    then asks for confirmation. In a script, pass --yes.
 
     \b
-    Example:
+    Examples:
       lockd event retry dump_dna 21 --follow
+      lockd event retry dump_dna 21 22 25
     """
     with connected(access) as service:
-        job = service.call("Retry", process=process, id=id, request_id=new_request_id()).job
+        jobs = [service.call("Get", process=process, id=id).job for id in dict.fromkeys(ids)]
+        _check_retries(jobs, is_confirmed=yes)
+        retried = []
+        for job in sorted(jobs, key=lambda job: job.created_ms):
+            fields = {"request_id": new_request_id(), "out_of_order": yes or bool(job.overtaken_by)}
+            retried.append(job := service.call("Retry", process=process, id=job.id, **fields).job)
+            if not follow:
+                click.echo(as_json(as_dict(job)) if output == "json" else _name(job))
         if follow:
-            _follow(service, [job], output)
-            return
-    click.echo(as_json(as_dict(job)) if output == "json" else f"{escaped(job.process)} {escaped(job.id)}")
+            _follow(service, retried, output)
+
+
+def _check_retries(jobs: Sequence[Any], *, is_confirmed: bool) -> None:
+    """Exits if one of several jobs cannot be retried, or if the user does not want an older one to run last."""
+    for job in jobs if len(jobs) > 1 else ():  # The service gives the reason for a single one.
+        if _state(job) not in ("failed", "cancelled"):
+            exits.fail(f"nothing was changed: {_name(job)} has neither failed nor been cancelled", exits.ANSWER_IS_NO)
+    running_again = {job.id for job in jobs if job.steps and not job.steps[0].done}
+    overtaken = [job for job in jobs if job.overtaken_by and job.overtaken_by not in running_again]
+    for job in overtaken:
+        genome = escaped(str((as_dict(job)["event"] or {}).get("genome", "")))
+        print_stderr(f"{_name(job)} is older than job {escaped(job.overtaken_by)}, which has already run for {genome}.")
+    if overtaken and not is_confirmed:
+        print_stderr("A retry could replace newer results with older ones.")
+        terminal.confirm("Retry anyway?")
+
+
+def _name(job: Any) -> str:
+    return f"{escaped(job.process)} {escaped(job.id)}"
 
 
 @event_command.command("cancel", short_help="Cancel a job and keep its record.")
@@ -351,8 +381,7 @@ def cancel_command(process: str, id: str, output: str, access: Access) -> None:
     """
     with connected(access) as service:
         job = service.call("Cancel", process=process, id=id).job
-    name = f"{escaped(job.process)} {escaped(job.id)}"
-    click.echo(as_json(as_dict(job)) if output == "json" else f"{name}: {_state_line(job)}")
+    click.echo(as_json(as_dict(job)) if output == "json" else f"{_name(job)}: {_state_line(job)}")
 
 
 @event_command.command("delete", short_help="Delete a job, and cancel it if it has not finished.")

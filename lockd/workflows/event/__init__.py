@@ -3,9 +3,12 @@
 service      submits events, and reads, retries and deletes their jobs; start reading here
 checks       validates events
 submit       creates all jobs of an event, or none
+order        decides which job of a process and genome has its turn
 workflow     the steps of a job: run the process under its lock, then submit the follow-up events
 lookups      reads the files that define the processes and the events that start them
-ehive/       runs a process as a job in an eHive pipeline
+tracking     starts a job in an eHive pipeline, and follows it to its end
+polling      reads the states of many such jobs together
+ehive/       creates and reads jobs in the database of a pipeline
 client       sends follow-up events to another service
 portable     converts JSON to values that protobuf and every database can hold
 """

@@ -11,6 +11,7 @@ process_lookup.json defines each process as an analysis of an eHive pipeline or 
 
 `events` lists the types of the follow-up events that are submitted when the process succeeds. `secrets` lists the
 environment variables with passwords or tokens that a command needs. Without that field, it inherits all of them.
+`time_limit` is the longest that a run may take, such as 90 (seconds) or "2h".
 """
 
 import difflib
@@ -18,11 +19,13 @@ import json
 import re
 import shlex
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
 from lockd.config.values import ConfigError
+from lockd.durations import SECONDS_MAX, parse_duration
 from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.passwords import secret_variables
 from lockd_client._config import files
@@ -33,8 +36,13 @@ PROCESS_MAX: Final = 63
 TYPE_MAX: Final = 200
 
 _PROCESS: Final = re.compile(rf"[A-Za-z0-9_][A-Za-z0-9_.+-]{{0,{PROCESS_MAX - 1}}}")
+_QUOTED: Final = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
+_OPERATOR: Final = re.compile(r"\|\|?|&&|[12]?>>?|2>&1|<")
+_SHELL_SYNTAX: Final = re.compile(r"\|\|?|&&?|>>?|[<;`*]|\$(?=[({A-Za-z_])|(?<!\S)~/")
+_ASSIGNMENT: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*=")
+_EVENT_VARIABLE: Final = re.compile(r"\$\{?EVENT[A-Z_]*\}?")
 _HIVE_FIELDS: Final = ("analysis", "hive_uri")
-_FIELDS: Final = (*_HIVE_FIELDS, "command", "events", "secrets")
+_FIELDS: Final = (*_HIVE_FIELDS, "command", "events", "secrets", "time_limit")
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +56,7 @@ class Process:
     events: tuple[str, ...] = ()
     secrets: tuple[str, ...] | None = None
     """The names of the secret environment variables that the command inherits, or None for all of them."""
+    time_limit: float | None = None  # seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +80,7 @@ def load(event_lookup: Path, process_lookup: Path) -> Lookups:
     processes = dict(_processes(entries, process_lookup.name))
     _refuse_cycles(types, processes, process_lookup.name)
     warnings = _warnings(types, processes, event_lookup.name, process_lookup.name)
-    return Lookups(types, processes, (*warnings, *_unknown_fields(entries, process_lookup.name)))
+    return Lookups(types, processes, (*warnings, *_entry_warnings(entries, process_lookup.name)))
 
 
 def secret_warnings(lookups: Lookups, environment: Mapping[str, str]) -> Iterator[str]:
@@ -88,6 +97,30 @@ def secret_warnings(lookups: Lookups, environment: Mapping[str, str]) -> Iterato
             if name not in environment:
                 shown = name if name.isidentifier() else "a variable"  # It may have been written as NAME=PASSWORD.
                 yield f"{process.name}.secrets has {shown}, which is not set in the service's environment"
+
+
+def _entry_warnings(entries: Mapping[str, Any], source: str) -> Iterator[str]:
+    yield from _unknown_fields(entries, source)
+    for name, entry in entries.items():
+        if "command" in entry and (syntax := _shell_syntax(entry["command"])):
+            yield (
+                f"{source}: {name}.command has {syntax}, which is passed to the program literally. "
+                """To use a shell, write ["sh", "-c", "…"]"""
+            )
+
+
+def _shell_syntax(command: str | list[str]) -> str:
+    """Returns a part of a valid command that only a shell would understand, or "" if it has none."""
+    words = shlex.split(command) if isinstance(command, str) else command
+    if _ASSIGNMENT.match(words[0]):
+        return f"{words[0].partition('=')[0]}="
+    if isinstance(command, str):
+        found = _SHELL_SYNTAX.search(_QUOTED.sub("_", command))
+    else:
+        found = next(filter(None, map(_OPERATOR.fullmatch, words)), None)
+    if not found:  # A word with spaces may be a script for a shell or another interpreter.
+        found = next(filter(None, (_EVENT_VARIABLE.search(word) for word in words if " " not in word)), None)
+    return found[0] if found else ""
 
 
 def _unknown_fields(entries: Mapping[str, Any], source: str) -> Iterator[str]:
@@ -154,12 +187,13 @@ def _processes(content: Mapping[str, Any], source: str) -> Iterator[tuple[str, P
 
 def _process(name: str, entry: Mapping[str, Any], source: str) -> Process:
     events = _names(entry.get("events", []), f"{name}.events", "event types", source)
+    limit = _time_limit(entry["time_limit"], f"{name}.time_limit", source) if "time_limit" in entry else None
     if "command" in entry:
         if both := [other for other in _HIVE_FIELDS if other in entry]:
             raise ConfigError(name, f"has a command and {both[0]}; use one or the other", source)
         command = _command(entry["command"], f"{name}.command", source)
         secrets = _names(entry["secrets"], f"{name}.secrets", "variable names", source) if "secrets" in entry else None
-        return Process(name, command=command, events=events, secrets=secrets)
+        return Process(name, command=command, events=events, secrets=secrets, time_limit=limit)
     for wanted in _HIVE_FIELDS:
         if not isinstance(entry.get(wanted), str) or not entry[wanted].strip():
             what = "is missing" if wanted not in entry else "must be a non-empty string"
@@ -170,7 +204,17 @@ def _process(name: str, entry: Mapping[str, Any], source: str) -> Process:
         hive = Address.of(entry["hive_uri"], "hive_uri")
     except BadAddress as error:
         raise ConfigError(name, str(error), source) from None
-    return Process(name, hive=hive, analysis=entry["analysis"].strip(), events=events)
+    return Process(name, hive=hive, analysis=entry["analysis"].strip(), events=events, time_limit=limit)
+
+
+def _time_limit(value: Any, name: str, source: str) -> float:
+    seconds = 0.0
+    with suppress(ValueError):
+        seconds = parse_duration(str(value))
+    if not 0 < seconds <= SECONDS_MAX:
+        what = f'must be a duration above 0 and up to {SECONDS_MAX:.0f} seconds, such as 90 (seconds), "5m" or "1h30m"'
+        raise ConfigError(name, what, source)
+    return seconds
 
 
 def _command(value: Any, name: str, source: str) -> tuple[str, ...]:
@@ -218,4 +262,4 @@ def _warnings(
     for name, process in processes.items():
         for type in process.events:
             if type not in types:
-                yield f"{process_source}: {name}.events: {event_source} has no type {type!r}, so it will be refused"
+                yield f"{process_source}: {name}.events: {event_source} has no type {type!r}, so its jobs will fail"

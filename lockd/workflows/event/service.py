@@ -3,7 +3,8 @@
 import json
 import re
 import uuid
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import cached_property, partial
@@ -11,22 +12,27 @@ from itertools import count, islice
 from typing import Any, Final, Literal
 
 from lockd.workflows.databases import Address
-from lockd.workflows.event import ehive
+from lockd.workflows.event import ehive, order
 from lockd.workflows.event.checks import DEPTH_MAX, check_for_ehive, processes_of, validate
 from lockd.workflows.event.lookups import PROCESS_MAX, Process
 from lockd.workflows.event.settings import Settings
-from lockd.workflows.event.submit import create_jobs, hive_of, jobs_of_event, jobs_of_request, origin_of
+from lockd.workflows.event.submit import check_runnable, create_jobs, hive_of, jobs_of_event, jobs_of_request, origin_of
 from lockd.workflows.event.values import (
+    IN_PROGRESS,
     KIND,
     AlreadyRunning,
     EventJob,
     State,
+    label_of,
     lock_of,
     name_of,
+    shown_state,
+    state_of,
+    stored_states,
     view_of,
     view_of_foreign,
 )
-from lockd.workflows.jobs import Job, Jobs, UnknownJob, WrongState
+from lockd.workflows.jobs import Backlog, Job, Jobs, Page, UnknownJob, WrongState
 from lockd.workflows.jobs.store import RETRY_REQUEST
 from lockd.workflows.jobs.tables import ID_MAX as TASK_MAX
 from lockd.workflows.jobs.values import FINAL, Rejected
@@ -37,6 +43,7 @@ from lockd_client import LockdClient, LockdError
 IfRunning = Literal["wait", "refuse"]
 ID_MAX: Final = TASK_MAX - PROCESS_MAX - 1
 FOREIGN_MAX: Final = 100
+LIST_BATCH: Final = 50  # jobs that list() loads at a time
 MARIADB_DEPTH_MAX: Final = 29  # its JSON columns refuse 32 levels, and an event is stored inside another object
 RESET_FAILED: Final = "reset_failed"  # the key in a job's memory by which a retry asks its worker to reset eHive jobs
 UNFINISHED: Final = frozenset(EngineState) - FINAL
@@ -59,6 +66,7 @@ class Events:
         self.settings = settings
         self.jobs = jobs
         self._lockd = lockd
+        self._backlog = Backlog(jobs.database, KIND, order.place_of)
 
     @cached_property
     def depth_max(self) -> int:
@@ -67,7 +75,12 @@ class Events:
             return MARIADB_DEPTH_MAX if getattr(connection.dialect, "is_mariadb", False) else DEPTH_MAX
 
     def submit(
-        self, given: Mapping[str, Any], *, if_running: IfRunning = "wait", id: str | None = None
+        self,
+        given: Mapping[str, Any],
+        *,
+        if_running: IfRunning = "wait",
+        id: str | None = None,
+        is_follow_up: bool = False,
     ) -> tuple[EventJob, ...]:
         """Creates a job for each process of an event, or none at all, and returns the jobs in order.
 
@@ -76,6 +89,7 @@ class Events:
 
         Repeating a submission with the same `id` changes nothing. Neither does repeating an event that has an
         `event_id` field, unless one of its jobs has failed or was deleted. Without either id, each call is a new event.
+        A follow-up event has only inherited its `event_id`, so that field does not identify it.
 
         Raises Rejected, AlreadyRunning, or IdConflict if `id` belongs to a different event.
         """
@@ -89,7 +103,7 @@ class Events:
             raise Rejected("if_running", f"is {if_running!r}; it must be wait or refuse")
         existing = jobs_of_request(self.jobs, id, event) if id else ()
         event_id = id or str(uuid.uuid4())
-        if not existing and event.get("event_id") is not None:
+        if not existing and not is_follow_up and event.get("event_id") is not None:
             event_id, existing = self._find_by_event_id(event, processes)
         if not existing and processes:
             with self._unless_running(event, processes) if if_running == "refuse" else nullcontext():
@@ -107,7 +121,9 @@ class Events:
         Raises UnknownJob if there is neither.
         """
         if found := self._newest(process, id):
-            return self.view(found)
+            return replace(
+                self.view(found), overtaken_by=self._overtaker(found) if found.state in _UNSUCCESSFUL else ""
+            )
         hive = self._process(process).hive
         if hive is None or not _NUMBER.fullmatch(id):
             raise _unknown(process, id)
@@ -118,8 +134,31 @@ class Events:
 
     def view(self, job: Job) -> EventJob:
         """Returns a stored job as callers see it. The jobs that it waits for are named like `dump_dna 21`."""
-        found = view_of(job)
+        found = view_of(self._backlog.explain(job))
         return replace(found, waits_for=tuple(map(self._owner_name, found.waits_for)))
+
+    def list(self, *, states: Collection[State], labels: Mapping[str, str], before: int, limit: int) -> Page:
+        """Returns a page of stored jobs like Jobs.list(), but selects them by the states that callers see."""
+        found: list[Job] = []
+        while True:
+            stored = stored_states(states)
+            page = self.jobs.list(kind=KIND, states=stored, labels=labels, before=before, limit=LIST_BATCH)
+            found += (job for job in page.jobs if not states or state_of(job) in states)
+            before = page.before
+            if len(found) > limit:
+                return Page(tuple(found[:limit]), found[limit - 1].number)
+            if len(found) == limit or not before:
+                return Page(tuple(found), before)
+
+    def counts(self) -> Mapping[str, int]:
+        """Returns the number of stored jobs in each of the states that callers see."""
+        stored = self.jobs.counts(KIND)
+        found = Counter({state.name: 0 for state in State})
+        for state in stored.keys() - IN_PROGRESS:
+            found[shown_state(state, "").name] += stored[state]
+        entries = self._backlog.read().entries.values()
+        found.update(shown_state(each.state, each.place.stage).name for each in entries if each.state in IN_PROGRESS)
+        return found
 
     def foreign_jobs(self, process: str, *, before: int = 0, limit: int = FOREIGN_MAX) -> tuple[EventJob, ...]:
         """Returns the jobs that other programs created, among the newest 100 eHive jobs of a process, newest first.
@@ -135,11 +174,16 @@ class Events:
         found = ehive.read_states(hive, wanted)
         return tuple(self._foreign(process, id, remote) for id, remote in found.items())
 
-    def retry(self, process: str, id: str, *, by: str = "", request_id: str = "") -> EventJob:
-        """Queues a failed job again. Its worker takes the lock first, and then resets the jobs that failed in eHive.
+    def retry(
+        self, process: str, id: str, *, by: str = "", request_id: str = "", out_of_order: bool = False
+    ) -> EventJob:
+        """Queues a failed or cancelled job again, ahead of the newer jobs that have not started.
 
         `by` names the caller in the job's reports. Repeating the latest retry with the same `request_id` changes
-        nothing. Raises Rejected, UnknownJob, or WrongState if the job cannot be retried.
+        nothing. If a newer job has already run the process for the genome, this one is retried only with
+        `out_of_order`.
+
+        Raises Rejected, UnknownJob, or WrongState if the job cannot be retried.
         """
         if len(request_id) > TASK_MAX:
             raise Rejected("request_id", f"is too long; the limit is {TASK_MAX} characters")
@@ -150,11 +194,24 @@ class Events:
         if request_id and job.memory.get(RETRY_REQUEST) == request_id:
             return self.view(job)
         state = view_of(job).state
-        if state is not State.FAILED:
-            raise WrongState(f"{process} {id} has not failed; only a failed job can be retried")
+        if state not in (State.FAILED, State.CANCELLED):
+            raise WrongState(f"{process} {id} has not failed; only a failed or cancelled job can be retried")
         if not job.state.is_final:
             raise WrongState(f"{process} {id} still has jobs in eHive that may run; retry it when they have ended")
-        return self.view(self.jobs.retry(KIND, job.id, by=by, rewind=partial(_rewind, request_id)))
+        try:
+            if not job.damage and not job.done:
+                check_runnable(job.spec, self.settings.lookups)
+        except Failed as error:
+            raise WrongState(f"{process} {id} cannot be retried: {error}") from None
+        if not out_of_order and (newer := self._overtaker(job)):
+            raise WrongState(
+                f"{process} {id} is older than job {newer}, which has already run for {job.labels['genome']}, so "
+                "a retry could replace newer results with older ones. To retry it anyway, set out_of_order, or use "
+                "`lockd event retry --yes`"
+            )
+        memory = {RETRY_REQUEST: request_id, order.OUT_OF_ORDER: out_of_order}
+        memory[order.OVERTAKEN_BY] = job.memory.get(order.OVERTAKEN_BY, "")
+        return self.view(self.jobs.retry(KIND, job.id, by=by, rewind=partial(_rewind, memory)))
 
     def delete(self, process: str, id: str) -> None:
         """Deletes one job, but not its descendants in eHive.
@@ -166,7 +223,11 @@ class Events:
             self._delete_foreign(process, id)
             return
         self._withdraw_from_ehive(found, id)
+        for other in order.competitors_of(self.jobs, found) if order.has_started(found) else ():
+            if other.number < found.number:
+                self.jobs.annotate(KIND, other.id, **{order.OVERTAKEN_BY: id})
         self.jobs.delete(KIND, found.id)
+        self._withdraw_again(found, id)
 
     def cancel(self, process: str, id: str, *, by: str = "") -> EventJob:
         """Stops a job as delete() does, but keeps its record. `by` names the caller in the job's reports.
@@ -178,9 +239,18 @@ class Events:
             self.get(process, id)
             raise WrongState(f"{process} {id} was not started by an event, so it has no record to keep; delete it")
         if view_of(found).state in (State.COMPLETE, State.FAILED):
-            raise WrongState(f"{process} {id} has already ended, so it cannot be cancelled")
+            how = "ended" if found.state.is_final else "failed, and ends when its other jobs in eHive have"
+            raise WrongState(f"{process} {id} has already {how}, so it cannot be cancelled")
         self._withdraw_from_ehive(found, id)
-        return self.view(self.jobs.cancel(KIND, found.id, by=by))
+        cancelled = self.jobs.cancel(KIND, found.id, by=by)
+        self._withdraw_again(found, id)
+        return self.view(cancelled)
+
+    def _withdraw_again(self, found: Job, id: str) -> None:
+        """Removes the eHive job that the worker of a retry may have created just before its job was stopped."""
+        if found.memory.get(RESET_FAILED):
+            with suppress(AlreadyRunning, TryAgain):  # The genome's next job waits for it.
+                self._withdraw_from_ehive(found, id)
 
     def _withdraw_from_ehive(self, found: Job, id: str) -> None:
         """Removes a job from its eHive pipeline, if it has one. Raises AlreadyRunning if it may still be running."""
@@ -218,12 +288,15 @@ class Events:
         ]
         return view_of_foreign(process, str(id), remote, owners)
 
+    def _overtaker(self, job: Job) -> str:
+        return order.overtaker_of(job, order.competitors_of(self.jobs, job))
+
     def _owner_name(self, owner: str) -> str:
         kind, _, task = owner.partition(":")
         if kind != KIND:
             return owner
         try:
-            return " ".join(name_of(self.jobs.get(KIND, task)))
+            return label_of(self.jobs.get(KIND, task))
         except UnknownJob:
             return owner
 
@@ -282,14 +355,14 @@ class Events:
                     lock.release()
 
 
-def _rewind(request_id: str, job: Job) -> Job:
+def _rewind(memory: Mapping[str, Any], job: Job) -> Job:
     """Prepares a job for a retry.
 
     A failed process starts over; after a successful one, only follow-up events remain.
     """
-    if not job.done:
+    if not job.done and order.FOLLOW_UP_SEED not in job.memory:
         job = replace(job, memory={RESET_FAILED: True}, progress_complete=0)
-    return replace(job, memory={**job.memory, RETRY_REQUEST: request_id})
+    return replace(job, memory={**job.memory, **memory})
 
 
 def _locks(event: Mapping[str, Any], processes: Sequence[Process]) -> tuple[str, ...]:

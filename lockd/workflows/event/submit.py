@@ -93,6 +93,23 @@ def jobs_of_request(jobs: Jobs, request: str, event: Mapping[str, Any]) -> tuple
     return found
 
 
+def process_of(spec: Mapping[str, Any], lookups: Lookups) -> Process:
+    """Returns the process that a job runs. Raises Failed if the process lookup file no longer lets it run."""
+    name = spec["process"]
+    if name not in lookups.processes:
+        raise Failed(f"the process {name} is no longer in the process lookup file")
+    return lookups.processes[name]
+
+
+def check_runnable(spec: Mapping[str, Any], lookups: Lookups) -> None:
+    """Raises Failed if a job's process has been changed so that the job cannot run it."""
+    process = process_of(spec, lookups)
+    if process.command and spec.get("hive"):
+        raise Failed(f"{process.name} was an analysis in eHive, but is now a command. Submit the event again")
+    if process.hive and hive_of(spec, lookups) is None:
+        raise Failed(f"{process.name} was a command, but is now an analysis in eHive. Submit the event again")
+
+
 def hive_of(spec: Mapping[str, Any], lookups: Lookups) -> Address | None:
     """Returns the eHive database that a job runs in, or None for a command.
 

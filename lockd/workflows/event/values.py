@@ -1,6 +1,6 @@
 """Converts stored jobs and eHive jobs to the form in which the event service's callers see them."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
@@ -22,7 +22,7 @@ LATEST: Final = 1e11  # a Unix time in the year 5138; a greater number must be i
 class State(StrEnum):
     SUBMITTED = "SUBMITTED"
     RUNNING = "RUNNING"
-    WAITING = "WAITING"  # the same process is already running for the same genome
+    WAITING = "WAITING"  # someone else holds the lock of its process and genome
     COMPLETE = "COMPLETE"
     FAILED = "FAILED"
     CANCELLED = "CANCELLED"
@@ -30,6 +30,18 @@ class State(StrEnum):
     @property
     def is_final(self) -> bool:
         return self in (State.COMPLETE, State.FAILED, State.CANCELLED)
+
+
+IN_PROGRESS: Final = frozenset({EngineState.RUNNING, EngineState.RETRYING})
+"""A job in one of these states is shown in the state of its process, which is one of _STAGES."""
+_STAGES: Final = frozenset({State.SUBMITTED, State.RUNNING, State.FAILED})
+_SHOWN_AS: Final = {
+    EngineState.QUEUED: State.SUBMITTED,
+    EngineState.WAITING: State.WAITING,
+    EngineState.SUCCEEDED: State.COMPLETE,
+    EngineState.FAILED: State.FAILED,
+    EngineState.CANCELLED: State.CANCELLED,
+}
 
 
 class AlreadyRunning(WrongState):
@@ -42,7 +54,7 @@ class EventJob:
 
     `id` is unique within the process, and is the eHive job's id if there is one. `task` is the id of the stored job
     that tracks the run, or is empty if another program created it. `locks` are the names that a caller's prefixes must
-    cover to see the job.
+    cover to see the job. `overtaken_by` is the id of a newer job that a retry of this one would run after.
     """
 
     process: str
@@ -60,6 +72,7 @@ class EventJob:
     created: float | None = None
     completed: float | None = None
     locks: tuple[str, ...] = (ALL_LOCKS,)
+    overtaken_by: str = ""
 
 
 def view_of(job: Job) -> EventJob:
@@ -71,7 +84,7 @@ def view_of(job: Job) -> EventJob:
         id=id,
         task=job.id,
         event=_displayable(job.spec.get("event"), "event"),
-        state=_state(job),
+        state=state_of(job),
         message=mask_passwords(job.damage or job.message),
         waits_for=job.waits_for,
         waits_for_locks=job.waits_for_locks,
@@ -89,6 +102,11 @@ def name_of(job: Job) -> tuple[str, str]:
     """Returns the process and the id by which callers know a job."""
     event_id, _, process = job.id.rpartition(":")
     return process, str(job.spec.get("job") or job.labels.get("job") or event_id)
+
+
+def label_of(job: Job) -> str:
+    """Returns a job's name in messages, such as `dump_dna 21`."""
+    return " ".join(name_of(job))
 
 
 def lock_of(process: str, genome: str) -> str:
@@ -136,12 +154,19 @@ def _as_object(value: Any, name: str) -> Any:
     return value if value is None or isinstance(value, dict) else {name: value}
 
 
-def _state(job: Job) -> State:
-    match job.state:
-        case EngineState.QUEUED:
-            return State.SUBMITTED
-        case EngineState.SUCCEEDED:
-            return State.COMPLETE
-        case EngineState.FAILED | EngineState.CANCELLED | EngineState.WAITING:
-            return State(job.state)
-    return State(job.memory.get("state", State.SUBMITTED))
+def state_of(job: Job) -> State:
+    """Returns the state in which callers see a job."""
+    return shown_state(job.state, str(job.memory.get("state", "")))
+
+
+def shown_state(stored: EngineState, stage: str) -> State:
+    """Converts the job engine's state. `stage` is the state of the job's process, as the job last stored it."""
+    if stored in IN_PROGRESS:
+        return State(stage) if stage in _STAGES else State.SUBMITTED
+    return _SHOWN_AS[stored]
+
+
+def stored_states(shown: Collection[State]) -> set[EngineState]:
+    """Returns the job engine's states in which jobs that are shown in these states can be stored."""
+    stored = {each for each, state in _SHOWN_AS.items() if state in shown}
+    return stored | IN_PROGRESS if _STAGES.intersection(shown) else stored

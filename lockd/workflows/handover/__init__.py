@@ -12,7 +12,7 @@ ensembl_services    calls Ensembl's services, which may perform some of the step
 
 from lockd.workflows.handover.dry_run import Forecast, dry_run
 from lockd.workflows.handover.errors import Forbidden
-from lockd.workflows.handover.resume import rewind
+from lockd.workflows.handover.resume import check_order, rewind
 from lockd.workflows.handover.settings import NAMES, Settings
 from lockd.workflows.handover.submission import check, earlier_attempt, is_repeat, locks
 from lockd.workflows.handover.upgrade import record_unsent_events
@@ -27,6 +27,7 @@ __all__ = [
     "Settings",
     "build_workflow",
     "check",
+    "check_order",
     "dry_run",
     "earlier_attempt",
     "is_repeat",

@@ -1,12 +1,34 @@
-"""Decides where a failed or cancelled handover resumes."""
+"""Decides whether and where a failed or cancelled handover resumes."""
 
 from collections.abc import Sequence
 from dataclasses import replace
 
+from lockd.workflows.databases import Address
 from lockd.workflows.handover.ensembl_services import reset_jobs
 from lockd.workflows.handover.steps import copy, datachecks, metadata
 from lockd.workflows.handover.steps.drop_superseded import RETRY_PREFIXES
-from lockd.workflows.jobs import Job, WrongState
+from lockd.workflows.handover.workflow import place_of
+from lockd.workflows.jobs import Job, Jobs, State, WrongState
+
+
+def check_order(jobs: Jobs, job: Job) -> None:
+    """Raises WrongState if a retry would replace the content of a newer handover with that of another, older source."""
+    if job.damage or job.memory.get(metadata.LOADED) or job.state not in (State.FAILED, State.CANCELLED):
+        return
+    queue = place_of(job.id, job.spec, job.memory).queue
+    for other in reversed(jobs.competitors(job.number, "database", job.labels.get("database", ""))):
+        has_replaced = other.state is State.SUCCEEDED or other.memory.get(metadata.LOADED)
+        if other.number > job.number and has_replaced and place_of(other.id, other.spec, other.memory).queue == queue:
+            if _source_of(other) == _source_of(job):
+                return
+            raise WrongState(
+                f"the newer handover {other.id} has since replaced the target from another source, which a retry "
+                "would undo. If you want the older source there, submit it again"
+            )
+
+
+def _source_of(job: Job) -> str:
+    return Address.parse(job.spec["src_uri"]).resource
 
 
 def rewind(job: Job, *, recheck: bool = False, prefixes: Sequence[str] = ()) -> Job:

@@ -3,7 +3,9 @@
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from typing import Any
 
+from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.databases.interruption import interrupting
 from lockd.workflows.databases.preflight import check_copy
 from lockd.workflows.databases.stalls import reporting_stalls
@@ -17,7 +19,7 @@ from lockd.workflows.handover.steps.datachecks import check_data
 from lockd.workflows.handover.steps.drop_superseded import drop_superseded
 from lockd.workflows.handover.steps.metadata import LOADED, abandon, keep_if_loaded, load_metadata, roll_back_target
 from lockd.workflows.handover.steps.verify_legacy import verify_earlier_copies
-from lockd.workflows.steps import Run, Step, TryAgain, Workflow
+from lockd.workflows.steps import Place, Run, Step, TryAgain, Workflow
 
 KIND = "handover"
 
@@ -76,7 +78,19 @@ STEP_NAMES = tuple(_STEPS)
 
 def build_workflow(settings: Settings) -> Workflow:
     steps = tuple(Step(name, partial(_run_step, act, settings)) for name, act in _STEPS.items())
-    return Workflow(KIND, steps, rollback=lambda run, _reason: _run_step(_roll_back, settings, run))
+    return Workflow(KIND, steps, rollback=lambda run, _reason: _run_step(_roll_back, settings, run), place_of=place_of)
+
+
+def place_of(id: str, spec: Mapping[str, Any], memory: Mapping[str, Any]) -> Place:
+    """Queues a handover behind the earlier ones to its target, so that the target ends up with the newest content."""
+    try:
+        target = Address.parse(spec["tgt_uri"])
+    except (KeyError, BadAddress):  # Its first step fails.
+        return Place()
+    # The lock name of a file would be read from the file system, which can hang.
+    queue = target.path if target.engine == "sqlite" else target.resource
+    # A handover that has loaded its metadata reports its success without another look at its target.
+    return Place(queue=queue, name=f"{KIND}:{id}", is_under_way=bool(memory.get(LOADED)))
 
 
 def _run_step(action: Callable[[Settings, Run], None], settings: Settings, run: Run) -> None:

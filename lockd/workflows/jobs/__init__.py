@@ -3,6 +3,7 @@
 A service creates a Database, a Jobs store on top of it, and a WorkerPool that runs the jobs in threads.
 
 store, claims     how the API and the workers, respectively, change jobs
+backlog, slots    decide which jobs have their turn, and how many a process runs at a time
 pool, worker      find jobs and take ownership of them
 executor          runs the steps of one job, retries them, and rolls back after a failure
 context, locks    the Run that steps receive, and the locks that it holds
@@ -10,6 +11,7 @@ erasure           removes the passwords of the jobs that cannot be retried
 broker            wakes workers on other machines through RabbitMQ
 """
 
+from lockd.workflows.jobs.backlog import Backlog
 from lockd.workflows.jobs.database import Database, DatabaseDown, WrongDatabase
 from lockd.workflows.jobs.pool import WorkerPool
 from lockd.workflows.jobs.store import RETRIES, IdConflict, Jobs, JobUpdate, UnknownJob, WrongState
@@ -17,6 +19,7 @@ from lockd.workflows.jobs.values import Job, Level, Page, Report, State, Submiss
 
 __all__ = [
     "RETRIES",
+    "Backlog",
     "Database",
     "DatabaseDown",
     "IdConflict",

@@ -33,7 +33,7 @@ from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Workflow
 
 TASK = "lockd.work"
-SEARCH_INTERVAL_S = 10.0  # how often a worker polls for jobs whose message was lost
+SEARCH_INTERVAL_S = 3.0  # how often a worker polls for jobs whose worker has died, or whose message was lost
 MESSAGES_MAX = 100  # the most workers that one burst of submissions wakes
 EXPIRES_S = 3600  # RabbitMQ discards older messages, since polling has found their jobs by then
 BACKOFF_MAX_S = 10.0
@@ -64,7 +64,7 @@ def run_with_broker(jobs: Jobs, workflow: Workflow, common: CommonSettings, *, p
 
     Returns False if some steps did not stop in time, like WorkerPool.stop().
     """
-    workers = WorkerPool(jobs, [workflow], common, prepare_report=prepare_report, search_interval=SEARCH_INTERVAL_S)
+    workers = WorkerPool(jobs, workflow, common, prepare_report=prepare_report, search_interval=SEARCH_INTERVAL_S)
     app = application(common.broker_uri, [workflow.kind])
 
     is_stopping = False

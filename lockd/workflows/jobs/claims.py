@@ -5,7 +5,7 @@ and every update requires that token, so a worker that has lost the job cannot c
 """
 
 import threading
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
@@ -14,8 +14,10 @@ from sqlalchemy import Connection, insert, select, update
 from lockd.workflows.jobs import tables
 from lockd.workflows.jobs.database import Database
 from lockd.workflows.jobs.rows import CANCEL_REQUESTED, COLUMNS, HAS_ENDED, job_of
-from lockd.workflows.jobs.store import MAIL, STARTED, add_report, change_columns, now_ms, remove, update_job
+from lockd.workflows.jobs.store import MAIL, add_report, change_columns, now_ms, remove, update_job
 from lockd.workflows.jobs.values import Job, Level, State
+
+CANNOT_START = "Waiting to start: "  # the start of the message of a queued job that a worker has failed to claim
 
 _jobs = tables.jobs
 
@@ -60,28 +62,19 @@ PrepareReport = Callable[[Job, NewReport], NewReport]
 """A function that logs a report and returns it with the messages to deliver. See Reports.prepare()."""
 
 
-def queued(database: Database, kind: str, limit: int, without: Collection[int]) -> list[JobRef]:
-    """Returns the oldest queued jobs of a kind, except those whose numbers are in `without`."""
-    return _refs(database, kind, (State.QUEUED,), without, limit)
-
-
-def started(database: Database, kind: str, without: Collection[int]) -> list[JobRef]:
-    """Returns the jobs that a worker is running, or was running when it died, except those in `without`.
-
-    The query needs no limit, because the workers' capacity limits the number of such jobs.
-    """
-    return _refs(database, kind, STARTED, without)
-
-
-def _refs(
-    database: Database, kind: str, states: Collection[State], without: Collection[int], limit: int | None = None
-) -> list[JobRef]:
-    query = select(_jobs.c.number, _jobs.c.kind, _jobs.c.id).where(_jobs.c.kind == kind, _jobs.c.state.in_(states))
-    query = query.where(~HAS_ENDED)
-    if without:
-        query = query.where(_jobs.c.number.not_in(without))
+def revision_of(database: Database, number: int) -> int | None:
+    """Returns a job's current revision, or None if the job is gone."""
     with database.reading() as connection:
-        return [JobRef(*row) for row in connection.execute(query.order_by(_jobs.c.number).limit(limit))]
+        return connection.scalar(select(_jobs.c.revision).where(_jobs.c.number == number))
+
+
+def queue_again(database: Database, revisions: Mapping[int, int]) -> None:
+    """Queues the jobs with these numbers again, except those whose revision has changed."""
+    with database.writing() as connection:
+        for number, revision in revisions.items():
+            is_unchanged = (_jobs.c.number == number) & (_jobs.c.revision == revision)
+            values = {"state": State.QUEUED, "waits_for": [], **change_columns()}
+            connection.execute(update(_jobs).where(is_unchanged).values(values))
 
 
 def jobs_to_stop(database: Database, tokens: Mapping[int, int]) -> dict[int, bool]:
@@ -200,8 +193,9 @@ def enqueue_deliveries(connection: Connection, deliveries: Sequence[Delivery], n
         connection.execute(insert(tables.deliveries).values(row))
 
 
-def warn_queued(database: Database, ref: JobRef, message: str) -> None:
+def warn_queued(database: Database, ref: JobRef, problem: str) -> None:
     """Adds a warning to a queued job that explains why it has not started, unless that is already its message."""
+    message = CANNOT_START + problem
     waits = (_jobs.c.number == ref.number) & (_jobs.c.state == State.QUEUED) & (_jobs.c.message != message)
     with database.writing() as connection:
         if connection.execute(update(_jobs).where(waits).values(message=message, **change_columns())).rowcount:

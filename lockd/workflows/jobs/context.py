@@ -3,25 +3,25 @@
 import json
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
-from enum import Enum, auto
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from enum import Enum
 from typing import Any
 
 from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost, NewReport, PrepareReport
 from lockd.workflows.jobs.database import DatabaseDown
 from lockd.workflows.jobs.locks import Deadlock, JobLocks, LocksLost
 from lockd.workflows.jobs.retry import backoff_delay
+from lockd.workflows.jobs.slots import Slot
 from lockd.workflows.jobs.store import now_ms
 from lockd.workflows.jobs.trace import Trace, join
 from lockd.workflows.jobs.values import Job, Level, State
 from lockd.workflows.passwords import mask_passwords
-from lockd.workflows.steps import Failed, Stopped
+from lockd.workflows.steps import OUTPUT, Failed, Step, Stopped
 from lockd_client.errors import LockdError
 
 MESSAGE_MAX = 4000  # characters
 DATABASE_BACKOFF_MAX_S = 10.0  # the longest delay between two attempts to write to the job database
-SLOT_POLL_S = 0.2  # how often a job that is due for another attempt asks for a free slot
 CRASHES = "crashes"  # the key in a job's memory for the count that crashes.py keeps
 STABLE_S = 60.0  # a run that is still polling after this long has got past whatever killed its predecessors
 
@@ -34,14 +34,6 @@ class Halt(Enum):
     LOST = "another worker has taken over the job, or a lock was lost"
 
 
-class Phase(Enum):
-    """The phase of a job's cycle of attempts. Only ACTIVE jobs count towards the `at_once` limit."""
-
-    ACTIVE = auto()
-    BACKING_OFF = auto()
-    DUE = auto()  # the delay is over, and the job waits for a free slot
-
-
 def storable(message: str) -> str:
     """Returns a message without passwords, of limited length, and with only characters that every database stores."""
     text = str(mask_passwords(message)).encode(errors="backslashreplace").decode().replace("\0", "\\x00")
@@ -51,19 +43,13 @@ def storable(message: str) -> str:
 class JobRun:
     """One worker's run of one job. It implements steps.Run, which documents the methods that steps use.
 
-    Any thread may use halt(), is_halted(), interrupt(), lease_remaining(), notify(), refresh_waits() and is_waiting.
-    Only the job's own thread may use the rest.
+    Any thread may use halt(), is_halted(), interrupt(), lease_remaining(), notify() and refresh_waits(). Only
+    the job's own thread may use the rest.
     """
 
-    def __init__(
-        self, job: Job, claim: Claim, locks: JobLocks, prepare_report: PrepareReport, resume: Callable[["JobRun"], bool]
-    ) -> None:
-        """Creates the run of a job that has been claimed.
-
-        `resume` makes the run ACTIVE again after a backoff, and returns False if no slot is free.
-        """
-        self._resume = resume
-        self.phase = Phase.ACTIVE
+    def __init__(self, job: Job, claim: Claim, locks: JobLocks, slot: Slot, prepare_report: PrepareReport) -> None:
+        """Creates the run of a job that has been claimed."""
+        self._slot, self._slots = slot, slot.slots
         self._job, self._claim, self._locks, self._prepare_report = job, claim, locks, prepare_report
         self._memory, self._trace = dict(job.memory), job.trace
         self._halts: set[Halt] = set()
@@ -97,6 +83,11 @@ class JobRun:
             self.write({"memory": join(memory, self._trace)})
             self._memory = memory
             self.last_progress = time.monotonic()
+
+    def show_output(self, output: Mapping[str, Any]) -> None:
+        self._memory = self._memory | {OUTPUT: dict(output)}
+        with suppress(ClaimLost, DatabaseDown):  # the next write deals with these
+            self._claim.write({"memory": join(self._memory, self._trace)}, also_cancelled=True)
 
     def report(self, message: str, level: str = "INFO") -> None:
         self.write({}, [self.new_report(message, Level(level))])
@@ -173,17 +164,23 @@ class JobRun:
             raise Stopped(str(error)) from error
 
     def pause(self, seconds: float) -> None:
+        self._slots.settle(self._slot)
         self.wait(seconds)
-        self.last_progress = time.monotonic()
-        if self.recall(CRASHES) and self.last_progress - self._started >= STABLE_S:
+        if seconds:
+            self.last_progress = time.monotonic()
+        if self.recall(CRASHES) and time.monotonic() - self._started >= STABLE_S:
             self.remember(**{CRASHES: None})
 
     # ---- methods for the executor
 
-    def begin_step(self, name: str) -> None:
-        """Stores that a step is running. Raises Stopped."""
-        values = {"step": name, "state": State.RUNNING, "waits_for": []}
-        self._write_trace(self._trace.begin(name, now_ms()), values)
+    def begin_step(self, step: Step) -> None:
+        """Stores that a step is running, and takes or gives up the job's slot as that step needs. Raises Stopped."""
+        self._slot.is_needed = step.needs_slot
+        if not step.needs_slot:
+            self._slots.suspend(self._slot)
+        self._slots.resume(self._slot, self.is_halted)
+        values = {"step": step.name, "state": State.RUNNING, "waits_for": []}
+        self._write_trace(self._trace.begin(step.name, now_ms()), values)
 
     def end_step(self, name: str, done: Sequence[str]) -> None:
         """Stores that a step has finished. `done` lists all finished steps, including this one. Raises Stopped."""
@@ -201,14 +198,18 @@ class JobRun:
 
     def back_off(self, seconds: float) -> None:
         """Gives the job's slot to another job for this long, then waits for a free slot. Raises Stopped."""
-        self.phase = Phase.BACKING_OFF
-        try:
+        with self._without_slot():
             self.wait(seconds)
-            self.phase = Phase.DUE
-            while not self._resume(self):
-                self.wait(SLOT_POLL_S)
+
+    @contextmanager
+    def _without_slot(self) -> Iterator[None]:
+        """Gives up the job's slot during the block, and then waits for a free one. Raises Stopped."""
+        self._slots.suspend(self._slot)
+        try:
+            yield
         finally:
-            self.phase = Phase.ACTIVE
+            self._slots.resume(self._slot, self.is_halted)
+        self.check()
 
     def write(self, values: Mapping[str, Any], reports: Sequence[NewReport] = ()) -> bool:
         """Updates the job, and retries for as long as the job database is down. Raises Stopped.
@@ -251,11 +252,6 @@ class JobRun:
 
     # ---- methods for other threads
 
-    @property
-    def is_waiting(self) -> bool:
-        """True while the job needs no slot: it waits for locks, or for its next attempt."""
-        return bool(self._wanted) or self.phase is Phase.BACKING_OFF
-
     def notify(self, message: str, level: str | None) -> None:
         reports = [self.new_report(message, Level(level))] if level else []
         with suppress(ClaimLost, DatabaseDown):  # the job's own thread deals with these
@@ -273,6 +269,7 @@ class JobRun:
         with self._halted:
             self._halts.add(reason)
             self._halted.notify_all()
+        self._slots.interrupt()
 
     def interrupt(self) -> None:
         """Ends a wait for locks after halt(), by closing the session. This releases all of the job's locks."""
@@ -302,12 +299,13 @@ class JobRun:
         )
         with self._halted:
             self._wanted = wanted
-        try:
-            self.check()
-            self._locks.acquire(wanted, blocking=True, slots=slots)
-        finally:
-            with self._refreshing, self._halted:
-                self._wanted = {}
+        with self._without_slot():
+            try:
+                self.check()
+                self._locks.acquire(wanted, blocking=True, slots=slots)
+            finally:
+                with self._refreshing, self._halted:
+                    self._wanted = {}
         self.write({"state": State.RUNNING, "waits_for": []})
 
     def _wait_report(self, wanted: dict[str, bool], owners: Sequence[str]) -> NewReport:

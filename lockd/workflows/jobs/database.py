@@ -1,6 +1,7 @@
 """Connects to the job database: SQLite for one machine, or PostgreSQL, MySQL or MariaDB for several."""
 
 import sqlite3
+import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -50,6 +51,8 @@ class Database:
         url = _parse_url(address)
         self.safe_uri: str = mask_passwords(url.render_as_string(hide_password=True))
         self._is_sqlite = url.get_backend_name() == "sqlite"
+        # Writers queue here, so that they leave connections for readers. SQLite would make them poll for its lock.
+        self._writers = threading.Semaphore(1 if self._is_sqlite else CONNECTIONS_MAX * 3 // 4)
         options: dict[str, Any] = {"hide_parameters": True}  # keeps stored values out of error messages
         if self._is_sqlite:
             options |= {"connect_args": {"timeout": TIMEOUT_S, "check_same_thread": False}}
@@ -77,8 +80,13 @@ class Database:
     @contextmanager
     def writing(self) -> Iterator[Connection]:
         """Yields a connection in a transaction, which is durable once the `with` block ends. Raises DatabaseDown."""
-        with _translating_errors(self.safe_uri), self._engine.begin() as connection:
-            yield connection
+        if not self._writers.acquire(timeout=TIMEOUT_S):
+            raise DatabaseDown(f"the job database {self.safe_uri} does not answer: earlier writes have not finished")
+        try:
+            with _translating_errors(self.safe_uri), self._engine.begin() as connection:
+                yield connection
+        finally:
+            self._writers.release()
 
     def rewrite_jobs(self) -> None:
         """Rebuilds the table of jobs, so that its file keeps no earlier version of a row. Raises DatabaseDown."""

@@ -6,6 +6,7 @@ SQLite with secure_delete, so the Eraser then rewrites the table.
 Progress is kept in the table of labels, so it needs no change to the schema and earlier releases ignore it.
 """
 
+import json
 import re
 import threading
 import time
@@ -17,9 +18,9 @@ from sqlalchemy import Connection, delete, exists, insert, select, update
 from lockd.workflows.jobs import tables
 from lockd.workflows.jobs.database import Database
 from lockd.workflows.jobs.retry import backoff_delay, describe_error
-from lockd.workflows.jobs.rows import COLUMNS, HAS_ENDED, decoded
-from lockd.workflows.jobs.values import State
-from lockd.workflows.passwords import mask_passwords
+from lockd.workflows.jobs.rows import COLUMNS, decoded
+from lockd.workflows.jobs.values import Job, State
+from lockd.workflows.passwords import MASK, mask_passwords
 
 POLL_S = 0.5
 SWEEP_S = 3600.0  # how often the jobs that workers of earlier releases have finished are erased
@@ -33,10 +34,7 @@ _IN_FREE_SPACE = "in free space"  # the table has not been rewritten since; this
 _MAY_HAVE_PASSWORD = re.compile("@|pass|pwd", re.IGNORECASE)  # This is much faster than masking a long fingerprint.
 _jobs, _labels = tables.jobs, tables.labels
 
-# A cancelled handover can be retried, but an event's job cannot.
-_IS_FINAL = (_jobs.c.state == State.SUCCEEDED) | (
-    HAS_ENDED & (_jobs.c.state == State.CANCELLED) & (_jobs.c.kind == "event")
-)
+_IS_FINAL = _jobs.c.state == State.SUCCEEDED  # Every other job can be retried.
 
 log = structlog.get_logger("lockd.workflows")
 
@@ -49,6 +47,12 @@ def erase_if_final(connection: Connection, number: int) -> None:
             connection.execute(update(_jobs).where(_jobs.c.number == number).values(masked))
             _add_label(connection, number, _IN_FREE_SPACE)
         _add_label(connection, number, _MASKED)
+
+
+def has_lost_passwords(connection: Connection, job: Job) -> bool:
+    """Returns whether passwords were erased from a job, as releases up to 0.10 did when an event was cancelled."""
+    is_masked = connection.scalar(select(exists().where(_labels.c.job == job.number, _has_label(_MASKED))))
+    return bool(is_masked) and MASK in json.dumps(job.spec)
 
 
 def remove_row(connection: Connection, number: int) -> None:

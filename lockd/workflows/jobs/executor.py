@@ -96,7 +96,7 @@ def _run_steps(run: JobRun, job: Job, workflow: Workflow, outage_max: float) -> 
     done = list(job.done)
     for step in workflow.steps:
         if step.name not in done:
-            run.begin_step(step.name)
+            run.begin_step(step)
             _run_with_retries(run, step.name, step.action, outage_max)
             done = [*done, step.name]
             run.end_step(step.name, done)

@@ -1,6 +1,6 @@
 """Manages the lockd session of one job run, which holds the job's own lock and the locks of its steps.
 
-The locks are released when the session is closed, or TTL_S seconds after the worker's process is killed.
+The locks are released when the session is closed, or one TTL after the worker's process is killed.
 """
 
 import threading
@@ -53,7 +53,9 @@ class JobLocks:
     except close(), check() and lease_remaining() raise LockdError if lockd is unreachable.
     """
 
-    def __init__(self, client: LockdClient, owner: str, on_lost: Callable[[], object]) -> None:
+    def __init__(
+        self, client: LockdClient, owner: str, on_lost: Callable[[], object], ttl: float | None = None
+    ) -> None:
         """Opens a session in which `owner` is shown as the owner of every lock. Raises LockdError.
 
         `on_lost` is called as soon as a lock may have been lost, and must return quickly.
@@ -61,7 +63,7 @@ class JobLocks:
         self._client, self._owner, self._on_lost = client, owner, on_lost
         self._holds: list[_Held] = []
         self._doubtful: set[str] = set()  # names whose last acquire or release had an unknown outcome
-        self._session: Session = client.open_session(ttl=TTL_S, owner=owner)
+        self._session: Session = client.open_session(ttl=ttl or TTL_S, owner=owner)
         self._session.on_lost(on_lost)
         self._closing = threading.Lock()
         self._is_closed = False

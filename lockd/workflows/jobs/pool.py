@@ -1,42 +1,48 @@
-"""A pool of worker threads that polls the job database for jobs to run, and needs no broker."""
+"""A pool of worker threads that polls the job database for jobs to run, and needs no broker.
+
+A job is claimed only when it has its turn in its queue and a slot is free. Until then it is just a row, which any
+process may take.
+"""
 
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 
 import structlog
 
 from lockd.workflows.jobs import claims
+from lockd.workflows.jobs.backlog import Backlog, Entry
 from lockd.workflows.jobs.claims import JobRef, PrepareReport
 from lockd.workflows.jobs.database import DatabaseDown
 from lockd.workflows.jobs.retry import backoff_delay, describe_error, error_location
+from lockd.workflows.jobs.slots import Slot, Slots
 from lockd.workflows.jobs.store import Jobs
+from lockd.workflows.jobs.values import State
 from lockd.workflows.jobs.worker import Worker, job_lock_prefix
 from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Workflow
 from lockd_client.errors import LockdError, Unavailable
 
 POLL_S = 1.0  # how often the database is polled; a job submitted in this process starts at once
+REST_FACTOR = 10  # after a search, the next one waits this many times as long as it took, but at most POLL_S
 ORPHAN_SEARCH_S = 3.0  # how often the pool searches for jobs whose worker has died
 REFRESH_WAITS_S = 5.0
-SKIP_TAKEN_S = 3.0  # how long a job is skipped after another worker turned out to have it
+SKIP_TAKEN_S = 1.0  # how long a job is skipped after another worker turned out to have it
 SKIP_S = 60.0  # how long a job is skipped after an unexpected error outside its steps
 BACKOFF_MAX_S = 5.0  # the longest time for which no jobs are started after an error
-WAITING_MAX = 200  # jobs of a kind that wait for locks or for their next attempt, besides those that run
 STOP_S = 30.0
 
 log = structlog.get_logger("lockd.workflows")
 
 
 class WorkerPool:
-    """Runs each job in its own thread, and at most `at_once` jobs of each workflow at a time."""
+    """Runs the jobs of one workflow, each in its own thread."""
 
     def __init__(
         self,
         jobs: Jobs,
-        workflows: Sequence[Workflow],
+        workflow: Workflow,
         common: CommonSettings,
         *,
         prepare_report: PrepareReport,
@@ -47,16 +53,23 @@ class WorkerPool:
         The pool searches for new jobs every `search_interval` seconds, and whenever wake() is called.
         """
         self._search_interval = search_interval
-        workflows = [replace(workflow, at_once=common.at_once or workflow.at_once) for workflow in workflows]
-        self._jobs, self._workflows = jobs, workflows
+        self._database, self._kind = jobs.database, workflow.kind
+        self._has_rollback = workflow.rollback is not None
         self._client = common.lockd.client()
         self._worker = Worker(
-            jobs.database, self._client, workflows, outage_max=common.outage_max, prepare_report=prepare_report
+            jobs.database, self._client, workflow, outage_max=common.outage_max, prepare_report=prepare_report
         )
+        self._backlog = Backlog(jobs.database, workflow.kind, workflow.place_of)
+        share = 0 if common.at_once else workflow.at_once // max(1, len(workflow.lanes))  # A set limit is exact.
+        self.slots = Slots(common.at_once or workflow.at_once, workflow.lanes, share=share, on_free=self._on_free)
         self._changed = threading.Condition()
-        self._threads: dict[int, tuple[str, threading.Thread]] = {}  # maps a job's number to its kind and thread
+        self._threads: dict[int, threading.Thread] = {}  # by the job's number
         self._skipped: dict[int, float] = {}  # maps a job's number to the time until which it is skipped
-        self._stopping = self._woken = False
+        self._candidates: list[Entry] = []  # the jobs that the last search found, and that have not been started
+        self._orphans: set[tuple[int, int]] = set()  # the number and revision of each job whose worker has died
+        self._stopping = self._has_room = False
+        self._is_stale = True  # whether the job table is known to have changed since the last search
+        self._next_poll = self._next_search = self._next_orphan_search = self._next_refresh = self._rest_until = 0.0
         self._tries, self._backoff_until = 0, 0.0
         self.problem = ""
         """The reason why no jobs can be started, or an empty string if they can."""
@@ -86,79 +99,107 @@ class WorkerPool:
         return has_ended
 
     def wake(self) -> None:
-        """Makes the pool search for new jobs at once."""
+        """Makes the pool search for new jobs soon."""
         with self._changed:
-            self._woken = True
+            self._is_stale = True
+            self._changed.notify_all()
+
+    def _on_free(self) -> None:
+        with self._changed:
+            self._has_room = True
             self._changed.notify_all()
 
     # ---- the thread that searches for jobs
 
     def _run(self) -> None:
-        next_search = next_orphan_search = next_refresh = 0.0
         while not self._stopping:
-            now = time.monotonic()
-            with self._changed:
-                searches, self._woken = self._woken or now >= next_search, False
             try:
-                self._worker.poll()
-                if now >= self._backoff_until:
-                    for workflow in self._workflows if now >= next_orphan_search else ():
-                        self._fill(workflow, self._orphaned)
-                    next_orphan_search = now + ORPHAN_SEARCH_S if now >= next_orphan_search else next_orphan_search
-                    for workflow in self._workflows if searches else ():
-                        self._fill(workflow, self._queued)
-                    next_search = now + self._search_interval if searches else next_search
-                    if now >= next_refresh:
-                        next_refresh = now + REFRESH_WAITS_S
-                        self._worker.refresh_waits()
+                self._take_turn()
             except Exception as error:  # noqa: BLE001 - no job would ever start again if this thread ended
                 self._on_error(error)
             with self._changed:
-                self._changed.wait_for(lambda: self._stopping or self._woken, POLL_S)
+                while not (self._stopping or self._has_room) and (left := self._next_turn() - time.monotonic()) > 0:
+                    self._changed.wait(left)
+                self._has_room = False
 
-    def _fill(self, workflow: Workflow, find: Callable[[str, int, set[int]], list[JobRef]]) -> None:
-        """Starts as many jobs as there are free slots. Raises DatabaseDown or LockdError."""
+    def _next_turn(self) -> float:
+        search = min(self._next_search, self._rest_until) if self._is_stale else self._next_search
+        return min(self._next_poll, max(search, self._backoff_until))
+
+    def _take_turn(self) -> None:
+        """Does whichever of the periodic tasks are due, and starts jobs. Raises DatabaseDown or LockdError."""
         now = time.monotonic()
+        if now >= self._next_poll:
+            self._next_poll = now + POLL_S
+            self._worker.poll()
+        if now < self._backoff_until:
+            return
+        if now >= self._next_search or (self._is_stale and now >= self._rest_until):
+            self._is_stale, self._next_search = False, now + self._search_interval
+            self._search()
+            self._rest_until = time.monotonic() + min(REST_FACTOR * (time.monotonic() - now), POLL_S)
+        self._fill()
+        if now >= self._next_refresh:
+            self._next_refresh = now + REFRESH_WAITS_S
+            self._worker.refresh_waits()
+
+    def _search(self) -> None:
+        """Finds the jobs that have their turn, and that no worker is running."""
+        snapshot, now = self._backlog.read(), time.monotonic()
         with self._changed:
             self._skipped = {number: until for number, until in self._skipped.items() if until > now}
-            mine = [number for number, (kind, _) in self._threads.items() if kind == workflow.kind]
-            busy = {*mine, *self._skipped}
-        at_once = workflow.at_once
-        slots = min(at_once - len(mine) + self._worker.waiting(), at_once + WAITING_MAX - len(mine))
-        if slots > 0:
-            for ref in find(workflow.kind, slots, busy):
-                self._start_job(ref)
+            busy = {*self._threads, *self._skipped}
+        self._candidates = [each for each in snapshot.due if each.ref.number not in busy]
+        if now >= self._next_orphan_search:
+            self._next_orphan_search = now + ORPHAN_SEARCH_S
+            started = (each for each in snapshot.entries.values() if each.state is not State.QUEUED)
+            self._find_orphans([each for each in started if each.ref.number not in busy])
 
-    def _queued(self, kind: str, slots: int, busy: set[int]) -> list[JobRef]:
-        return claims.queued(self._jobs.database, kind, slots, busy)
+    def _find_orphans(self, started: Sequence[Entry]) -> None:
+        """Finds the started jobs whose lock is free, which means that their worker has died."""
+        prefix = job_lock_prefix(self._kind)
+        held = {holder.name.removeprefix(prefix) for holder in self._client.list(prefix)} if started else set()
+        orphans = [each for each in started if each.ref.id not in held]
+        self._orphans = {(each.ref.number, each.revision) for each in orphans}
+        # A job that was only waiting is queued again. A running one keeps its state, so that its crash is counted.
+        if waiting := {each.ref.number: each.revision for each in orphans if each.state is State.WAITING}:
+            claims.queue_again(self._database, waiting)
+            self._is_stale = True
 
-    def _orphaned(self, kind: str, slots: int, busy: set[int]) -> list[JobRef]:
-        """Returns jobs that were started but whose lock is free, which means that their worker has died."""
-        started = claims.started(self._jobs.database, kind, busy)
-        if not started:
-            return []
-        prefix = job_lock_prefix(kind)
-        held = {holder.name.removeprefix(prefix) for holder in self._client.list(prefix)}
-        return [ref for ref in started if ref.id not in held][:slots]
+    def _fill(self) -> None:
+        """Starts the candidates for which there is a slot."""
+        left, full = [], set()
+        for entry in self._candidates:
+            if entry.state is not State.QUEUED and (entry.ref.number, entry.revision) not in self._orphans:
+                continue
+            is_needed = self._has_rollback or not entry.is_ending  # Otherwise only its end remains to be recorded.
+            lane, group = (entry.place.lane, entry.place.group) if is_needed else ("", "")
+            if (lane, group) not in full and (slot := self.slots.take(lane, group, is_needed=is_needed)):
+                self._start_job(entry, slot)
+            else:
+                full.add((lane, group))
+                left.append(entry)
+        self._candidates = left
 
-    def _start_job(self, ref: JobRef) -> None:
-        thread = threading.Thread(target=self._work, args=(ref,), name=f"{ref.kind}-{ref.id}", daemon=True)
+    def _start_job(self, entry: Entry, slot: Slot) -> None:
+        ref = entry.ref
+        thread = threading.Thread(target=self._work, args=(entry, slot), name=f"{ref.kind}-{ref.id}", daemon=True)
         with self._changed:
-            if self._stopping:
-                return
-            self._threads[ref.number] = ref.kind, thread
-        try:
-            thread.start()
-        except RuntimeError:  # the system cannot start another thread
-            with self._changed:
-                del self._threads[ref.number]
-            raise
+            try:
+                if not self._stopping and ref.number not in self._threads:
+                    thread.start()  # This raises RuntimeError if the system cannot start another thread.
+                    self._threads[ref.number] = thread
+            finally:
+                if self._threads.get(ref.number) is not thread:
+                    self.slots.release(slot)
 
     # ---- the threads that run jobs
 
-    def _work(self, ref: JobRef) -> None:
+    def _work(self, entry: Entry, slot: Slot) -> None:
+        ref = entry.ref
         try:
-            if not self._worker.work_on(ref):
+            is_unchanged = claims.revision_of(self._database, ref.number) == entry.revision
+            if is_unchanged and not self._worker.work_on(ref, slot, entry.place.ttl):
                 self._skip(ref, SKIP_TAKEN_S)
             self._tries, self.problem = 0, ""
         except (DatabaseDown, LockdError) as error:
@@ -167,9 +208,10 @@ class WorkerPool:
             log.error("a job cannot be processed and is skipped for now", job=ref.id, error=error_location(error))
             self._skip(ref, SKIP_S)
         finally:
+            self.slots.release(slot)
             with self._changed:
                 del self._threads[ref.number]
-                self._woken = True
+                self._is_stale = True
                 self._changed.notify_all()
 
     def _skip(self, ref: JobRef, seconds: float) -> None:
@@ -188,7 +230,7 @@ class WorkerPool:
         self.problem = problem
         if ref is not None:
             with suppress(DatabaseDown):  # the reason is in the log
-                claims.warn_queued(self._jobs.database, ref, f"Waiting to start: {problem}")
+                claims.warn_queued(self._database, ref, problem)
 
 
 def _describe_problem(error: Exception) -> str:

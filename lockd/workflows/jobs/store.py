@@ -5,10 +5,11 @@ import re
 import time
 import uuid
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from sqlalchemy import Connection, Select, delete, func, insert, select, update
+from sqlalchemy import Connection, Select, delete, func, insert, select, true, update
 from sqlalchemy.exc import IntegrityError
 
 from lockd.workflows.jobs import erasure, receipts, tables, trace
@@ -73,6 +74,8 @@ class Jobs:
         for _ in range(TRIES_MAX):
             try:
                 with self.database.writing() as connection:
+                    # Submissions take turns, so that no job becomes visible before one with a lower number.
+                    connection.execute(select(tables.schema).with_for_update())
                     new = _insert(connection, kind, wanted)
                     jobs = tuple(_get(connection, kind, each.id) for each in wanted)
             except IntegrityError:  # another caller has just submitted one of these ids
@@ -100,15 +103,16 @@ class Jobs:
     ) -> Page:
         """Returns a page of up to `limit` jobs (1 to 1000), newest first.
 
-        A job matches if it is in one of `states`, when any are given, and has all of `labels`. To get the next page,
-        pass the `before` of this one.
+        A job matches if it is in one of `states`, when any are given, and has all of `labels`. One whose stored state
+        is unknown counts as FAILED. To get the next page, pass the `before` of this one.
         """
         if not 1 <= limit <= PAGE_MAX:
             raise ValueError(f"limit is {limit}; it must be 1 to {PAGE_MAX}")
         found: dict[int, Job] = {}
         with self.database.reading() as connection:
+            unknown = _unknown_states(connection, kind) if State.FAILED in states else ()
             # Each state gets its own query, because the index returns jobs in order only within one state.
-            for state in set(states) or (None,):
+            for state in {*states, *unknown} or (None,):
                 query = _query(kind, state, labels or {}, before).limit(limit + 1)
                 found |= {row.number: job_of(row) for row in connection.execute(query)}
         newest = sorted(found, reverse=True)
@@ -125,7 +129,21 @@ class Jobs:
         query = select(_jobs.c.state, func.count()).where(_jobs.c.kind == kind).group_by(_jobs.c.state)
         with self.database.reading() as connection:
             found = {row[0]: row[1] for row in connection.execute(query)}
-        return {state: found.get(state, 0) for state in State}
+        counts = {state: found.pop(state, 0) for state in State}
+        counts[State.FAILED] += sum(found.values())  # Their stored state is unknown.
+        return counts
+
+    def competitors(self, number: int, label: str, value: str) -> tuple[Job, ...]:
+        """Returns the jobs with a label that may conflict with the order of the job `number`, oldest first.
+
+        These are the older jobs that have not succeeded, and the newer ones that a worker has ever claimed.
+        """
+        labelled = select(_labels.c.job).where(_labels.c.name == label, _labels.c.value == value)
+        is_older, is_newer = _jobs.c.number < number, _jobs.c.number > number
+        is_wanted = (is_older & (_jobs.c.state != State.SUCCEEDED)) | (is_newer & (_jobs.c.fence != 0))
+        query = select(*COLUMNS).where(_jobs.c.number.in_(labelled), is_wanted)
+        with self.database.reading() as connection:
+            return tuple(sorted(map(job_of, connection.execute(query)), key=lambda job: job.number))
 
     def reports(self, kind: str, id: str, *, after: int = 0) -> tuple[Report, ...]:
         """Returns up to 1000 of a job's reports with ids greater than `after`, oldest first. Raises UnknownJob."""
@@ -135,6 +153,12 @@ class Jobs:
                 Report(id=row.id, level=Level(row.level), message=row.message, time=row.time_ms / 1000)
                 for row in connection.execute(query.order_by(_reports.c.id).limit(REPORTS_MAX))
             )
+
+    def annotate(self, kind: str, id: str, **values: Any) -> None:
+        """Adds values to the memory of a job that has ended. It does nothing if the job is unfinished or gone."""
+        with suppress(UnknownJob), self.database.writing() as connection:
+            if _locked(connection, kind, id).has_ended and not (job := _get(connection, kind, id)).damage:
+                update_job(connection, job.number, memory=trace.join({**job.memory, **values}, job.trace))
 
     def delete(self, kind: str, id: str) -> None:
         """Deletes a job with its reports. Raises UnknownJob.
@@ -192,6 +216,8 @@ class Jobs:
                 phrases = {State.CANCELLED: "is being deleted", State.SUCCEEDED: "has succeeded"}
                 state = phrases.get(job.state, f"is {job.state.lower()}")
                 raise WrongState(f"{kind} {id} {state}; only a failed or cancelled {kind} can be retried")
+            if erasure.has_lost_passwords(connection, job):
+                raise WrongState(f"{kind} {id} cannot be retried, because its passwords were erased. Submit it again")
             resumed = rewind(job)
             memory = {**resumed.memory, RETRIES: job.memory.get(RETRIES, 0) + 1}
             message = f"{RETRY_REQUESTED} by {by}" if by else RETRY_REQUESTED
@@ -212,10 +238,6 @@ class Jobs:
         for listener in self._listeners:
             listener(job)
         return job
-
-
-STARTED = (State.RUNNING, State.WAITING, State.RETRYING, State.CANCELLED)
-"""The states of jobs that a worker is running, or was running when it died."""
 
 
 def _locked(connection: Connection, kind: str, id: str) -> Any:
@@ -307,7 +329,21 @@ def add_report(connection: Connection, number: int, level: Level, message: str) 
     connection.execute(insert(_reports).values(row))
 
 
-def _query(kind: str | None, state: State | None, labels: Mapping[str, str], before: int) -> Select[Any]:
+def _unknown_states(connection: Connection, kind: str | None) -> set[str]:
+    """Returns the values of the column `state` that are not job states, as in a damaged row.
+
+    It steps from one value to the next in the index, because DISTINCT would read an entry for every job.
+    """
+    query = select(func.min(_jobs.c.state)).where(true() if kind is None else _jobs.c.kind == kind)
+    found = set()
+    state = connection.scalar(query)
+    while state is not None:
+        found.add(state)
+        state = connection.scalar(query.where(_jobs.c.state > state))
+    return found - set(State)
+
+
+def _query(kind: str | None, state: str | None, labels: Mapping[str, str], before: int) -> Select[Any]:
     query = select(*COLUMNS)
     number = _jobs.c.number
     for name, value in labels.items():

@@ -1,17 +1,16 @@
 """Claims jobs, runs each in the calling thread, and stops those that are cancelled or taken over."""
 
 import threading
-from collections.abc import Iterable
-from functools import partial
 
 import structlog
 
 from lockd.workflows.jobs import claims
 from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost, JobRef, PrepareReport, last_token
-from lockd.workflows.jobs.context import Halt, JobRun, Phase
+from lockd.workflows.jobs.context import Halt, JobRun
 from lockd.workflows.jobs.database import Database, DatabaseDown
 from lockd.workflows.jobs.executor import finish
 from lockd.workflows.jobs.locks import JobLocks, LocksLost
+from lockd.workflows.jobs.slots import Slot
 from lockd.workflows.jobs.values import Job, State
 from lockd.workflows.steps import Stopped, Workflow
 from lockd_client import LockdClient
@@ -31,27 +30,26 @@ class Worker:
         self,
         database: Database,
         client: LockdClient,
-        workflows: Iterable[Workflow],
+        workflow: Workflow,
         *,
         outage_max: float,
         prepare_report: PrepareReport,
     ) -> None:
         """Creates a worker that retries transient errors for `outage_max` seconds."""
         self._database, self._client, self._prepare_report = database, client, prepare_report
-        self._workflows = {workflow.kind: workflow for workflow in workflows}
+        self._workflow = workflow
         self._outage_max = outage_max
         self._runs: dict[int, tuple[JobRun, int]] = {}  # maps a job's number to its run and fencing token
         self._mutex = threading.Lock()
         self._stopping = False
 
-    def work_on(self, ref: JobRef) -> bool:
+    def work_on(self, ref: JobRef, slot: Slot, ttl: float | None = None) -> bool:
         """Runs a job until it ends or stop() is called. Returns False if another worker has it or it has ended.
 
-        Raises DatabaseDown or LockdError if the job cannot be started.
+        `ttl` replaces the usual TTL of the job's locks. Raises DatabaseDown or LockdError if the job cannot be started.
         """
-        workflow = self._workflows[ref.kind]
         job_lock = job_lock_prefix(ref.kind) + ref.id
-        locks = JobLocks(self._client, workflow.owner(ref.id), lambda: self._halt(ref.number, Halt.LOST))
+        locks = JobLocks(self._client, self._workflow.owner(ref.id), lambda: self._halt(ref.number, Halt.LOST), ttl)
         try:
             token = locks.acquire_job_lock(job_lock)
             if not token:
@@ -62,12 +60,12 @@ class Worker:
                 return False
             claim = Claim(self._database, ref.number, token)
             job, failure = claim.take(highest)
-            run = JobRun(job, claim, locks, self._prepare_report, partial(self._resume, workflow.at_once))
+            run = JobRun(job, claim, locks, slot, self._prepare_report)
             with self._mutex:
                 self._runs[ref.number] = run, token
                 if self._stopping:
                     run.halt(Halt.SHUTDOWN)
-            self._work(run, job, failure, claim, workflow)
+            self._work(run, job, failure, claim)
         except (ClaimLost, LocksLost):
             return False
         finally:
@@ -75,11 +73,6 @@ class Worker:
                 self._runs.pop(ref.number, None)
             locks.close()
         return True
-
-    def waiting(self) -> int:
-        """Returns the number of this worker's jobs that are waiting for locks or for their next attempt."""
-        with self._mutex:
-            return sum(run.is_waiting for run, _ in self._runs.values())
 
     def poll(self) -> None:
         """Halts the runs of jobs that were cancelled, deleted or taken over. Call it about once a second.
@@ -97,7 +90,7 @@ class Worker:
     def refresh_waits(self) -> None:
         """Updates the owners that each waiting job is waiting for. Raises DatabaseDown or LockdError."""
         with self._mutex:
-            runs = [run for run, _ in self._runs.values() if run.is_waiting]
+            runs = [run for run, _ in self._runs.values()]
         for run in runs:
             run.refresh_waits()
 
@@ -109,14 +102,6 @@ class Worker:
         for interrupts in (False, True):  # halt all runs first, because interrupting one is slow if lockd is down
             for number in numbers:
                 self._halt(number, Halt.SHUTDOWN, interrupts=interrupts)
-
-    def _resume(self, limit: int, run: JobRun) -> bool:
-        """Gives a run its slot back after a backoff, unless `limit` jobs are active."""
-        with self._mutex:
-            if sum(each.phase is Phase.ACTIVE and not each.is_waiting for each, _ in self._runs.values()) >= limit:
-                return False
-            run.phase = Phase.ACTIVE
-            return True
 
     def _halt(self, number: int, reason: Halt, *, interrupts: bool = False) -> None:
         """Halts a job's run, if there is one. With `interrupts`, this also ends its wait for locks.
@@ -130,11 +115,11 @@ class Worker:
             if interrupts:
                 run.interrupt()
 
-    def _work(self, run: JobRun, job: Job, failure: str | None, claim: Claim, workflow: Workflow) -> None:
+    def _work(self, run: JobRun, job: Job, failure: str | None, claim: Claim) -> None:
         """Runs a claimed job, and queues it again if the run is stopped. Raises ClaimLost or DatabaseDown."""
         log.info("running job", kind=job.kind, job=job.id, done=len(job.done))
         try:
-            if finish(run, job, failure, workflow, self._outage_max):
+            if finish(run, job, failure, self._workflow, self._outage_max):
                 claim.remove()
         except Stopped as error:
             log.info("job interrupted", kind=job.kind, job=job.id, reason=str(error))

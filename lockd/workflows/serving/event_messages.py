@@ -49,6 +49,7 @@ def job_message(job: EventJob, bytes_max: int = RESPONSE_BYTES) -> pb.Job:
         progress_total=job.progress_total,
         created_ms=milliseconds(job.created),
         completed_ms=milliseconds(job.completed),
+        overtaken_by=job.overtaken_by,
     )
     if job.event is not None and not _fill(message.event, job.event, bytes_max - message.ByteSize()):
         message.ClearField("event")

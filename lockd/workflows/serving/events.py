@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
@@ -20,7 +19,6 @@ from lockd.workflows import event
 from lockd.workflows.event import checks
 from lockd.workflows.event.portable import portable
 from lockd.workflows.event.values import ALL_LOCKS, KIND, lock_of
-from lockd.workflows.jobs import State
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.event_messages import from_struct, job_message, job_messages
 from lockd.workflows.serving.health import ServiceHealth
@@ -36,19 +34,6 @@ FOREIGN_PAGE = "others"
 
 FOREIGN_TIMEOUT_S = 5.0
 """List waits this many seconds for the eHive jobs of other programs, and then answers without them."""
-
-_ENGINE_STATES: Mapping[str, tuple[State, ...]] = {
-    "SUBMITTED": (State.QUEUED, State.RUNNING, State.RETRYING),
-    "RUNNING": (State.RUNNING, State.RETRYING),
-    "WAITING": (State.WAITING,),
-    "COMPLETE": (State.SUCCEEDED,),
-    "FAILED": (State.FAILED,),
-    "CANCELLED": (State.CANCELLED,),
-}
-"""Maps each state of an event's job to the job engine's states in which such a job can be stored."""
-
-_COUNTED = {State.QUEUED: "SUBMITTED", State.RETRYING: "RUNNING", State.SUCCEEDED: "COMPLETE"}
-"""Maps the job engine's states that the event API lacks to the states under which they are counted."""
 
 _STATE_NAMES = {number: name for name, number in pb.State.items()}
 
@@ -66,6 +51,7 @@ class EventService:
     ) -> None:
         self._api, self._events, self._callers = api, events, callers
         self._health, self._reject = health, reject
+        health.count_shown = events.counts
 
     async def parse(self, given: Any, caller: Caller, build: Callable[[], T]) -> T:
         """Validates an event that came as JSON, and then builds its request. A refusal is reported like one of Submit.
@@ -108,7 +94,7 @@ class EventService:
         if message.process and message.process not in self._events.settings.lookups.processes:
             raise Refused(Reason.NOT_FOUND, f"there is no process {message.process[:200]}")
         names = {_STATE_NAMES.get(number, str(number)) for number in message.states}
-        if unknown := names - set(_ENGINE_STATES):
+        if unknown := names - set(event.State):
             raise Refused(Reason.INVALID_ARGUMENT, f"states: {', '.join(unknown)} is not a job state")
         page: PageBuilder[pb.Job] = PageBuilder(page_size(message.page_size))
         before = page_start(message.page_token.removeprefix(FOREIGN_PAGE))
@@ -121,8 +107,7 @@ class EventService:
 
         if not message.page_token.startswith(FOREIGN_PAGE):
             labels = {name: value for name in ("process", "genome") if (value := getattr(message, name))}
-            states = {stage for name in names for stage in _ENGINE_STATES[name]}
-            load = partial(self._api.jobs.list, kind=KIND, states=states, labels=labels)
+            load = partial(self._events.list, states=set(map(event.State, names)), labels=labels)
             before = await self._api.run(partial(page.fill, load, before, lambda job: convert(self._events.view(job))))
             if before:
                 return pb.ListResponse(jobs=page.messages, next_page_token=str(before))
@@ -130,7 +115,14 @@ class EventService:
 
     async def Retry(self, message: pb.RetryRequest, caller: Caller) -> pb.RetryResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.process, message.id, caller, Role.LOCK)
-        retry = partial(self._events.retry, job.process, job.id, by=caller.identity, request_id=message.request_id)
+        retry = partial(
+            self._events.retry,
+            job.process,
+            job.id,
+            by=caller.identity,
+            request_id=message.request_id,
+            out_of_order=message.out_of_order,
+        )
         retried = await self._api.run_slow(lambda: job_message(retry()))
         log.info("event job retried", process=job.process, id=job.id, identity=caller.identity, peer=caller.peer)
         return pb.RetryResponse(job=retried)
@@ -173,7 +165,7 @@ class EventService:
             caller_role=self._callers.role(caller).name,
             trouble=self._health.problem,
             lockd_console=self._health.lockd_console,
-            jobs=counts(self._health.counts) if self._callers.covers(caller, [ALL_LOCKS]) else {},
+            jobs=self._health.shown_counts if self._callers.covers(caller, [ALL_LOCKS]) else {},
         )
 
     async def _add_foreign_jobs(
@@ -241,14 +233,6 @@ def _reportable(given: Any) -> Mapping[str, Any]:
         return fields
     names = (name for name in ("type", "genome") if isinstance(fields.get(name), str))
     return {name: fields[name] for name in names if len(fields[name]) <= _REPORTED_TEXT_MAX}
-
-
-def counts(jobs: Mapping[State, int]) -> Mapping[str, int]:
-    """Converts job counts to the states of the event API. A job counts as RUNNING even before eHive has started it."""
-    found: Counter[str] = Counter()
-    for state, count in jobs.items():
-        found[_COUNTED.get(state, state.name)] += count
-    return found
 
 
 def _genome(job: event.EventJob) -> str:

@@ -17,8 +17,8 @@ from lockd.machine.commands import Role
 from lockd.server.rpc import Send
 from lockd.workflows import handover
 from lockd.workflows.databases import Address, BadAddress
-from lockd.workflows.handover.workflow import KIND, STEP_NAMES
-from lockd.workflows.jobs import Job, Level, Page, Report, Submission, UnknownJob
+from lockd.workflows.handover.workflow import KIND, STEP_NAMES, place_of
+from lockd.workflows.jobs import Backlog, Job, Level, Page, Report, Submission, UnknownJob
 from lockd.workflows.jobs.context import storable
 from lockd.workflows.jobs.store import PAGE_MAX, RETRY_REQUEST
 from lockd.workflows.jobs.tables import ID_MAX
@@ -42,6 +42,7 @@ class HandoverService:
     ) -> None:
         self._api, self._settings, self._callers = api, settings, callers
         self._health, self._reject = health, reject
+        self._backlog = Backlog(api.jobs.database, KIND, place_of)
         self._dry_runs = FairSlots("dry_runs_max", DRY_RUNS_MAX)
 
     async def Submit(self, message: pb.SubmitRequest, caller: Caller) -> pb.SubmitResponse:  # noqa: N802 - gRPC's name
@@ -74,7 +75,7 @@ class HandoverService:
     async def Get(self, message: pb.GetRequest, caller: Caller) -> pb.GetResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.READ)
         reports = await self._api.run(lambda: _newest(self._api.reports(KIND, job.id)))
-        return pb.GetResponse(handover=handover_message(job), reports=reports)
+        return pb.GetResponse(handover=await self._api.run(partial(self._explained, job)), reports=reports)
 
     async def List(self, message: pb.ListRequest, caller: Caller) -> pb.ListResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.READ)
@@ -100,7 +101,7 @@ class HandoverService:
         def response() -> pb.ListResponse:
             found = visible_page()
             page: PageBuilder[pb.Handover] = PageBuilder(size)
-            left_out = next((job for job in found.jobs if not page.add(handover_message(job))), None)
+            left_out = next((job for job in found.jobs if not page.add(self._explained(job))), None)
             token = left_out.number + 1 if left_out else found.before
             return pb.ListResponse(handovers=page.messages, next_page_token=str(token or ""))
 
@@ -118,6 +119,7 @@ class HandoverService:
             job = handover.rewind(job, recheck=message.recheck, prefixes=prefixes)
             return replace(job, memory={**job.memory, RETRY_REQUEST: message.request_id})
 
+        await self._api.run(partial(handover.check_order, self._api.jobs, job))
         job = await self._api.run(partial(self._api.jobs.retry, KIND, job.id, by=caller.identity, rewind=rewind))
         log.info("handover retried", handover=job.id, identity=caller.identity, peer=caller.peer)
         return pb.RetryResponse(handover=handover_message(job))
@@ -137,8 +139,9 @@ class HandoverService:
     async def Watch(self, message: pb.WatchRequest, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.READ)
         async for current, reports in self._api.watch(caller, KIND, job.id):
+            shown = await self._api.run(partial(self._explained, current))
             for batch in batches(map(_report, reports)):
-                await send(pb.WatchResponse(handover=handover_message(current), reports=batch).SerializeToString())
+                await send(pb.WatchResponse(handover=shown, reports=batch).SerializeToString())
 
     async def Status(self, message: pb.StatusRequest, caller: Caller) -> pb.StatusResponse:  # noqa: N802 - gRPC's name
         counts = {} if self._callers.prefixes(caller) else self._health.counts  # totals include others' handovers
@@ -152,6 +155,10 @@ class HandoverService:
         )
 
     # ---- blocking helpers, which run in threads
+
+    def _explained(self, job: Job) -> pb.Handover:
+        """Returns a job as a message that says what it waits for, if it is queued."""
+        return handover_message(self._backlog.explain(job))
 
     def _submit(self, given: Mapping[str, str], caller: Caller) -> tuple[Job, bool]:
         """Submits a handover, and returns its job and whether it already existed.

@@ -6,7 +6,7 @@ Dependencies are polled in the background, so that health checks are answered at
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Executor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import structlog
 from prometheus_client import GCCollector, ProcessCollector
@@ -32,6 +32,7 @@ POLL_S = 2.0
 @dataclass(frozen=True, slots=True)
 class _Status:
     counts: Mapping[State, int]
+    shown_counts: Mapping[str, int]
     database: str
     """The job database's error, or an empty string if it is healthy."""
     problem: str
@@ -50,7 +51,9 @@ class ServiceHealth:
         self.is_stopping = False
         self.lockd_console = ""
         """The URL of lockd's own console, to which the service's pages link, if it is known."""
-        self._status = _Status({}, "it has not been checked yet", "")
+        self.count_shown: Callable[[], Mapping[str, int]] = dict
+        """Counts the jobs by the states of the service's API, if those are not the job engine's. It may block."""
+        self._status = _Status({}, {}, "it has not been checked yet", "")
 
     async def watch(self) -> None:
         """Refreshes the health status every POLL_S seconds until it is cancelled."""
@@ -69,10 +72,10 @@ class ServiceHealth:
 
     def _poll(self) -> _Status:
         try:
-            counts = self._jobs.counts(self._kind)
+            counts, shown = self._jobs.counts(self._kind), self.count_shown()
         except DatabaseDown as error:
-            return _Status(self._status.counts, str(error), str(error))
-        return _Status(counts, "", self._problem())
+            return replace(self._status, database=str(error), problem=str(error))
+        return _Status(counts, shown, "", self._problem())
 
     @property
     def problem(self) -> str:
@@ -82,6 +85,10 @@ class ServiceHealth:
     @property
     def counts(self) -> Mapping[State, int]:
         return self._status.counts
+
+    @property
+    def shown_counts(self) -> Mapping[str, int]:
+        return self._status.shown_counts
 
     # ---- the interface that gateway.monitoring uses
 

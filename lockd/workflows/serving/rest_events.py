@@ -167,9 +167,17 @@ async def _delete(request: CompatRequest) -> Response:
 
 
 async def _retry(request: CompatRequest) -> Response:
-    request_id = request.query("request_id").get("request_id", "")
+    wanted = request.query("request_id", "out_of_order")
+    out_of_order = wanted.get("out_of_order", "false").lower()
+    if out_of_order not in ("true", "false"):
+        raise invalid(f"out_of_order is {out_of_order[:40]!r}; it must be true or false")
     process, id = _process_and_id(request)
-    message = pb.RetryRequest(process=process, id=id.removesuffix("/retry"), request_id=request_id)
+    message = pb.RetryRequest(
+        process=process,
+        id=id.removesuffix("/retry"),
+        request_id=wanted.get("request_id", ""),
+        out_of_order=out_of_order == "true",
+    )
     found: pb.RetryResponse = await request.invoke(SERVICE, "Retry", message)
     return JSONResponse(_job_json(found.job))
 
@@ -298,11 +306,12 @@ def _compat_description() -> CompatApis:
         f"{JOBS}/{{process}}/{{id}}/retry": {
             "post": compat_operation(
                 _TAG,
-                "Retry a failed job",
+                "Retry a failed or cancelled job",
                 {"200": json_response("The job is queued again.", job), **errors((404, 409), COMPAT_PREFIX)},
                 process,
                 id,
                 parameter("request_id", "query", _TEXT, "Repeating the latest retry with the same id changes nothing."),
+                parameter("out_of_order", "query", {"type": "boolean"}, "Retry it even if a newer job has run."),
             )
         },
     }

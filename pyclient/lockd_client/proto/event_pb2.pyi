@@ -32,7 +32,7 @@ WAIT: IfRunning
 REFUSE: IfRunning
 
 class Job(_message.Message):
-    __slots__ = ("process", "id", "task", "event", "state", "message", "waits_for", "progress_complete", "progress_total", "output", "created_ms", "completed_ms", "omitted", "waits_for_locks", "steps")
+    __slots__ = ("process", "id", "task", "event", "state", "message", "waits_for", "progress_complete", "progress_total", "output", "created_ms", "completed_ms", "omitted", "waits_for_locks", "steps", "overtaken_by")
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
@@ -48,6 +48,7 @@ class Job(_message.Message):
     OMITTED_FIELD_NUMBER: _ClassVar[int]
     WAITS_FOR_LOCKS_FIELD_NUMBER: _ClassVar[int]
     STEPS_FIELD_NUMBER: _ClassVar[int]
+    OVERTAKEN_BY_FIELD_NUMBER: _ClassVar[int]
     process: str
     id: str
     task: str
@@ -63,7 +64,8 @@ class Job(_message.Message):
     omitted: _containers.RepeatedScalarFieldContainer[str]
     waits_for_locks: _containers.RepeatedScalarFieldContainer[str]
     steps: _containers.RepeatedCompositeFieldContainer[Step]
-    def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ..., task: _Optional[str] = ..., event: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., message: _Optional[str] = ..., waits_for: _Optional[_Iterable[str]] = ..., progress_complete: _Optional[int] = ..., progress_total: _Optional[int] = ..., output: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., created_ms: _Optional[int] = ..., completed_ms: _Optional[int] = ..., omitted: _Optional[_Iterable[str]] = ..., waits_for_locks: _Optional[_Iterable[str]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ...) -> None: ...
+    overtaken_by: str
+    def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ..., task: _Optional[str] = ..., event: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., message: _Optional[str] = ..., waits_for: _Optional[_Iterable[str]] = ..., progress_complete: _Optional[int] = ..., progress_total: _Optional[int] = ..., output: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., created_ms: _Optional[int] = ..., completed_ms: _Optional[int] = ..., omitted: _Optional[_Iterable[str]] = ..., waits_for_locks: _Optional[_Iterable[str]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., overtaken_by: _Optional[str] = ...) -> None: ...
 
 class Step(_message.Message):
     __slots__ = ("name", "done", "began_ms", "ended_ms")
@@ -144,14 +146,16 @@ class DeleteResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class RetryRequest(_message.Message):
-    __slots__ = ("process", "id", "request_id")
+    __slots__ = ("process", "id", "request_id", "out_of_order")
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    OUT_OF_ORDER_FIELD_NUMBER: _ClassVar[int]
     process: str
     id: str
     request_id: str
-    def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
+    out_of_order: bool
+    def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ..., request_id: _Optional[str] = ..., out_of_order: bool = ...) -> None: ...
 
 class RetryResponse(_message.Message):
     __slots__ = ("job",)

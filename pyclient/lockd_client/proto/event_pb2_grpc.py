@@ -95,7 +95,7 @@ class EventServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Retry(self, request, context):
-        """Runs a failed job again under the same id. In eHive, only the jobs that failed are reset.
+        """Runs a failed or cancelled job again under the same id. In eHive, only the jobs that failed are reset.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -1,14 +1,15 @@
-"""Fixtures for eHive pipelines on SQLite and on MariaDB, and for an event service that uses them."""
+"""Fixtures for eHive pipelines on SQLite and on MariaDB, and for an event service and its workers."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 from sqlalchemy import text
 
 from lockd.workflows.databases import Address, connected
-from lockd.workflows.event import Events, Settings
-from lockd.workflows.jobs import Database, Jobs
+from lockd.workflows.event import Events, Settings, build_workflow, polling, tracking
+from lockd.workflows.jobs import Database, Jobs, WorkerPool
+from lockd.workflows.settings import CommonSettings, LockdSettings
 from lockd_client import LockdClient
 from tests.workflows.event.hives import Hive, write_lookups
 
@@ -46,3 +47,24 @@ def jobs(tmp_path: Path) -> Iterator[Jobs]:
 @pytest.fixture
 def events(settings: Settings, jobs: Jobs, lockd_client: LockdClient) -> Events:
     return Events(settings, jobs, lockd_client)
+
+
+@pytest.fixture
+def serve(jobs: Jobs, lockd_client: LockdClient, monkeypatch) -> Iterator[Callable[..., WorkerPool]]:
+    """Yields a function that starts a worker pool for an event service. eHive is polled at short intervals."""
+    for name in ("POLL_MIN_S", "POLL_MAX_S", "RECHECK_S", "GIVE_UP_S"):
+        monkeypatch.setattr(tracking, name, 0.05)
+    for name in ("REST_MAX_S", "HALT_CHECK_S"):
+        monkeypatch.setattr(polling, name, 0.02)
+    started: list[WorkerPool] = []
+
+    def start(events: Events, **settings: float) -> WorkerPool:
+        common = CommonSettings(jobs_uri="", lockd=LockdSettings(endpoints=tuple(lockd_client.endpoints)), **settings)
+        workers = WorkerPool(jobs, build_workflow(events), common, prepare_report=lambda _job, report: report)
+        workers.start()
+        started.append(workers)
+        return workers
+
+    yield start
+    for workers in started:
+        workers.stop()

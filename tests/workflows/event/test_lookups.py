@@ -113,7 +113,7 @@ def test_event_service_config_warns_about_references_to_undefined_processes_and_
     found = load({"one": ["a", "b"]}, {"a": {"command": "a", "events": ["two"]}})
     assert found.warnings == (
         "event_lookup.json: one: process_lookup.json has no process 'b', so such events are refused",
-        "process_lookup.json: a.events: event_lookup.json has no type 'two', so it will be refused",
+        "process_lookup.json: a.events: event_lookup.json has no type 'two', so its jobs will fail",
     )
 
 
@@ -150,3 +150,43 @@ def test_commands_that_inherit_secrets_without_listing_them_cause_one_warning(lo
     assert '"secrets": []' in inherits
     assert unset == "careful.secrets has FTP_PASSWORD, which is not set in the service's environment"
     assert list(lookups.secret_warnings(load({}, {"old": {"command": "dump"}}), {"HOME": "/home/ada"})) == []
+
+
+@pytest.mark.parametrize(
+    ("command", "syntax"),
+    [
+        ("dump x | gzip", "|"),
+        ("dump x >out", ">"),
+        ("cd /data && dump", "&&"),
+        ("dump; publish", ";"),
+        ("rm /data/*.tmp", "*"),
+        ("dump ~/data", "~/"),
+        ("dump $HOME", "$"),
+        ('dump "$EVENT_GENOME"', "$EVENT_GENOME"),
+        ("LANG=C dump", "LANG="),
+        (["dump", "|", "gzip"], "|"),
+        (["dump", "--genome=${EVENT_GENOME}"], "${EVENT_GENOME}"),
+        ("sh -c 'dump $EVENT_GENOME | gzip > out'", None),
+        ('sh -c "dump $EVENT_GENOME; publish"', None),
+        (r"find . -name '*.tmp' -exec rm {} \;", None),
+        ("dump --format=a,b --price 5$", None),
+        (["sh", "-c", "dump $EVENT_GENOME | gzip"], None),
+        (["grep", "a|b", "*"], None),
+    ],
+)
+def test_command_with_shell_syntax_gets_a_warning_unless_it_is_quoted(load, command, syntax):
+    warnings = load({}, {"dump": {"command": command}}).warnings
+    expected = [f"process_lookup.json: dump.command has {syntax}"] if syntax else []
+    assert [warning.partition(", which")[0] for warning in warnings] == expected
+
+
+@pytest.mark.parametrize(("limit", "seconds"), [(90, 90), (0.5, 0.5), ("90", 90), ("1h30m", 5400)])
+def test_time_limit_is_a_number_of_seconds_or_has_units(load, limit, seconds):
+    found = load({}, {"a": {"command": "dump", "time_limit": limit}, "b": HIVE | {"time_limit": limit}})
+    assert [process.time_limit for process in found.processes.values()] == [seconds, seconds]
+
+
+@pytest.mark.parametrize("limit", [0, -1, "soon", "nan", 1e10, True, None, [5]])
+def test_invalid_time_limit_is_refused_with_its_field_and_its_range(load, limit):
+    with pytest.raises(ConfigError, match="a.time_limit.* must be a duration above 0 and up to"):
+        load({}, {"a": {"command": "dump", "time_limit": limit}})

@@ -3,6 +3,7 @@
 import json
 import threading
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 from sqlalchemy import text
@@ -11,6 +12,7 @@ from lockd.workflows import event
 from lockd.workflows.databases import connected
 from lockd.workflows.event import State
 from lockd.workflows.jobs import Database, DatabaseDown, IdConflict, Jobs, UnknownJob
+from lockd.workflows.jobs.claims import Claim
 from lockd.workflows.steps import TryAgain
 
 EVENT = {"type": "new_assembly", "genome": "homo_sapiens", "size": 3.0}
@@ -22,7 +24,7 @@ def test_event_service_creates_a_job_for_each_process_configured_for_the_event_t
         ("dump_dna", "1", State.SUBMITTED),
         ("dump_peptide", "2", State.SUBMITTED),
     ]
-    assert events.get("dump_peptide", "2") == peptide
+    assert events.get("dump_peptide", "2") == replace(peptide, message="Waiting for a free worker")
     assert peptide.event == EVENT
     assert hive.jobs() == {1: "SEMAPHORED", 2: "SEMAPHORED"}  # blocked until a worker of the service holds their locks
 
@@ -30,7 +32,7 @@ def test_event_service_creates_a_job_for_each_process_configured_for_the_event_t
 def test_job_that_runs_a_command_gets_the_id_of_its_event_submission(events):
     listed, dna = events.submit(EVENT | {"type": "mixed"}, id="friday")
     assert (listed.id, listed.task, dna.id, dna.task) == ("friday", "friday:list", "1", "friday:dump_dna")
-    assert events.get("list", "friday") == listed
+    assert events.get("list", "friday") == replace(listed, message="Waiting for a free worker")
 
 
 def test_event_type_without_processes_is_accepted_and_starts_no_jobs(events):
@@ -241,6 +243,8 @@ def test_an_event_that_mariadb_cannot_store_is_refused(settings, lockd_client, m
 def test_repeated_event_is_recognised_after_its_passwords_were_erased(events, jobs):
     given = EVENT | {"type": "mixed", "event_id": "1", "database_uri": "mysql://ro:S3cret@build:3306/genes"}
     first = events.submit(given, id="friday")
-    events.cancel("list", first[0].id)
+    claim = Claim(jobs.database, jobs.get("event", first[0].task).number, 1)
+    claim.take(0)
+    claim.write({"state": "SUCCEEDED", "ended_ms": 1})
     assert "S3cret" not in str(jobs.get("event", first[0].task).spec)
     assert [job.task for job in events.submit(given, id="friday")] == [job.task for job in first]

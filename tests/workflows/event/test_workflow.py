@@ -3,53 +3,29 @@
 import itertools
 import json
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from unittest.mock import ANY
 
 import psutil
 import pytest
 
-from lockd.workflows import event
 from lockd.workflows.databases import stalls
 from lockd.workflows.databases.mysql.connection import open_session
-from lockd.workflows.event import EventJob, Events, Settings, State, submit, workflow
+from lockd.workflows.event import Events, State, submit, tracking
 from lockd.workflows.event.values import AlreadyRunning
-from lockd.workflows.jobs import Jobs, WorkerPool, WrongState
-from lockd.workflows.settings import CommonSettings, LockdSettings
-from lockd_client import LockdClient
-from tests.support.cluster import Cluster, running
+from lockd.workflows.jobs import WrongState
 from tests.support.eventually import eventually
 from tests.workflows.databases.making import make_empty
 from tests.workflows.event import worker
 from tests.workflows.event.hives import Hive, write_lookups
+from tests.workflows.event.progress import has_ended, is_now, messages
 
 pytestmark = pytest.mark.slow
 
 EVENT = {"type": "assembled", "genome": "homo_sapiens"}
 DNA = "event:dump_dna:homo_sapiens"
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory) -> Iterator[Cluster]:
-    """Starts a cluster with one node."""
-    with running(tmp_path_factory.mktemp("node"), 1) as cluster:
-        yield cluster
-
-
-@pytest.fixture
-def lockd_client(cluster: Cluster) -> Iterator[LockdClient]:
-    with cluster.client() as client:
-        yield client
-
-
-@pytest.fixture(autouse=True)
-def quick(monkeypatch) -> None:
-    """Shortens the intervals at which eHive is polled."""
-    for name in ("POLL_MAX_S", "RECHECK_S", "GIVE_UP_S"):
-        monkeypatch.setattr(workflow, name, 0.1)
 
 
 @pytest.fixture
@@ -75,32 +51,6 @@ def working(hive: Hive) -> Iterator[list[int]]:
     finally:
         stops.set()
         thread.join(60)
-
-
-@pytest.fixture
-def serve(jobs: Jobs, cluster: Cluster) -> Iterator[Callable[[Events], WorkerPool]]:
-    started: list[WorkerPool] = []
-
-    def start(events: Events) -> WorkerPool:
-        common = CommonSettings(jobs_uri="", lockd=LockdSettings(endpoints=tuple(cluster.endpoints())))
-        workers = WorkerPool(jobs, [event.build_workflow(events)], common, prepare_report=lambda _job, report: report)
-        workers.start()
-        started.append(workers)
-        return workers
-
-    yield start
-    for workers in started:
-        workers.stop()
-
-
-def is_now(events: Events, job: EventJob, state: State) -> EventJob:
-    found = eventually(lambda: now if (now := events.get(job.process, job.id)).state is state else None)
-    assert found
-    return found
-
-
-def messages(jobs: Jobs, job: EventJob) -> list[str]:
-    return [report.message for report in jobs.reports("event", job.task)]
 
 
 def test_ehive_job_is_tracked_until_it_completes(events, hive, serve, jobs, lockd_client):
@@ -157,7 +107,7 @@ def test_event_job_fails_with_the_error_of_a_nested_ehive_child_job(events, hive
     eventually(lambda: events.get("dump_dna", "1").message == said)
 
 
-def test_job_of_a_duplicate_event_is_shown_as_waiting_for_the_earlier_job_until_that_one_ends(
+def test_job_of_a_duplicate_event_is_queued_behind_the_earlier_job_until_that_one_ends(
     events, hive, serve, lockd_client
 ):
     serve(events)
@@ -165,7 +115,7 @@ def test_job_of_a_duplicate_event_is_shown_as_waiting_for_the_earlier_job_until_
     eventually(lambda: hive.jobs() == {1: "READY"})
     (second,) = events.submit(EVENT)
     (mouse,) = events.submit(EVENT | {"genome": "mus_musculus"})
-    assert is_now(events, second, State.WAITING).waits_for == (f"{first.process} {first.id}",)
+    assert is_now(events, second, State.SUBMITTED).waits_for == (f"{first.process} {first.id}",)
     eventually(lambda: hive.jobs() == {1: "READY", 2: "SEMAPHORED", 3: "READY"})
     hive.set(1, "DONE")
     eventually(lambda: hive.jobs()[2] == "READY")
@@ -199,26 +149,7 @@ def test_ehive_pipeline_runs_for_one_genome_never_overlap(events, hive, serve, d
         return root(led_by[id]) if led_by[id] else id
 
     runs = [id for id, _ in itertools.groupby(map(root, done))]
-    assert sorted(runs) == sorted(int(job.id) for job in roots)
-
-
-def test_new_job_waits_for_an_ehive_job_whose_service_died(events, hive, serve, jobs, lockd_client, monkeypatch):
-    """eHive keeps running when the service dies, but the service's locks expire after a few seconds."""
-    first_service = serve(events)
-    (first,) = events.submit(EVENT)
-    eventually(lambda: hive.jobs() == {1: "READY"})
-    first_service.stop()
-    eventually(lambda: not lockd_client.is_locked(DNA))
-    (second,) = events.submit(EVENT)
-    with lockd_client.lock(f"job:event:{first.task}"):  # keeps workers from resuming the job
-        serve(events)
-        eventually(
-            lambda: "Waiting for job 1, which is still running dump_dna for homo_sapiens" in messages(jobs, second),
-        )
-        assert hive.jobs() == {1: "READY", 2: "SEMAPHORED"}
-    hive.set(1, "DONE")
-    is_now(events, first, State.COMPLETE)
-    eventually(lambda: hive.jobs()[2] == "READY")
+    assert runs == [int(job.id) for job in roots]
 
 
 def test_job_completes_after_a_pipeline_outage(events, hive, serve, jobs, tmp_path):
@@ -291,44 +222,6 @@ def test_event_service_runs_no_more_subprocesses_at_once_than_configured(events,
     assert max(int(output["stdout"]) for output in most if output) == 2
 
 
-def test_successful_job_submits_its_follow_up_event(events, serve, jobs):
-    serve(events)
-    (job,) = events.submit(EVENT | {"type": "first"})
-    is_now(events, job, State.COMPLETE)
-    assert messages(jobs, job)[-1] == "Submitted the follow-up event listed"
-    (next_job,) = (each for each in jobs.list(labels={"process": "list"}).jobs)
-    assert next_job.spec["event"] == EVENT | {"type": "listed"}
-
-
-@pytest.mark.parametrize("status", [200, 400])
-def test_follow_up_event_is_posted_to_event_uri(events, serve, jobs, status):
-    """The other service may also refuse the event as unknown."""
-    got = []
-
-    class Service(BaseHTTPRequestHandler):
-        def do_POST(self) -> None:
-            got.append((self.path, json.loads(self.rfile.read(int(self.headers["Content-Length"])))))
-            self.send_response(status)
-            self.end_headers()
-            self.wfile.write(b"no such type")
-
-        def log_message(self, *_: object) -> None: ...
-
-    with HTTPServer(("127.0.0.1", 0), Service) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        uri = f"http://127.0.0.1:{server.server_port}/"
-        events.settings = Settings(lookups=events.settings.lookups, event_uri=uri)
-        serve(events)
-        (job,) = events.submit(EVENT | {"type": "first"})
-        is_now(events, job, State.COMPLETE)
-        server.shutdown()
-    ((path, body),) = got
-    assert path.startswith("/jobs?id=")
-    assert body == EVENT | {"type": "listed"}
-    refused = f"The follow-up event listed was refused: event: {uri} answered 400: no such type"
-    assert messages(jobs, job)[-1] == ("Submitted the follow-up event listed" if status == 200 else refused)
-
-
 def test_deleting_an_event_job_removes_its_ehive_job_and_releases_its_lock(events, hive, serve, jobs, lockd_client):
     serve(events)
     events.submit(EVENT)
@@ -367,7 +260,7 @@ def test_cancelled_event_job_stops_and_remains_visible_as_cancelled(events, hive
 
 
 def test_job_output_over_the_size_limit_is_stored_only_in_ehive(events, hive, serve, jobs, monkeypatch):
-    monkeypatch.setattr(workflow, "OUTPUT_MAX", 5)
+    monkeypatch.setattr(tracking, "OUTPUT_MAX", 5)
     (job,) = events.submit(EVENT)
     hive.execute("INSERT INTO result VALUES (1, '[1, 2, 3]')")
     serve(events)
@@ -377,17 +270,13 @@ def test_job_output_over_the_size_limit_is_stored_only_in_ehive(events, hive, se
     assert messages(jobs, job)[-2] == "its output has 9 bytes and is stored only in eHive's table result"
 
 
-def has_ended(jobs: Jobs, job: EventJob) -> None:
-    eventually(lambda: jobs.get("event", job.task).state.is_final)
-
-
 def test_retried_event_job_resets_its_failed_ehive_jobs_only_after_acquiring_its_lock(
     events, hive, serve, jobs, lockd_client
 ):
     serve(events)
     (job,) = events.submit(EVENT)
     eventually(lambda: hive.jobs() == {1: "READY"})
-    with pytest.raises(WrongState, match="dump_dna 1 has not failed; only a failed job"):
+    with pytest.raises(WrongState, match="dump_dna 1 has not failed; only a failed or cancelled job"):
         events.retry("dump_dna", "1")
     funnel, (failed, running) = hive.fan_out(1, ["FAILED", "RUN"])
     hive.set(1, "DONE")

@@ -29,7 +29,7 @@ class Service:
         self.jobs = Jobs(Database(f"sqlite:///{folder}/jobs.db"))
         common = CommonSettings(jobs_uri="", outage_max=outage_max)
         self.workers = WorkerPool(
-            self.jobs, [build_workflow(self.settings)], common, prepare_report=lambda _job, report: report
+            self.jobs, build_workflow(self.settings), common, prepare_report=lambda _job, report: report
         )
 
     def submit(self, source: Address, token: str, target: Address | None = None, **fields: object) -> None:

@@ -46,6 +46,9 @@ class SmallRun:
         self.reports.append((level, message))
         self.moment()
 
+    def show_output(self, output: Mapping[str, Any]) -> None:
+        self.remember(output=output)
+
     def status(self, message: str) -> None:
         self.statuses.append(message)
 

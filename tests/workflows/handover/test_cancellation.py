@@ -39,7 +39,7 @@ def cancel_during(tmp_path, lockd_client):
     def cancel_during(statement, source, target, **values):
         settings, jobs = Settings.of(values, tmp_path), Jobs(Database(f"sqlite:///{tmp_path}/jobs.db"))
         common = CommonSettings(jobs_uri="")
-        workers = WorkerPool(jobs, [build_workflow(settings)], common, prepare_report=lambda _job, report: report)
+        workers = WorkerPool(jobs, build_workflow(settings), common, prepare_report=lambda _job, report: report)
         workers.start()
         try:
             jobs.submit("handover", check(settings, request_for(source, target)))

@@ -8,7 +8,9 @@ import pytest
 
 from lockd.workflows import databases
 from lockd.workflows.databases import Address
-from lockd.workflows.jobs import State
+from lockd.workflows.handover.resume import check_order
+from lockd.workflows.handover.workflow import place_of
+from lockd.workflows.jobs import Backlog, State, WrongState
 from lockd.workflows.steps import Failed
 from lockd_client import LockdClient
 from tests.support.eventually import TIMEOUT_S, eventually
@@ -27,21 +29,32 @@ def service(tmp_path: Path, lockd_client: LockdClient, request: pytest.FixtureRe
     assert list(lockd_client.list()) == []
 
 
-def test_two_handovers_to_one_target_never_overlap(service, monkeypatch):
+def test_two_handovers_to_one_target_run_one_after_the_other(service, monkeypatch):
     gate = Gate(monkeypatch, "copy")
     service.submit(service.source(3), "first")
     eventually(lambda: gate.came)
     service.submit(service.source(5), "second")
-    eventually(lambda: service.job("second").state is State.WAITING)
-    waits = service.job("second")
-    assert waits.waits_for == ("handover:first",)
-    assert waits.message == f"Waiting for {service.target.resource}, held by handover:first"
+    waits = Backlog(service.jobs.database, "handover", place_of).explain(service.job("second"))
+    assert (waits.state, waits.waits_for) == (State.QUEUED, ("handover:first",))
     assert len(gate.came) == 1
     gate.opens.set()
     assert service.ended("first").state is service.ended("second").state is State.SUCCEEDED
     assert genes(service.target) == 5
     assert (service.ended("second").progress_complete, service.ended("second").progress_total) == (3, 3)
     assert service.messages("second")[-1].startswith("Handover successful: ")
+
+
+def test_handover_cannot_be_retried_after_a_newer_one_has_replaced_its_target_from_another_source(service, monkeypatch):
+    gate = Gate(monkeypatch, "copy")
+    service.submit(service.source(2), "first")
+    service.submit(service.source(3), "older")
+    service.jobs.cancel("handover", "older")
+    check_order(service.jobs, service.job("older"))
+    service.submit(service.source(5), "newer")
+    gate.opens.set()
+    assert service.ended("newer").state is State.SUCCEEDED
+    with pytest.raises(WrongState, match="the newer handover newer has since replaced the target"):
+        check_order(service.jobs, service.job("older"))
 
 
 def test_one_of_two_handovers_that_target_each_others_source_fails_with_a_deadlock_error(service, monkeypatch):

@@ -70,7 +70,7 @@ def serve(local_jobs: Jobs, cluster: Cluster) -> Iterator[Callable[..., WorkerPo
         made = workflow or Workflow("handover", tuple(Step(step.__name__, step) for step in steps))
         lockd = LockdSettings(endpoints=tuple(cluster.endpoints()))
         common = CommonSettings(**{"jobs_uri": "", "lockd": lockd, **settings})
-        workers = WorkerPool(local_jobs, [made], common, prepare_report=lambda _job, report: report)
+        workers = WorkerPool(local_jobs, made, common, prepare_report=lambda _job, report: report)
         workers.start()
         started.append(workers)
         return workers

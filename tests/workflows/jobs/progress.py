@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from lockd.workflows.jobs import Job, Jobs, State, WorkerPool
+from lockd.workflows.jobs.slots import Slot, Slots
 from tests.support.eventually import eventually
 
 Serve = Callable[..., WorkerPool]
@@ -18,3 +19,10 @@ def is_at(jobs: Jobs, id: str, state: State) -> Job:
 
 def messages(jobs: Jobs, id: str) -> list[str]:
     return [report.message for report in jobs.reports("handover", id)]
+
+
+def take(slots: Slots, group: str = "") -> Slot:
+    """Returns a slot that is known to be free."""
+    slot = slots.take(group=group)
+    assert slot
+    return slot

@@ -17,8 +17,6 @@ from lockd.workflows.jobs.claims import (
     NewReport,
     jobs_to_stop,
     last_token,
-    queued,
-    started,
 )
 
 
@@ -133,14 +131,3 @@ def test_job_update_retried_after_a_lost_database_connection_is_applied_once(
     claim.write({"done": ["first", "second"]}, said)
     assert [report.message for report in jobs.reports("handover", "a")] == ["done", "done"]
     assert jobs.get("handover", "a").done == ("first", "second")
-
-
-def test_job_database_lists_queued_and_started_jobs_separately(jobs: Jobs, ref: JobRef) -> None:
-    second = jobs.submit("handover", Submission({}, id="b"))
-    jobs.submit("event", Submission({}, id="c"))
-    database = jobs.database
-    assert [each.id for each in queued(database, "handover", 10, [])] == ["a", "b"]
-    assert [each.id for each in queued(database, "handover", 10, [ref.number])] == ["b"]
-    taken(jobs, JobRef(second.number, "handover", "b"), 1).write({"state": State.RETRYING})
-    assert [each.id for each in started(database, "handover", [])] == ["b"]
-    assert [each.id for each in queued(database, "handover", 10, [])] == ["a"]

@@ -56,7 +56,7 @@ def stored_bytes(jobs: Jobs) -> bytes:
         ("handover", State.CANCELLED, True),
         ("event", State.SUCCEEDED, False),
         ("event", State.FAILED, True),
-        ("event", State.CANCELLED, False),
+        ("event", State.CANCELLED, True),
     ],
 )
 def test_ended_job_keeps_its_passwords_only_if_it_can_be_retried(local_jobs, kind, state, is_kept):

@@ -32,7 +32,7 @@ def test_a_job_waits_until_its_database_is_back(mariadb: Address, cluster: Clust
         jobs = Jobs(database)
         common = CommonSettings(jobs_uri="", lockd=LockdSettings(endpoints=tuple(cluster.endpoints())))
         workers = WorkerPool(
-            jobs, [Workflow("handover", (Step("act", act),))], common, prepare_report=lambda _job, report: report
+            jobs, Workflow("handover", (Step("act", act),)), common, prepare_report=lambda _job, report: report
         )
         workers.start()
         jobs.submit("handover", Submission({}, id="a"))

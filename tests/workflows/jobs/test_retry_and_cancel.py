@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 from sqlalchemy import text
 
-from lockd.workflows.jobs import RETRIES, Jobs, State, Submission, WrongState, claims
+from lockd.workflows.jobs import RETRIES, Backlog, Jobs, State, Submission, WrongState, claims
 from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost
-from lockd.workflows.steps import Failed, Run, Step, TryAgain, Workflow
+from lockd.workflows.steps import Failed, Place, Run, Step, TryAgain, Workflow
 from lockd_client import LockdClient
 from tests.support.eventually import eventually
 from tests.workflows.jobs.progress import Serve, ended, is_at, messages
@@ -24,7 +24,7 @@ def test_queued_job_can_be_cancelled_and_retried_on_every_database_engine(jobs: 
     job = jobs.cancel(KIND, "a", by="ada")
     assert (job.state, job.message) == (State.CANCELLED, "Handover cancelled by ada before it started")
     assert jobs.cancel(KIND, "a") == job
-    assert claims.started(jobs.database, KIND, ()) == []
+    assert not Backlog(jobs.database, KIND, lambda *_: Place()).read().entries
     with pytest.raises(ClaimLost):
         Claim(jobs.database, number, 1).take(0)
 
@@ -106,6 +106,8 @@ def test_unreadable_jobs_fail_without_blocking_others(local_jobs: Jobs, serve: S
     assert ended(local_jobs, "good").state is State.SUCCEEDED
     assert len(local_jobs.list().jobs) == 5
     assert local_jobs.counts(KIND)[State.SUCCEEDED] == 1
+    eventually(lambda: local_jobs.counts(KIND)[State.FAILED] == len(damage))
+    assert {job.id for job in local_jobs.list(states=[State.FAILED]).jobs} == set(damage)
     for column in damage:
         job = ended(local_jobs, column)
         assert job.state is State.FAILED
@@ -168,7 +170,7 @@ def test_job_in_retry_backoff_lets_another_job_run_without_exceeding_the_concurr
     is_at(local_jobs, "flaky", State.RETRYING)
     local_jobs.submit(KIND, Submission({}, id="other"))
     assert other_started.wait(60)
-    eventually(lambda: not workers._worker.waiting())  # the backoff is over
+    eventually(lambda: workers.slots.returning)  # the backoff is over
     release.set()
     assert ended(local_jobs, "flaky").state is State.SUCCEEDED
     assert order == ["other", "flaky"]

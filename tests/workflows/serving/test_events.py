@@ -8,8 +8,6 @@ import pytest
 
 from lockd.gateway.openapi.document import document
 from lockd.workflows.event import Events
-from lockd.workflows.jobs import State
-from lockd.workflows.serving.events import counts
 from lockd.workflows.serving.main import event_service
 from lockd.workflows.serving.rest_events import API
 from lockd_client.proto import event_pb2 as pb
@@ -161,12 +159,6 @@ def test_listing_event_jobs_succeeds_while_the_ehive_database_is_unreachable(run
         assert (answer["jobs"], "away" in answer["missing"], "S3cret" in answer["missing"]) == ([], True, False)
 
     run(test)
-
-
-def test_job_counts_use_the_state_names_of_the_event_api() -> None:
-    found = counts(dict.fromkeys(State, 1))
-    assert found.keys() <= set(pb.State.keys())
-    assert (found["RUNNING"], sum(found.values())) == (2, len(State))
 
 
 def test_event_service_lists_its_event_types_and_the_processes_they_start(run: Callable[..., None]) -> None:

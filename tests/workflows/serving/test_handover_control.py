@@ -60,7 +60,7 @@ def site(tmp_path: Path, lockd_client: LockdClient) -> Iterator[Site]:
     with started(tmp_path, make=handover_service(settings)) as service:
         workers = WorkerPool(
             service.jobs,
-            [handover.build_workflow(settings)],
+            handover.build_workflow(settings),
             CommonSettings(jobs_uri=""),
             prepare_report=lambda _, report: report,
         )

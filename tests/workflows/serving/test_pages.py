@@ -117,11 +117,15 @@ def test_workflow_web_ui_shows_the_job_created_for_a_submitted_event(
         expect(page.get_by_text('"event_id": 17')).to_be_visible()
         expect(page.get_by_text("U+000A")).to_have_count(0)
         check(page)
+        events.submit({"type": "assembled", "genome": "homo_sapiens"})
         with service.jobs.database.writing() as connection:
             connection.execute(update(tables.jobs).values(state="FAILED", ended_ms=1))
+            ran = {"fence": 1, "memory": {"under_way": False}}
+            connection.execute(update(tables.jobs).where(tables.jobs.c.number > 1).values(ran))
         page.get_by_role("button", name="Retry…").click()
+        expect(page.get_by_text("The newer job dump_dna 3 has already run")).to_be_visible()
         page.get_by_role("button", name="Retry", exact=True).click()
-        expect(page.get_by_text("Retry requested")).to_be_visible()
+        expect(page.get_by_text("Waiting for a free worker")).to_be_visible()
         page.get_by_role("button", name="Cancel…").click()
         page.get_by_role("button", name="Stop it").click()
         expect(page.get_by_text("cancelled", exact=True)).to_be_visible()

@@ -26,7 +26,7 @@ WORKERS = 2
 
 
 class Program:
-    """`lockd handover serve` or `worker`, with its settings in the environment."""
+    """A workflow service or a worker, such as `lockd handover serve`, with its settings in the environment."""
 
     def __init__(self, folder: Path, name: str, words: Sequence[str], environment: Mapping[str, str]) -> None:
         self.name, self.log = name, folder / f"{name}.log"
@@ -36,7 +36,7 @@ class Program:
     def start(self) -> None:
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "lockd", "handover", *self._words],
+                [sys.executable, "-m", "lockd", *self._words],
                 cwd=ROOT,
                 env=self._environment,
                 stdin=subprocess.DEVNULL,
@@ -88,7 +88,7 @@ def made(folder: Path) -> Iterator[World]:
     with ExitStack() as stack:
         cluster = stack.enter_context(running(folder / "lockd", 3))
         broker = stack.enter_context(RabbitMQ(folder / "rabbitmq"))
-        jobs_uri = _empty_database(stack.enter_context(databases.postgresql()))
+        jobs_uri = empty_database(stack.enter_context(databases.postgresql()))
         port = free_port()
         stack.enter_context(databases.mariadb(port))
         server = Place(f"mysql://root@127.0.0.1:{port}/")
@@ -108,9 +108,11 @@ def made(folder: Path) -> Iterator[World]:
         grpc, http = free_port(), free_port()
         database = Database(jobs_uri)
         stack.callback(database.close)
-        serve = ["serve", "--listen", f"127.0.0.1:{grpc}", "--http", f"127.0.0.1:{http}"]
+        serve = ["handover", "serve", "--listen", f"127.0.0.1:{grpc}", "--http", f"127.0.0.1:{http}"]
         programs = [Program(folder, "service", serve, environment)]
-        programs += [Program(folder, f"worker-{number}", ["worker"], environment) for number in range(1, WORKERS + 1)]
+        programs += [
+            Program(folder, f"worker-{number}", ["handover", "worker"], environment) for number in range(1, WORKERS + 1)
+        ]
         for program in programs:
             program.start()
             stack.callback(program.kill)
@@ -119,7 +121,7 @@ def made(folder: Path) -> Iterator[World]:
         yield World(cluster, broker, programs, Jobs(database), url, environment["META_URI"], places)
 
 
-def _empty_database(server: str) -> str:
+def empty_database(server: str) -> str:
     with create_engine(server, poolclass=NullPool, isolation_level="AUTOCOMMIT").connect() as connection:
         connection.execute(text("CREATE DATABASE jobs"))
     return make_url(server).set(database="jobs").render_as_string(hide_password=False)

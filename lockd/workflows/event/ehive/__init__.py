@@ -11,8 +11,18 @@ tables         declares the eHive tables and job statuses that lockd uses
 """
 
 from lockd.workflows.event.ehive.origin import Origin
-from lockd.workflows.event.ehive.pipeline import JobInProgress, add, check, remove, reset_failed, start, withdraw
-from lockd.workflows.event.ehive.status import JobState, NoSuchJob, Status, newest, read_state, read_states
+from lockd.workflows.event.ehive.pipeline import (
+    JobInProgress,
+    abandon,
+    add,
+    check,
+    remove,
+    reset_failed,
+    restore,
+    start,
+    withdraw,
+)
+from lockd.workflows.event.ehive.status import JobState, NoSuchJob, Status, newest, own_state, read_state, read_states
 
 __all__ = [
     "JobInProgress",
@@ -20,13 +30,16 @@ __all__ = [
     "NoSuchJob",
     "Origin",
     "Status",
+    "abandon",
     "add",
     "check",
     "newest",
+    "own_state",
     "read_state",
     "read_states",
     "remove",
     "reset_failed",
+    "restore",
     "start",
     "withdraw",
 ]

@@ -92,6 +92,15 @@ class Dependencies:
             pending += jobs.add(self._blockers.rows(self._semaphores(funnels)))
         return jobs
 
+    def descendants(self, id: int) -> Iterator[Row[Any]]:
+        """Yields the rows of a job and its descendants, without the jobs that other events have created."""
+        rows = list(self._rows(job.c.job_id == id))
+        seen = {id}
+        while rows:
+            yield from rows
+            rows = [row for row in self._children.rows([row.job_id for row in rows]) if row.job_id not in seen]
+            seen.update(row.job_id for row in rows)
+
     def _rows(self, where: ColumnElement[bool]) -> Sequence[Row[Any]]:
         return self._connection.execute(_jobs_query().where(where)).all()
 

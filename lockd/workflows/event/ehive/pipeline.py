@@ -1,4 +1,4 @@
-"""Creates, starts, resets and removes jobs in an eHive pipeline.
+"""Creates, starts, resets, abandons and removes jobs in an eHive pipeline.
 
 A new job is blocked by a semaphore of its own, like an eHive job that waits for jobs in another database. No worker
 claims it until start() opens that semaphore.
@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from sqlalchemy import ColumnElement, Connection, case, delete, insert, inspect, select, update
+from sqlalchemy import ColumnElement, Connection, Insert, case, delete, func, insert, inspect, select, update
 from sqlalchemy.exc import IntegrityError
 
 from lockd.workflows.databases import Address
@@ -66,7 +66,22 @@ def add(address: Address, inputs: Sequence[tuple[str, Mapping[str, Any]]], *, ab
     """
     with open_hive(address, write=True) as connection:
         pipeline = _pipeline(connection, address, [analysis for analysis, _ in inputs])
+        if (connection.scalar(select(func.max(job.c.job_id))) or 0) < above:
+            # Submissions that skip ahead take turns, because they could deadlock.
+            connection.execute(select(analysis_base).order_by(analysis_base.c.analysis_id).limit(1).with_for_update())
         return tuple(_add(connection, pipeline, pipeline.analyses[name], input, above) for name, input in inputs)
+
+
+def restore(address: Address, id: int, origin: Origin) -> bool:
+    """Creates a removed job again, blocked and under its old id. Returns False if that id is in use."""
+    with open_hive(address, write=True) as connection:
+        if connection.scalar(select(job.c.job_id).where(job.c.job_id == id)):
+            return False
+        pipeline = _pipeline(connection, address, [origin.analysis])
+        analysis = pipeline.analyses[origin.analysis]
+        connection.execute(_new_job(connection, analysis, origin.input).values(job_id=id))
+        _block(connection, pipeline, analysis, id)
+        return True
 
 
 def start(address: Address, id: int, origin: Origin | None = None) -> None:
@@ -103,6 +118,30 @@ def reset_failed(address: Address, id: int, origin: Origin | None = None) -> int
     return reset.total()
 
 
+def abandon(address: Address, id: int, origin: Origin, reason: str) -> bool:
+    """Marks a job and its descendants as failed if they are ready, so that no worker claims them until they are reset.
+
+    Returns False if a worker is running one of them, which may create further jobs. Raises NoSuchJob.
+    """
+    with open_hive(address, write=True) as connection:
+        _job(connection, address, id, origin)
+        own = list(Dependencies(connection).descendants(id))
+        ready = [row.job_id for row in own if row.status == tables.READY]
+        message = {"msg": f"lockd gave this job up, because {reason}", "message_class": "PIPELINE_ERROR"}
+        failed: Counter[int] = Counter()
+        for ids in batches(ready):
+            is_ready = job.c.job_id.in_(ids) & (job.c.status == tables.READY)
+            rows = connection.execute(select(job.c.job_id, job.c.analysis_id).where(is_ready).with_for_update()).all()
+            if rows:
+                connection.execute(update(job).where(is_ready).values(status=tables.FAILED))
+                connection.execute(insert(log_message), [{"job_id": row.job_id, **message} for row in rows])
+            failed.update(row.analysis_id for row in rows)
+        pipeline = _pipeline(connection, address)
+        for analysis, count in failed.items():
+            _count(connection, pipeline, analysis, {tables.READY: -count, tables.FAILED: count})
+    return failed.total() == len(ready) and all(row.status in tables.IDLE for row in own)
+
+
 def withdraw(address: Address, jobs: Mapping[int, Origin | None]) -> None:
     """Removes those of the jobs that no eHive worker has claimed yet. `jobs` maps their ids to their origins."""
     with open_hive(address, write=True) as connection:
@@ -114,8 +153,14 @@ def withdraw(address: Address, jobs: Mapping[int, Origin | None]) -> None:
 
 
 def remove(address: Address, id: int, origin: Origin | None = None) -> None:
-    """Removes one job with its result and messages, but not its descendants. Raises NoSuchJob or JobInProgress."""
+    """Removes one job with its result and messages, but not its descendants. Raises NoSuchJob or JobInProgress.
+
+    If the job of an event has failed, its descendants that are ready are abandoned, since nothing tracks them any more.
+    """
     state = read_state(address, id, origin)
+    if origin and state.status is Status.FAILED and state.waiting and not state.working:
+        abandon(address, id, origin, "its event was deleted")
+        state = read_state(address, id, origin)
     with open_hive(address, write=True) as connection:
         found = _job(connection, address, id, origin)
         if state.working or state.status is Status.RUNNING or found.status not in tables.IDLE:
@@ -162,13 +207,18 @@ def _job(connection: Connection, address: Address, id: int, origin: Origin | Non
     return found
 
 
-def _add(connection: Connection, pipeline: _Pipeline, analysis: int, input: Mapping[str, Any], above: int) -> int:
+def _new_job(connection: Connection, analysis: int, input: Mapping[str, Any]) -> Insert:
+    """Stores an input if it is too long for a job's row, and returns the statement that inserts that row."""
     text = perl.write(input)
     if len(text) > INPUT_MAX:
         checksum = hashlib.md5(text.encode(), usedforsecurity=False).hexdigest()
         row = connection.execute(insert(analysis_data).values(md5sum=checksum, data=text))
         text = f"{EXTENDED}{row.lastrowid}"
-    new = insert(job).values(analysis_id=analysis, input_id=text, status=tables.SEMAPHORED)
+    return insert(job).values(analysis_id=analysis, input_id=text, status=tables.SEMAPHORED)
+
+
+def _add(connection: Connection, pipeline: _Pipeline, analysis: int, input: Mapping[str, Any], above: int) -> int:
+    new = _new_job(connection, analysis, input)
     id = int(connection.execute(new).lastrowid)
     if id <= above:  # An explicit id makes the database continue counting from there.
         connection.execute(delete(job).where(job.c.job_id == id))
@@ -176,10 +226,15 @@ def _add(connection: Connection, pipeline: _Pipeline, analysis: int, input: Mapp
             id = int(connection.execute(new.values(job_id=above + 1)).lastrowid)
         except IntegrityError:  # A concurrent submission has just done the same.
             id = int(connection.execute(new).lastrowid)
+    _block(connection, pipeline, analysis, id)
+    return id
+
+
+def _block(connection: Connection, pipeline: _Pipeline, analysis: int, id: int) -> None:
+    """Gives a new job its closed semaphore, and counts the job."""
     closed = {"local_jobs_counter": 0, "remote_jobs_counter": 1, "dependent_job_id": id}
     connection.execute(insert(semaphore).values(closed))
     _count(connection, pipeline, analysis, {tables.SEMAPHORED: 1})
-    return id
 
 
 def _remove(connection: Connection, pipeline: _Pipeline, found: Any) -> None:

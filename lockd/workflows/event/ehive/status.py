@@ -83,12 +83,16 @@ class JobState:
 
 def read_state(address: Address, id: int, origin: Origin | None = None) -> JobState:
     """Returns the current state of one job. Raises NoSuchJob if there is none, or if it does not match `origin`."""
-    found = read_states(address, [id])
-    if id not in found:
+    return own_state(read_states(address, [id]).get(id), address, id, origin)
+
+
+def own_state(found: JobState | None, address: Address, id: int, origin: Origin | None) -> JobState:
+    """Returns the state that read_states() has found for a job, after the checks of read_state()."""
+    if found is None:
         raise NoSuchJob(f"{address} has no job {id}")
-    if origin and not origin.matches(found[id].analysis, found[id].input):
+    if origin and not origin.matches(found.analysis, found.input):
         raise JobReplaced.of(address, id)
-    return found[id]
+    return found
 
 
 def read_states(address: Address, ids: Iterable[int]) -> Mapping[int, JobState]:

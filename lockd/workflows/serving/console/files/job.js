@@ -35,13 +35,22 @@ function show({ job }) {
 /** Escapes a multi-line text for display, and keeps its line breaks. */
 const lines = (text) => text.split("\n").map((line, index) => [index ? "\n" : "", said(line)]);
 
-function buttons({ state, task }) {
+/** Returns the warning that a retry would run after a newer job. */
+const overtaken = (newer) => [
+  h("strong", {}, "The newer job ", said(`${process} ${newer}`), " has already run for this genome."),
+  " A retry could replace its results with older ones. ",
+];
+
+function buttons({ state, task, overtakenBy }) {
   const subject = { path, name: () => said(`${process} ${id}`), done: refresh };
   const isOurs = task !== ""; // A job that another program created in eHive can only be deleted.
   return [
     isOurs &&
-      state === "FAILED" &&
-      action("Retry", subject, "A command runs again from the start. In eHive, the jobs that failed are reset."),
+      ["FAILED", "CANCELLED"].includes(state) &&
+      action("Retry", { ...subject, body: { outOfOrder: Boolean(overtakenBy) } }, [
+        overtakenBy && overtaken(overtakenBy),
+        "A command runs again from the start. In eHive, the jobs that failed are reset.",
+      ]),
     isOurs &&
       !hasEnded(state) &&
       action("Cancel", subject, "It will be stopped, and its record is kept. Other jobs are not affected."),

@@ -113,10 +113,10 @@ const ACTIONS = {
 };
 
 /** Returns a button that retries, cancels or deletes the job at an API path, after a dialog that explains `effect`. */
-export function action(verb, { path, name, done }, effect) {
+export function action(verb, { path, name, done, body = {} }, effect) {
   const { suffix, result, kind } = ACTIONS[verb];
   async function act() {
-    await (suffix ? ask("POST", path + suffix, { body: {} }) : ask("DELETE", path));
+    await (suffix ? ask("POST", path + suffix, { body }) : ask("DELETE", path));
     tell([name(), ` ${result}.`]);
     done();
   }
