@@ -125,18 +125,22 @@ class Trial:
         self.indexed = set(self.genomes[::WITH_FOLLOW_UP])
         self.total = len(self.builds) * (genomes + len(self.indexed))
         self.killed: Counter[str] = Counter()
+        self._has_stopped = False
 
     def submit(self, genomes: list[str]) -> None:
         """Submits the events of some genomes. The client repeats a call for as long as the service is down."""
         for build in self.builds:
             for genome in genomes:
+                if self._has_stopped:
+                    return
                 type = "new_genebuild" if genome in self.indexed else "new_assembly"
                 self.site.client.submit_event({"type": type, "genome": genome, "build": build, "event_id": build})
 
     def run(self, kills: int) -> None:
         """Submits all events, and spreads the kills evenly over their jobs. Each process is killed in turn."""
         victims: list[str] = []
-        with ThreadPoolExecutor(SUBMITTERS) as threads:
+        with ThreadPoolExecutor(SUBMITTERS) as threads, ExitStack() as stack:
+            stack.callback(setattr, self, "_has_stopped", True)
             submitting = [threads.submit(self.submit, self.genomes[at::SUBMITTERS]) for at in range(SUBMITTERS)]
             for number in range(1, kills + 1):
                 self.site.wait_until_ended(self.total * number // (kills + 1))
