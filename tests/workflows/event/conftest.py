@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from sqlalchemy import text
@@ -58,7 +59,7 @@ def serve(jobs: Jobs, lockd_client: LockdClient, monkeypatch) -> Iterator[Callab
         monkeypatch.setattr(polling, name, 0.02)
     started: list[WorkerPool] = []
 
-    def start(events: Events, **settings: float) -> WorkerPool:
+    def start(events: Events, **settings: Any) -> WorkerPool:
         common = CommonSettings(jobs_uri="", lockd=LockdSettings(endpoints=tuple(lockd_client.endpoints)), **settings)
         workers = WorkerPool(jobs, build_workflow(events), common, prepare_report=lambda _job, report: report)
         workers.start()
