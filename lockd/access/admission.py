@@ -27,7 +27,7 @@ from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.apply import VERSION, required_version
 from lockd.machine.versions import FIRST
-from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError
+from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError, WaitExpired, WaitWithdrawn
 from lockd.raft.pending_calls import CallResult, Timeout
 from lockd.raft.proposals import weight
 from lockd.raft.replica import Replica
@@ -273,6 +273,8 @@ class Admission:
         pending.outcome, pending.is_parked = outcome, False
         if pending.is_audited:
             audit.log_command(pending.command, outcome, caller.peer, caller.identity, caller.credential)
+        if type(outcome) is WaitExpired and self.replica.reaches_leader:  # otherwise the wait may have ended unnoticed
+            return Refused(Reason.DEADLINE_REACHED)
         if isinstance(outcome, RaftError) or type(outcome) is o.Refusal or type(outcome) in ERROR_OUTCOMES:
             return _refused(pending, outcome)
         if type(outcome) is o.Opened:
@@ -283,6 +285,7 @@ class Admission:
         """Abandons a command whose caller has disconnected, at whatever stage the command is.
 
         A wait or an undelivered grant without a session is withdrawn, unless the client retries the request in time.
+        So is a wait in a session, if it has no request ID.
         If `withdraws` is False, the command is no longer sent, but whatever it has done stays.
         """
         if task := self._deferred.pop(pending, None):
@@ -356,6 +359,8 @@ def _refused(pending: Pending, outcome: o.Outcome | RaftError) -> Refused:
             return Refused(
                 Reason.NO_ANSWER if rule_of(pending.command).is_read_only else Reason.OUTCOME_UNKNOWN, str(outcome)
             )
+        case WaitWithdrawn():
+            return Refused(Reason.STOPPING)
         case NodeStopping():
             return Refused(Reason.WAITS_ELSEWHERE)
         case o.Refusal.TOO_OLD if has_generated_id(pending.command):

@@ -24,6 +24,7 @@ class Reason(Enum):
     NO_LEADER = "no leader could be reached; nothing was done"
     NO_ANSWER = "the read timed out"
     OUTCOME_UNKNOWN = "the request may or may not have been done; retry with the same request ID"
+    DEADLINE_REACHED = "the call's deadline passed while the request was waiting for the lock"
     LIMIT_REACHED = "a limit of this node was reached; nothing was done"
     QUOTA_REACHED = "the request would exceed a quota; nothing was done"
     OLDER_NODES = "some nodes run an older lockd that does not support this: upgrade all nodes first; nothing was done"

@@ -13,6 +13,7 @@ from lockd.machine import tables as t
 from lockd.machine.commands import QuotaResource
 from lockd.machine.outcomes import RECORDED
 from lockd.machine.versions import (
+    CLAIMS,
     FAILURES,
     HOLDERS,
     IDENTITY,
@@ -60,6 +61,8 @@ def _of_hold(hold: t.Hold) -> int:
 def _of_waiter(waiter: t.Waiter) -> int:
     if waiter.once and len(waiter.wants) > 1:
         return OVERLAPS
+    if waiter.must_claim:
+        return CLAIMS
     if waiter.needs_search:
         return STEPS
     if waiter.in_use or waiter.global_agent:

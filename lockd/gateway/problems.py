@@ -21,6 +21,7 @@ STATUS = {
     Reason.NO_LEADER: 503,
     Reason.NO_ANSWER: 504,
     Reason.OUTCOME_UNKNOWN: 504,
+    Reason.DEADLINE_REACHED: 504,
     Reason.LIMIT_REACHED: 429,
     Reason.QUOTA_REACHED: 429,
     Reason.OLDER_NODES: 409,

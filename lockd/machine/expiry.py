@@ -87,7 +87,7 @@ def end_lease(txn: Transaction, lease: Lease) -> None:
 
 
 def end_node(txn: Transaction, node: NodeLease) -> None:
-    """Continues to end a node's lease by withdrawing the waiters without a session whose calls the node holds open."""
+    """Continues to end a node's lease by withdrawing the waiters that end with the calls that it holds open."""
     state, key = txn.state, NodeKey(node.node, node.life)
     for waiter in state.parked_by(key, txn.waiters_left + 1):
         if not txn.waiters_left:

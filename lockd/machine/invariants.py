@@ -140,7 +140,7 @@ def _waiters_invariants(state: Tables, index: Index) -> Iterator[str]:
             yield f"waiter {key} has an arrival number that was never issued"
         if waiter.session and waiter.session not in state.leases:
             yield f"waiter {key} waits in session {waiter.session}, which is gone"
-        if not waiter.session and t.NodeKey(waiter.call.node, waiter.call.life) not in state.nodes:
+        if waiter.ends_with_call and t.NodeKey(waiter.call.node, waiter.call.life) not in state.nodes:
             yield f"waiter {key} is parked by a node without a lease"
         record = state.records.get(key)
         if record is None or record.outcome != "Queued" or record.until_ms:

@@ -7,7 +7,20 @@ from itertools import islice
 from msgspec.structs import replace
 
 from lockd.machine import attempts, blocking, overdue, stopping, wait_graph
-from lockd.machine.commands import Acquire, Agent, Ask, Cancel, Key, Mode, QuotaResource, Release, Renew, Want, Withdraw
+from lockd.machine.commands import (
+    GENERATED_DIGEST,
+    Acquire,
+    Agent,
+    Ask,
+    Cancel,
+    Key,
+    Mode,
+    QuotaResource,
+    Release,
+    Renew,
+    Want,
+    Withdraw,
+)
 from lockd.machine.constants import STOP_WAIT_MAX_MS
 from lockd.machine.dedup import (
     is_answered,
@@ -52,7 +65,7 @@ from lockd.machine.validation import (
     check_ttl,
     check_wants,
 )
-from lockd.machine.versions import FAILURES, LATE_RELEASES, OVERLAPS, RESENT_ATTEMPTS, SCHEDULES
+from lockd.machine.versions import CLAIMS, FAILURES, LATE_RELEASES, OVERLAPS, RESENT_ATTEMPTS, SCHEDULES
 from lockd.machine.wants import PLAIN_MODES, contains, covers
 
 # -- Acquire
@@ -78,7 +91,7 @@ def validate_acquire(command: Acquire) -> str:
     return check_lock_delay(command.lock_delay_ms) or check_ttl(command.ttl_ms)
 
 
-def acquire(txn: Transaction, command: Acquire) -> Outcome:
+def acquire(txn: Transaction, command: Acquire) -> Outcome | None:
     node = command.call[:2]
     if node not in txn.state.nodes or node in txn.state.ending_nodes:
         return Refusal.STALE_NODE
@@ -94,8 +107,11 @@ def acquire(txn: Transaction, command: Acquire) -> Outcome:
     return replay(txn, previous)
 
 
-def _retry_waiting(txn: Transaction, command: Acquire) -> Outcome:
-    """Handles a retry of a waiting request: the new call replaces the earlier one and keeps its queue position."""
+def _retry_waiting(txn: Transaction, command: Acquire) -> Outcome | None:
+    """Handles a retry of a waiting request: the new call replaces the earlier one and keeps its queue position.
+
+    If the waiter has been offered the lock, the retry claims it. The call is then answered like any other waiter's.
+    """
     waiter = txn.state.waiters[command.request.key]
     if command.call != waiter.call:
         lowest = waiter.attempt if txn.state.scalars.version >= RESENT_ATTEMPTS else waiter.attempt + 1
@@ -108,6 +124,8 @@ def _retry_waiting(txn: Transaction, command: Acquire) -> Outcome:
             waiter = replace(waiter, gate=None)
             txn.dirty.update(dict.fromkeys(waiter.wants))
         txn.state.put_waiter(waiter)
+    if waiter.is_offered and txn.claim(waiter):
+        return None
     return Queued(_position(txn.state, waiter))
 
 
@@ -198,6 +216,7 @@ def _new_waiter(txn: Transaction, command: Acquire) -> Waiter:
         global_agent=command.global_agent,
         once=command.once,
         schedule=command.schedule,
+        must_claim=command.request.asked == GENERATED_DIGEST and txn.state.scalars.version >= CLAIMS,
     )
 
 
@@ -370,7 +389,7 @@ def withdraw(txn: Transaction, command: Withdraw) -> Outcome:
     record = state.records.get(command.key)
     if record and record.outcome == "Queued":
         waiter = state.waiters[command.key]
-        if waiter.call == command.ended and not waiter.session:
+        if waiter.call == command.ended and waiter.ends_with_call:
             txn.end_wait(waiter, Withdrawn(), "withdrawn")
     elif record and record.outcome == "Granted":
         hold = state.holds.get(record.token)

@@ -111,6 +111,8 @@ class Queued(Struct, frozen=True, gc=False):
     position: int
     unchecked: bool = False
     """True if deadlock detection gave up at its step limit, and the request was allowed to wait anyway."""
+    is_offered: bool = False
+    """True if it is the request's turn. Its node must propose the command again to claim the lock."""
 
 
 class HeldByOther(Struct, frozen=True, gc=False):

@@ -41,6 +41,7 @@ from lockd.machine.outcomes import (
     Holder,
     Notice,
     Outcome,
+    Queued,
     Refused,
     TimedOut,
     Unconfirmed,
@@ -308,7 +309,7 @@ class Transaction:
         """Gives queued waiters the earlier horizons that a deadlock search chose."""
         for key, horizon in passes.items():
             waiter = self.state.waiters[key]
-            self.state.put_waiter(replace(waiter, passes=horizon, gate=None))
+            self.state.put_waiter(replace(waiter, passes=horizon, gate=waiter.gate if waiter.is_offered else None))
             self.dirty.update(dict.fromkeys(waiter.wants))
 
     def end_wait(self, waiter: Waiter, outcome: Outcome, reason: str, **recorded: Any) -> None:
@@ -373,14 +374,25 @@ class Transaction:
             self._examine(waiter)
 
     def _examine(self, waiter: Waiter) -> None:
-        """Grants a due waiter, or else moves it to a gate that is closed."""
+        """Grants a due waiter or offers it the lock, or else moves it to a gate that is closed."""
         self.steps_left -= len(waiter.wants)
         for slots in waiter.slots:
             self.steps_left -= slots.take // SLOTS_PER_STEP + self._limits_steps(slots.name)
         if gate := self._closed_gate(waiter):
             self.state.put_waiter(replace(waiter, gate=gate))
+        elif waiter.must_claim:
+            self.state.put_waiter(replace(waiter, gate=Gate(GateKind.OFFERED)))
+            self.answer(waiter.call, Queued(0, is_offered=True), waiter.key)
         else:
             self._grant_waiter(waiter)
+
+    def claim(self, waiter: Waiter) -> bool:
+        """Grants a waiter that was offered the lock, unless it is blocked again. Returns whether its wait has ended."""
+        if gate := self._closed_gate(waiter):
+            self.state.put_waiter(replace(waiter, gate=gate))
+            return False
+        self._grant_waiter(waiter)
+        return True
 
     def _limits_steps(self, name: str) -> int:
         """Returns the extra steps that it takes to check a semaphore whose waiters state many different limits."""
@@ -403,15 +415,15 @@ class Transaction:
 
     def grant_if_unblocked(self, waiter: Waiter) -> bool:
         """Grants one waiter ahead of the backlog, unless something blocks it. Returns whether its wait has ended."""
-        if self._closed_gate(waiter):
+        if waiter.must_claim or self._closed_gate(waiter):
             return False
         self._grant_waiter(waiter)
         return True
 
     def _is_alive(self, waiter: Waiter) -> bool:
-        if waiter.session:
-            return not self.state.has_lapsed(waiter.session)
-        return waiter.call[:2] not in self.state.ending_nodes
+        if waiter.session and self.state.has_lapsed(waiter.session):
+            return False
+        return not waiter.ends_with_call or waiter.call[:2] not in self.state.ending_nodes
 
     def _grant_waiter(self, waiter: Waiter) -> None:
         if waiter.once and self._dismiss(waiter):  # a backlog may not have reached it yet

@@ -69,6 +69,9 @@ FAILURES = 11
 OVERLAPS = 11
 """From this version on, runs with different keys can overlap, and a record says when its period ends (attempts.py)."""
 
+CLAIMS = 11
+"""From this version on, a waiter without a request ID is granted only when its node claims the lock (locking.py)."""
+
 LIMIT_VARIABLE = "LOCKD_MAX_MACHINE_VERSION"
 """This environment variable holds the version back. Unlike a field of cluster.yml, it is ignored by older releases."""
 
@@ -114,7 +117,11 @@ VERSIONS = {
         Version(RUNS, "run records", marker="!upgrade this node: it does not know run records"),
         Version(SCHEDULES, "forgetting run records by prefix"),
         Version(LATE_RELEASES, risk="a holder that releases a lock which it has lost can skip the lock delay"),
-        Version(RESENT_ATTEMPTS, "recording why a run failed"),
+        Version(
+            CLAIMS,
+            "recording why a run failed",
+            risk="a wait without a request ID can be granted after its node has failed",
+        ),
     )
 }
 

@@ -867,7 +867,7 @@ class Hold(_message.Message):
     def __init__(self, token: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., lease: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., acquired_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., count: _Optional[int] = ..., by_name: bool = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., heir: _Optional[str] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., in_use: bool = ..., global_agent: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ..., run_attempt: _Optional[int] = ..., stop: _Optional[_Union[Stop, _Mapping]] = ..., undo: _Optional[_Union[Undo, _Mapping]] = ..., is_finished: bool = ...) -> None: ...
 
 class Waiter(_message.Message):
-    __slots__ = ("arrival", "key", "wants", "session", "agent", "ttl_ms", "until_ms", "lock_delay_ms", "owner", "reason", "metadata", "since_ms", "call", "attempt", "parked_ms", "slots", "passes", "in_use", "global_agent", "gate", "needs_search", "once", "schedule")
+    __slots__ = ("arrival", "key", "wants", "session", "agent", "ttl_ms", "until_ms", "lock_delay_ms", "owner", "reason", "metadata", "since_ms", "call", "attempt", "parked_ms", "slots", "passes", "in_use", "global_agent", "gate", "needs_search", "once", "schedule", "must_claim")
     ARRIVAL_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     WANTS_FIELD_NUMBER: _ClassVar[int]
@@ -891,6 +891,7 @@ class Waiter(_message.Message):
     NEEDS_SEARCH_FIELD_NUMBER: _ClassVar[int]
     ONCE_FIELD_NUMBER: _ClassVar[int]
     SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    MUST_CLAIM_FIELD_NUMBER: _ClassVar[int]
     arrival: int
     key: Key
     wants: _containers.RepeatedCompositeFieldContainer[Want]
@@ -914,7 +915,8 @@ class Waiter(_message.Message):
     needs_search: bool
     once: Once
     schedule: Schedule
-    def __init__(self, arrival: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., since_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., attempt: _Optional[int] = ..., parked_ms: _Optional[int] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., passes: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ..., gate: _Optional[_Union[Gate, _Mapping]] = ..., needs_search: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ..., schedule: _Optional[_Union[Schedule, _Mapping]] = ...) -> None: ...
+    must_claim: bool
+    def __init__(self, arrival: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., since_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., attempt: _Optional[int] = ..., parked_ms: _Optional[int] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., passes: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ..., gate: _Optional[_Union[Gate, _Mapping]] = ..., needs_search: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ..., schedule: _Optional[_Union[Schedule, _Mapping]] = ..., must_claim: bool = ...) -> None: ...
 
 class Gate(_message.Message):
     __slots__ = ("kind", "name", "mode")

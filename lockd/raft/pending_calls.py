@@ -14,10 +14,10 @@ from lockd.machine.commands import Acquire, Barrier, CallId, Command, KeepAlive,
 from lockd.machine.constants import NODE_LEASE_MS
 from lockd.machine.outcomes import Answer, Granted, Outcome, Queued, Refusal
 from lockd.machine.state import State
-from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError
+from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError, WaitExpired, WaitWithdrawn
 from lockd.raft.proposals import Proposal, split_into_proposals
 from lockd.raft.renewal_delay import RenewalDelay
-from lockd.raft.withdrawals import Withdrawals, withdrawal_key
+from lockd.raft.withdrawals import Withdrawals, can_be_resumed, withdrawal_key
 
 RESEND_S = 0.7
 """An unanswered command is resent after this time, and immediately when the leader changes."""
@@ -82,7 +82,9 @@ class PendingBatch(Struct, eq=False):
     shared_timer: SharedTimer | None = None
     is_queued: bool = False
     is_uncertain: bool = False
-    """Whether this node may have missed the result of a waiting call. The call is resent until that is known."""
+    """Whether this node may have missed the result of a waiting call, or is claiming its lock. The call is resent until
+    it is answered.
+    """
     was_skipped: bool = False
     """Whether a snapshot was installed after the batch was sent. The skipped entries may have executed it."""
     sent_to: tuple[int, int] | None = None
@@ -111,7 +113,7 @@ class PendingCalls:
     _latest_timer: SharedTimer | None = None
     withdrawals: Withdrawals = field(init=False)
     _waiting: dict[PendingBatch, None] = field(default_factory=dict)
-    """The calls that are waiting for a lock without a session. They depend on this node's lease."""
+    """The waiting calls that depend on this node's lease, because they have no session or no request ID."""
     _may_wait: bool = False
     """Whether an Acquire was submitted, or a waiting one was abandoned, since the last iteration."""
     _opened_at: float = float("-inf")
@@ -128,7 +130,7 @@ class PendingCalls:
     @property
     def in_flight(self) -> int:
         """The number of unanswered calls, not counting those that are waiting for a lock."""
-        return sum(not batch.is_queued for batch in self.batches.values())
+        return sum(not batch.is_queued or batch.is_uncertain for batch in self.batches.values())
 
     # -- callers
 
@@ -210,10 +212,10 @@ class PendingCalls:
         await self.propose(Barrier(call=self.new_call()), timeout_s)
 
     def abandon(self, call: CallId, *, disconnected: bool) -> None:
-        """Forgets a call whose caller has gone. If it asked for a lock without a session, the request is withdrawn."""
+        """Forgets a call whose caller has gone, and withdraws its lock request unless that outlives the call."""
         batch = self.batches.get(call.number)
-        if batch and (key := withdrawal_key(self._drop(batch, call.number))) and batch.sent_to:
-            self.withdrawals.add(call, key, disconnected=disconnected)
+        if batch and (key := withdrawal_key(command := self._drop(batch, call.number))) and batch.sent_to:
+            self.withdrawals.add(call, key, disconnected=disconnected and can_be_resumed(command))
             self._may_wait |= batch.is_queued  # This node's lease must outlast the client's time to reconnect.
 
     def forget(self, call: CallId) -> None:
@@ -224,21 +226,32 @@ class PendingCalls:
     def abandon_answered(self, command: Command) -> None:
         """Withdraws a lock request whose answer arrived but was never delivered, as if its caller had disconnected."""
         if key := withdrawal_key(command):
-            self.withdrawals.add(command.call, key, disconnected=True)
+            self.withdrawals.add(command.call, key, disconnected=can_be_resumed(command))
 
     def _withdraw(self, key: Key, ended: CallId, on_result: OnResult) -> None:
         self.submit(Withdraw(call=self.new_call(), key=key, ended=ended), on_result, None)
 
     def end_waiting_calls(self) -> None:
-        """Fails the calls that are waiting for locks with NodeStopping.
+        """Fails the calls that are waiting for locks, because this node is stopping.
 
-        Their requests are not withdrawn, because the clients resume waiting through another node.
+        A request with an ID stays queued, so that its client can resume the wait through another node. Any other is
+        withdrawn, unless this node is already claiming its lock.
         """
         for number, batch in [(number, batch) for number, batch in self.batches.items() if batch.is_queued]:
-            if batch.commands:  # an earlier callback may have abandoned this call too
+            if (command := batch.commands.get(number)) is None:  # an earlier callback has abandoned this call
+                continue
+            if can_be_resumed(command):
                 self._drop(batch, number)
-                error = NodeStopping("this node is stopping; retry on another node with the same request ID")
-                batch.on_results([(number, error)])
+                batch.on_results([(number, NodeStopping("this node is stopping"))])
+            elif not batch.is_uncertain:
+                self.abandon(command.call, disconnected=False)
+                kind = WaitWithdrawn if self._must_claim(command) else OutcomeUnknown
+                batch.on_results([(number, kind("this node is stopping, and withdraws the request"))])
+
+    def _must_claim(self, command: Command) -> bool:
+        """Returns whether a command is waiting, and cannot be granted unless this node claims the lock."""
+        waiter = self.state().waiters.get(command.request.key) if isinstance(command, Acquire) else None
+        return waiter is not None and waiter.must_claim
 
     def _drop(self, batch: PendingBatch, number: int) -> Command:
         del self.batches[number]
@@ -289,7 +302,9 @@ class PendingCalls:
             results: list[CallResult] = []
             for number, command in list(batch.commands.items()):  # an earlier callback may have emptied it
                 self.abandon(command.call, disconnected=False)
-                if batch.sent_to:
+                if batch.is_queued and not batch.is_uncertain and not batch.timeout.adds_wait:
+                    results.append((number, WaitExpired("no answer came in time")))
+                elif batch.sent_to:
                     results.append((number, OutcomeUnknown("no answer came in time")))
                 else:
                     results.append((number, NoLeader(self.why_no_leader() or "no leader was found in time")))
@@ -332,10 +347,14 @@ class PendingCalls:
         """
         outcome, command = answer.outcome, batch.commands[answer.call.number]
         if type(outcome) is Queued:
-            batch.is_uncertain = False
-            if batch.is_queued:
+            was_queued, batch.is_uncertain = batch.is_queued, False
+            if not was_queued:
+                self._note_queued(batch, command)
+            if outcome.is_offered:
+                self._resend(batch)
+                self.wake()
+            if was_queued:
                 return None
-            self._note_queued(batch, command)
         elif outcome is Refusal.STALE_EPOCH or outcome is Refusal.STALE_NODE:
             if outcome is Refusal.STALE_NODE and answer.call != self._opening:
                 self._opened_at = float("-inf")

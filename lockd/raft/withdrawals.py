@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from lockd.clock import Clock
-from lockd.machine.commands import Acquire, CallId, Command, Key
+from lockd.machine.commands import GENERATED_DIGEST, Acquire, CallId, Command, Key
 from lockd.machine.constants import RECORD_KEEP_MS
 from lockd.machine.outcomes import Answer, Queued
 
@@ -20,8 +20,18 @@ ProposeWithdrawal = Callable[[Key, CallId, Callable[[object], None]], None]
 
 
 def withdrawal_key(command: Command) -> Key | None:
-    """Returns the request key for withdrawing a command, or None unless it is an Acquire without a session."""
-    return command.request.key if isinstance(command, Acquire) and not command.session else None
+    """Returns the request key for withdrawing a command, or None if the command outlives its call.
+
+    Only an Acquire is withdrawn, and in a session only if its caller has no request ID.
+    """
+    if isinstance(command, Acquire) and (not command.session or command.request.asked == GENERATED_DIGEST):
+        return command.request.key
+    return None
+
+
+def can_be_resumed(command: Command) -> bool:
+    """Returns whether a command is an Acquire whose caller knows its request ID, and can retry it on another node."""
+    return isinstance(command, Acquire) and command.request.asked != GENERATED_DIGEST
 
 
 @dataclass(slots=True)

@@ -9,10 +9,11 @@ from collections.abc import Awaitable, Callable, Sequence
 from lockd.access.admission import Admission, Answer, Pending
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
-from lockd.access.idless_calls import GENERATED_DIGEST, NOT_AFTER_MS, generate_request
+from lockd.access.idless_calls import NOT_AFTER_MS, generate_request
 from lockd.access.validation import CLIENT_BYTES
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
+from lockd.machine.commands import GENERATED_DIGEST
 from lockd.raft.errors import OutcomeUnknown, RaftError
 from lockd.raft.proposals import weight
 

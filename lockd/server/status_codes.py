@@ -19,6 +19,7 @@ CODES = {
     Reason.NO_LEADER: grpc.StatusCode.UNAVAILABLE,
     Reason.NO_ANSWER: grpc.StatusCode.UNAVAILABLE,
     Reason.OUTCOME_UNKNOWN: grpc.StatusCode.UNKNOWN,
+    Reason.DEADLINE_REACHED: grpc.StatusCode.DEADLINE_EXCEEDED,
     Reason.LIMIT_REACHED: grpc.StatusCode.RESOURCE_EXHAUSTED,
     Reason.QUOTA_REACHED: grpc.StatusCode.RESOURCE_EXHAUSTED,
     Reason.OLDER_NODES: grpc.StatusCode.FAILED_PRECONDITION,

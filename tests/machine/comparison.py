@@ -18,7 +18,7 @@ from lockd.machine import tables as t
 from lockd.machine.blocking import is_wanted
 from lockd.machine.gates import is_due
 from lockd.machine.state import State
-from lockd.machine.versions import FAILURES, FINISHED_HOLDS, LAPSES, LATE_RELEASES, RUNS, SCHEDULES, STOPS
+from lockd.machine.versions import CLAIMS, FAILURES, FINISHED_HOLDS, LAPSES, LATE_RELEASES, RUNS, SCHEDULES, STOPS
 from tests.machine.driver import EXCLUSIVE, FOREVER, SHARED, client_key, free_key, whole
 from tests.machine.expiry import more_is_due
 from tests.machine.model import Model
@@ -756,6 +756,27 @@ class ComparisonWithLapses(Comparison):
         """Takes locks that nobody wants. They expire first, and use up the budget of an entry."""
         wants = tuple(c.Want(f"filler/{self.calls}/{number}", X) for number in range(3))
         return c.Acquire(call=call, request=self.request(b"filler"), wants=wants, ttl_ms=5)
+
+
+class ComparisonWithClaims(Comparison):
+    """Sends half of the lock requests without an ID, and claims some of the locks that are offered to them."""
+
+    def __init__(self, pick: Pick) -> None:
+        super().__init__(pick)
+        self.version = CLAIMS
+        self.kinds += ["claim"] * 6
+        self.crowd_kinds += ["claim"] * 3
+
+    def new_lock(self, call: c.CallId) -> c.Acquire:
+        ask = super().new_lock(call)
+        if self.pick([False, True]):
+            ask = replace(ask, request=c.Request(free_key(b"generated %d" % self.calls), c.GENERATED_DIGEST, FOREVER))
+            self.locks[ask.request.key] = ask
+        return ask
+
+    def new_claim(self, call: c.CallId) -> c.Command:
+        offered = [each for each in self.model.waiters if each.arrival in self.model.offered and each.key in self.locks]
+        return self.locks[self.pick(offered).key] if offered else c.Barrier(call=call)
 
 
 def without_cycle(answer: o.Answer) -> o.Answer:

@@ -30,6 +30,12 @@ from tests.machine.model_rules import (
 )
 from tests.machine.model_state import Limits, names_and_trees, names_of, on, outermost_first, run_of, same_lock
 
+OFFER = o.Queued(0, is_offered=True)
+
+
+def ends_with_call(waiter: t.Waiter) -> bool:
+    return waiter.must_claim or not waiter.session
+
 
 class Model(ModelLeases):
     def __init__(self, limits: Limits) -> None:
@@ -38,6 +44,8 @@ class Model(ModelLeases):
         self.cut_short: tuple[o.Answer, ...] | None = None
         self.edges: dict[c.Key, set[tuple[CycleLink, c.Agent | None]]] = {}
         """The wait-for edges at the time each request was refused as a deadlock, including the request's own."""
+        self.offered: set[int] = set()
+        """The arrival numbers of the waiters that have been offered their locks, and have not claimed them."""
 
     # -- entries
 
@@ -100,7 +108,7 @@ class Model(ModelLeases):
             self.waiters_left -= 1
             if self.verdict(waiter):
                 self.dismiss(waiter)
-            elif is_behind and self.is_grantable(waiter):
+            elif is_behind and self.is_grantable(waiter) and not waiter.must_claim:
                 self.admit(waiter)
             else:
                 self.leave(waiter, o.TimedOut, "timed out")
@@ -158,7 +166,7 @@ class Model(ModelLeases):
 
     def end_node(self, key: t.NodeKey) -> None:
         self.nodes[key] = replace(self.nodes[key], ending=True)
-        for waiter in [w for w in self.waiters if (w.call.node, w.call.life) == key and not w.session]:
+        for waiter in [w for w in self.waiters if (w.call.node, w.call.life) == key and ends_with_call(w)]:
             if not self.waiters_left:
                 return
             self.waiters_left -= 1
@@ -173,16 +181,26 @@ class Model(ModelLeases):
             return
         self.dismiss_all()
         may_skip = True
-        while grantable := list(filter(self.is_grantable, self.waiters)):
+        while grantable := [
+            each for each in self.waiters if each.arrival not in self.offered and self.is_grantable(each)
+        ]:
             allowed = grantable[:1]
             if self.cut_short is not None:
                 allowed += filter(self.is_first_in_its_queues, grantable) if may_skip else []
                 following = self.cut_short[len(self.answers) :][:1]
-                keys = [answer.key for answer in following if isinstance(answer.outcome, o.Granted)]
+                keys = [
+                    answer.key
+                    for answer in following
+                    if isinstance(answer.outcome, o.Granted) or answer.outcome == OFFER
+                ]
                 allowed = [waiter for waiter in allowed if waiter.key in keys]
             if not allowed:
                 return
-            self.admit(allowed[0])
+            if allowed[0].must_claim:
+                self.offered.add(allowed[0].arrival)
+                self.answer(allowed[0].call, OFFER, allowed[0].key)
+            else:
+                self.admit(allowed[0])
             may_skip = False
 
     def dismiss_all(self) -> None:
@@ -204,8 +222,8 @@ class Model(ModelLeases):
 
     def is_grantable(self, waiter: t.Waiter) -> bool:
         is_alive = not self.has_lapsed(waiter.session)
-        if self.is_v7 and not waiter.session:
-            is_alive = not self.nodes[t.NodeKey(*waiter.call[:2])].ending
+        if self.is_v7 and ends_with_call(waiter):
+            is_alive &= not self.nodes[t.NodeKey(*waiter.call[:2])].ending
         return is_alive and not self.verdict(waiter) and not self.world().is_blocked(waiter)
 
     def is_first_in_its_queues(self, waiter: t.Waiter) -> bool:
@@ -313,9 +331,10 @@ class Model(ModelLeases):
     # -- Acquire
 
     def Acquire(self, ask: c.Acquire) -> None:
-        self.answer(ask.call, self.acquire(ask), ask.request.key)
+        if (outcome := self.acquire(ask)) is not None:
+            self.answer(ask.call, outcome, ask.request.key)
 
-    def acquire(self, ask: c.Acquire) -> o.Outcome:
+    def acquire(self, ask: c.Acquire) -> o.Outcome | None:
         node = self.nodes.get(t.NodeKey(ask.call.node, ask.call.life))
         if node is None or node.ending:
             return o.Refusal.STALE_NODE
@@ -331,7 +350,7 @@ class Model(ModelLeases):
             self.holds[known.token] = replace(self.holds[known.token], call=None)
         return self.repeated(known)
 
-    def attempt_again(self, ask: c.Acquire) -> o.Outcome:
+    def attempt_again(self, ask: c.Acquire) -> o.Outcome | None:
         place = next(i for i, waiter in enumerate(self.waiters) if waiter.key == ask.request.key)
         waiter = self.waiters[place]
         if ask.call != waiter.call:
@@ -340,6 +359,11 @@ class Model(ModelLeases):
                 return o.Superseded()
             self.answer(waiter.call, o.Superseded(), waiter.key)
             self.waiters[place] = replace(waiter, call=ask.call, attempt=attempt, parked_ms=self.now)
+        if waiter.arrival in self.offered:
+            self.offered.remove(waiter.arrival)
+            if self.is_grantable(self.waiters[place]):
+                self.admit(self.waiters[place])
+                return None
         return o.Queued(self.position(waiter))
 
     def first_attempt(self, ask: c.Acquire) -> o.Outcome:
@@ -414,6 +438,7 @@ class Model(ModelLeases):
             **{field: getattr(ask, field) for field in WAITER_AS_ACQUIRE},
             **self.holder_flags(ask),
             schedule=ask.schedule if self.is_v9 else None,
+            must_claim=ask.request.asked == c.GENERATED_DIGEST and self.scalars.version >= 11,
         )
 
     def holder_flags(self, ask: c.Acquire | c.TakeOver) -> dict[str, Any]:
@@ -566,7 +591,7 @@ class Model(ModelLeases):
 
     def Withdraw(self, ask: c.Withdraw) -> None:
         for waiter in list(self.waiters):
-            if waiter.key == ask.key and waiter.call == ask.ended and not waiter.session:
+            if waiter.key == ask.key and waiter.call == ask.ended and ends_with_call(waiter):
                 self.leave(waiter, o.Withdrawn, "withdrawn")
         record = self.records.get(ask.key)
         for hold in list(self.holds.values()):

@@ -9,6 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from tests.machine.comparison import (
     Comparison,
+    ComparisonWithClaims,
     ComparisonWithFailures,
     ComparisonWithLapses,
     ComparisonWithRuns,
@@ -41,6 +42,16 @@ def test_state_machine_matches_the_reference_model_on_long_random_histories(seed
     chance = random.Random(seed)
     kinds = (ComparisonWithRuns, Comparison, ComparisonWithStops, Comparison, ComparisonWithSchedules)
     comparison = kinds[seed % len(kinds)](chance.choice)
+    comparison.begin()
+    for _ in range(STEPS_EACH):
+        getattr(comparison, chance.choice(STEPS))()
+        comparison.check()
+
+
+@pytest.mark.parametrize("seed", mostly_slow(range(LONG_RUNS // 4), quick_every=5))
+def test_state_machine_matches_the_reference_model_with_waiters_that_have_no_request_id(seed):
+    chance = random.Random(seed)
+    comparison = ComparisonWithClaims(chance.choice)
     comparison.begin()
     for _ in range(STEPS_EACH):
         getattr(comparison, chance.choice(STEPS))()

@@ -196,7 +196,8 @@ async def test_grpc_deadline_ends_the_wait_and_removes_the_waiter():
         await node.lock("a")
         refused = await refusal(node.lock("a", wait_ms=-1, deadline_s=0.2))
         assert (refused.code, refused.reason) in (
-            (grpc.StatusCode.UNKNOWN, "OUTCOME_UNKNOWN"),
+            (grpc.StatusCode.DEADLINE_EXCEEDED, "DEADLINE_REACHED"),
+            (grpc.StatusCode.UNKNOWN, "OUTCOME_UNKNOWN"),  # A stall has kept the request from being queued in time.
             (grpc.StatusCode.DEADLINE_EXCEEDED, ""),
         )
         await node.waiters("a", 0)

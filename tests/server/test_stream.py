@@ -31,6 +31,10 @@ def lock(id: int, name: str, *, timeout_ms: int = 0, **fields: Any) -> pb.Operat
     return pb.Operation(id=id, timeout_ms=timeout_ms, lock=pb.LockRequest(name=name, **fields))
 
 
+def request_id(id: bytes) -> pb.RequestId:
+    return pb.RequestId(id=id, not_after_ms=240_000)
+
+
 def unlock(id: int, token: int) -> pb.Operation:
     return pb.Operation(id=id, unlock=pb.UnlockRequest(token=token))
 
@@ -209,15 +213,19 @@ async def test_client_that_half_closes_its_stream_still_gets_all_results():
             assert await talk.call.code() is grpc.StatusCode.OK
 
 
-async def test_lost_stream_withdraws_only_waiters_without_a_session():
+async def test_lost_stream_withdraws_its_waiters_unless_they_have_a_session_and_a_request_id():
     async with running() as node:
         await node.lock("a")
         session = await node.open_session()
-        async with node.stream(lock(1, "a", wait_ms=-1), lock(2, "a", wait_ms=-1, session_id=session)) as talk:
-            await talk.results(2)
-            await node.waiters("a", 2)
+        async with node.stream(
+            lock(1, "a", wait_ms=-1, request=request_id(b"1")),
+            lock(2, "a", wait_ms=-1, session_id=session),
+            lock(3, "a", wait_ms=-1, session_id=session, request=request_id(b"3"), owner="stays"),
+        ) as talk:
+            await talk.results(3)
+            await node.waiters("a", 3)
         left = await node.waiters("a", 1)
-        assert left.waiters[0].session_id == session
+        assert left.waiters[0].owner == "stays"
         await async_eventually(lambda: not node.streams._open)
         assert not node.admission.caller_limits.in_flight
 
@@ -270,7 +278,7 @@ async def test_malformed_request_ends_the_grpc_stream_with_invalid_argument():
 async def test_stopping_node_answers_pending_operations_and_ends_its_streams():
     async with running() as node:
         await node.lock("a")
-        async with node.stream(lock(1, "a", wait_ms=-1)) as talk, node.stream() as idle:
+        async with node.stream(lock(1, "a", wait_ms=-1, request=request_id(b"1"))) as talk, node.stream() as idle:
             await talk.result()
             node.admission.is_stopping = True
             node.streams.end()

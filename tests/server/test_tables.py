@@ -24,7 +24,8 @@ BY_NAME = {method.name: method for method in DEFINED}
 def test_every_error_reason_has_a_grpc_status_code():
     assert set(CODES) == set(Reason)
     assert grpc.StatusCode.OK not in CODES.values()
-    assert grpc.StatusCode.DEADLINE_EXCEEDED not in CODES.values(), "gRPC's own, without an answer of ours"
+    deadlines = [reason for reason, code in CODES.items() if code is grpc.StatusCode.DEADLINE_EXCEEDED]
+    assert deadlines == [Reason.DEADLINE_REACHED], "otherwise the code is gRPC's own, without an answer of ours"
 
 
 def brings_an_id(method: Method) -> bool:

@@ -1,0 +1,67 @@
+"""Tests what a gRPC or HTTP caller is told when its wait for a lock fails, and what becomes of its request."""
+
+import asyncio
+
+import grpc
+import pytest
+
+from lockd.access.caller import Caller
+from lockd.access.errors import Reason, Refused
+from lockd.machine.versions import CLAIMS
+from lockd.raft.replica import Replica
+from lockd.server.api import METHODS
+from lockd.server.services import unary
+from lockd_client.proto import lockd_pb2 as pb
+from tests.server.calls import waiting
+from tests.support.event_loops import on_stall_free_loop
+from tests.support.eventually import async_eventually
+from tests.support.node import Refusal, running, running_with_http
+
+
+@pytest.mark.parametrize(
+    ("version", "code", "reason"),
+    [(CLAIMS, grpc.StatusCode.UNAVAILABLE, "STOPPING"), (CLAIMS - 1, grpc.StatusCode.UNKNOWN, "OUTCOME_UNKNOWN")],
+)
+async def test_stopping_node_withdraws_a_grpc_wait_that_has_no_request_id(version, code, reason):
+    async with running(machine_version=version) as node:
+        await node.lock("a")
+        call = await waiting(node, "a", 1)
+        node.daemon.stop()
+        with pytest.raises(Refusal) as raised:
+            await call
+        assert (raised.value.code, raised.value.reason) == (code, reason)
+        await async_eventually(lambda: not node.replica.state.waiters)
+
+
+async def test_stopping_node_withdraws_an_http_wait_that_has_no_request_id():
+    async with running_with_http() as (daemon, http):
+        await http.post("/v1/lock", json={"name": "a"})
+        call = asyncio.ensure_future(http.post("/v1/lock", json={"name": "a", "waitMs": -1}))
+        await async_eventually(lambda: daemon.services.admission.parked)
+        daemon.stop()
+        response = await call
+        assert (response.status_code, response.json()["reason"]) == (503, "STOPPING")
+        await async_eventually(lambda: not daemon.replica.state.waiters)
+
+
+async def test_cancelled_wait_without_a_request_id_gets_no_time_to_reconnect(monkeypatch):
+    monkeypatch.setattr("lockd.raft.withdrawals.RECONNECT_WITHIN_S", 3600)
+    async with running() as node:
+        await node.lock("a")
+        call = await waiting(node, "a", 1)
+        call.cancel()
+        await node.waiters("a", 0)
+
+
+@pytest.mark.parametrize(("has_leader", "reason"), [(True, Reason.DEADLINE_REACHED), (False, Reason.OUTCOME_UNKNOWN)])
+@on_stall_free_loop
+async def test_wait_that_reaches_its_deadline_can_be_told_from_an_outage(monkeypatch, has_leader, reason):
+    """The call bypasses gRPC, whose own deadline would pass first on a machine that stalls."""
+    async with running() as node:
+        await node.lock("a")
+        monkeypatch.setattr(Replica, "reaches_leader", has_leader)
+        request = pb.LockRequest(name="a", wait_ms=60_000)
+        with pytest.raises(Refused) as raised:
+            await unary.answer(node.admission, METHODS["Lock"], request, Caller("test", timeout_s=0.3))
+        assert raised.value.reason is reason
+        await node.waiters("a", 0)
