@@ -20,9 +20,10 @@ import uvloop
 
 from bench import loops
 from bench.beside import of_checkout
+from bench.delays import with_slow_syncs
 from bench.gaps import FAULTS, gap_of_lockd
 from bench.loops import NameOf, Window
-from bench.services import CALL_S, LockdRedisPort, Service, lockd_services
+from bench.services import CALL_S, LockdRedisPort, LockdSingleCalls, Service, lockd_services
 from bench.slices import Slices, in_slices
 from tests.redis_clients.nodes import RedisCluster, running_with_redis
 from tests.support.cluster import Cluster, running
@@ -54,10 +55,13 @@ class Counterpart:
 
 
 @contextmanager
-def serving(checkout: Path, folder: Path, *, tls: str = "") -> Iterator[JsonProcess]:
-    """Starts the cluster and the client of a checkout, and yields the process that controls them."""
+def serving(checkout: Path, folder: Path, *, tls: str = "", sync_ms: int = 0) -> Iterator[JsonProcess]:
+    """Starts the cluster and the client of a checkout, and yields the process that controls them.
+
+    Each sync of a node takes `sync_ms` longer.
+    """
     checkout = checkout.resolve()
-    command = [sys.executable, "-m", "bench.checkouts", str(checkout), str(folder), tls]
+    command = [sys.executable, "-m", "bench.checkouts", str(checkout), str(folder), tls, str(sync_ms)]
     with JsonProcess(command, environment=os.environ | {"PYTHONPATH": str(checkout / "pyclient")}) as process:
         try:
             process.call("is_ready")
@@ -71,7 +75,7 @@ class _Requests:
     """Serves the requests of the measuring process. The clients' event loop keeps running between them."""
 
     def __init__(self, cluster: Cluster) -> None:
-        services = list[Service](lockd_services(cluster))
+        services = list[Service]([*lockd_services(cluster), LockdSingleCalls(cluster)])
         if isinstance(cluster, RedisCluster):
             services += [LockdRedisPort(cluster, only_leader=only_leader) for only_leader in (True, False)]
         self._cluster, self._services = cluster, {service.title: service for service in services}
@@ -107,9 +111,12 @@ class _Requests:
 
 
 def main() -> None:
-    checkout, folder, tls = sys.argv[1:]
+    checkout, folder, tls, sync_ms = sys.argv[1:]
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
-    under = of_checkout(Path(checkout))
+
+    def under(id: int) -> list[str]:
+        return [*of_checkout(Path(checkout))(id), *with_slow_syncs(int(sync_ms))]
+
     has_redis_port = not tls and Path(checkout, "lockd", "redis_port").is_dir()
     with (running_with_redis if has_redis_port else running)(Path(folder), under=under, tls=tls or None) as cluster:
         serve(_Requests(cluster))

@@ -32,12 +32,16 @@ from lockd.persistence.memory import MemorySnapshots
 from lockd.persistence.open_store import open_store
 from lockd.server.rpc import generic_handler
 from lockd_client import AsyncLockdClient
+from lockd_client.proto import lockd_pb2 as pb
 
 HOP_S = 0.0005
 """A message takes this long. A pair then takes about as long as on loopback, and includes as much periodic work."""
 
 WARM_UP_PAIRS, PAIRS = 8, 64
 """Each task takes this many pairs. The counted ones make 128 log entries, of which the nodes store the state once."""
+
+BACKLOG_PAIRS, ACCEPT_S = 1_000, 0.00025
+"""A backlog has the single calls of this many pairs. gRPC hands them to the node one at a time, at this interval."""
 
 SETTLE_S = 3.0
 SESSION_TTL_S = 60.0
@@ -58,6 +62,9 @@ class Shape(NamedTuple):
     tasks: int
     in_session: bool = False
     options: Mapping[str, Any] = {}
+    nodes: int = 3
+    is_backlog: bool = False
+    """Whether the pairs are single calls that are all queued in gRPC at the start, instead of the client's."""
 
 
 SHAPES = {
@@ -65,6 +72,8 @@ SHAPES = {
     "a batch": Shape(32),
     "a batch in a session": Shape(32, in_session=True),
     "one caller that does not wait": Shape(1, options={"wait_for_release": False}),
+    "queued single calls": Shape(0, is_backlog=True),
+    "queued single calls on one node": Shape(0, nodes=1, is_backlog=True),
 }
 
 _process = contextvars.ContextVar("process", default=CLIENT)
@@ -137,7 +146,7 @@ class Call:
             auth_context=dict,
             time_remaining=lambda: None,
             set_trailing_metadata=lambda _: None,
-            add_done_callback=lambda callback: callback(None),
+            add_done_callback=self._call_when_sent,
             read=self._read_request,
             write=self._write_response,
         )
@@ -148,6 +157,9 @@ class Call:
             await self._handler.stream_stream(None, self._context)
         else:
             await self._write_response(await self._handler.unary_unary(await self._read_request(), self._context))
+
+    def _call_when_sent(self, callback: Callable[[object], None]) -> None:
+        self._task.add_done_callback(lambda task: asyncio.get_running_loop().call_later(HOP_S, callback, task))
 
     async def _read_request(self) -> Any:
         return self._handler.request_deserializer(await self._requests.get())
@@ -193,16 +205,22 @@ class Channel:
 
 
 class Cluster:
-    """Runs three nodes without their listeners."""
+    """Runs the nodes of a cluster without their listeners."""
 
-    def __init__(self, stack: ExitStack, folder: Path) -> None:
+    def __init__(self, stack: ExitStack, folder: Path, size: int) -> None:
+        self._addresses = ADDRESSES[:size]
         self.tally, self.nodes = Tally(), dict[int, Node]()
         self._loop, self._tasks = asyncio.get_running_loop(), list[asyncio.Task[Any]]()
         self._contexts = {name: context_of(name) for name in (CLIENT, *(f"node {me.id}" for me in ADDRESSES))}
-        for me in ADDRESSES:
+        for me in self._addresses:
             self.nodes[me.id] = self._node(
                 me, stack.enter_context(closing(open_store(folder / str(me.id), node_id=me.id)))
             )
+        self._handlers = {
+            (id, service.full_name): generic_handler(service, parts, node.services.grpc_context)
+            for id, node in self.nodes.items()
+            for service, parts in node.services.http_context.services.items()
+        }
         for id, node in self.nodes.items():
             self.start(f"node {id}", node.replica.run())
             for peer in sorted(self.nodes.keys() - {id}):
@@ -211,7 +229,7 @@ class Cluster:
     def _node(self, me: NodeAddress, store: Any) -> Node:
         config = Config(
             me=me,
-            nodes=ADDRESSES,
+            nodes=self._addresses,
             listen_host=me.host,
             listen_port=0,
             http=None,
@@ -245,11 +263,9 @@ class Cluster:
         self._loop.call_later(HOP_S, deliver, *arguments, context=self._contexts[process])
 
     def handler(self, node: int, path: str) -> Any:
-        services = self.nodes[node].services
-        service = next(each for each in services.http_context.services if path.startswith(f"/{each.full_name}/"))
-        handlers = generic_handler(service, services.http_context.services[service], services.grpc_context)
+        """Looks up the handler of a new call, as gRPC does."""
         details: Any = SimpleNamespace(method=path)
-        return handlers.service(details)
+        return self._handlers[node, path.split("/")[1]].service(details)
 
     async def leader(self) -> int:
         """Waits until the cluster has settled, and returns its leader."""
@@ -281,22 +297,48 @@ async def take_pairs(cluster: Cluster, leader: int, shape: Shape) -> int:
     return entries
 
 
+async def work_off_backlog(cluster: Cluster, leader: int) -> int:
+    """Hands the leader a backlog of single calls while the tally counts, and returns the number of log entries."""
+    locks = [("Lock", pb.LockRequest(name=f"own/{number}", ttl_ms=60_000)) for number in range(BACKLOG_PAIRS)]
+    unlocks = [("Unlock", pb.UnlockRequest(token=token)) for token in range(1, BACKLOG_PAIRS + 1)]
+    replica = cluster.nodes[leader].replica
+    first, answers = replica.journal.last, []
+    cluster.tally.start()
+    for method, request in (*locks, *unlocks):
+        call = Call(cluster, leader, f"/lockd.v1.LockService/{method}", type(request).SerializeToString, bytes, ())
+        answers.append(cluster.start(CLIENT, call.ask(request)))
+        await asyncio.sleep(ACCEPT_S)
+    await asyncio.gather(*answers)
+    cluster.tally.stop()
+    assert (replica.state.scalars.last_token, replica.state.holds) == (BACKLOG_PAIRS, {})
+    return replica.journal.last - first
+
+
 async def count(shape: Shape) -> dict[str, dict[str, float]]:
     """Returns the counts per pair as "totals", and the calls of each function as "functions"."""
     with ExitStack() as stack:
-        cluster = Cluster(stack, Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lockd-bench-"))))
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lockd-bench-")))
+        cluster = Cluster(stack, folder, shape.nodes)
         stack.enter_context(patch.object(grpc.aio, "insecure_channel", partial(Channel, cluster)))
         stack.enter_context(patch.object(grpc, "insecure_channel", MagicMock()))
         leader = await cluster.leader()
-        totals = {"log entries": await cluster.start(CLIENT, take_pairs(cluster, leader, shape))}
+        if shape.is_backlog:
+            entries = await cluster.start(f"node {leader}", work_off_backlog(cluster, leader))
+        else:
+            entries = await cluster.start(CLIENT, take_pairs(cluster, leader, shape))
+    totals = {"log entries": entries}
     functions: dict[str, float] = {}
-    follower = min(cluster.nodes.keys() - {leader})
-    for role, process in (("leader", f"node {leader}"), ("follower", f"node {follower}"), (CLIENT, CLIENT)):
+    processes = {"leader": f"node {leader}"}
+    if followers := cluster.nodes.keys() - {leader}:
+        processes["follower"] = f"node {min(followers)}"
+    if not shape.is_backlog:
+        processes[CLIENT] = CLIENT
+    for role, process in processes.items():
         calls = cluster.tally.functions(process)
         functions |= {f"{role}, {function}": number for function, number in calls.items()}
         totals[f"{role}'s calls"] = calls.total()
         totals |= {f"{role}'s {event}": number for event, number in sorted(cluster.tally.events[process].items())}
-    pairs = shape.tasks * PAIRS
+    pairs = BACKLOG_PAIRS if shape.is_backlog else shape.tasks * PAIRS
     parts = {"totals": totals, "functions": functions}
     return {title: {name: number / pairs for name, number in part.items()} for title, part in parts.items()}
 

@@ -42,10 +42,14 @@ SERVICES = {
     "each": "lockd, a client each",
     "shared": "lockd, one client for all tasks",
     "threads": "lockd, blocking clients",
+    "single": "lockd, single calls",
     "leader": "lockd's Redis port, on the leader",
     "spread": "lockd's Redis port, on all nodes",
 }
 """This maps the short name of each service to its title."""
+
+COLUMNS = ("rounds", "median ratio", "95 % interval", "by pass", "ratio of means", "")
+"""In the row of a shape, these columns follow its name and its two rates."""
 
 Sides = Sequence[JsonProcess]
 """These processes run the clients of this checkout and of the baseline, in that order."""
@@ -174,8 +178,7 @@ class Comparison:
     def tables(self) -> Iterator[str]:
         both = ["this checkout", self.options.baseline]
         if self.shapes:
-            ratios = ["median ratio", "95 % interval", "by pass", "ratio of means"]
-            yield table(["pairs per second", *both, "rounds", *ratios, ""], [shape.row() for shape in self.shapes])
+            yield table(["pairs per second", *both, *COLUMNS], [shape.row() for shape in self.shapes])
             overall = statistics.geometric_mean(statistics.median(shape.ratios) for shape in self.shapes)
             yield f"The geometric mean of the median ratios is {overall:.3f}."
         if self.gaps_ms:

@@ -32,9 +32,10 @@ from lockd.metrics.writes import WriteMetrics
 from lockd.raft.event_buffer import Write
 from lockd.raft.replica import Replica
 from lockd.redis_port.commands import Commands
-from lockd.server.api import ROUTES, LoggedRpcs
+from lockd.server.api import METHODS, ROUTES, LoggedRpcs
 from lockd.server.callers import Callers
 from lockd.server.client_certs import ClientCertTracker
+from lockd.server.gathering import Gathering
 from lockd.server.rpc import FrontEnd
 from lockd.server.services.backup import BackupService
 from lockd.server.services.diagnosis import DiagnosisService
@@ -165,6 +166,7 @@ class Services:
             shared,
             calls,
             lambda: replica.cluster_id,
+            Gathering(METHODS),
         )
 
     def redis_commands(self, config: Config, clock: Clock) -> Commands:

@@ -20,6 +20,7 @@ from lockd.access.limits.send_buffers import SendBuffers
 from lockd.access.limits.shared import SharedLimits
 from lockd.metrics.calls import CallMetrics, label
 from lockd.server.callers import Callers, Context
+from lockd.server.gathering import Gathering
 from lockd.server.services.translate import decoded
 from lockd.server.status_codes import CLUSTER_HEADER, CODES, LEADER_TRAILER, REASON_TRAILER, number
 
@@ -60,6 +61,7 @@ class FrontEnd:
     calls: CallMetrics = field(default_factory=CallMetrics)
     cluster_id: Callable[[], str] = str
     """This function returns the node's cluster ID, which is empty while it has none."""
+    gathering: Gathering = field(default_factory=Gathering)
 
 
 def generic_handler(
@@ -71,12 +73,27 @@ def generic_handler(
     request (or a Receive, if the requests are a stream too), its Caller and a Send. Any method may raise Refused.
     gRPC answers UNIMPLEMENTED for a method that none of the objects has.
     """
-    methods = {
-        method.name: _method_handler(method, _implementation(method, implementations), front_end)
+    handlers = {
+        f"/{service.full_name}/{method.name}": _method_handler(
+            method, _implementation(method, implementations), front_end
+        )
         for method in service.methods
         if any(hasattr(each, method.name) for each in implementations)
     }
-    return grpc.method_handlers_generic_handler(service.full_name, methods)
+    return _ServiceHandler(handlers, front_end.gathering)
+
+
+class _ServiceHandler(grpc.GenericRpcHandler):
+    """Finds the handler of each new call of a service by its path, and reports the calls that may be gathered."""
+
+    def __init__(self, handlers: "dict[str, grpc.RpcMethodHandler[Any, Any]]", gathering: Gathering) -> None:
+        self._handlers, self._gathering = handlers, gathering
+        self._gathered = {path for path in handlers if path.rpartition("/")[2] in gathering.methods}
+
+    def service(self, handler_call_details: grpc.HandlerCallDetails) -> "grpc.RpcMethodHandler[Any, Any] | None":
+        if handler_call_details.method in self._gathered:
+            self._gathering.note_arrival()
+        return self._handlers.get(handler_call_details.method)
 
 
 def _implementation(method: MethodDescriptor, implementations: tuple[object, ...]) -> Any:
@@ -113,11 +130,14 @@ def _check_cluster(context: Context, front_end: FrontEnd) -> None:
 def _unary(implementation: Any, method: MethodDescriptor, front_end: FrontEnd) -> Any:
     name = label(method.containing_service, method.name)
     is_renewal = method.name in RENEWAL_METHODS
+    is_gathered = method.name in front_end.gathering.methods
 
     async def answer(request: Any, context: Context) -> Any:
         caller = None
         try:
             with front_end.calls.trace_context(context.invocation_metadata), front_end.calls.measure(name) as call:
+                if is_gathered and (released := front_end.gathering.join(context.add_done_callback)):
+                    await released
                 caller = await front_end.callers.caller(context, _timeout_s(context))
                 _check_cluster(context, front_end)
                 front_end.shared_limits.send_buffers.check(caller.key)

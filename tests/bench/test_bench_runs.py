@@ -42,6 +42,15 @@ def test_failover_benchmark_prints_its_table(tmp_path):
 
 
 @pytest.mark.long_bench
+def test_single_calls_benchmark_prints_its_tables(tmp_path):
+    few = ("--part", "backlog", "--part", "disk", "--passes", "1", "--seconds", "0.2", "--callers", "4")
+    text = printed("single_calls", *few, "--baseline", "HEAD", "--folder", str(tmp_path))
+    table = rows(text)
+    assert all(int(table[row][0]) > 0 for row in ("one node", "the leader of three", "sync +0 ms/single/4")), text
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.long_bench
 def test_many_locks_benchmark_prints_its_table(tmp_path):
     few = ("--locks", "300", "--sessions", "20", "--rounds", "1", "--calls", "3", "--ttl", "3")
     text = printed("many_locks", *few, "--folder", str(tmp_path))

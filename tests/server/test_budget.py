@@ -3,7 +3,7 @@
 import pytest
 
 from bench.budget import count, recorded, violations
-from bench.counting import SHAPES
+from bench.counting import BACKLOG_PAIRS, SHAPES
 
 ADVICE = (
     "`python -m bench.budget --baseline HEAD --functions` shows which calls have changed since a commit. "
@@ -15,6 +15,12 @@ ADVICE = (
 @pytest.mark.parametrize("shape", SHAPES)
 def test_work_for_a_pair_is_within_its_budget(shape: str):
     assert not list(violations(count(shape).totals, recorded()[shape])), ADVICE
+
+
+@pytest.mark.parametrize("shape", [name for name, shape in SHAPES.items() if shape.is_backlog])
+def test_budget_of_2000_queued_single_calls_is_at_most_200_entries(shape: str):
+    assert 2 * BACKLOG_PAIRS == 2_000
+    assert recorded()[shape]["log entries"] * BACKLOG_PAIRS <= 200
 
 
 @pytest.mark.parametrize(
