@@ -57,6 +57,13 @@ mysql8: $(if $(MYSQLD),,.mysql8/bin/mysqld)  ## install MySQL 8 into .mysql8 for
 .PHONY: python38
 python38: $(if $(PYTHON38),,.python38/bin/python)  ## install Python 3.8 into .python38 to test the single-file client, unless PYTHON38 names one
 
+.grpcurl/bin/grpcurl:
+	@command -v micromamba >/dev/null || { echo "grpcurl is installed with micromamba, which is not in PATH." >&2; exit 1; }
+	micromamba create --quiet --yes --prefix $(CURDIR)/.grpcurl --channel conda-forge grpcurl jq
+
+.PHONY: grpcurl
+grpcurl: .grpcurl/bin/grpcurl  ## install grpcurl and jq into .grpcurl to test the examples of the gRPC reference
+
 # ---- run
 
 .PHONY: run
@@ -184,6 +191,10 @@ retries: $(STAMP)  ## fail or cancel a handover at each step, and try again in e
 .PHONY: stalls
 stalls: $(STAMP) mysql57 mysql8  ## fill the disk and block the tables of MariaDB, MySQL 5.7 and MySQL 8, about 20 minutes; needs `unshare -rm`
 	@ALL_STALLS=1 $(BIN)/python -m pytest -rP tests/workflows/handover/test_stalls.py $(ARGS)
+
+.PHONY: grpc-examples
+grpc-examples: $(STAMP)  ## run the gRPC examples while nodes are restarted, killed and frozen, about three minutes; needs Node
+	@ALL_NODE_FAULTS=1 $(BIN)/python -m pytest tests/other_languages/test_grpc_examples.py $(ARGS)
 
 .PHONY: trial
 trial: $(STAMP)  ## take one cluster on a random walk through operators' tasks while callers take 500 locks a second; ARGS: --minutes N, or as for faults
@@ -343,7 +354,7 @@ try-cron: $(STAMP) deb  ## run the README's crontabs under lockd cron and Debian
 
 .PHONY: clean
 clean:  ## remove the environments, the state of make run, and caches
-	rm -rf $(VENV) $(STATE) .proto-venv .floor-venv .lock-venv .newest-venv .release-venv .site-venv .pythons .debian .mysql57 .mysql8 .python38
+	rm -rf $(VENV) $(STATE) .proto-venv .floor-venv .lock-venv .newest-venv .release-venv .site-venv .pythons .debian .mysql57 .mysql8 .python38 .grpcurl
 	rm -rf build dist pyclient/build pyclient/dist *.egg-info pyclient/*.egg-info
 	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .fuzz .import_linter_cache
 	find lockd pyclient tests -name __pycache__ -type d -prune -exec rm -rf {} +

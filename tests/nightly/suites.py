@@ -35,6 +35,7 @@ SUITES = [
     Suite("schedules", 3),
     Suite("crontabs", 7, "--seed"),
     Suite("redis-clients", 20, "--seed"),
+    Suite("grpc-examples", 3),
     Suite("frameworks", 16),
     Suite("fuzz", 52, "--seed"),
     Suite("kills", 10, "--seed"),
