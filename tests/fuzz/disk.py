@@ -66,9 +66,9 @@ def fill(cluster: Cluster) -> None:
                 locks.Lock(pb.LockRequest(name=name, request=id, reason="why", metadata={"k": "v" * 50}, **own))
             delayed = locks.Lock(pb.LockRequest(name=f"delayed/{life}", ttl_ms=60_000, lock_delay_ms=60_000)).token
             locks.Unlock(pb.UnlockRequest(token=delayed, force=True, reason="to see", owner="me"))
-            waiting = locks.Lock.future(
-                pb.LockRequest(name=f"lock/{life}/0", session_id=session, agent="y", wait_ms=-1), timeout=0.3
-            )
+            id = pb.RequestId(id=b"waiter %d" % life, not_after_ms=2**60)  # With an ID, the wait outlives its call.
+            waiter = pb.LockRequest(name=f"lock/{life}/0", session_id=session, agent="y", wait_ms=-1, request=id)
+            waiting = locks.Lock.future(waiter, timeout=0.3)
             waiting.exception()
         assert cluster.stop(1) == [0]
         if life < 2:

@@ -17,24 +17,20 @@ from lockd.machine import tables as t
 from lockd.machine.tables import CycleLink
 from tests.machine.model_leases import ModelLeases
 from tests.machine.model_rules import (
+    OFFER,
     TREES,
     Knot,
     World,
     X,
     clash,
     covers,
+    ends_with_call,
     is_plain,
     is_within,
     numbers,
     slots_entry,
 )
 from tests.machine.model_state import Limits, names_and_trees, names_of, on, outermost_first, run_of, same_lock
-
-OFFER = o.Queued(0, is_offered=True)
-
-
-def ends_with_call(waiter: t.Waiter) -> bool:
-    return waiter.must_claim or not waiter.session
 
 
 class Model(ModelLeases):
@@ -181,18 +177,12 @@ class Model(ModelLeases):
             return
         self.dismiss_all()
         may_skip = True
-        while grantable := [
-            each for each in self.waiters if each.arrival not in self.offered and self.is_grantable(each)
-        ]:
+        while grantable := [w for w in self.waiters if w.arrival not in self.offered and self.is_grantable(w)]:
             allowed = grantable[:1]
             if self.cut_short is not None:
                 allowed += filter(self.is_first_in_its_queues, grantable) if may_skip else []
                 following = self.cut_short[len(self.answers) :][:1]
-                keys = [
-                    answer.key
-                    for answer in following
-                    if isinstance(answer.outcome, o.Granted) or answer.outcome == OFFER
-                ]
+                keys = [each.key for each in following if isinstance(each.outcome, o.Granted) or each.outcome == OFFER]
                 allowed = [waiter for waiter in allowed if waiter.key in keys]
             if not allowed:
                 return

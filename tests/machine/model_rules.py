@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from lockd.machine import commands as c
+from lockd.machine import outcomes as o
 from lockd.machine import tables as t
 
 X, S, SLOTS = c.Mode.EXCLUSIVE, c.Mode.SHARED, c.Mode.SLOTS
@@ -16,6 +17,9 @@ TREES = {c.Mode.EXCLUSIVE_TREE: X, c.Mode.SHARED_TREE: S}
 Row = t.Hold | t.Waiter
 Knot = dict[c.Key, list[tuple[str, Row]]]
 """A knot lists, for each waiter that is stuck, the lock names and the holds or waiters that block it."""
+
+OFFER = o.Queued(0, is_offered=True)
+"""This is the answer to a waiter without a request ID whose turn has come."""
 
 
 def kind(want: c.Want) -> c.Mode:
@@ -54,6 +58,10 @@ def covers(hold: t.Hold, want: c.Want, request: c.Acquire | c.Convert) -> bool:
 
 def is_plain(waiter: t.Waiter) -> bool:
     return all(want.mode in (X, S) for want in waiter.wants)
+
+
+def ends_with_call(waiter: t.Waiter) -> bool:
+    return waiter.must_claim or not waiter.session
 
 
 @dataclass

@@ -345,7 +345,8 @@ async def test_node_that_asks_its_clients_to_reconnect_keeps_their_lock_requests
     async with running(auth=AUTH) as node:
         await ask(node, ADMIN, "Lock", name="a")
         stream = StreamClient(node.locks.Stream(metadata=bearer(ADMIN)))
-        await stream.send(pb.Operation(id=1, lock=pb.LockRequest(name="a", wait_ms=-1)))
+        request = pb.RequestId(id=b"1", not_after_ms=240_000)
+        await stream.send(pb.Operation(id=1, lock=pb.LockRequest(name="a", wait_ms=-1, request=request)))
         assert (await stream.result()).lock.outcome == pb.QUEUED
         watch = StreamClient(node.locks.Watch(pb.WatchRequest(), metadata=bearer(ADMIN)))
         await watch.read()
