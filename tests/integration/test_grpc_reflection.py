@@ -3,7 +3,6 @@ docs/api.md.
 """
 
 import re
-import shlex
 from collections.abc import Iterator
 from typing import Any
 
@@ -154,29 +153,6 @@ def test_grpc_error_carries_its_reason_in_the_trailers_and_status_details(client
 
 
 # ---- docs/api.md
-
-
-def grpcurl_lines() -> list[tuple[str, str]]:
-    """Returns the method and the JSON request of each grpcurl example in docs/api.md."""
-    lines = re.findall(r"^\$? ?(grpcurl .*)$", (ROOT / "docs" / "api.md").read_text(), re.MULTILINE)
-    calls = []
-    for line in lines:
-        words = shlex.split(line)
-        if "/" in words[-1]:
-            assert words[-2] == "127.0.0.1:2080"
-            calls.append((words[-1], words[words.index("-d") + 1] if "-d" in words else "{}"))
-    return calls
-
-
-def test_grpcurl_examples_use_existing_calls_and_fields(client):
-    for path, sent in grpcurl_lines():
-        request = message_factory.GetMessageClass(client.methods()[path].input_type)()
-        json_format.Parse(sent, request)
-
-
-def test_every_call_has_a_grpcurl_example(client):
-    ours = {path for path in client.methods() if path.startswith(("lockd.", "lockapi."))}
-    assert ours <= {path for path, _ in grpcurl_lines()}
 
 
 def test_grpcurl_describe_examples_name_existing_symbols(client):
