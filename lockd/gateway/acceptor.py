@@ -53,9 +53,12 @@ class Acceptor:
         self._handshakes: set[asyncio.Task[None]] = set()
         self._retry: asyncio.TimerHandle | None = None
 
-    def start(self) -> None:
+    def start(self, *, probe_after_s: int = 0, dead_after_s: float = 0.0) -> None:
+        """Starts to accept connections. The arguments replace PROBE_AFTER_S and DEAD_AFTER_S."""
         self._listener.setblocking(False)
-        detect_dead_host(self._listener, probe_after_s=PROBE_AFTER_S, within_s=DEAD_AFTER_S)
+        detect_dead_host(
+            self._listener, probe_after_s=probe_after_s or PROBE_AFTER_S, within_s=dead_after_s or DEAD_AFTER_S
+        )
         self._listener.listen(BACKLOG)
         self._resume()
 
