@@ -21,7 +21,17 @@ from lockd.metrics.calls import LEFT, NOT_DONE, OK, CallMetrics
 from lockd.redis_port import session_commands, subscriptions
 from lockd.redis_port.arrivals import ArrivalClock
 from lockd.redis_port.availability import Availability
-from lockd.redis_port.errors import NODE_FAILURES, PURPOSE, RedisError, from_refusal, shown, unsupported
+from lockd.redis_port.errors import (
+    NODE_FAILURES,
+    PURPOSE,
+    UNKNOWN_COMMAND,
+    NewerCommand,
+    RedisError,
+    from_refusal,
+    shown,
+    unsupported,
+)
+from lockd.redis_port.fallbacks import Fallbacks
 from lockd.redis_port.freshness import Freshness
 from lockd.redis_port.lock_commands import LockCommands
 from lockd.redis_port.locks import Locks
@@ -38,6 +48,8 @@ OTHER = "Redis.other"
 _LOGINS = (b"AUTH", b"HELLO")
 _BEFORE_LOGIN = (*_LOGINS, b"QUIT")
 _IN_TRANSACTION = (b"EXEC", b"DISCARD", b"QUIT")
+_SCRIPT_CALLS = (b"EVAL", b"EVALSHA")
+_NEWER_COMMANDS = (b"DELEX", b"DIGEST")
 
 _PROBES = frozenset(b"HELLO CLIENT COMMAND CONFIG CLUSTER READONLY READWRITE PING INFO".split())
 """Clients try these when they connect, and go on if they fail with ERR. Such refusals are not logged."""
@@ -82,6 +94,7 @@ class Commands:
             self.handshake, LockCommands(locks, lambda: self.settings), Scans(locks), self.sentinel, self.availability
         )
         self._log = RateLimitedLog(log)
+        self._fallbacks = Fallbacks()
         self._labels = {name: f"Redis.{name.decode()}" for name in self._table}
 
     def start(self, session: Session, name: bytes, arguments: list[bytes]) -> Reply | Deferred:
@@ -89,6 +102,8 @@ class Commands:
 
         `name` must be in upper case.
         """
+        if name in _SCRIPT_CALLS:
+            self._fallbacks.note_script(session.host)
         try:
             result = self._command(session, name, len(arguments)).handler(session, arguments)
         except Exception as error:  # noqa: BLE001  # only this command fails
@@ -103,6 +118,8 @@ class Commands:
         if session.in_transaction and name not in _IN_TRANSACTION:
             raise unsupported("a transaction")
         if (command := self._table.get(name)) is None:
+            if name in _NEWER_COMMANDS:
+                raise NewerCommand(f"{UNKNOWN_COMMAND} {shown(name)}")
             raise RedisError(f"unknown command {shown(name)}; {PURPOSE}", cause=Cause.UNSUPPORTED)
         if not command.fewest <= count <= command.most:
             raise RedisError(f"wrong number of arguments for '{name.decode().lower()}' command")
@@ -148,6 +165,8 @@ class Commands:
                 reply = RedisError(reply.message, "WRONGPASS", Cause.DENIED)
         if name in _PROBES and reply.code != "WRONGPASS":
             return RedisError(reply.message, "ERR") if reply.code == "REFUSED" else reply
+        if isinstance(reply, NewerCommand) and not self._fallbacks.note_refusal(session.host):
+            return reply
         if reply.cause or reply.code != "NOSCRIPT":
             self._report(session, name, reply)
         return reply
@@ -159,7 +178,7 @@ class Commands:
         self._log.warning(
             "Redis command refused",
             command=shown(name).strip("'"),
-            client=session.address.rpartition(":")[0],
+            client=session.host,
             client_name=session.name,
             code=error.code,
             remedy=error.cause.remedy if error.cause else "Run lockd doctor.",

@@ -9,6 +9,9 @@ PURPOSE = "this is lockd, which serves only locks on this port"
 
 DISCONNECTED = "the client has closed the connection"
 
+UNKNOWN_COMMAND, SYNTAX_ERROR = "ERR unknown command", "ERR syntax error"
+"""Redis 7 refuses newer commands and options with these words. Libraries look for them, and fall back to scripts."""
+
 _CODES = {
     Reason.UNAUTHENTICATED: "NOAUTH",
     Reason.PERMISSION_DENIED: "NOPERM",
@@ -47,6 +50,13 @@ class RedisError(Exception):
     def __init__(self, message: str, code: str = "REFUSED", cause: Cause | None = Cause.INVALID) -> None:
         super().__init__(f"{code} {message}")
         self.message, self.code, self.cause = message, code, cause
+
+
+class NewerCommand(RedisError):
+    """The command compares a lock's value as only Redis 8.4 can. Most of its senders go on to use a script instead."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(f"{message}; {PURPOSE}. Use a script that compares the value", cause=Cause.UNSUPPORTED)
 
 
 class ProtocolError(RedisError):

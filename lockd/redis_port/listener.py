@@ -15,6 +15,11 @@ from lockd.redis_port.connection import STALL_S, Connection
 
 CHECK_S = 1.0
 
+PROBE_AFTER_S, DEAD_AFTER_S = 300, 600.0
+"""TCP probes a silent connection and gives it up after the same times as in Redis, so that a holder can still release
+its lock after a short outage. Unlike on the other ports, no request waits in a queue for a host that has vanished.
+"""
+
 EVICT_ANONYMOUS_AFTER_S, EVICT_IDLE_AFTER_S = 2, 10
 """At the connection limit, a new connection replaces one that has not authenticated for EVICT_ANONYMOUS_AFTER_S, or
 else one that has been idle for EVICT_IDLE_AFTER_S. Otherwise idle connections stay open, as Redis clients expect.
@@ -64,7 +69,7 @@ class RedisListener:
         self._acceptor = Acceptor(
             sock, self._create_connection, self._evict, limit=self._connections_max, tls=tls, handshake_s=STALL_S
         )
-        self._acceptor.start()
+        self._acceptor.start(probe_after_s=PROBE_AFTER_S, dead_after_s=DEAD_AFTER_S)
         self.commands.arrivals.start()
         self.port = sock.getsockname()[1]
         self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._check_periodically)

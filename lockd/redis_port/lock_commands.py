@@ -8,7 +8,7 @@ from functools import partial
 from lockd.access.redis_refusals import Cause
 from lockd.config import RedisOperation, RedisSettings
 from lockd.machine.constants import NAMES_PER_REQUEST_MAX
-from lockd.redis_port.errors import PURPOSE, RedisError, shown, unsupported
+from lockd.redis_port.errors import PURPOSE, SYNTAX_ERROR, NewerCommand, RedisError, shown, unsupported
 from lockd.redis_port.locks import Locks, Target
 from lockd.redis_port.lua import NotRecognised
 from lockd.redis_port.own_scripts import LearnedScripts, ScriptCall
@@ -19,6 +19,7 @@ from lockd.redis_port.session import Deferred, Session
 
 _DIGEST = re.compile(r"[0-9a-f]{40}")
 _MILLISECONDS = {b"EX": 1000, b"PX": 1}
+_COMPARISONS = (b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE")
 
 
 class LockCommands:
@@ -182,6 +183,8 @@ def _set_options(options: list[bytes]) -> tuple[bytes, int]:
             ttl_ms = _MILLISECONDS[word] * positive_ttl(number)
         elif word in (b"NX", b"XX", *_MILLISECONDS):
             raise RedisError("syntax error")
+        elif word in _COMPARISONS:
+            raise NewerCommand(f"{SYNTAX_ERROR}: the option {shown(word)} of SET is not supported")
         else:
             raise unsupported(f"the option {shown(word)} of SET")
     return condition, ttl_ms

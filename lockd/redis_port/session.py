@@ -46,6 +46,10 @@ class Session:
         return len(self.channels) + len(self.patterns)
 
     @property
+    def host(self) -> str:
+        return self.address.rpartition(":")[0]
+
+    @property
     def peer(self) -> str:
         """The client's address as the audit log and the limits know it."""
         return f"redis:{self.address}"

@@ -62,7 +62,10 @@ def open_black_hole() -> None:
 
 async def vanished_client() -> None:
     """Checks that the HTTP and Redis ports let go of a client's host, whether or not data is on its way there."""
-    with patch.multiple(acceptor, PROBE_AFTER_S=1, DEAD_AFTER_S=2.0):
+    with (
+        patch.multiple(acceptor, PROBE_AFTER_S=1, DEAD_AFTER_S=2.0),
+        patch.multiple("lockd.redis_port.listener", PROBE_AFTER_S=1, DEAD_AFTER_S=2.0),
+    ):
         async with running(http_port=0, redis=RedisSettings()) as node:
             redis = node.daemon.redis
             assert redis is not None

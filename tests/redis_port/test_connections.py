@@ -288,3 +288,15 @@ async def test_draining_node_answers_the_commands_in_flight_and_closes_its_conne
         await assert_closed(redis)
         with pytest.raises(ConnectionRefusedError):
             await asyncio.open_connection("127.0.0.1", node.daemon.redis_port)
+
+
+@pytest.mark.linux
+async def test_silent_connection_is_probed_after_five_minutes_and_given_up_after_ten():
+    async with serving() as (node, redis):
+        await redis("PING")
+        (connection,) = listener_of(node).connections
+        idle_s, every_s, probes, unacknowledged_ms = (
+            connection._socket.getsockopt(socket.IPPROTO_TCP, option)
+            for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT, socket.TCP_USER_TIMEOUT)
+        )
+        assert (idle_s, idle_s + probes * every_s, unacknowledged_ms) == (300, 600, 600_000)
