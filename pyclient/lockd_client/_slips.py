@@ -2,8 +2,9 @@
 
 import inspect
 from collections.abc import Callable
-from functools import wraps
-from typing import Any, ParamSpec, TypeVar
+from functools import partial, wraps
+from types import FunctionType, MethodType
+from typing import Any, ParamSpec, TypeVar, cast
 
 from lockd_client.errors import InvalidArgument
 
@@ -25,20 +26,55 @@ _KEYWORDS = {
 
 def describe(function: object) -> str:
     """Returns the name by which an error message calls a function."""
-    return getattr(function, "__qualname__", None) or repr(function)
+    name = getattr(function, "__qualname__", None)
+    return name if name and isinstance(name, str) else repr(function)
+
+
+def _function_behind(callback: object) -> FunctionType | None:
+    """Returns the function that a call is certain to reach, through any bound methods and partials, or None.
+
+    `inspect` believes what an object says of itself. Mocks and proxies claim the class, code and signature of another
+    function, which says nothing about what a call does.
+    """
+    kind: type = type(callback)
+    if kind not in (FunctionType, MethodType, partial):
+        return None
+    if isinstance(callback, MethodType):
+        return _function_behind(callback.__func__)
+    return _function_behind(callback.func) if isinstance(callback, partial) else cast("FunctionType", callback)
+
+
+def _has_flag(callback: object, flags: int) -> bool:
+    function = _function_behind(callback)
+    return function is not None and bool(function.__code__.co_flags & flags)
+
+
+def is_coroutine_function(function: object) -> bool:
+    """Returns whether a call is certain to return a coroutine, without running any of the function's body."""
+    return _has_flag(function, inspect.CO_COROUTINE)
+
+
+def is_generator_function(function: object) -> bool:
+    """Returns whether a call is certain to return a generator of either kind, without running any of its body."""
+    return _has_flag(function, inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR)
 
 
 def check_callback(callback: object, method: str, parameters: tuple[str, ...] = ()) -> None:
-    """Checks that `method` can call this callback and that the call runs its body, or raises InvalidArgument."""
+    """Raises InvalidArgument if it is certain that `method` cannot call this callback, or would not run its body."""
     if not callable(callback):
         if inspect.iscoroutine(callback):
             callback.close()
         raise InvalidArgument(f"{method}() needs a function, not {callback!r}: pass the function without calling it")
-    if inspect.isgeneratorfunction(callback) or inspect.isasyncgenfunction(callback):
+    if is_generator_function(callback):
         raise InvalidArgument(f"{describe(callback)} is a generator, which {method}() would never run: remove `yield`")
+    call = inspect.getattr_static(type(callback), "__call__", None)
+    called = MethodType(call, callback) if type(call) is FunctionType else callback
+    function = _function_behind(called)
+    if function is None or hasattr(called, "__signature__") or hasattr(function, "__signature__"):
+        return  # A decorator can declare a signature that is not its wrapper's.
     try:
-        signature = inspect.signature(callback, follow_wrapped=False)
-    except (TypeError, ValueError):  # Some built-in functions have no signature.
+        signature = inspect.signature(called, follow_wrapped=False)
+    except ValueError:  # A partial has arguments that its function does not take.
         return
     try:
         signature.bind(*parameters)
@@ -54,7 +90,7 @@ def refusing_coroutines(function: Callable[P, T], remedy: str) -> Callable[P, T]
 
     A coroutine function raises InvalidArgument now. Any other function that returns a coroutine raises it when called.
     """
-    if inspect.iscoroutinefunction(function):
+    if is_coroutine_function(function):
         raise InvalidArgument(f"{describe(function)} is a coroutine function, which a thread cannot run: {remedy}")
 
     def call(*arguments: P.args, **keywords: P.kwargs) -> T:

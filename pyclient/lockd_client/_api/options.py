@@ -1,23 +1,15 @@
 """Supports `synchronized()`, `run_once()` and `elect()`, which create lock objects on the caller's behalf."""
 
+import logging
 import sys
 from collections.abc import Callable, Iterable
 from contextlib import AsyncContextDecorator, ContextDecorator
 from datetime import timedelta
-from inspect import (
-    isasyncgen,
-    isasyncgenfunction,
-    isawaitable,
-    iscoroutine,
-    iscoroutinefunction,
-    isgenerator,
-    isgeneratorfunction,
-    unwrap,
-)
+from inspect import isasyncgen, isawaitable, iscoroutine, iscoroutinefunction, isgenerator, unwrap
 from typing import Any, NoReturn, TypedDict, TypeVar, cast
 
 from lockd_client._arguments import seconds
-from lockd_client._slips import describe
+from lockd_client._slips import describe, is_coroutine_function, is_generator_function
 from lockd_client.errors import InvalidArgument
 
 T = TypeVar("T")
@@ -95,7 +87,7 @@ def refusing_bare_use(name: str | Callable[..., str], decorate: D) -> D:
     """
     if not callable(name):
         return decorate
-    if iscoroutinefunction(name) or isgeneratorfunction(name) or isasyncgenfunction(name):
+    if is_coroutine_function(name) or is_generator_function(name):
         raise missing_name("client.synchronized", name)
     return cast("D", _GuardedDecorator(name, decorate))
 
@@ -105,24 +97,31 @@ class _GuardedDecorator:
 
     def __init__(self, name: Callable[..., str], decorate: Callable[..., object]) -> None:
         self._name, self._decorate = name, decorate
+        self._has_warned = False
 
     def __call__(self, /, *arguments: object, **keywords: object) -> object:
         given = [*arguments, *keywords.values()]
-        if len(given) != 1 or not callable(given[0]) or keywords.keys() - {"function"} or self._has_replaced_name():
+        if len(given) != 1 or not callable(given[0]) or keywords.keys() - {"function"}:
             self._refuse()
+        if not self._has_warned and self._has_replaced_name():  # A function that computes names can be meant to.
+            self._has_warned = True
+            logging.getLogger("lockd_client").warning(
+                "%s only computes lock names, so calling it decorates its argument and runs nothing. If it is meant to "
+                'run under a lock, write @client.synchronized("name"). Otherwise give the decorator a name of its own.',
+                describe(self._name),
+            )
         return self._decorate(given[0])
 
-    def __get__(self, instance: object, owner: type | None = None) -> "_GuardedDecorator":
-        if instance is not None:  # It is being used as a method.
-            self._refuse()
-        return self
+    def __get__(self, instance: object, owner: type | None = None) -> Callable[..., object]:
+        """Refuses a call as a method, but not the mere look-up, which `inspect` and `unittest.mock` also make."""
+        return self if instance is None else self._refuse
 
     def _has_replaced_name(self) -> bool:
         """Returns whether the function's own name in its module now refers to this object."""
         module = sys.modules.get(getattr(self._name, "__module__", ""))
         return getattr(module, describe(self._name), None) is self
 
-    def _refuse(self) -> NoReturn:
+    def _refuse(self, /, *_arguments: object, **_keywords: object) -> NoReturn:
         raise missing_name("client.synchronized", self._name)
 
 
@@ -133,9 +132,9 @@ def check_decorated(function: Callable[..., object], *, is_async: bool, decorato
         raise InvalidArgument(
             f"{decorator}() must decorate a function, not {what}: put it beneath the other decorators"
         )
-    if isgeneratorfunction(function) or isasyncgenfunction(function):
+    if is_generator_function(function):
         raise InvalidArgument(f"{what} is a generator, which runs after the lock is released: take the lock inside it")
-    if iscoroutinefunction(function) and not is_async:
+    if is_coroutine_function(function) and not is_async:
         raise InvalidArgument(f"{what} is a coroutine function: use AsyncLockdClient's {decorator}")
     if is_async and not iscoroutinefunction(function):
         raise InvalidArgument(f"{what} is not a coroutine function: use LockdClient's {decorator}")
@@ -147,7 +146,7 @@ def checked_result(function: Callable[..., object], result: T, *, is_async: bool
     Such a result would start to run only after the lock is released. A coroutine function may return one, unless its
     success `is_recorded`.
     """
-    if isinstance(result, ContextDecorator | AsyncContextDecorator) and _wraps_generator(function):
+    if isinstance(result, ContextDecorator | AsyncContextDecorator) and is_generator_function(unwrap(function)):
         raise InvalidArgument(
             f"{describe(function)} is a context manager, whose block runs after the lock is released: "
             "take the lock inside it"
@@ -162,8 +161,3 @@ def checked_result(function: Callable[..., object], result: T, *, is_async: bool
             f"{what} returned a {kind}, which runs after the lock is released: take the lock inside it"
         )
     return result
-
-
-def _wraps_generator(function: Callable[..., object]) -> bool:
-    inner = unwrap(function)
-    return isgeneratorfunction(inner) or isasyncgenfunction(inner)

@@ -1,11 +1,13 @@
 """Tests that mistakes with decorators, callbacks and context managers raise an error that names the fix."""
 
 import asyncio
+import inspect
 import sys
 import threading
 from contextlib import contextmanager
-from functools import partial
+from functools import partial, wraps
 from types import ModuleType
+from unittest import mock
 
 import pytest
 
@@ -34,6 +36,62 @@ def generator_function(*_arguments: object):
     yield
 
 
+class Listener:
+    def __call__(self, one: object, two: object) -> None:
+        pass
+
+    def lost(self) -> None:
+        pass
+
+
+class Proxy:
+    """Passes for a function, as the decorators of the wrapt library do, but calls something else."""
+
+    def __init__(self, pretended, called) -> None:
+        self._pretended, self._called = pretended, called
+
+    @property  # type: ignore[misc]  # A proxy overrides it.
+    def __class__(self):
+        return self._pretended.__class__
+
+    def __getattr__(self, name):
+        return getattr(self._pretended, name)
+
+    def __call__(self, *arguments):
+        return self._called(*arguments)
+
+
+def with_declared_signature(called):
+    """Returns a wrapper that supplies its function's arguments itself, but declares that function's signature."""
+
+    @wraps(Listener.__call__)
+    def wrapper(*arguments):
+        return called(*arguments)
+
+    vars(wrapper)["__signature__"] = inspect.signature(Listener.__call__)
+    return wrapper
+
+
+def autospec_method(called):
+    method = mock.create_autospec(Listener, instance=True).lost
+    method.side_effect = called
+    return method
+
+
+DISGUISES = {
+    "Mock with a spec": lambda called: mock.Mock(spec=lambda: None, side_effect=called),
+    "MagicMock with a spec": lambda called: mock.MagicMock(spec=Listener().lost, side_effect=called),
+    "autospec of a function": lambda called: mock.create_autospec(lambda: None, side_effect=called),
+    "autospec of a method": autospec_method,
+    "partial of a mock": lambda called: partial(mock.Mock(spec=lambda: None, side_effect=called)),
+    "proxy of a coroutine function": partial(Proxy, coroutine_function),
+    "proxy of a generator": partial(Proxy, generator_function),
+    "proxy with other arguments": partial(Proxy, Listener.__call__),
+    "declared signature": with_declared_signature,
+}
+"""Each of these makes a callable that works without arguments, although `inspect` says otherwise or fails on it."""
+
+
 @pytest.fixture
 async def async_client(lockd_server):
     async with lockd_server.async_client() as client:
@@ -58,13 +116,22 @@ def test_method_of_a_callable_object_under_synchronized_without_parentheses_rais
         Model().refresh()
 
 
-def test_function_that_takes_a_callback_under_synchronized_without_parentheses_raises(monkeypatch):
+def test_object_whose_class_keeps_a_synchronized_decorator_can_be_inspected():
+    class Model:
+        per_row = LockdClient().synchronized(lambda _: "")
+
+    assert "per_row" in dict(inspect.getmembers(Model()))
+
+
+def test_decorator_that_replaces_its_name_function_works_and_warns_once(client, monkeypatch, caplog):
+    """It cannot be told from a function that takes a callback, and whose decorator lacks its parentheses."""
     module = ModuleType("application")
     monkeypatch.setitem(sys.modules, "application", module)
-    vars(module)["client"] = LockdClient()
-    exec("@client.synchronized\ndef run(job): job()", vars(module))  # It must be a module's function.
-    with pytest.raises(InvalidArgument, match=PARENTHESES):
-        module.run(print)
+    vars(module)["client"] = client
+    exec("@client.synchronized\ndef per_file(path): return path", vars(module))  # It must be a module's function.
+    assert [module.per_file(client.is_locked)(path) for path in "ab"] == [True, True]
+    (warning,) = (each.message for each in caplog.records if each.name == "lockd_client")
+    assert warning.startswith("per_file only computes lock names")
 
 
 def test_coroutine_function_under_synchronized_without_parentheses_raises_at_once():
@@ -92,6 +159,8 @@ def test_synchronized_context_manager_raises_instead_of_running_unlocked(client)
         (partial(coroutine_function), "use AsyncLockdClient"),
         (generator_function, "is a generator"),
         (lambda one, two: None, "calls its callback with"),
+        (Listener().__call__, "calls its callback with"),
+        (Listener(), "calls its callback with"),
     ],
 )
 def test_callback_that_could_never_run_is_refused(method, kind, callback, message):
@@ -104,6 +173,26 @@ def test_callback_that_could_never_run_is_refused(method, kind, callback, messag
 @pytest.mark.parametrize("client_class", [LockdClient, AsyncLockdClient])
 def test_registering_a_callback_returns_it(method, kind, client_class):
     assert getattr(OBJECTS[kind](client_class()), method)(print) is print
+
+
+@pytest.mark.parametrize("disguise", DISGUISES)
+def test_mock_or_decorated_callable_works_as_a_callback_and_to_name_a_lock(client, lockd_server, disguise):
+    create, called = DISGUISES[disguise], threading.Event()
+    assert client.synchronized(create(lambda: "named"))(lambda: client.is_locked("named"))()
+    lock = client.lock("a")
+    lock.on_lost(create(called.set))
+    lock.acquire()
+    lockd_server.lose(lock)
+    assert called.wait(TIMEOUT_S)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("disguise", DISGUISES)
+async def test_mock_or_decorated_callable_works_with_the_asyncio_client(async_client, disguise):
+    function = DISGUISES[disguise](lambda: "done")
+    async with async_client.lock("a") as lock:
+        assert lock.on_lost(function) is function
+        assert [await run(function) for run in (run_in_thread, lock.run_in_thread)] == ["done", "done"]
 
 
 def test_session_checks_and_returns_its_callbacks(client):
