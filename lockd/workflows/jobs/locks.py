@@ -185,6 +185,11 @@ class JobLocks:
         except LockdError as error:
             log.warning("could not release a job's locks; they will expire", owner=self._owner, error=str(error))
 
+    def _report_loss(self) -> None:
+        """Calls `on_lost`, unless close() has ended the lock. Its caller knows better why the job stops."""
+        if not self._is_closed:
+            self._on_lost()
+
     def _reconcile(self) -> None:
         """Reconciles with lockd after a call whose outcome is unknown. Raises LocksLost or TryAgain.
 
@@ -232,7 +237,7 @@ class JobLocks:
         except LockdError:
             self._doubtful |= names
             raise
-        lock.on_lost(self._on_lost)
+        lock.on_lost(self._report_loss)
         self._holds.append(_Held(lock, names))
         return True
 
