@@ -6,6 +6,7 @@ import subprocess
 import pytest
 
 from tests.other_languages.programs import CLIENTS
+from tests.support.eventually import TIMEOUT_S
 
 pytestmark = [
     pytest.mark.external,
@@ -36,3 +37,26 @@ def test_a_thread_that_is_killed_while_it_closes_a_channel_does_not_abort_the_pr
     command = ["ruby", "-I", str(CLIENTS / "ruby" / "lib"), "-e", KILLS_READERS]
     done = subprocess.run(command, capture_output=True, text=True)
     assert (done.returncode, done.stdout) == (0, "done\n"), done.stderr
+
+
+AT_THE_THREAD_LIMIT = """
+require 'lockd'
+
+time, refusals, told = 0, Queue.new, Queue.new
+Lockd.define_singleton_method(:now) { time }
+grant = Lockd::V1::LockResponse.new(token: 1, lease_remaining_ms: 100)
+lock = Lockd::Lock.new(Struct.new(:closed).new(false), 'job', 0.1, grant, 0, '')
+lock.on_lost { told << 'lost' }
+lock.start { nil }
+Lockd.define_singleton_method(:background) { raise ThreadError if refusals << true }
+time = 0.04 # The renewal is due.
+refusals.pop
+time = 1
+puts told.pop
+"""
+
+
+def test_holder_is_told_of_its_loss_if_no_thread_can_be_started_for_a_renewal() -> None:
+    command = ["ruby", "-I", str(CLIENTS / "ruby" / "lib"), "-e", AT_THE_THREAD_LIMIT]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert (done.returncode, done.stdout) == (0, "lost\n"), done.stderr

@@ -84,17 +84,28 @@ module Lockd
       Lockd.uninterrupted do
         @state = state
         @changed.signal
-        @listeners.each { |listener| Lockd.background(&listener) } if state == :lost
+        @listeners.each { |listener| tell(listener) } if state == :lost
       end
+    end
+
+    # Calls a listener in a new thread, or in this one if the process cannot start another.
+    def tell(listener)
+      Lockd.background(&listener)
+    rescue ThreadError
+      listener.call
     end
 
     # Starts a renewal if one is due, and sleeps. The renewal has its own thread, so that it cannot delay a loss.
     def tend
-      if Lockd.now >= @renew_at
-        @renew_at = Float::INFINITY # until this renewal has ended
-        Lockd.background { renew }
-      end
+      start_renewal if Lockd.now >= @renew_at
       @changed.wait(([@till, @renew_at].min - Lockd.now).clamp(0, MAX_SLEEP))
+    end
+
+    def start_renewal
+      Lockd.background { renew }
+      @renew_at = Float::INFINITY # until this renewal has ended
+    rescue ThreadError # The process cannot start another thread at the moment.
+      @renew_at = Lockd.now + (@ttl / 10.0)
     end
 
     # Checks the deadline before it accepts a response, so that a late renewal cannot revive a lost lock.

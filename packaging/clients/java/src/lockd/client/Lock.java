@@ -66,7 +66,7 @@ public final class Lock implements AutoCloseable {
     public synchronized boolean isHeld() {
         if (state == State.HELD && (Clock.now() >= until || client.calls.isClosed())) {
             end(State.LOST);
-            listeners.forEach(client.background::execute);
+            listeners.forEach(this::tell);
         }
         return state == State.HELD;
     }
@@ -84,7 +84,7 @@ public final class Lock implements AutoCloseable {
      */
     public synchronized void onLost(Runnable listener) {
         if (state == State.LOST) {
-            client.background.execute(listener);
+            tell(listener);
         } else {
             listeners.add(listener);
         }
@@ -121,6 +121,15 @@ public final class Lock implements AutoCloseable {
         }
     }
 
+    /** Runs a listener in another thread, or in this one if the process cannot start another. */
+    private void tell(Runnable listener) {
+        try {
+            client.background.execute(listener);
+        } catch (OutOfMemoryError noThread) {
+            listener.run();
+        }
+    }
+
     private void end(State next) {
         state = next;
         client.locks.remove(this);
@@ -137,7 +146,11 @@ public final class Lock implements AutoCloseable {
         if (Clock.now() >= renewAt) {
             renewAt = Long.MAX_VALUE; // until this renewal has ended
             long left = until - Clock.now();
-            client.background.execute(() -> renew(left));
+            try {
+                client.background.execute(() -> renew(left));
+            } catch (OutOfMemoryError noThread) { // The timer must go on, because it also reports the loss.
+                renewAt = Clock.now() + ttl / 10;
+            }
         }
         if (timer != null) {
             timer.cancel(false);
