@@ -690,9 +690,11 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
     async def close(self) -> None:
         """Stop renewing locks and close the connections. It is safe to call this twice.
 
-        Re-entrant locks are released. Other locks stay held until they are released or expire. The client waits up to
-        its `timeout` for locks that were released with `wait=False`, and up to a second for other pending messages.
-        Calls in other tasks raise `ClientClosed`.
+        Locks and sessions that were being renewed are reported as lost. They are not released, because their work may
+        still be running, and expire with their leases. A lock with `auto_renew=False` or without a TTL is unaffected.
+
+        The client waits up to its `timeout` for locks that were released with `wait=False`, and up to a second for
+        other pending messages. Calls in other tasks raise `ClientClosed`.
 
         If functions are running under `synchronized()` or `run_once()`, this only calls `cancel_waits()` and refuses
         new calls of such functions. They keep their locks, and the client closes when the last one has returned.

@@ -379,8 +379,9 @@ class AsyncSession(_Session):
     async def close(self) -> None:
         """End the session and release all its locks. It is safe to call this twice.
 
-        If the call fails or is interrupted, the client keeps trying in the background. At worst, the session expires
-        after its TTL. A session that was lost is left to expire, so that the lock delays of its locks apply.
+        Locks that are still held are reported as lost first. If the call fails or is interrupted, the client keeps
+        trying in the background. At worst, the session expires after its TTL. A session that was lost is left to
+        expire, so that the lock delays of its locks apply.
         """
         await self._transport.run(self.hold.close())
 

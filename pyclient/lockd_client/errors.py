@@ -242,7 +242,8 @@ class LockLost(LockdError):
     since then.
 
     If `take_over()` is given a ticket that has been used, has expired, is for another identity or another lock, or is
-    the token of a lock in use, `reason` is `INVALID_TICKET`.
+    the token of a lock in use, `reason` is `INVALID_TICKET`. If the lock was lost because its client was closed, the
+    error is also a `ClientClosed`, and has that error's `reason`.
 
     Attributes:
         broken_by: The label of whoever broke the lock. It is empty if nobody did, or if no node has told the client.
@@ -272,6 +273,12 @@ class LockLost(LockdError):
                 "another identity or another lock, or is the token of a lock that is in use."
             )
         return super()._opening()
+
+
+class _LostByClose(LockLost, ClientClosed):
+    """The lock was lost, because its client was closed. Release the lock before you close the client."""
+
+    default_reason = "CLIENT_CLOSED"
 
 
 class SessionLost(LockdError):

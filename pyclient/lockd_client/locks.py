@@ -4,6 +4,7 @@ import math
 import os
 import threading
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
@@ -43,17 +44,40 @@ _RUN_IN_TRANSACTION = (
 
 
 class _LostEvent(threading.Event):
-    """An event that the client's background thread can set safely, even under eventlet or after a fork."""
+    """An event that the client can set safely from any thread, even under eventlet or after a fork.
+
+    Unlike its base class, it has no mutex. A signal handler that closes the client sets it, and may have interrupted
+    the same thread's `wait()`.
+    """
 
     def __init__(self) -> None:
-        super().__init__()
+        self._flag = False
+        self._waiters: list[threading.Lock] = []
         self._run_callback = greenlets.callback_runner()
 
+    def set(self) -> None:
+        self._flag = True
+        while self._waiters:
+            with suppress(IndexError):  # The last waiter has just left.
+                self._waiters.pop().release()
+
+    def clear(self) -> None:
+        self._flag = False
+
+    def wait(self, timeout: float | None = None) -> bool:
+        waiter = threading.Lock()
+        waiter.acquire()
+        self._waiters.append(waiter)
+        try:
+            return self._flag or waiter.acquire(timeout=-1 if timeout is None else max(0, timeout)) or self._flag
+        finally:
+            with suppress(ValueError):
+                self._waiters.remove(waiter)
+
     def notify(self, in_child: bool) -> None:
-        """Sets the event. In a forked child, this first resets the event's lock, which another thread may have held."""
+        """Sets the event. In a forked child, this does not wake the waiters, because they are the parent's threads."""
         if in_child:
-            self._at_fork_reinit()  # type: ignore[attr-defined]  # threading does the same
-            self.set()
+            self._flag = True
         else:
             self._run_callback(self.set)
 
@@ -411,8 +435,8 @@ class Session(_Session):
     def close(self) -> None:
         """End the session and release all its locks. It is safe to call this twice.
 
-        If the call fails or is interrupted, the client keeps trying in the background. At worst, the session expires
-        after its TTL.
+        Locks that are still held are reported as lost first. If the call fails or is interrupted, the client keeps
+        trying in the background. At worst, the session expires after its TTL.
         """
         self._transport.run(self.hold.close())
 

@@ -121,7 +121,7 @@ def test_lease_renewal_schedule_returns_a_lease_only_once_it_is_due() -> None:
     assert upkeep.next_due() == 10.0
     assert upkeep.take_due(9.0) == []
     assert upkeep.take_due(10.0) == [first]
-    assert first not in upkeep
+    assert upkeep.take_due(10.0) == []
     first.is_renewing = True
     upkeep.keep(first)
     assert upkeep.next_due() == 19.0

@@ -376,12 +376,15 @@ def test_each_thread_sends_a_distinct_caller_id_in_its_lock_requests(node: FakeN
     assert len({request.agent for request in node.calls(lockd_pb2.LockRequest)}) == 4
 
 
-def test_client_close_ends_its_own_sessions_and_keeps_other_locks_held(node: FakeNode) -> None:
+def test_client_close_ends_its_unused_sessions_and_keeps_its_locks_held(node: FakeNode) -> None:
     client = LockdClient(port=node.port)
     client.lock("a").acquire()
     client.lock("b", reentrant=True).acquire()
+    with client.lock("c", ttl=60, reentrant=True):
+        pass
     client.close()
-    assert set(node.holds) == {"a"}
+    assert set(node.holds) == {"a", "b"}
+    assert len(node.calls(lockd_pb2.CloseSessionRequest)) == 1
 
 
 def test_watch_resumes_at_the_next_revision_after_a_disconnect(node: FakeNode, client: LockdClient) -> None:

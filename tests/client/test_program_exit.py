@@ -1,4 +1,7 @@
-"""Checks that no thread of a client is starting when the program ends, which crashes Python before 3.11.6."""
+"""Checks what the end of a program tells its holders, and that no thread of a client is starting then.
+
+Such a thread crashes Python before 3.11.6.
+"""
 
 import pytest
 
@@ -79,3 +82,66 @@ def test_call_that_is_about_to_start_opens_no_connection_after_close(
             client.is_locked("a")
         eventually(lambda: any(asked))
         assert client._transport._channels.take_all() == []
+
+
+def test_program_that_holds_a_lock_until_it_exits_is_not_told_of_a_loss() -> None:
+    script = """
+    import atexit, os
+
+    atexit.register(lambda: print(lock.owned, lock.lost.is_set()))  # This runs last.
+
+    from lockd_client import LockdClient
+
+    lock = LockdClient(timeout=60).lock("a", ttl=3600)
+    lock.on_lost(lambda: os._exit(1))
+    lock.acquire()
+    """
+    with FakeNode() as node:
+        assert run(script, node).split() == ["True", "False"]
+
+
+def test_holder_is_told_if_its_lease_ends_during_a_later_exit_handler() -> None:
+    script = """
+    import atexit, threading, types
+
+    @atexit.register  # This runs last.
+    def work():
+        clock._use_source(types.SimpleNamespace(read=lambda: start + 3600))
+        print(lock.lost.wait(), called.wait())
+
+    from lockd_client import LockdClient, clock
+    from lockd_client._sync import transport
+
+    transport.SLEEP_MAX_S = 0.01
+    lock, called = LockdClient(timeout=60).lock("a", ttl=3600), threading.Event()
+    lock.on_lost(called.set)
+    lock.acquire()
+    start = clock.now()
+    """
+    with FakeNode() as node:
+        assert run(script, node).split() == ["True", "True"]
+
+
+def test_signal_handler_can_close_the_client_at_any_point_of_a_wait_for_the_loss() -> None:
+    """A trace function stands in for the handler, because it can run before each line in turn."""
+    script = """
+    import itertools, sys
+    from lockd_client import LockdClient
+
+    for line in range(1, 7):
+        client, lines = LockdClient(timeout=60), itertools.count(1)
+        lock = client.lock(str(line))
+        lock.acquire()
+
+        def trace(frame, event, argument):
+            if event == "line" and next(lines) == line:
+                client.close()
+            return trace
+
+        sys.settrace(trace)
+        is_set = lock.lost.wait(0)
+        sys.settrace(None)
+        print(is_set or lock.lost.is_set())
+    """
+    with FakeNode() as node:
+        assert run(script, node).split() == ["True"] * 6

@@ -7,7 +7,9 @@ import pytest
 from lockd_client import PermissionDenied, RequestId
 from lockd_client._engine.links import Warn
 from lockd_client._engine.operation import Answer
-from lockd_client._rpc import calls
+from lockd_client._rpc import calls, methods
+from lockd_client._rpc.calls import Call
+from lockd_client._rpc.retry import Repeat
 from lockd_client.proto import lockd_pb2
 from lockd_client.proto.lockd_pb2 import LockResponse, Result
 from tests.client.engine_bench import GRANTED, QUEUED, Bench
@@ -86,6 +88,34 @@ def test_renewals_and_releases_are_not_held_back(bench):
     bench.submit(renewal)
     bench.submit(calls.unlock(9))
     assert kinds(bench.out()) == ["renew", "unlock", "unlock"]
+
+
+@pytest.mark.parametrize("method", [methods.STATUS, methods.HISTORY, methods.REPORT, methods.LIST_AWAITED])
+def test_call_that_a_node_answers_locally_is_not_held_back(bench, method):
+    operation = bench.submit(Call(method, method.request(), lambda answer, _: answer, Repeat.READ))
+    bench.out()
+    assert operation.key  # It has been sent.
+
+
+@pytest.mark.parametrize("unlock", [calls.unlock, calls.unlock_lost, calls.give_back])
+def test_release_of_the_same_hold_is_held_back_even_after_a_reconnect(bench, unlock):
+    bench.submit(unlock(7))
+    assert kinds(bench.out()) == ["unlock"]
+    reconnect(bench)
+    (inner,) = bench.out()
+    answer(bench, Result(id=inner.id, unlock=RELEASED))
+    (outer,) = bench.out()
+    assert outer.unlock.request.sequence > inner.unlock.request.sequence
+
+
+def test_lock_request_does_not_pass_a_release_that_is_held_back(bench):
+    """A re-entrant request would otherwise enter the old hold, and its waiters would never get their turn."""
+    bench.engine.release(calls.unlock(7), "a", bench.time)
+    bench.lock()
+    for _ in range(2):
+        (release,) = bench.out()
+        answer(bench, Result(id=release.id, unlock=RELEASED))
+    assert kinds(bench.out()) == ["lock"]
 
 
 def test_call_is_not_held_back_by_a_later_release(bench):

@@ -190,3 +190,21 @@ def test_wait_that_is_not_a_bool_is_refused_and_the_lock_stays_held(client, wait
         with pytest.raises(InvalidArgument, match="wait must be True or False"):
             lock.release(wait=wait)
         assert lock.owned
+
+
+def test_forked_child_that_closes_its_client_before_os_exit_leaves_no_lock(node):
+    node.before.extend([lambda _: None, Fail(grpc.StatusCode.UNAVAILABLE, "NO_LEADER")])
+    script = """
+        import os
+        from lockd_client import LockdClient
+
+        client = LockdClient(timeout=60)
+        if os.fork() == 0:
+            with client.lock("a", wait_for_release=False):
+                pass
+            client.close()
+            os._exit(0)
+        os.wait()
+    """
+    run(script, node)
+    assert (len(node.calls(lockd_pb2.UnlockRequest)), node.holds) == (2, {})

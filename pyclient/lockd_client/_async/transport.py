@@ -288,7 +288,8 @@ class AioTransport:
                 engine.resume(now())
                 if reconnect and engine.leases:
                     engine.links.ensure_link((), now())
-                engine.due(now())
+                if not engine.is_closed:
+                    engine.due(now())
                 while self._callbacks_due:
                     threads.schedule_callback(*self._callbacks_due.popleft())
                 while self.on_move:
@@ -361,7 +362,15 @@ class AioTransport:
                 if self.threads is None:
                     engine.note_lag(monotonic() - planned, time)
                 if engine.alarm <= time:  # The timer also fires every SLEEP_MAX_S while leases are held.
-                    engine.due(time)
+                    self._run_timers(engine, time)
+
+    def _run_timers(self, engine: Engine, time: float) -> None:
+        try:
+            engine.due(time)
+        except BaseException:  # No timer is set any more.
+            engine.leases.lose_all()
+            asyncio.get_running_loop().call_soon(self._run_callbacks)
+            raise
 
     def _run_callbacks(self) -> None:
         """Takes the callbacks one at a time, so that the others survive if one raises SystemExit or is cancelled."""
@@ -403,25 +412,35 @@ class AioTransport:
         loop = asyncio.get_running_loop()
         if self.loop not in (None, loop):
             self.move_to_threads()
-        self._run_callbacks()
-        others = self._callback_tasks - {asyncio.current_task()}
-        if tasks := [task for task in others if task.get_loop() is loop]:
-            await asyncio.wait(tasks, timeout=seconds)
+        await self._finish_callbacks(seconds)
         await self._finish_releases()
         engine = self._engine
         await self._wait_while(lambda: engine.has_background and engine.links.ready is not None, seconds)
         if self.threads is not None:
             await any_loop.in_thread(partial(self.threads.linger, seconds))
 
+    async def _finish_callbacks(self, seconds: float) -> None:
+        """Runs the callbacks that are due, and waits up to `seconds` for their tasks on this loop."""
+        loop = asyncio.get_running_loop()
+        self._run_callbacks()
+        others = self._callback_tasks - {asyncio.current_task()}
+        if tasks := [task for task in others if task.get_loop() is loop]:
+            await asyncio.wait(tasks, timeout=seconds)
+
     async def close(self) -> None:
-        """Closes all connections, and fails calls in progress with ClientClosed. It is safe to call this twice."""
+        """Closes all connections, fails calls with ClientClosed, and tells holders. It is safe to call this twice."""
         loop = asyncio.get_running_loop()
         if self.loop not in (None, loop):
             self.move_to_threads()
         self._stop_watch()
         with self as engine:
+            watched = len(engine.leases)
             engine.close(now())
+            has_lost, has_timers = len(engine.leases) < watched, engine.leases.next_due() < math.inf
         self._run_callbacks()
+        if has_timers:  # A thread reports the expiry of the locks that were never renewed.
+            with suppress(RuntimeError):  # The process has reached its thread limit.
+                self.move_to_threads()
         if self.threads is not None:
             self.threads.close()
         connections = self._connections
@@ -431,6 +450,10 @@ class AioTransport:
         elif connections is not None:
             await self._close_connections()
             await self._close_shutdown_hook()
+        if has_lost:
+            if self.threads is not None:  # Its threads pass the callbacks on to the loop.
+                await any_loop.in_thread(partial(self.threads.wait_for_callbacks, SHUTDOWN_S))
+            await self._finish_callbacks(SHUTDOWN_S)
 
     def disconnect_when_idle(self) -> None:
         """Ends the connections and threads once the engine has no work, because the client was garbage-collected.

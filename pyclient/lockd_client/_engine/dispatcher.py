@@ -27,6 +27,7 @@ from lockd_client._rpc.calls import Call, OnAbandon
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._rpc.retry import NO_LEADER, RECONNECT, REFUSED_PAUSE_S, WAIT_REFUSED, Failure, Repeat
 from lockd_client.errors import ClientClosed, LockdError, OutcomeUnknown, RequestTooOld, Unavailable, WaitCancelled
+from lockd_client.proto import lockd_pb2
 from lockd_client.values import RequestId
 
 Done = Callable[[Operation], None]
@@ -97,9 +98,9 @@ class Dispatcher:
         if not self._operations and self.links.current is None:
             self.links.picker.reset_backoff()
         self._operations[operation] = None
-        if self.releases and releases.depends_on_releases(call):
-            operation.earlier_releases = tuple(self.releases)
-            operation.is_optimistic = releases.may_follow_at_once(call)
+        if self.releases:
+            operation.earlier_releases = releases.to_follow(call, self.releases)
+            operation.is_optimistic = releases.may_follow_at_once(operation)
         if not (call.is_scheduled or call.endpoint):
             self.links.placement.calls.append(time)
         if operation.deadline < self._alarm:
@@ -173,6 +174,14 @@ class Dispatcher:
             call = operation.call
             if operation.result is None and (call.wait or operation.is_patient) and not call.is_essential:
                 self._cancel_wait(operation, WaitCancelled(), time)
+
+    def close_waits_in(self, session_id: int, time: float) -> None:
+        """Fails a session's lock requests with ClientClosed, and cancels them. They would outlast the connection."""
+        for operation in list(self._operations):
+            message = operation.call.message
+            is_meant = isinstance(message, lockd_pb2.LockRequest) and message.session_id == session_id
+            if is_meant and operation.result is None:
+                self._cancel_wait(operation, ClientClosed(), time)
 
     def _extend_if_patient(self, operation: Operation) -> None:
         if operation.call.is_essential or not self.refuses_waits:
@@ -321,6 +330,7 @@ class Dispatcher:
     def _released(self, what: str, release: Operation) -> None:
         """Logs the failure of a release, and lets the calls that it has held back go on."""
         self.releases.pop(release, None)
+        release.earlier_releases = ()  # Otherwise the releases of a long hold would form an ever longer chain.
         result = release.result
         if message := releases.failure_message(what, result):
             self._warn(message)

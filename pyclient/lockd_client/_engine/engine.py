@@ -200,9 +200,9 @@ class Engine(Dispatcher):
         self._dispatch(time)
 
     def close(self, time: float) -> None:
-        """Fails all calls with ClientClosed, and stops renewing leases."""
+        """Fails all calls with ClientClosed, and reports the leases that it can no longer renew as lost."""
         self.is_closed = True
-        self.leases.take_all()
+        self.leases.close()
         self.clusters.abandon_survey()
         for operation in list(self._operations):
             self._finish(operation, ClientClosed(), time)

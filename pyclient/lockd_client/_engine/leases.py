@@ -36,6 +36,10 @@ class Lease:
     """Whether the last renewal named a token that a conversion had just replaced."""
     unreferenced: tuple[str, ...] = ()
     """Describes the locks or the session whose objects were garbage-collected, until the renewer has warned of them."""
+    outlasts_client = False
+    """Whether its holder does not count on renewals, so that it stays valid after the client is closed."""
+    was_closed = False
+    """Whether it was lost because the client was closed."""
     _was_rejected = False  # A renewal was rejected while `is_replacing` was set.
     _renewed_token = 0  # The last renewal was for this token.
 
@@ -72,9 +76,14 @@ class Lease:
         self._listener_ids = count()
 
     @property
+    def has_holds(self) -> bool:
+        """Whether this is the lease of a session in which a lock has been acquired and not released."""
+        return bool(self._hold_checks)
+
+    @property
     def needs_timer(self) -> bool:
         """Whether the lease can expire, and is not that of an unused session which has been left to expire."""
-        is_unused = self.session_id and not (self.renews or self.unreferenced or self._hold_checks)
+        is_unused = self.session_id and not (self.renews or self.unreferenced or self.has_holds)
         return self.deadline < math.inf and not is_unused
 
     def remaining(self, time: float) -> float:
@@ -193,6 +202,7 @@ class Lease:
         if self.renews and what:
             self.unreferenced += (what,)
         self.renews = False
+        self.outlasts_client = False
 
     def abandon(self, what: str, ends: CleanupCalls) -> None:
         """Schedules the release of a hold in this session whose lock object was garbage-collected.

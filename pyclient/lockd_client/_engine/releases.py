@@ -1,12 +1,17 @@
 """Makes a client's later calls see the effect of the releases that it does not wait for.
 
 The cluster promises no order between calls that are in flight together: a release can be retried on another node, or
-be overtaken on its way to the leader. So most calls are held back until the earlier releases have finished.
+be overtaken on its way to the leader. So most calls are held back until the earlier releases have finished. Calls that
+a node answers locally are not, because they promise no order and must work without a leader.
+
+A release is held back only by those of the same re-entrant hold. The last one frees the lock, and its caller may wait
+for that.
 
 A lock request is sent right behind them instead, and shares their message and their log entry. A grant is valid in
 either order. A refusal counts only if the releases certainly came first, and otherwise the request is made again.
 """
 
+from collections.abc import Iterable
 from typing import Any
 
 from lockd_client._engine.operation import Answer, Operation
@@ -21,16 +26,23 @@ RELEASES_MAX = 256
 _REFUSALS = (lockd_pb2.HELD_BY_OTHER, lockd_pb2.TIMED_OUT, lockd_pb2.DEADLOCK, lockd_pb2.UPGRADE_REFUSED)
 
 
-def depends_on_releases(call: Call[Any]) -> bool:
-    """Returns whether the result of a call can depend on the releases that precede it."""
-    if call.method is methods.UNLOCK:
-        return bool(getattr(call.message, "force", False))
-    return not (call.is_scheduled or call.endpoint)
+def to_follow(call: Call[Any], outstanding: Iterable[Operation]) -> tuple[Operation, ...]:
+    """Returns those of the outstanding releases on which the result of a new call can depend."""
+    message = call.message
+    if isinstance(message, lockd_pb2.UnlockRequest) and not message.force:
+        return tuple(release for release in outstanding if getattr(release.call.message, "token", 0) == message.token)
+    return () if call.is_scheduled or call.endpoint or call.method in methods.LOCAL else tuple(outstanding)
 
 
-def may_follow_at_once(call: Call[Any]) -> bool:
-    """Returns whether a call may be sent before the earlier releases have finished, because it can be made again."""
-    return call.method is methods.LOCK and call.request is None
+def may_follow_at_once(operation: Operation) -> bool:
+    """Returns whether a call may be sent before the earlier releases have finished, because it can be made again.
+
+    It must not pass a release that is itself held back, or it would re-enter that hold ahead of all the waiters.
+    """
+    call = operation.call
+    if call.method is not methods.LOCK or call.request is not None:
+        return False
+    return not any(release.earlier_releases and is_held_back(release) for release in operation.earlier_releases)
 
 
 def is_held_back(operation: Operation) -> bool:

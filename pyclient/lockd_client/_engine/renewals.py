@@ -85,11 +85,11 @@ class LeaseSchedule:
         return min((lease.deadline for lease in self._leases), default=math.inf)
 
     def take_due(self, time: float) -> list[Lease]:
-        """Removes and returns the leases that are due. Call `keep()` to schedule them again."""
+        """Returns the leases that are due. They are not due again until `keep()` is called."""
         found = []
         while self.next_due() <= time:
             lease = heappop(self._heap)[2]
-            del self._leases[lease]
+            self._leases[lease] = math.inf
             found.append(lease)
         return found
 
@@ -141,6 +141,23 @@ class LeaseRenewer(LeaseSchedule):
         """
         self.forget(lease)
         lease.lose()
+
+    def lose_all(self) -> None:
+        """Reports every lease that can expire as lost, because its timers have failed."""
+        for lease in [lease for lease in self if lease.deadline < math.inf]:
+            self.lose(lease)
+
+    def close(self) -> None:
+        """Reports the leases that relied on renewals as lost. The others still need `process_due()` to expire."""
+        for lease in [lease for lease in self if lease.deadline < math.inf and not lease.outlasts_client]:
+            lease.was_closed = True
+            self.lose(lease)
+
+    def leave_to_expire(self) -> None:
+        """Stops all renewals, but lets each lease count until its deadline, even after `close()`."""
+        for lease in self:
+            lease.renews = False
+            lease.outlasts_client = True
 
     def process_due(self, time: float) -> None:
         """Renews, suspends or expires each lease that is due."""

@@ -41,6 +41,7 @@ from lockd_client._runtime.decorated import is_in_decorated_call
 from lockd_client.clock import deadline_of, now
 from lockd_client.errors import (
     CallFailed,
+    ClientClosed,
     DeadlockError,
     HoldBusy,
     InvalidArgument,
@@ -52,6 +53,7 @@ from lockd_client.errors import (
     TooFewSlots,
     UpgradeRefused,
     WaitCancelled,
+    _LostByClose,
 )
 from lockd_client.proto import lockd_pb2
 from lockd_client.runs import RunRecord
@@ -198,6 +200,7 @@ class LockState(LeaseOwner):
     """The run record of the hold, as it was when the hold was granted."""
     _items: Items | None = None  # What is held, if that is not what `wants` asked for.
     _slots: HeldSlots = NO_SLOTS
+    _is_lost_by_close = False
     _taken: Mapping[int, TakenHold] = {}  # This is the engine's record, once a hold has been granted.
 
     def __init__(
@@ -256,7 +259,7 @@ class LockState(LeaseOwner):
 
     def lost_error(self, token: int, details: str) -> LockLost:
         """Returns the error for the lost hold with this token, which says who broke it if a node has told that."""
-        error = LockLost(details)
+        error = _LostByClose(details) if self._is_lost_by_close else LockLost(details)
         if (taken := self._taken.get(token)) and (notice := taken.notice):
             error.broken_by = notice.by
             error.broken_by_identity = notice.by_identity
@@ -488,6 +491,8 @@ class LockState(LeaseOwner):
             return self.monitor
 
     def on_lease_state(self, lease: Lease, state: State) -> None:
+        if lease.was_closed and not self._was_lost:
+            self._is_lost_by_close = True
         if state is State.LOST and self.monitor is not None:
             self.monitor.stop()
         super().on_lease_state(lease, state)
@@ -557,6 +562,8 @@ class LockState(LeaseOwner):
                     renews=self._auto_renew,
                     progress_within=self._progress_within,
                 )
+                if not lease.renews:
+                    lease.outlasts_client = True
                 if lease.is_expiring(now()):
                     renewal = renew_if_short(lease)
                     if not (yield from patience.apply_to(renewal) if patience else renewal):
@@ -564,6 +571,8 @@ class LockState(LeaseOwner):
                         return False
             with self.driver.locked_engine() as engine:
                 self._taken = engine.leases.taken
+                if engine.is_closed and not lease.outlasts_client:
+                    raise ClientClosed
                 if lease.is_lost:
                     raise SessionLost
                 if answer.token in engine.leases.taken:

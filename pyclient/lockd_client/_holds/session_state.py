@@ -12,7 +12,7 @@ from lockd_client._engine.leases import Lease
 from lockd_client._rpc import calls
 from lockd_client._rpc.calls import Call, Flow
 from lockd_client.clock import now
-from lockd_client.errors import LockdError, SessionLost
+from lockd_client.errors import ClientClosed, LockdError, SessionLost
 from lockd_client.values import State
 
 RENEWALS_MAX = 3
@@ -83,6 +83,8 @@ class LeaseOwner:
 
     def on_lease_state(self, lease: Lease, state: State) -> None:
         """Schedules the user's callbacks for a new state of the lease. The engine must be locked."""
+        if self._was_lost:  # A hold can end before its session does.
+            return
         if state is State.LOST:
             self._was_lost = True
             for signal in self._signals:
@@ -119,6 +121,7 @@ class SessionState(LeaseOwner):
         self.lease: Lease | None = None
         self.is_closed = False
         self._owner = owner
+        self._unwatch: Callable[[], None]  # removes the lease listener; set once the session is open
 
     def open(self) -> Flow[None]:
         opened = yield calls.open_session(self.ttl, self._owner)
@@ -128,8 +131,10 @@ class SessionState(LeaseOwner):
         if not (yield from renew_if_short(lease)):
             raise SessionLost("It expired before it could be used.")
         with self.driver.locked_engine() as engine:
+            if engine.is_closed:
+                raise ClientClosed
             self.id, self.lease = opened.session_id, lease
-            lease.listen(partial(self.on_lease_state, lease))
+            self._unwatch = lease.listen(partial(self.on_lease_state, lease))
             engine.leases.keep(lease)
 
     def get(self) -> Flow["SessionState"]:
@@ -178,11 +183,15 @@ class SessionState(LeaseOwner):
             self.in_background(calls.close_session(self.id).issued_at(lease.opened))
 
     def _end_lease(self, lease: Lease) -> bool:
-        """Stops renewing the session. Returns False if it was lost already, so that it must be left to expire."""
+        """Stops renewing the session, and reports the locks that are still held in it as lost.
+
+        Returns False if the session was lost already, so that it must be left to expire.
+        """
         with self.driver.locked_engine() as engine:
-            engine.leases.forget(lease)
             was_lost = lease.has_expired(now())
-            lease.is_lost = True
+            if not was_lost:
+                self._unwatch()  # The session itself ends as it should.
+            engine.leases.lose(lease)
         return not was_lost
 
 
@@ -209,15 +218,19 @@ class ManagedSessions:
         return session
 
     def close(self) -> None:
-        """Closes all managed sessions in the background."""
+        """Ends the waits in all managed sessions, and closes those without locks in the background.
+
+        Closing the others would free their locks while the holders still work. They are lost when the engine closes.
+        """
         with self._driver.locked_engine() as engine:
-            for session in self._sessions.values():
-                self._end(engine, session)
-            self._sessions.clear()
+            for ttl, session in list(self._sessions.items()):
+                engine.close_waits_in(session.id, now())
+                if session.lease is None or not session.lease.has_holds:
+                    self._end(engine, self._sessions.pop(ttl))
 
     def _end(self, engine: Engine, session: SessionState) -> None:
         if session.lease is not None and not session.lease.has_expired(now()):
-            engine.leases.forget(session.lease)
+            engine.leases.lose(session.lease)  # A grant that is on its way to its caller must not count.
             engine.background(calls.close_session(session.id).issued_at(session.lease.opened), now())
 
     def _open_session(self, ttl: float) -> SessionState | None:

@@ -95,3 +95,6 @@ STREAM = Method(f"{_SERVICE}/Stream", lockd_pb2.StreamRequest, lockd_pb2.StreamR
 LOCK_BY_NAME = Method("/lockapi.Locking/Lock", lockapi_pb2.LockName, lockapi_pb2.LockResult)
 UNLOCK_BY_NAME = Method("/lockapi.Locking/Unlock", lockapi_pb2.LockName, lockapi_pb2.LockResult)
 IS_LOCKED_BY_NAME = Method("/lockapi.Locking/IsLocked", lockapi_pb2.LockName, lockapi_pb2.LockState)
+
+LOCAL = frozenset({STATUS, LIST_AWAITED, HISTORY, REPORT, TRANSFER, RESOLVE, SHORTEN_GRACE})
+"""The methods that a node answers from its own state or that concern only the nodes, and so follow no release."""

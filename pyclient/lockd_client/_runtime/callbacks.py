@@ -63,6 +63,14 @@ class CallbackPool:
                 self._spawn(self._work)
                 self._free_threads += 1
 
+    def work_here(self) -> None:
+        """Runs the callbacks for which no thread could be started. The caller must not hold the mutex."""
+        with self._mutex:
+            if not self.needs_thread:
+                return
+            self._free_threads += 1
+        self._work()
+
     def _work(self) -> None:
         while self._run_next():
             pass

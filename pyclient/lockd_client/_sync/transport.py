@@ -5,7 +5,8 @@ delivered from gRPC's deserializer callback, because iterating over them in anot
 switch per response. That callback must not call gRPC, so it leaves any follow-up work to the background thread. The
 background thread also handles renewals, deadlines and background calls.
 
-None of these threads runs the application's code. Callbacks and logging handlers have threads of their own.
+While the client is open, none of these threads runs the application's code. Callbacks and logging handlers have
+threads of their own.
 """
 
 import atexit
@@ -94,7 +95,7 @@ class Transport(Forkable):
         self._threads = greenlets.threads()
         self._mutex = self._threads.RLock()  # an RLock knows its owner: see check_not_reentered()
         self._changed = self._threads.Condition(self._mutex)
-        self._callbacks = CallbackPool(self._mutex, "lockd-callback")
+        self._callbacks = CallbackPool(self._mutex, "lockd-callback", self._changed.notify_all)
         self._log = BackgroundLog()
         self._new_lock = greenlets.lock_factory()
         self._spawn_from_finalizer = greenlets.finalizer_spawner()
@@ -341,12 +342,17 @@ class Transport(Forkable):
             self._changed.wait_for(lambda: not engine.has_background or engine.links.ready is None, seconds)
 
     def close(self) -> None:
-        """Closes all connections, and fails calls in progress with ClientClosed. It is safe to call this twice."""
+        """Closes all connections, fails calls with ClientClosed, and tells holders. It is safe to call this twice."""
         with self.locked_engine() as engine:
             engine.close(now())
             self._changed.notify_all()
         self.close_channels()
         self._log.flush()
+
+    def wait_for_callbacks(self, seconds: float) -> None:
+        """Waits up to `seconds` until no callback is running or waiting."""
+        with self._mutex:
+            self._changed.wait_for(lambda: self._callbacks.is_idle, seconds)
 
     def wait_for_threads(self, deadline: float) -> None:
         """Waits until the closed transport can start no more threads, and those that it has started are running."""
@@ -440,7 +446,8 @@ class Transport(Forkable):
     def _wake(self) -> None:
         if self._background is None and self._is_unneeded() and not self._engine.links.all:
             return
-        if not (self._background is not None and self._background.is_alive()) and not self._engine.is_closed:
+        is_needed = not self._engine.is_closed or self._engine.leases.next_due() < math.inf
+        if is_needed and not (self._background is not None and self._background.is_alive()):
             background = self._threads.Thread(target=self._run, name="lockd-client", daemon=True)
             background.start()
             self._background = background
@@ -458,6 +465,10 @@ class Transport(Forkable):
         mark_essential_thread()
         try:
             self._background_loop()
+        except BaseException:
+            with self._mutex:
+                self._engine.leases.lose_all()
+            raise
         finally:
             self._wakes_at = math.inf  # the next _wake() starts a new thread
 
@@ -467,7 +478,7 @@ class Transport(Forkable):
             with self._mutex:
                 self._sleep()
                 if self._engine.is_closed:
-                    return
+                    break
                 if self.before_due is not None:
                     self.before_due(self._engine)
                 is_needed = not self._is_unneeded()
@@ -478,6 +489,19 @@ class Transport(Forkable):
                 todo = self._take_todo()
             if todo:
                 self._do(todo)
+        while is_needed:
+            is_needed = self._report_expiries()
+            self._callbacks.work_here()
+
+    def _report_expiries(self) -> bool:
+        """Waits for the next lease that has outlasted the client, and returns whether any are left to watch."""
+        leases = self._engine.leases
+        with self._mutex:
+            if leases.next_due() < math.inf and not self._callbacks.needs_thread:
+                self._changed.wait(max(0.0, min(leases.alarm - now(), SLEEP_MAX_S)))
+            leases.close()  # A lease whose lock object has been garbage-collected no longer keeps this thread.
+            leases.process_due(now())
+            return leases.next_due() < math.inf
 
     def _sleep(self) -> None:
         engine = self._engine
@@ -673,9 +697,14 @@ def _close_all() -> None:
     """Closes all clients, so that none of their threads is starting or inside gRPC when the interpreter ends.
 
     Before Python 3.11.6, a thread that is still starting then crashes the process (CPython issue 108987).
+
+    A program may hold a lock until it exits, and `on_lost` often ends it with an error. So a holder is told only if its
+    lease runs out while later exit handlers keep the process alive.
     """
     _finish_all_releases()
     for transport in list(_OPEN):
+        with transport.locked_engine() as engine:
+            engine.leases.leave_to_expire()
         transport.close()
     deadline = now() + EXIT_WAIT_S
     for transport in list(_OPEN):

@@ -4,9 +4,11 @@ import asyncio
 import inspect
 import sys
 import threading
+from collections.abc import Callable
 from contextlib import contextmanager
 from functools import partial, wraps
 from types import ModuleType
+from typing import Any
 from unittest import mock
 
 import pytest
@@ -78,7 +80,7 @@ def autospec_method(called):
     return method
 
 
-DISGUISES = {
+DISGUISES: dict[str, Callable[..., Any]] = {
     "Mock with a spec": lambda called: mock.Mock(spec=lambda: None, side_effect=called),
     "MagicMock with a spec": lambda called: mock.MagicMock(spec=Listener().lost, side_effect=called),
     "autospec of a function": lambda called: mock.create_autospec(lambda: None, side_effect=called),
