@@ -14,6 +14,7 @@ error is printed by its name, or as `Refused REASON`. The program also prints `l
     truncated PREFIX                       Takes and releases a lock whose name ends in half a character; prints `done`.
     wait NAME                              Starts to wait for the lock in the background.
     interrupt                              Interrupts that wait, and prints `interrupted`.
+    exhaust                                In Java only, lets the client start no more threads, and prints `exhausted`.
 """
 
 import os

@@ -166,6 +166,12 @@ def test_closing_the_client_signals_the_loss_of_its_locks(program: Program, clus
         assert python.check_token(name, token).is_current
 
 
+@pytest.mark.parametrize("client", ["java"], indirect=True)
+def test_holder_is_told_of_its_loss_if_no_thread_can_be_started_for_a_renewal(program: Program, name: str) -> None:
+    token_of(program.ask(f"lock {name} 2 for-ever"))
+    assert {program.ask("exhaust"), program.says()} == {"exhausted", "lost"}
+
+
 def test_closing_the_client_inside_a_locked_code_block_reports_the_lock_as_lost(program: Program, name: str) -> None:
     assert program.ask(f"block {name} close") == "LockLost"
 

@@ -1,10 +1,13 @@
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
+import java.lang.reflect.Field;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicReference;
 import lockd.client.Lock;
 import lockd.client.LockdClient;
@@ -39,6 +42,22 @@ public final class Trial {
         }
     }
 
+    /** Makes the client's pool end its idle threads, and fail as it does at the process's thread limit. */
+    private static String exhaustThreads() {
+        try {
+            Field field = LockdClient.class.getDeclaredField("background");
+            field.setAccessible(true);
+            ThreadPoolExecutor pool = (ThreadPoolExecutor) field.get(client);
+            pool.setKeepAliveTime(1, TimeUnit.NANOSECONDS);
+            pool.setThreadFactory(work -> {
+                throw new OutOfMemoryError("unable to create native thread");
+            });
+            return "exhausted";
+        } catch (ReflectiveOperationException error) {
+            throw new IllegalStateException(error);
+        }
+    }
+
     private static String run(String[] words) throws LockdException, InterruptedException {
         switch (words[0]) {
             case "open":
@@ -51,6 +70,8 @@ public final class Trial {
                 client.close();
                 client = opened;
                 return "opened";
+            case "exhaust":
+                return exhaustThreads();
             case "close":
                 client.close();
                 return "closed";
