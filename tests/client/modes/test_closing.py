@@ -67,7 +67,7 @@ async def test_closing_the_asyncio_client_reports_its_lock_as_lost_and_awaits_th
 def test_end_of_a_block_after_close_raises_an_error_that_is_both_lock_lost_and_client_closed(client):
     with pytest.raises(LockLost) as raised, client.lock("a"):
         client.close()
-    copy = pickle.loads(pickle.dumps(raised.value))  # noqa: S301  # The test has just made this pickle.
+    copy = pickle.loads(pickle.dumps(raised.value))
     assert isinstance(copy, ClientClosed)
     assert copy.reason == "CLIENT_CLOSED"
 

@@ -167,3 +167,13 @@ def test_closing_a_jobs_locks_does_not_raise_while_lockd_is_down(tmp_path: Path)
         job_locks.close()
         with pytest.raises(LocksLost):
             job_locks.check()
+
+
+def test_job_that_closes_its_own_locks_is_not_told_that_it_lost_them(cluster: Cluster) -> None:
+    losses: list[str] = []
+    with cluster.client() as client:
+        job_locks = JobLocks(client, "handover:a", lambda: losses.append("lost"))
+        assert job_locks.acquire_job_lock("job:handover:closing")
+        job_locks.close()
+        client._transport.wait_for_callbacks(TIMEOUT_S)
+    assert losses == []
