@@ -17,6 +17,7 @@ from lockd.machine.versions import (
     FAILURES,
     HOLDERS,
     IDENTITY,
+    LOST_HOLDS,
     MEMBERS,
     MODES,
     OVERLAPS,
@@ -51,6 +52,8 @@ async def version_needed(scalars: t.Scalars, rows: t.Rows) -> int:
 def _of_hold(hold: t.Hold) -> int:
     if hold.once and len(hold.wants) > 1:
         return OVERLAPS
+    if hold.is_lost:
+        return LOST_HOLDS
     if hold.stop:
         return STOPS
     if hold.in_use or hold.global_agent:

@@ -65,7 +65,7 @@ from lockd.machine.validation import (
     check_ttl,
     check_wants,
 )
-from lockd.machine.versions import CLAIMS, FAILURES, LATE_RELEASES, OVERLAPS, RESENT_ATTEMPTS, SCHEDULES
+from lockd.machine.versions import CLAIMS, FAILURES, LATE_RELEASES, LOST_HOLDS, OVERLAPS, RESENT_ATTEMPTS, SCHEDULES
 from lockd.machine.wants import PLAIN_MODES, contains, covers
 
 # -- Acquire
@@ -296,7 +296,8 @@ def _release_once(
     """
     is_taken = stopping.is_from_another_client(key, hold)
     if hold.count > 1 and not (hold.stop and is_taken):
-        txn.state.put_hold(replace(hold, count=hold.count - 1))
+        is_lost = hold.is_lost or (is_lost and txn.state.scalars.version >= LOST_HOLDS)
+        txn.state.put_hold(replace(hold, count=hold.count - 1, is_lost=is_lost))
         return hold.count - 1
     is_confirmed = hold.stop is not None and stopping.is_from_holder(key, hold)
     kind = EventKind.EXPIRED if is_lost and not hold.is_finished else EventKind.RELEASED

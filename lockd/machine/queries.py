@@ -79,7 +79,9 @@ def has_lapsed(state: State, hold: Hold) -> bool:
 def _coming_delays(state: State, lapsed: dict[int, Hold]) -> list[int]:
     """Returns the earliest end of each lock delay that begins when one of these holds is removed."""
     expired = [
-        hold for hold in lapsed.values() if hold.stop or not (hold.is_finished or state.leases[hold.lease].closed)
+        hold
+        for hold in lapsed.values()
+        if hold.stop or hold.is_lost or not (hold.is_finished or state.leases[hold.lease].closed)
     ]
     return [state.scalars.clock_ms + hold.lock_delay_ms for hold in expired if hold.lock_delay_ms]
 

@@ -239,6 +239,8 @@ class Transaction:
         holder is known not to work under it any more. With `is_unused` it never did, so the hold was no attempt.
         """
         state, stop = self.state, hold.stop
+        if hold.is_lost and kind is EventKind.RELEASED and not successor:
+            kind = EventKind.EXPIRED  # The holder's releases can arrive in any order.
         if is_taken:
             self.notify_holder(hold, has_ended=True, by=by)
         if stop:

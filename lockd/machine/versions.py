@@ -72,6 +72,9 @@ OVERLAPS = 11
 CLAIMS = 11
 """From this version on, a waiter without a request ID is granted only when its node claims the lock (locking.py)."""
 
+LOST_HOLDS = 11
+"""From this version on, a re-entrant hold ends as expired if any of its releases says that it was lost (locking.py)."""
+
 LIMIT_VARIABLE = "LOCKD_MAX_MACHINE_VERSION"
 """This environment variable holds the version back. Unlike a field of cluster.yml, it is ignored by older releases."""
 

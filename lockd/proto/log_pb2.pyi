@@ -813,7 +813,7 @@ class Lease(_message.Message):
     def __init__(self, id: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., is_session: bool = ..., caller: _Optional[str] = ..., owner: _Optional[str] = ..., ending: bool = ..., closed: bool = ..., closer: _Optional[_Union[Call, _Mapping]] = ..., taken: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Hold(_message.Message):
-    __slots__ = ("token", "key", "wants", "lease", "session", "agent", "owner", "reason", "metadata", "acquired_ms", "lock_delay_ms", "call", "count", "by_name", "slots", "replaces", "heir", "asked", "in_use", "global_agent", "once", "run_attempt", "stop", "undo", "is_finished")
+    __slots__ = ("token", "key", "wants", "lease", "session", "agent", "owner", "reason", "metadata", "acquired_ms", "lock_delay_ms", "call", "count", "by_name", "slots", "replaces", "heir", "asked", "in_use", "global_agent", "once", "run_attempt", "stop", "undo", "is_finished", "is_lost")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     WANTS_FIELD_NUMBER: _ClassVar[int]
@@ -839,6 +839,7 @@ class Hold(_message.Message):
     STOP_FIELD_NUMBER: _ClassVar[int]
     UNDO_FIELD_NUMBER: _ClassVar[int]
     IS_FINISHED_FIELD_NUMBER: _ClassVar[int]
+    IS_LOST_FIELD_NUMBER: _ClassVar[int]
     token: int
     key: Key
     wants: _containers.RepeatedCompositeFieldContainer[Want]
@@ -864,7 +865,8 @@ class Hold(_message.Message):
     stop: Stop
     undo: Undo
     is_finished: bool
-    def __init__(self, token: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., lease: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., acquired_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., count: _Optional[int] = ..., by_name: bool = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., heir: _Optional[str] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., in_use: bool = ..., global_agent: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ..., run_attempt: _Optional[int] = ..., stop: _Optional[_Union[Stop, _Mapping]] = ..., undo: _Optional[_Union[Undo, _Mapping]] = ..., is_finished: bool = ...) -> None: ...
+    is_lost: bool
+    def __init__(self, token: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., lease: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., acquired_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., count: _Optional[int] = ..., by_name: bool = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., heir: _Optional[str] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., in_use: bool = ..., global_agent: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ..., run_attempt: _Optional[int] = ..., stop: _Optional[_Union[Stop, _Mapping]] = ..., undo: _Optional[_Union[Undo, _Mapping]] = ..., is_finished: bool = ..., is_lost: bool = ...) -> None: ...
 
 class Waiter(_message.Message):
     __slots__ = ("arrival", "key", "wants", "session", "agent", "ttl_ms", "until_ms", "lock_delay_ms", "owner", "reason", "metadata", "since_ms", "call", "attempt", "parked_ms", "slots", "passes", "in_use", "global_agent", "gate", "needs_search", "once", "schedule", "must_claim")

@@ -18,7 +18,17 @@ from lockd.machine import tables as t
 from lockd.machine.blocking import is_wanted
 from lockd.machine.gates import is_due
 from lockd.machine.state import State
-from lockd.machine.versions import CLAIMS, FAILURES, FINISHED_HOLDS, LAPSES, LATE_RELEASES, RUNS, SCHEDULES, STOPS
+from lockd.machine.versions import (
+    CLAIMS,
+    FAILURES,
+    FINISHED_HOLDS,
+    LAPSES,
+    LATE_RELEASES,
+    LOST_HOLDS,
+    RUNS,
+    SCHEDULES,
+    STOPS,
+)
 from tests.machine.driver import EXCLUSIVE, FOREVER, SHARED, client_key, free_key, whole
 from tests.machine.expiry import more_is_due
 from tests.machine.model import Model
@@ -745,7 +755,7 @@ class ComparisonWithLapses(Comparison):
 
     def __init__(self, pick: Pick) -> None:
         super().__init__(pick)
-        self.version = pick([LAPSES, LATE_RELEASES])
+        self.version = pick([LAPSES, LATE_RELEASES, LOST_HOLDS])
         self.kinds += ["late_release"] * 4
         self.crowd_kinds += ["open", "filler", "filler"] * 3 + ["keep", "renew", "late_release"]
 

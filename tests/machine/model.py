@@ -273,6 +273,8 @@ class Model(ModelLeases):
     ) -> None:
         """Ends a hold. `is_idle` means that its holder is known not to work under it."""
         del self.holds[hold.token]
+        if hold.is_lost and what is o.EventKind.RELEASED:
+            what = o.EventKind.EXPIRED
         if hold.stop:
             self.end_stop(hold.token, hold.stop, is_confirmed=is_idle)
             what = o.EventKind.BROKEN
@@ -308,7 +310,8 @@ class Model(ModelLeases):
             what = o.EventKind.EXPIRED if is_lost and not hold.is_finished else o.EventKind.RELEASED
             self.free(hold, what, reason, is_idle=is_holder, is_unused=is_unused)
             return 0
-        self.holds[hold.token] = replace(hold, count=hold.count - 1)
+        is_lost = hold.is_lost or (is_lost and self.scalars.version >= 11)
+        self.holds[hold.token] = replace(hold, count=hold.count - 1, is_lost=is_lost)
         return hold.count - 1
 
     def leave(self, waiter: t.Waiter, outcome: type, why: str, **fields: object) -> None:
@@ -686,7 +689,7 @@ class Model(ModelLeases):
     def succeed(self, old: t.Hold, new: t.Hold, reason: str) -> o.Outcome:
         self.set(last_token=self.scalars.last_token + 1)
         token, lease = self.scalars.last_token, self.leases.get(new.lease)
-        self.free(replace(old, once=None), o.EventKind.RELEASED, reason)  # the attempt continues
+        self.free(replace(old, once=None, is_lost=False), o.EventKind.RELEASED, reason)  # the attempt continues
         self.amend_event(replaced_by=token)
         if lease:
             self.leases[lease.id] = lease

@@ -358,7 +358,7 @@ class ModelState:
         """Returns when the lock delays end, counting those that would begin if the lapsed holds were removed now."""
         ends = [self.conflict((name,)).delayed_until_ms]
         for hold in [self.holds[each.token] for each in self.holders(name, on(name)) if self.is_gone(each.token)]:
-            is_released = (hold.is_finished or self.leases[hold.lease].closed) and not hold.stop
+            is_released = (hold.is_finished or self.leases[hold.lease].closed) and not (hold.stop or hold.is_lost)
             if hold.lock_delay_ms and not is_released:
                 ends.append(self.now + hold.lock_delay_ms)
         return max(ends)

@@ -291,3 +291,17 @@ def test_release_of_a_lost_hold_starts_its_lock_delay_from_version_10(version, k
     (event,) = machine.entry(replace(unlock(token, req=of_client()), lost=True), at=100).events
     assert event.kind is kind
     assert machine.lock_state("a").delayed_until_ms == (5_100 if kind is EventKind.EXPIRED else 0)
+
+
+@pytest.mark.parametrize("last", ["release", "close the session"])
+@pytest.mark.parametrize(("version", "delayed_until_ms"), [(10, 0), (versions.LOST_HOLDS, 5_100)])
+def test_reentrant_hold_has_its_lock_delay_if_an_earlier_release_said_that_it_was_lost(version, delayed_until_ms, last):
+    machine = Machine(version=version)
+    session = machine.session()
+    (token,) = {machine.hold("a", session=session, agent="t", reentrant=True, lock_delay_ms=5_000) for _ in range(3)}
+    machine.run(replace(unlock(token), lost=True))
+    machine.run(unlock(token))
+    assert token in machine.state.holds
+    machine.entry(unlock(token) if last == "release" else close(session), at=100)
+    assert token not in machine.state.holds
+    assert machine.lock_state("a").delayed_until_ms == delayed_until_ms

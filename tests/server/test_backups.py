@@ -14,7 +14,7 @@ from lockd.backup.rebase import rebase_state, seed_records
 from lockd.config import Auth, DeclaredToken, Limits
 from lockd.machine.queries import holders
 from lockd.machine.state import State
-from lockd.machine.versions import MODES, RUNS, SCHEDULES, STOPS
+from lockd.machine.versions import LOST_HOLDS, MODES, RUNS, SCHEDULES, STOPS
 from lockd.persistence.memory import MemoryStore, MemoryView
 from lockd.raft.codec import MARKERS, STATE, decode_records
 from lockd.raft.snapshot import unpack_records
@@ -178,6 +178,15 @@ async def test_backup_version_accounts_for_rows_beyond_the_first_slice(monkeypat
             await node.lock(f"lock {number}")
         await node.lock("db/", mode=pb.EXCLUSIVE_TREE)
         assert (await taken(node)).header.machine == MODES
+
+
+async def test_backup_with_a_lost_reentrant_hold_needs_the_version_that_remembers_that():
+    async with running() as node:
+        session = (await node.locks.OpenSession(pb.OpenSessionRequest(ttl_ms=600_000))).session_id
+        request = pb.LockRequest(name="a", session_id=session, agent="t", reentrant=True)
+        (token,) = {(await node.locks.Lock(request)).token for _ in range(2)}
+        await node.locks.Unlock(pb.UnlockRequest(token=token, lost=True))
+        assert (await taken(node)).header.machine == LOST_HOLDS
 
 
 @pytest.mark.parametrize("secret", [BOUND, CI, READER])
