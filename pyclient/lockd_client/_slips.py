@@ -1,10 +1,10 @@
-"""Detects common mistakes with callbacks, context managers and keyword arguments, and names the fix for each."""
+"""Detects common mistakes with callbacks and keyword arguments, and names the fix for each."""
 
 import inspect
 from collections.abc import Callable
 from functools import partial, wraps
 from types import FunctionType, MethodType
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import ParamSpec, TypeVar, cast
 
 from lockd_client.errors import InvalidArgument
 
@@ -117,35 +117,3 @@ def explaining_keywords(method: Callable[P, T]) -> Callable[P, T]:
             raise
 
     return call
-
-
-class WrongStatement(TypeError, AttributeError):
-    """A context manager was used with the wrong one of `with` and `async with`.
-
-    Python raises TypeError for this. It is also an AttributeError, so that `hasattr()` still tells the two kinds apart.
-    """
-
-
-class _MissingMethod:
-    """Stands in for a method of the protocol that a context manager does not support, unless a mixin adds it."""
-
-    def __init__(self, cls: type, name: str, remedy: str) -> None:
-        self._cls = cls
-        self._name = name
-        self._remedy = remedy
-
-    def __get__(self, instance: object, owner: type) -> Any:
-        try:
-            return getattr(super(self._cls, owner if instance is None else instance), self._name)
-        except AttributeError:
-            raise WrongStatement(f"{owner.__name__} {self._remedy}") from None
-
-
-def explaining_wrong_statement(cls: type[T]) -> type[T]:
-    """Decorates the class of a context manager, so that the wrong kind of `with` statement names the right one."""
-    if "__aenter__" in vars(cls):
-        name, remedy = "__enter__", "is for asyncio: write `async with`, or use LockdClient in blocking code"
-    else:
-        name, remedy = "__aenter__", "blocks: write `with`, or use AsyncLockdClient in a coroutine"
-    setattr(cls, name, _MissingMethod(cls, name, remedy))
-    return cls

@@ -33,7 +33,7 @@ from lockd_client._holds.session_state import ManagedSessions, cancel_waits
 from lockd_client._rpc import asks, calls, methods
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._runtime.agents import TaskAgents, independent_label
-from lockd_client._slips import explaining_keywords, explaining_wrong_statement
+from lockd_client._slips import explaining_keywords
 from lockd_client.clock import now
 from lockd_client.errors import Compacted, InvalidArgument
 from lockd_client.values import (
@@ -52,7 +52,6 @@ LINGER_S = 1.0
 """The time for which `close()` waits for background calls to finish."""
 
 
-@explaining_wrong_statement
 class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
     """The client for asyncio, which connects to a lockd cluster.
 

@@ -28,7 +28,6 @@ from lockd_client._holds.session_state import SessionState
 from lockd_client._holds.wanted import WantedMonitor
 from lockd_client._rpc.calls import Flow
 from lockd_client._runtime.finalizers import Finalizer
-from lockd_client._slips import explaining_wrong_statement
 from lockd_client.clock import now
 from lockd_client.errors import DeadlockError, HoldBusy, LockdError, NotOwned
 from lockd_client.values import CycleLink, Slots, Tree
@@ -47,7 +46,6 @@ class _WantedEvent(Event):
             self.clear()
 
 
-@explaining_wrong_statement
 class AsyncLock(_Lock):
     """A lock or a set of locks, created by `AsyncLockdClient.lock()`, `lock_all()`, `semaphore()` or `take_over()`.
 
@@ -357,7 +355,6 @@ class AsyncLock(_Lock):
             self._mutex.release()
 
 
-@explaining_wrong_statement
 class AsyncSession(_Session):
     """A lease that many locks can share, created by `AsyncLockdClient.open_session()`.
 

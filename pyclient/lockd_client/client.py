@@ -34,7 +34,7 @@ from lockd_client._holds.session_state import ManagedSessions, cancel_waits
 from lockd_client._rpc import asks, calls, methods
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._runtime.agents import ThreadAgents, independent_label
-from lockd_client._slips import explaining_keywords, explaining_wrong_statement
+from lockd_client._slips import explaining_keywords
 from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
 from lockd_client.errors import Compacted, InvalidArgument
@@ -54,7 +54,6 @@ LINGER_S = 1.0
 """The time for which `close()` waits for background calls to finish."""
 
 
-@explaining_wrong_statement
 class LockdClient(_Runs, _Queries, _Administration, _Picklable):
     """The blocking client, which connects to a lockd cluster.
 

@@ -27,7 +27,7 @@ from lockd_client._runtime import greenlets
 from lockd_client._runtime.finalizers import Finalizer
 from lockd_client._runtime.frameworks import database_in_transaction
 from lockd_client._runtime.signals import defer_signals
-from lockd_client._slips import describe, explaining_wrong_statement
+from lockd_client._slips import describe
 from lockd_client._sync import reentrant_holds
 from lockd_client._sync.early_release import warn_if_before_commit
 from lockd_client._sync.fifo_mutex import FifoMutex
@@ -110,7 +110,6 @@ class _WantedEvent(threading.Event):
             super().clear()
 
 
-@explaining_wrong_statement
 class Lock(_Lock):
     """A lock or a set of locks, created by `LockdClient.lock()`, `lock_all()`, `semaphore()` or `take_over()`.
 
@@ -417,7 +416,6 @@ class Lock(_Lock):
             self._mutex.release()
 
 
-@explaining_wrong_statement
 class Session(_Session):
     """A lease that many locks can share, created by `LockdClient.open_session()`.
 

@@ -30,7 +30,6 @@ from lockd_client._holds.lock_state import LockState
 from lockd_client._rpc import calls
 from lockd_client._rpc.calls import Flow, OnAbandon
 from lockd_client._runtime.signals import defer_signals
-from lockd_client._slips import explaining_wrong_statement
 from lockd_client._sync.early_release import warn_if_before_commit
 from lockd_client.clock import now
 from lockd_client.errors import (
@@ -314,7 +313,6 @@ def _nothing(_is_inherited: bool) -> None:
     """Ignores the loss of a lease, because redis-py's interface has no way to report it."""
 
 
-@explaining_wrong_statement
 class Lock(_BaseLock[LockdClient]):
     """A replacement for `redis.lock.Lock` that uses a LockdClient. It is not re-entrant, and waiters are served in
     order.
@@ -435,7 +433,6 @@ class Lock(_BaseLock[LockdClient]):
             return self.client._transport.run(flow)
 
 
-@explaining_wrong_statement
 class AsyncLock(_BaseLock[AsyncLockdClient]):
     """A replacement for `redis.asyncio.lock.Lock` that uses an AsyncLockdClient. It otherwise behaves like Lock.
 

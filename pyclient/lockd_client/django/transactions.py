@@ -14,7 +14,6 @@ from lockd_client import InvalidArgument, Lock, LockdError
 from lockd_client._api.options import LockOptions, check_decorated, checked_result, missing_name
 from lockd_client._compat import Unpack
 from lockd_client._runtime.decorated import working_under
-from lockd_client._slips import explaining_wrong_statement
 from lockd_client.django.holds import Hold, acquire
 
 P = ParamSpec("P")
@@ -50,7 +49,6 @@ def atomic_lock(
     return AtomicLock(partial(_atomic_lock, name, ttl, using, options))
 
 
-@explaining_wrong_statement
 class AtomicLock:
     """The result of `atomic_lock()`, which is a context manager for one block, or a decorator."""
 

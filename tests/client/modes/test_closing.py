@@ -174,7 +174,12 @@ def test_closing_a_session_tells_its_holders_before_it_releases_their_locks(clie
     with released:
         held.acquire()
     submit = Engine.submit
-    monkeypatch.setattr(Engine, "submit", lambda *all: (was_told.append(held.lost.is_set()), submit(*all))[1])
+
+    def note_and_submit(*arguments):
+        was_told.append(held.lost.is_set())
+        return submit(*arguments)
+
+    monkeypatch.setattr(Engine, "submit", note_and_submit)
     session.close()
     assert was_told[0]
     assert called.wait(TIMEOUT_S)

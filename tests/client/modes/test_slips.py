@@ -1,4 +1,4 @@
-"""Tests that mistakes with decorators, callbacks and context managers raise an error that names the fix."""
+"""Tests that mistakes with decorators and callbacks raise an error that names the fix, and that right code does not."""
 
 import asyncio
 import inspect
@@ -262,17 +262,12 @@ async def test_run_in_thread_refuses_coroutines(async_client, function):
 
 
 @pytest.mark.parametrize("create", [lambda client: client, *OBJECTS.values()])
-@pytest.mark.anyio
-async def test_wrong_kind_of_with_statement_names_the_right_one(create):
-    blocking, asynchronous = create(LockdClient()), create(AsyncLockdClient())
-    # Newer versions of Python name the right statement themselves.
-    with pytest.raises(TypeError, match="(write `|use ')async with"), asynchronous:
-        pass
-    with pytest.raises(TypeError, match="(write `|use ')with"):
-        async with blocking:
-            pass
-    assert not hasattr(blocking, "__aenter__")
-    assert not hasattr(asynchronous, "__enter__")
+@pytest.mark.parametrize(("client_class", "other_kind"), [(LockdClient, "__aenter__"), (AsyncLockdClient, "__enter__")])
+def test_every_listed_attribute_of_a_context_manager_exists(create, client_class, other_kind):
+    """Class decorators and test tools look up all that `dir()` lists."""
+    kind = type(create(client_class()))
+    assert [name for name in dir(kind) if not hasattr(kind, name)] == []
+    assert not hasattr(kind, other_kind)
 
 
 @pytest.mark.anyio
