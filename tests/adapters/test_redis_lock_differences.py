@@ -121,6 +121,7 @@ def test_lock_without_a_timeout_is_renewed_until_its_client_closes(
     assert eventually(lambda: ours.client.holders("a")[0].age > SHORT_TTL_S + 1)
     assert lock.owned()
     client.close()
+    assert not lock.owned()
     assert ours.lock(timeout=30).acquire(blocking_timeout=TIMEOUT_S)
 
 

@@ -238,13 +238,15 @@ def test_a_client_whose_close_is_cancelled_is_closed(node: FakeNode, run: Callab
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         lock = client.lock("a", ttl=1)
         await lock.acquire()
-        await client.lock("b", ttl=30, reentrant=True).acquire()
+        async with client.lock("b", ttl=30, reentrant=True):  # Its session is left for close() to end.
+            pass
         node.before.extend([node.hang] * 100)
         closing = asyncio.create_task(client.close())
         await async_eventually(lambda: len(node.before) < 100)
         closing.cancel()
         with pytest.raises(asyncio.CancelledError):
             await closing
+        assert lock.lost.is_set()
         with pytest.raises(ClientClosed):
             await client.is_locked("a")
 

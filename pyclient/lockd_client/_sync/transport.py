@@ -703,8 +703,8 @@ def _close_all() -> None:
     """
     _finish_all_releases()
     for transport in list(_OPEN):
-        with transport.locked_engine() as engine:
-            engine.leases.leave_to_expire()
+        with transport._mutex:  # Unlike locked_engine(), this starts no thread.
+            transport._engine.leases.leave_to_expire()
         transport.close()
     deadline = now() + EXIT_WAIT_S
     for transport in list(_OPEN):
