@@ -23,6 +23,20 @@ from lockd.workflows.steps import Failed, TryAgain
 TEXT_MAX = 2000  # characters of a field
 MAIL_MAX = 320
 _UNSTORABLE = re.compile("[\0\ud800-\udfff]")
+PREFILLED_TABLES = frozenset(
+    {
+        "meta",
+        "attrib",
+        "attrib_set",
+        "attrib_type",
+        "biotype",
+        "external_db",
+        "failed_description",
+        "misc_set",
+        "unmapped_reason",
+    }
+)
+"""Ensembl's schema files and its controlled vocabularies fill these tables before any data are loaded."""
 _TOKEN = re.compile(rf"[A-Za-z0-9._@:+-]{{1,{ID_MAX}}}")
 _MAIL = re.compile(r"[^@\s,;<>\"]+@[^@\s,;<>\"]+")
 
@@ -76,7 +90,7 @@ def build_spec(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[
     target = authorized(TARGET, with_known_host(settings, requested) if requested else staging_target(source, staging))
     check_target(settings, source, target)
     with rejecting(SOURCE), suppress(TryAgain):  # A target that is busy now is checked again before the copy.
-        check_replacement(source, target)
+        check_replacement(source, target, waits=False)
     _check_services(settings, source)
     spec = {
         "src_uri": source.uri,
@@ -157,29 +171,48 @@ def check_source(settings: Settings, source: Address, name: DatabaseName) -> Non
         raise Failed(f"{source} has {has} in its table meta; the release being handed over is {wanted}")
 
 
-def check_replacement(source: Address, target: Address) -> None:
-    """Raises Failed if a source without a schema_version would replace a database that has one. Raises TryAgain.
+def check_replacement(source: Address, target: Address, *, waits: bool = True) -> None:
+    """Raises Failed if the source lacks a schema_version or data, and would replace a database that has them.
 
-    A dump is loaded in alphabetical order, so one that was cut short usually lacks the table meta.
+    A dump is loaded in alphabetical order, so one that was cut short usually lacks the table meta. Raises TryAgain if a
+    database is unreachable or, without `waits`, if one of its tables is locked.
     """
-    if not _schema_version(source) and exists(target) and _schema_version(target):
+    if not exists(target):
+        return
+    if not _schema_version(source) and _schema_version(target):
         raise Failed(
             f"{source} has no schema_version in its table meta, so it may be incomplete, and must not replace {target},"
             " which has one. Finish loading the source, or add its schema_version"
         )
+    if not is_loaded(source, waits=waits) and is_loaded(target, waits=waits):
+        raise Failed(
+            f"{source} has not been loaded: it has no rows outside of meta and the lookup tables. It must not replace"
+            f" {target}, which has data. Submit it once it has been loaded, or drop the target first"
+        )
+
+
+def is_loaded(database: Address, *, waits: bool = True) -> bool:
+    """Returns whether a database has rows besides those that come with its schema. Raises Failed, TryAgain."""
+    return _has_rows(database, [name for name in tables(database) if name not in PREFILLED_TABLES], waits=waits)
 
 
 def _schema_version(database: Address) -> list[str]:
     return meta(database, "schema_version")[:1] if "meta" in tables(database) else []
 
 
+def _has_rows(database: Address, names: Sequence[str], *, waits: bool = True) -> bool:
+    with connected(database) as connection:
+        connection.execution_options(no_parameters=True)  # A % in a name is not a placeholder.
+        if not waits and database.engine == "mysql":
+            connection.exec_driver_sql("SET SESSION lock_wait_timeout = 1")
+        queries = (f"SELECT 1 FROM {quoted(name)} LIMIT 1" for name in names)  # noqa: S608 - a quoted name
+        return any(connection.exec_driver_sql(query).first() for query in queries)
+
+
 def _check_not_empty(source: Address) -> None:
     names = tables(source)
-    with connected(source) as connection:
-        connection.execution_options(no_parameters=True)  # A % in a name is not a placeholder.
-        queries = (f"SELECT 1 FROM {quoted(name)} LIMIT 1" for name in names)  # noqa: S608 - a quoted name
-        if any(connection.exec_driver_sql(query).first() for query in queries):
-            return
+    if _has_rows(source, names):
+        return
     what = "none of its tables has a row" if names else "it has no tables that its user may read"
     raise Failed(f"{source} is empty: {what}. Submit it once it has been loaded")
 

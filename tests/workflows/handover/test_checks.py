@@ -223,6 +223,20 @@ def test_empty_source_is_rejected(tmp_path, staging, settings, statement, reason
     assert refusal(staging, source, settings).startswith(f"src_uri: {source} is empty: {reason}")
 
 
+@pytest.mark.parametrize("lookups", ["", "CREATE TABLE attrib_type AS SELECT 'name' AS code"])
+def test_schema_that_was_never_loaded_replaces_only_another_such_schema(tmp_path, staging, lookups):
+    source = samples.sqlite(tmp_path / f"{CORE}.db", genes=0, species__production_name="homo_sapiens")
+    samples.execute(Path(source.path), lookups)
+    assert ask(staging, source)
+    samples.sqlite(staging / f"{CORE}.db", genes=0)
+    assert ask(staging, source)
+    target = samples.sqlite(staging / f"{CORE}.db")
+    assert (
+        f"has not been loaded: it has no rows outside of meta and the lookup tables. It must not replace {target}"
+        in (refusal(staging, source))
+    )
+
+
 def test_source_without_a_schema_version_does_not_replace_a_database_that_has_one(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db", schema_version="")
     samples.sqlite(staging / f"{CORE}.db", schema_version="")

@@ -49,6 +49,27 @@ def test_handover_steps_hold_a_shared_lock_on_the_source_and_an_exclusive_lock_o
     assert genes(web) == genes(target) == 3
 
 
+@pytest.mark.parametrize("place", ["staging", "web"])
+def test_schema_that_was_never_loaded_does_not_replace_a_target_that_was_loaded_after_its_submission(site, place):
+    site.values["dispatch_targets"] = f"core=sqlite:///{site.folder}/web/"
+    run = site.run(site.source(0))
+    target = samples.sqlite(Path(site.target(place=place).path), genes=2)
+    with pytest.raises(Failed, match="has not been loaded"):
+        site.work(run)
+    run.unlock(*run.held)
+    assert genes(target) == 2
+
+
+def test_schema_that_was_never_loaded_does_not_cause_a_loaded_database_to_be_dropped(site):
+    site.work(site.run(site.source(3, "mus_musculus_core_100_38")))
+    run = site.run(site.source(0, "mus_musculus_core_100_39"), "job-2")
+    site.work(run)
+    old = site.target("mus_musculus_core_100_38")
+    assert genes(old) == 3
+    reason = "it has data, and mus_musculus_core_100_39, which supersedes it, has not been loaded"
+    assert ("WARN", f"Kept {old}: {reason}") in run.reports
+
+
 def kill_at(run: SmallRun, moment: int) -> None:
     moments = itertools.count()
 

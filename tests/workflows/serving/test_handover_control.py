@@ -84,7 +84,9 @@ def test_a_dry_run_predicts_the_handover_and_changes_nothing(site: Site) -> None
     }
     assert site.request("POST", "/jobs", json={**spec, "dry_run": True}).json() == forecast
 
-    failing = run(site.service, "submit", site.spec(OLD, genes=0)["src_uri"], *WHO, "--dry-run")
+    without_genes = site.spec(OLD, genes=0)["src_uri"]
+    samples.execute(site.folder / f"{OLD}.db", "CREATE TABLE dna AS SELECT 'ACGT' AS sequence")
+    failing = run(site.service, "submit", without_genes, *WHO, "--dry-run")
     assert failing.exit_code == exits.ANSWER_IS_NO
     assert f"Would replace  {site.target(OLD)}\nWould drop     nothing\n" in failing.stdout
     assert "Genes expects that there are genes" in failing.stdout

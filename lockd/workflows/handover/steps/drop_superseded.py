@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from lockd.workflows import databases
 from lockd.workflows.databases import Address, metadata
 from lockd.workflows.handover.access import check_not_own, is_covered
+from lockd.workflows.handover.checks import is_loaded
 from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
@@ -44,7 +45,7 @@ def would_drop(settings: Settings, plan: Plan) -> Sequence[Address]:
         return []
     names = metadata.would_supersede(settings.metadata_store, plan.target, plan.source, plan.name.release)
     found = [old for old in map(plan.target.with_name, names) if is_covered(plan.prefixes, old)]
-    return [old for old in found if databases.exists(old) and not _content_problem(settings, old)]
+    return [old for old in found if databases.exists(old) and not _content_problem(settings, old, plan.source)]
 
 
 def _reason_to_keep(settings: Settings, run: Run, plan: Plan, old: Address) -> str:
@@ -54,14 +55,16 @@ def _reason_to_keep(settings: Settings, run: Run, plan: Plan, old: Address) -> s
         return f"a later handover has copied it to {place}, which may be another address of the same server or folder"
     if not databases.exists(plan.target):
         return f"{plan.target.name}, which supersedes it, no longer exists"
-    return _content_problem(settings, old)
+    return _content_problem(settings, old, plan.target)
 
 
-def _content_problem(settings: Settings, old: Address) -> str:
+def _content_problem(settings: Settings, old: Address, new: Address) -> str:
     try:
         check_not_own(settings, old)
         if not metadata.is_as_recorded(settings.metadata_store, old):
             return "its species, assembly or genebuild has changed since it was handed over"
+        if not is_loaded(new) and is_loaded(old):
+            return f"it has data, and {new.name}, which supersedes it, has not been loaded"
     except Failed as error:
         return str(error)
     return ""
