@@ -1,13 +1,13 @@
 """Operations on the MySQL, MariaDB and SQLite databases that are handed over. Start with Address.of(uri).
 
 address           parses database URIs
-connections       connects to, queries and drops databases
+connections       connects to databases and queries them
 identity          tells whether different addresses lead to one database
 kill_switch       ends a statement before the lease of its job expires
 waits, stalls     report a server that keeps a job waiting
 processlist       tells what a server's connections are doing
 preflight         checks that a copy can be made
-swap              copies a database and swaps the copy in for its target
+swap              copies a database, swaps the copy in for its target, and drops databases
 mysql/, sqlite/   implement copying and swapping for each engine
 datachecks        runs lockd's own datachecks
 metadata          records what was handed over
@@ -16,9 +16,10 @@ metadata_store    defines the tables of those two
 """
 
 from lockd.workflows.databases.address import Address, BadAddress
-from lockd.workflows.databases.connections import connected, drop, exists, meta, tables
+from lockd.workflows.databases.connections import connected, exists, meta, tables
 from lockd.workflows.databases.swap import (
     copy,
+    drop,
     finalize,
     fingerprint_of,
     is_swapped_in,

@@ -1,4 +1,4 @@
-"""Connects to, queries and drops databases.
+"""Connects to databases and queries them.
 
 Errors are raised as TryAgain if they may be temporary, and as Failed otherwise. Their messages contain no passwords.
 
@@ -8,7 +8,7 @@ A connection that a job opens with `write` makes no change after the job's lease
 import os
 import re
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
@@ -163,20 +163,6 @@ def meta(address: Address, key: str) -> list[str]:
     with connected(address) as connection:
         query = text("SELECT meta_value FROM meta WHERE meta_key = :key ORDER BY meta_id")
         return [str(value) for value in connection.scalars(query, {"key": key}) if value is not None]
-
-
-def drop(address: Address, check: Callable[[], None] = lambda: None) -> bool:
-    """Drops a database, and returns whether it existed. `check` is called right before, and may raise to keep it."""
-    if not exists(address):
-        return False
-    check()
-    if address.engine == "sqlite":
-        with translating_errors(address):
-            remove_database(address.path)
-        return True
-    with connected(address.location, write=True) as connection:
-        connection.execute(text(f"DROP DATABASE IF EXISTS {quoted(address.name)}"))
-    return True
 
 
 def remove(path: str) -> None:

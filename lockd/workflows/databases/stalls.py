@@ -117,6 +117,8 @@ def _ask(server: Address) -> Mapping[int, Process] | pymysql.err.Error | OSError
 
 def _explain(wait: Wait, ask: Callable[[Address], Mapping[int, Process] | Exception]) -> str:
     """Says why a slow request is stalled and what to do, or returns "" if the server is working on it."""
+    if wait.is_in_use:
+        return f"its tables are in use, so lockd tries again every few seconds. {_END_BLOCKER}"
     if isinstance(wait.server, str) or not wait.connection_id:
         return f"the server does not answer. {_CHECK_SERVER}"
     answer = ask(wait.server.location)

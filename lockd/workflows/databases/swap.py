@@ -20,10 +20,11 @@ from collections.abc import Callable
 from typing import Protocol
 
 from lockd.workflows.databases.address import Address
+from lockd.workflows.databases.connections import exists, remove_database, translating_errors
 from lockd.workflows.databases.fingerprint import Fingerprint
 from lockd.workflows.databases.heartbeat import Heartbeat
 from lockd.workflows.databases.mysql import copy as mysql_copy
-from lockd.workflows.databases.mysql import preflight, schema, swap
+from lockd.workflows.databases.mysql import exclusive, preflight, schema, swap
 from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions, Preflight, check_copy, pairing_problem
 from lockd.workflows.databases.sqlite import copy as sqlite_copy
 from lockd.workflows.databases.sqlite import swap as sqlite_swap
@@ -139,6 +140,19 @@ def restore_all(target: Address, check: Check = lambda: None) -> None:
     """Rolls back every unfinished handover that has left a copy or a backup beside this target."""
     for owner in _engine(target).owners(target):
         _engine(target).restore(target, owner, check)
+
+
+def drop(database: Address, check: Check = lambda: None) -> bool:
+    """Drops a database, and returns whether it existed. `check` is called right before, and may raise to keep it."""
+    if not exists(database):
+        return False
+    check()
+    if database.engine == "sqlite":
+        with translating_errors(database):
+            remove_database(database.path)
+    else:
+        exclusive.drop_database(database, check)
+    return True
 
 
 class _Engine(Protocol):

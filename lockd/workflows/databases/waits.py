@@ -18,6 +18,8 @@ class Wait:
     """The server's number for the connection, or 0 while it is being opened."""
     statement: str | bytes = field(default="", repr=False)
     since: float = field(default_factory=time.monotonic)
+    is_in_use: bool = False
+    """Whether this stands for repeated attempts to lock the tables of a database that others are using."""
 
 
 @dataclass(slots=True)

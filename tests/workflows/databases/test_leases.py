@@ -14,6 +14,7 @@ import pytest
 
 from lockd.workflows import databases
 from lockd.workflows.databases import connections, kill_switch, metadata
+from lockd.workflows.databases.mysql import exclusive
 from lockd.workflows.databases.mysql.connection import open_session
 from lockd.workflows.databases.sqlite import swap as sqlite_swap
 from lockd.workflows.event import ehive
@@ -116,7 +117,9 @@ def reading(database, table="gene"):
 
 @pytest.fixture(autouse=True)
 def without_timeout(monkeypatch):
-    monkeypatch.setattr("lockd.workflows.databases.mysql.swap.IN_USE_S", 3000)
+    """Lets a statement keep waiting for its tables, so that only the end of the lease can stop it."""
+    for name in ("TABLE_WAIT_S", "STATEMENT_WAIT_S"):
+        monkeypatch.setattr(exclusive, name, 3000)
 
 
 def ready_to_swap(server, new_name, script=TABLES):

@@ -25,7 +25,7 @@ from lockd.workflows.databases import (
     tables,
 )
 from lockd.workflows.databases.mysql import swap
-from lockd.workflows.databases.mysql.connection import Execute, open_session
+from lockd.workflows.databases.mysql.connection import Execute, copy_session, open_session
 from lockd.workflows.databases.mysql.tools import querying, run
 from lockd.workflows.steps import Failed, TryAgain
 from tests.support.eventually import eventually
@@ -164,7 +164,8 @@ def test_mysql_table_swap_begun_by_an_older_lockd_release_can_be_rolled_back(mar
 def test_replacing_a_mysql_database_in_use_raises_try_again_and_leaves_it_unchanged(
     source: Address, target: Address, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("lockd.workflows.databases.mysql.swap.IN_USE_S", 1)
+    monkeypatch.setattr("lockd.workflows.databases.mysql.exclusive.IN_USE_S", 1)
+    monkeypatch.setattr("lockd.workflows.databases.mysql.exclusive.TABLE_WAIT_S", 1)
     former = described(target)
     copy(source, target, TOKEN)
     with open_session(target) as reader:
@@ -226,11 +227,11 @@ class Killed(BaseException):
 def killing(monkeypatch: pytest.MonkeyPatch, after: int) -> Callable[[], int]:
     """Makes the session that changes the target die after `after` statements. Returns a function that counts them."""
     count = 0
-    real = swap._swap_session
+    real = copy_session
 
     @contextmanager
-    def turn(target: Address) -> Iterator[Execute]:
-        with real(target) as execute:
+    def turn(server: Address, *, write: bool = False) -> Iterator[Execute]:
+        with real(server, write=write) as execute:
 
             def counting(statement: Any, *values: object, header: bool = False) -> Sequence[tuple[Any, ...]]:
                 nonlocal count
@@ -242,7 +243,7 @@ def killing(monkeypatch: pytest.MonkeyPatch, after: int) -> Callable[[], int]:
 
             yield counting
 
-    monkeypatch.setattr(swap, "_swap_session", turn)
+    monkeypatch.setattr(swap, "copy_session", turn)
     return lambda: count
 
 

@@ -87,7 +87,8 @@ def test_cancel_ends_a_copy_that_waits_for_the_source(mysql57, new_name, cancel_
 def test_cancel_interrupts_a_table_swap_that_waits_for_a_reader(
     mariadb, new_name, cancel_during, monkeypatch, statement, objects
 ):
-    monkeypatch.setattr(databases.mysql.swap, "IN_USE_S", 3000)
+    for name in ("TABLE_WAIT_S", "STATEMENT_WAIT_S"):
+        monkeypatch.setattr(databases.mysql.exclusive, name, 3000)
     source, target = (
         create(mariadb.with_name(new_name()), GENES),
         create(mariadb.with_name(new_name()), GENES + objects),

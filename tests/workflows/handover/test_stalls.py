@@ -15,7 +15,7 @@ import pytest
 
 from lockd.workflows.databases import Address, stalls
 from lockd.workflows.databases.connections import translate_error
-from lockd.workflows.databases.mysql import swap
+from lockd.workflows.databases.mysql import exclusive, swap
 from lockd.workflows.databases.mysql.connection import open_session
 from lockd.workflows.databases.mysql.rows import RowCopier
 from lockd.workflows.databases.processlist import Process
@@ -37,6 +37,7 @@ IS_FULL_SIZE = bool(os.environ.get("ALL_STALLS"))
 SERVERS = ["mariadb", "mysql57", "mysql8"]
 GENES = ";".join(samples.statements(3, {})) + ";"
 BLOCKED = r'Stalled for \d+ s on .*: the server says "Waiting for .* lock"\. Another connection is blocking it'
+IN_USE = r"Stalled for \d+ s on .*: its tables are in use, .*\. Another connection is blocking it"
 FULL = r"[Ff]ree some space|disk is full"
 RECOVERY_S = TIMEOUT_S + 180  # The server waits up to a minute, and so does the job's next attempt.
 
@@ -47,6 +48,8 @@ def quick_reports(monkeypatch):
         monkeypatch.setattr(stalls, "STALLED_AFTER_S", 0.3)
         monkeypatch.setattr(stalls, "POLL_S", 0.1)
         monkeypatch.setattr(swap, "WRITE_S", 0.3)
+        monkeypatch.setattr(exclusive, "TABLE_WAIT_S", 1)
+        monkeypatch.setattr(exclusive, "PAUSE_MIN_S", 0.2)
 
 
 @pytest.fixture
@@ -94,6 +97,23 @@ def test_blocked_table_is_reported_until_it_is_released(request, kind, blocked, 
     assert outcome(service) is State.SUCCEEDED
     assert service.job("h").message.startswith("Handover successful")
     assert any(re.fullmatch("The stall on .* has ended", message) for message in service.messages("h"))
+
+
+@pytest.mark.parametrize("kind", SERVERS if IS_FULL_SIZE else ["mariadb"])
+@pytest.mark.parametrize("ending", [State.SUCCEEDED, State.CANCELLED])
+def test_swap_behind_an_open_transaction_is_reported_and_not_copied_again(request, kind, ending, new_name, start):
+    server = request.getfixturevalue(kind)
+    source, target = (create(server.with_name(new_name()), GENES) for _ in range(2))
+    with open_session(target) as other:
+        other("BEGIN")
+        other("SELECT * FROM gene")
+        service = start(source, target)
+        assert f" on {target}: " in reported(service, IN_USE)
+        if ending is State.CANCELLED:
+            service.jobs.cancel("handover", "h")
+            assert outcome(service) is ending
+    assert outcome(service) is ending
+    assert not [message for message in service.messages("h") if message.startswith("Retrying")]
 
 
 def test_source_table_that_is_blocked_during_the_copy_is_reported(mariadb, new_name, start, monkeypatch):

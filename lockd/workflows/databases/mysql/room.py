@@ -3,6 +3,9 @@
 If the disk fills while an InnoDB table is still in its first few megabytes, there is no room to roll the INSERT back,
 and MySQL and MariaDB abort. No statement reports the free space. But a write to a MyISAM table safely waits for it, so
 a temporary one takes the risk first.
+
+That table's rows must not reach a binary log, where they would use up the space for good and travel to every replica.
+The check is therefore left out if the server has one, unless the user is allowed to bypass it.
 """
 
 from collections.abc import Iterable, Mapping
@@ -12,7 +15,7 @@ import pymysql
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.heartbeat import Heartbeat
-from lockd.workflows.databases.mysql.connection import copy_session, labelling_errors
+from lockd.workflows.databases.mysql.connection import copy_session, first_column, labelling_errors
 from lockd.workflows.databases.mysql.tables import Table
 from lockd.workflows.steps import Failed
 
@@ -34,12 +37,17 @@ def room_for(tables: Iterable[Table], rows: Mapping[str, int]) -> int:
 
 
 def wait_for_room(scratch: Address, size: int, heartbeat: Heartbeat) -> None:
-    """Writes this many bytes and removes them again. It does nothing if the server has no MyISAM. Raises TryAgain."""
+    """Writes this many bytes and removes them again. Raises TryAgain.
+
+    It does nothing if the server has no MyISAM, or would log the bytes.
+    """
     if not size:
         return
     with copy_session(scratch) as execute:
         with suppress(pymysql.err.Error):  # Only an administrator may keep them out of the binary log.
             execute("SET SESSION sql_log_bin = 0")
+        if first_column(execute, "SELECT @@log_bin AND @@sql_log_bin") != ["0"]:
+            return
         with suppress(Failed), labelling_errors(scratch, "making sure of free space"):
             execute(f"CREATE TABLE {_TABLE} (id INT PRIMARY KEY, filler LONGBLOB) ENGINE=MyISAM")
             for number in range(size // FILLER_BYTES + 1):

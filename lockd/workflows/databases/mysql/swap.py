@@ -13,7 +13,8 @@ the same statement, and so its location shows which content the target has. The 
     made          instead of `before`, if the target did not exist
     pending       the target's objects may be missing, so the next operation creates them first
 
-Each operation makes all its changes on one connection, which the server ends before the job's lease can expire.
+Each operation makes all its changes on one connection, which the server ends before the job's lease can expire. That
+connection is an exclusive.Session, so it never keeps the target's readers waiting for long.
 """
 
 import hashlib
@@ -41,6 +42,7 @@ from lockd.workflows.databases.mysql.connection import (
     open_session,
 )
 from lockd.workflows.databases.mysql.definers import Adoption, Origin, adopt
+from lockd.workflows.databases.mysql.exclusive import InUse, Session
 from lockd.workflows.databases.mysql.grants import Grants
 from lockd.workflows.databases.mysql.object_comparison import object_differences
 from lockd.workflows.databases.mysql.objects import (
@@ -58,7 +60,6 @@ from lockd.workflows.steps import Failed, TryAgain
 NOTES = "_lockd_copy"
 IDLE_S = 300  # The server ends an idle swap after this long, if the end of its lease has not ended it.
 SWAP_LOCK_S = 90
-IN_USE_S = 30  # A swap waits this long for programs that are using the target's tables.
 WRITE_S = 5.0  # A drop waits this long for the last writes of a stopped copy, and is then retried.
 WRITE_POLL_S = 0.1
 OWNER_LENGTH = 8
@@ -97,7 +98,7 @@ def is_swapped_in(target: Address, owner: str) -> bool:
 
 def replace(target: Address, owner: str, check: Callable[[], None]) -> None:
     beside = working_names(target, owner)
-    with _swap_session(target) as execute:
+    with _swap_session(target, check) as execute:
         if _is_noted(execute, beside.old):
             _complete(execute, target, beside.old, "after")
             return
@@ -115,7 +116,7 @@ def replace(target: Address, owner: str, check: Callable[[], None]) -> None:
 
 def finalize(target: Address, owner: str, check: Callable[[], None]) -> None:
     beside = working_names(target, owner)
-    with _swap_session(target) as execute:
+    with _swap_session(target, check) as execute:
         if not _is_noted(execute, beside.old):
             return
         _complete(execute, target, beside.old, "after")
@@ -125,7 +126,7 @@ def finalize(target: Address, owner: str, check: Callable[[], None]) -> None:
 
 def restore(target: Address, owner: str, check: Callable[[], None]) -> None:
     beside = working_names(target, owner)
-    with _swap_session(target) as execute:
+    with _swap_session(target, check) as execute:
         if _is_noted(execute, beside.old):
             _note(execute, beside.old, pending=b"1")
             _swap(execute, target, beside.old, beside.new, "after", check)
@@ -207,30 +208,34 @@ def _serialized(collation: str, objects: Sequence[StoredObject]) -> bytes:
     return json.dumps({"collation": collation, "objects": [asdict(item) for item in objects]}).encode()
 
 
-def _swap(execute: Execute, target: Address, coming: str, going: str, present: str, check: Callable[[], None]) -> None:
+def _swap(execute: Session, target: Address, coming: str, going: str, present: str, check: Callable[[], None]) -> None:
     """Moves the target's tables to `going`, and those of `coming` to the target.
 
-    `present` names the note that holds the target's present objects.
+    `present` names the note that holds the target's present objects. The target keeps its triggers between attempts.
     """
     here = quoted(target.name)
-    triggers = trigger_names(execute, target.name)
-    if triggers:  # They must be dropped before the swap, so first make sure that nobody keeps the tables busy.
-        locks = (f"{here}.{quoted(table)} WRITE" for table in table_names(execute, target.name))
-        execute("LOCK TABLES " + ", ".join(locks))
-        execute("UNLOCK TABLES")
-    former = _noted(execute, coming).get(present) if triggers else None
-    check()
-    execute(f"CREATE DATABASE IF NOT EXISTS {here}")
-    # Events would go on running there, and a table with triggers cannot leave its database.
-    drop_objects(execute, coming, ("EVENT", "TRIGGER"))
-    try:
-        drop_objects(execute, target.name, ("TRIGGER",))
-        execute(_renaming(execute, target.name, coming, going))
-    except pymysql.err.Error:
-        if former:
-            with suppress(Failed, TryAgain, pymysql.err.Error):  # The notes say `pending`, so a retry will do it.
-                _install(execute, target, former)
-        raise
+
+    def attempt() -> None:
+        triggers = trigger_names(execute, target.name)
+        if triggers:  # They must be dropped before the swap, so first make sure that nobody keeps the tables busy.
+            locks = (f"{here}.{quoted(table)} WRITE" for table in table_names(execute, target.name))
+            execute.once("LOCK TABLES " + ", ".join(locks))
+            execute("UNLOCK TABLES")
+        former = _noted(execute, coming).get(present) if triggers else None
+        check()
+        execute(f"CREATE DATABASE IF NOT EXISTS {here}")
+        # Events would go on running there, and a table with triggers cannot leave its database.
+        drop_objects(execute, coming, ("EVENT", "TRIGGER"))
+        try:
+            drop_objects(execute.once, target.name, ("TRIGGER",))
+            execute.once(_renaming(execute, target.name, coming, going))
+        except (pymysql.err.Error, InUse):
+            if former:
+                with suppress(Failed, TryAgain, pymysql.err.Error):  # The notes say `pending`, so a retry will do it.
+                    _install(execute, target, former, ("TRIGGER",))
+            raise
+
+    execute.retrying(attempt)
 
 
 def _renaming(execute: Execute, target: str, coming: str, going: str) -> str:
@@ -255,17 +260,18 @@ def _complete(execute: Execute, target: Address, database: str, part: str) -> No
     _remove_note(execute, database, "pending")
 
 
-def _install(execute: Execute, target: Address, note: bytes) -> list[StoredObject]:
-    """Replaces the target's objects with those of a note, and returns them if the note lists them."""
-    drop_objects(execute, target.name)
+def _install(execute: Execute, target: Address, note: bytes, kinds: Sequence[str] = ()) -> list[StoredObject]:
+    """Replaces the target's objects, or those of some kinds, with a note's. Returns them if the note lists them."""
     if not note.startswith(b"{"):  # Up to version 0.4.5, the note was an SQL script.
+        drop_objects(execute, target.name)
         tools.run(target, b"SET SESSION lock_wait_timeout = 1;\n" + note)  # The client has no kill switch.
         return []
+    drop_objects(execute, target.name, kinds)
     content = json.loads(note)
-    objects = [StoredObject(**fields) for fields in content["objects"]]
+    objects = [StoredObject(**fields) for fields in content["objects"] if not kinds or fields["kind"] in kinds]
     execute(f"USE {quoted(target.name)}")
     problems = try_to_create(execute, target, content["collation"], objects)
-    _set_timeouts(execute)  # Creating an object resets the session's settings.
+    _set_idle_timeout(execute)  # Creating an object resets the session's settings.
     if problems:
         raise Failed(f"{target}: {listed(problems)}")
     return objects
@@ -345,15 +351,15 @@ def in_innodb(name: str) -> str:
 
 
 @contextmanager
-def _swap_session(target: Address) -> Iterator[Execute]:
+def _swap_session(target: Address, check: Callable[[], None]) -> Iterator[Session]:
     """Opens the only session that may swap this target."""
     lock = "lockd-copy-" + hashlib.sha256(target.name.lower().encode()).hexdigest()[:40]
     with copy_session(target.location, write=True) as execute:
-        _set_timeouts(execute)
+        _set_idle_timeout(execute)
         if first_column(execute, "SELECT GET_LOCK(%s, %s)", lock, SWAP_LOCK_S) != ["1"]:
             raise TryAgain(f"{target}: another copy is being swapped in")
-        yield execute
+        yield Session(execute, target, check)
 
 
-def _set_timeouts(execute: Execute) -> None:
-    execute(f"SET SESSION wait_timeout = {IDLE_S}, lock_wait_timeout = {IN_USE_S}")
+def _set_idle_timeout(execute: Execute) -> None:
+    execute(f"SET SESSION wait_timeout = {IDLE_S}")
