@@ -19,7 +19,7 @@ from typing import Any
 from sqlalchemy import Connection, delete, exists, insert, select, update
 
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.metadata_store import ANNOUNCEMENTS, GENOMES, LOADS, remove_load, writing
+from lockd.workflows.databases.metadata_store import ANNOUNCEMENTS, EVENT_CONTACTS, GENOMES, LOADS, remove_load, writing
 
 OPEN, ABANDONED, DONE = "open", "abandoned", "done"
 
@@ -36,10 +36,6 @@ class Event:
     event_id: str
     database_uri: str
     is_sent: bool = False
-
-    @property
-    def body(self) -> dict[str, str]:
-        return {"type": self.type, "genome": self.genome, "event_id": self.event_id, "database_uri": self.database_uri}
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +65,26 @@ class _Record:
 def numbered(events: Iterable[Mapping[str, Any]], prefix: str, target: Address) -> list[Event]:
     """Gives each of a handover's events an ID that starts with `prefix`."""
     return [Event(each["type"], each["genome"], f"{prefix}-{n}", target.safe_uri) for n, each in enumerate(events)]
+
+
+def set_contact(connection: Connection, prefix: str, contact: str) -> None:
+    """Stores who is told if a process fails for one of the events that are numbered() with this prefix."""
+    connection.execute(delete(EVENT_CONTACTS).where(EVENT_CONTACTS.c.prefix == prefix))
+    if contact and "#" not in contact:  # The event service refuses events with text that eHive might evaluate.
+        connection.execute(insert(EVENT_CONTACTS).values(prefix=prefix, contact=contact))
+
+
+def body_of(store: Address, event: Event) -> dict[str, str]:
+    """Returns the fields of an event as it is sent to the event service.
+
+    They must not depend on which handover sends it, or a repetition would run again. So the contact is that of the
+    handover that created the event, and there is none if an earlier release created it.
+    """
+    query = select(EVENT_CONTACTS.c.contact).where(EVENT_CONTACTS.c.prefix == event.event_id.rpartition("-")[0])
+    with writing(store) as connection:
+        contact = connection.scalar(query)
+    body = {"type": event.type, "genome": event.genome, "event_id": event.event_id, "database_uri": event.database_uri}
+    return body | {"contact": contact} if contact else body
 
 
 def add(connection: Connection, load_id: int, announcement: Announcement, state: str = OPEN) -> None:

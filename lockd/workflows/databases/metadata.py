@@ -87,8 +87,10 @@ def load(
         kinds = ((genome.species, kind) for genome in found for kind in _kinds(type_, genome, before[genome.species]))
         about = {"database": database.name, "release": release}
         events = [{"type": kind, "genome": species, **about} for species, kind in kinds]
+        prefix = f"{token}.{id[0]}" if is_reused and content is not None else token
+        announcements.set_contact(connection, prefix, contact)
         if content is not None:
-            numbered = announcements.numbered(events, f"{token}.{id[0]}" if is_reused else token, database)
+            numbered = announcements.numbered(events, prefix, database)
             announcements.add(connection, id[0], Announcement(content, numbered, supersedes))
     return Loaded(events, supersedes)
 

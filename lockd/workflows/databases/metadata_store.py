@@ -1,8 +1,9 @@
 """Defines the tables of the metadata database, which is a separate SQLite or MySQL database.
 
 `lockd_loads` has a row for each handover, `lockd_genomes` one for each species in it, and `lockd_announcements` one
-with its events. Users may read them, but only the service writes to them. Each write creates the tables that are
-missing, and earlier releases ignore those that they do not know.
+with its events. `lockd_event_contacts` has the contact that is sent with those events. Users may read the tables, but
+only the service writes to them. Each write creates those that are missing, and earlier releases ignore those that they
+do not know.
 """
 
 import os
@@ -71,6 +72,13 @@ ANNOUNCEMENTS = Table(
     UniqueConstraint("state", "load_id"),  # also an index for finding the unfinished ones
     **_WIDE,
 )
+EVENT_CONTACTS = Table(
+    "lockd_event_contacts",
+    _TABLES,
+    Column("prefix", String(190), primary_key=True),  # the start of the IDs of one handover's events
+    Column("contact", String(500), nullable=False),
+    **_WIDE,
+)
 
 
 def remove_load(connection: Connection, token: str) -> None:
@@ -89,6 +97,6 @@ def writing(store: Address) -> Iterator[Connection]:
         except OSError as error:
             raise translate_error(store, error) from None
     with connected(store, write=True) as connection:
-        for table in (LOADS, GENOMES, ANNOUNCEMENTS):
+        for table in (LOADS, GENOMES, ANNOUNCEMENTS, EVENT_CONTACTS):
             connection.execute(CreateTable(table, if_not_exists=True))
         yield connection

@@ -151,7 +151,7 @@ def test_handover_calls_each_ensembl_service_in_the_format_of_that_services_own_
             "source": "Handover",
         }
     ]
-    event = {"type": "new_genebuild", "genome": "homo_sapiens", "event_id": "job-1-0"}
+    event = {"type": "new_genebuild", "genome": "homo_sapiens", "event_id": "job-1-0", "contact": "ada@example.org"}
     assert services.events.posted == [{**event, "database_uri": services.target.safe_uri}]
     assert genes(services.target) == 3
     assert databases.exists(former)

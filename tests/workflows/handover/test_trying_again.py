@@ -282,6 +282,26 @@ def test_next_handover_sends_the_events_of_one_whose_rollback_failed(release, mo
     assert release.sent()[: len(NEWS)] == NEWS
 
 
+def test_event_keeps_its_contact_if_someone_else_repeats_the_handover(release):
+    """The event service would run a repetition again if any of its fields differed."""
+    release.cli("submit", release.source, "--contact", "first@example.org", "--comment", "new genes")
+    release.work("after an event that is not recorded")
+    release.cli("submit", release.source, "--contact", "second@example.org", "--comment", "new genes")
+    assert release.work() is State.SUCCEEDED
+    assert len(release.events.posted) > len(NEWS)
+    assert release.sent() == NEWS
+    assert {event["contact"] for event in release.events.posted} == {"first@example.org"}
+
+
+def test_event_of_an_earlier_release_is_repeated_without_a_contact(release):
+    failed = release.start("submit")
+    release.work("before events")
+    samples.execute(release.folder / "metadata.db", "DROP TABLE lockd_event_contacts")
+    release.start("retry", failed)
+    assert release.work() is State.SUCCEEDED
+    assert ["contact" in event for event in release.events.posted] == [False] * len(NEWS)
+
+
 def as_in_earlier_releases(release: Release) -> None:
     """Removes the announcements, so that the events are only in the jobs' memory."""
     samples.execute(release.folder / "metadata.db", "DROP TABLE lockd_announcements")

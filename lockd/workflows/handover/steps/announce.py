@@ -36,9 +36,10 @@ def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Event]) -
     for event in events:
         if event.is_sent or event.type in skipped:
             continue
+        body = announcements.body_of(settings.metadata_store, event)
         run.check()
         try:
-            call(service, "POST", service.jobs, event.body)
+            call(service, "POST", service.jobs, body)
         except Failed as error:
             name = f"{event.type} of {event.genome}"
             raise Failed(f"{plan.target} has the new content, but its event {name} was not sent: {error}") from None
