@@ -93,7 +93,7 @@ def test_blocked_table_is_reported_until_it_is_released(request, kind, blocked, 
     with open_session(source if blocked == "source" else target) as other:
         other("LOCK TABLES gene WRITE")
         service = start(source, target)
-        reported(service, BLOCKED)
+        reported(service, BLOCKED if blocked == "source" else f"{BLOCKED}|{IN_USE}")  # A swap does not keep waiting.
     assert outcome(service) is State.SUCCEEDED
     assert service.job("h").message.startswith("Handover successful")
     assert any(re.fullmatch("The stall on .* has ended", message) for message in service.messages("h"))
