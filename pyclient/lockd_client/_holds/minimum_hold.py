@@ -84,7 +84,8 @@ def allowing_retries(state: object) -> Iterator[None]:
 
 
 def _unlock(engine: Engine, timer: Lease, _state: State) -> None:
-    if not timer.is_inherited:
+    """Releases a hold whose minimum time is over, or that is being broken. If the timer only failed, it expires."""
+    if not timer.is_inherited and (now() >= timer.deadline or timer.token in engine.leases.taken):
         engine.background(calls.unlock(timer.token).issued_at(timer.opened), now())
 
 

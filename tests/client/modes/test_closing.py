@@ -225,6 +225,15 @@ def test_holder_is_told_if_the_thread_that_renews_its_lock_fails(client, monkeyp
     client._transport.close()
 
 
+def test_minimum_hold_is_not_released_early_if_the_timers_fail(client, other):
+    with client.lock("a", ttl=3600, at_least=3600):
+        pass
+    with client._transport.locked_engine() as engine:
+        engine.leases.lose_all()
+    client.close()  # This sends whatever the client has queued.
+    assert other.is_locked("a")
+
+
 @pytest.mark.anyio
 async def test_holder_is_told_if_the_timer_that_renews_its_lock_fails(lockd_server, monkeypatch):
     monkeypatch.setattr(asyncio.get_running_loop(), "call_exception_handler", lambda _: None)
