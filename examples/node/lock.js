@@ -94,7 +94,7 @@ function fail(message) {
 const { acquired, outcome, token } = await acquire()
 if (!acquired) fail(`${name} was not acquired: ${outcome}`)
 const isHeld = await keep(token)
-let lost
+let lost, unlocked
 try {
   for (let step = 1; step <= Number(steps) && isHeld(); step++) {
     console.log(`token ${token}: step ${step}`) // Do your work here, and pass the token on for fencing.
@@ -102,7 +102,7 @@ try {
   }
 } finally {
   lost = !isHeld()
-  await call('Unlock', { token, lost, request: await newRequestId() })
+  unlocked = await call('Unlock', { token, lost, request: await newRequestId() })
 }
-if (lost) fail(`${name} was lost`)
+if (lost || !unlocked.released) fail(`${name} was lost`) // It may have been broken since the last renewal.
 process.exit(0)

@@ -97,8 +97,8 @@ def main(addresses: str, name: str, steps: str) -> None:
             time.sleep(0.1)
     finally:
         is_lost = not lease.is_held()
-        call(locks.Unlock, pb.UnlockRequest(token=token, lost=is_lost, request=new_request_id(locks, name)))
-    if is_lost:
+        unlocked = call(locks.Unlock, pb.UnlockRequest(token=token, lost=is_lost, request=new_request_id(locks, name)))
+    if is_lost or not unlocked.released:  # The lock may have been broken since the last renewal.
         sys.exit(f"{name} was lost")
 
 

@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import groupby
@@ -155,6 +156,37 @@ def test_examples_stop_working_when_their_locks_are_broken(tmp_path: Path):
             _, errors = process.communicate(timeout=TIMEOUT_S)
             assert process.returncode == 1
             assert errors.endswith(f"{name} was lost\n")
+
+
+class BrokenAfterRenewal(lockd_pb2_grpc.LockServiceServicer):
+    """Answers as a cluster does if someone breaks the lock between its last renewal and its release."""
+
+    def IsLocked(self, request, context):
+        return pb.IsLockedResponse()
+
+    def Lock(self, request, context):
+        return pb.LockResponse(outcome=pb.GRANTED, acquired=True, token=1)
+
+    def Renew(self, request, context):
+        return pb.RenewResponse(outcome=pb.RENEWED, lease_remaining_ms=3_600_000)
+
+    def Unlock(self, request, context):
+        return pb.UnlockResponse(outcome=pb.NOT_HELD)
+
+
+@pytest.mark.parametrize("language", PROGRAMS)
+def test_example_fails_if_its_lock_was_broken_after_the_last_renewal(language: str):
+    server = grpc.server(ThreadPoolExecutor(2))
+    lockd_pb2_grpc.add_LockServiceServicer_to_server(BrokenAfterRenewal(), server)
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    try:
+        command = [*PROGRAMS[language], f"127.0.0.1:{port}", "import", "1"]
+        result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    finally:
+        server.stop(None).wait()
+    assert (result.returncode, result.stdout) == (1, "token 1: step 1\n")
+    assert result.stderr.endswith("import was lost\n")
 
 
 def test_guide_prints_the_examples_and_their_service_config_as_they_are():
