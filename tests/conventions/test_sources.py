@@ -2,7 +2,10 @@
 
 import ast
 import re
+import subprocess
 from pathlib import Path
+
+import pytest
 
 from tests.conventions.sources import ROOT, all_files, place, product_files, python_files, tree
 
@@ -18,6 +21,13 @@ def test_no_file_exceeds_the_line_limit():
 
 def length(path: Path) -> int:
     return len(path.read_text().splitlines())
+
+
+@pytest.mark.external
+def test_no_ignored_file_is_committed():
+    """Git lists nothing outside a checkout, where there is nothing to check."""
+    command = ["git", "ls-files", "--cached", "--ignored", "--exclude-per-directory=.gitignore"]
+    assert subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout == ""
 
 
 def test_tests_do_not_call_sleep():
