@@ -14,7 +14,7 @@ from lockd.backup.rebase import rebase_state, seed_records
 from lockd.config import Auth, DeclaredToken, Limits
 from lockd.machine.queries import holders
 from lockd.machine.state import State
-from lockd.machine.versions import LOST_HOLDS, MODES, RUNS, SCHEDULES, STOPS
+from lockd.machine.versions import FAILURES, LOST_HOLDS, MODES, RUNS, SCHEDULES, STOPS
 from lockd.persistence.memory import MemoryStore, MemoryView
 from lockd.raft.codec import MARKERS, STATE, decode_records
 from lockd.raft.snapshot import unpack_records
@@ -187,6 +187,19 @@ async def test_backup_with_a_lost_reentrant_hold_needs_the_version_that_remember
         (token,) = {(await node.locks.Lock(request)).token for _ in range(2)}
         await node.locks.Unlock(pb.UnlockRequest(token=token, lost=True))
         assert (await taken(node)).header.machine == LOST_HOLDS
+
+
+async def test_backup_with_the_reason_for_a_failure_needs_the_version_that_records_it():
+    async with running() as node:
+        grant = await node.lock("a", mode=pb.ONCE, key="monday")
+        await node.unlock(token=grant.token, force=True)
+        assert (await taken(node)).header.machine == FAILURES
+
+
+async def test_backup_with_the_end_of_a_scheduled_runs_period_needs_the_version_that_records_it():
+    async with running() as node:
+        await node.lock("a", mode=pb.ONCE, key="monday", schedule="@daily", due_in_ms=1_000, due_unix_ms=10**12)
+        assert (await taken(node)).header.machine == FAILURES
 
 
 @pytest.mark.parametrize("secret", [BOUND, CI, READER])
