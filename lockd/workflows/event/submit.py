@@ -102,7 +102,7 @@ def process_of(spec: Mapping[str, Any], lookups: Lookups) -> Process:
 
 
 def check_runnable(spec: Mapping[str, Any], lookups: Lookups) -> None:
-    """Raises Failed if a job's process has been changed so that the job cannot run it."""
+    """Checks that a job's process has not been changed so that the job cannot run it. Raises Failed."""
     process = process_of(spec, lookups)
     if process.command and spec.get("hive"):
         raise Failed(f"{process.name} was an analysis in eHive, but is now a command. Submit the event again")

@@ -12,7 +12,7 @@ from lockd.workflows.jobs import Job, Jobs, State, WrongState
 
 
 def check_order(jobs: Jobs, job: Job) -> None:
-    """Raises WrongState if a retry would replace the content of a newer handover with that of another, older source."""
+    """Checks that a retry would not replace a newer handover's content with an older source. Raises WrongState."""
     if job.damage or job.memory.get(metadata.LOADED) or job.state not in (State.FAILED, State.CANCELLED):
         return
     queue = place_of(job.id, job.spec, job.memory).queue
