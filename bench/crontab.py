@@ -14,8 +14,11 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
+
+import psutil
 
 from lockd_client import LockdClient
 from tests.cron.schedulers import FakeClock, Scheduler, unix
@@ -35,6 +38,23 @@ def memory(scheduler: Scheduler) -> float:
         text = Path(f"/proc/{pid}/smaps_rollup").read_text() + Path(f"/proc/{pid}/status").read_text()
         total += sum(map(int, re.findall(r"^(?:Pss|VmPTE):\s+(\d+)", text, re.MULTILINE)))
     return total / 1024
+
+
+def cpu_time() -> float:
+    """Returns the seconds of CPU time that the living descendants of this process have used, including the nodes."""
+    nanoseconds = 0
+    for process in psutil.Process().children(recursive=True):
+        with suppress(OSError):
+            for file in Path(f"/proc/{process.pid}/task").glob("*/schedstat"):
+                nanoseconds += int(file.read_text().split()[0])
+    return nanoseconds / 1e9
+
+
+class Start(NamedTuple):
+    """Contains the seconds until the last job has started, and the CPU time that was used until then."""
+
+    elapsed_s: float
+    cpu_s: float
 
 
 class Jobs:
@@ -57,14 +77,16 @@ class Jobs:
         finally:
             scheduler.kill_all()
 
-    def make_due(self) -> float:
-        """Lets the schedulers start the jobs, and returns the seconds until the last one has started."""
+    def make_due(self) -> Start:
+        """Lets the schedulers start the jobs."""
+        cpu = cpu_time()
         self._clock.set(DUE)
-        return self._await_starts(time.monotonic())
+        return self._await_starts(time.monotonic(), cpu)
 
-    def start_separately(self) -> float:
-        """Starts a `lockd run` for each job, and returns the seconds until the last job has started."""
-        began = time.monotonic()  # Like the scheduler's runs, each has a session, by which Linux shares out the CPU.
+    def start_separately(self) -> Start:
+        """Starts a `lockd run` for each job, in a session as under the scheduler. Linux shares the CPU by session."""
+        cpu = cpu_time()
+        began = time.monotonic()
         with ExitStack() as stack:
             for name in self.names:
                 command = [sys.executable, "-m", "lockd", "run", name, "--cron", SCHEDULE, "-c", WORK]
@@ -73,25 +95,25 @@ class Jobs:
                 )
                 stack.enter_context(process)
                 stack.callback(process.kill)
-            return self._await_starts(began)
+            return self._await_starts(began, cpu)
 
     def await_waiters(self, client: LockdClient) -> None:
         eventually(lambda: {each.name for each in client.waiters()} >= set(self.names), every_s=0.1)
 
-    def _await_starts(self, began: float) -> float:
+    def _await_starts(self, began: float, cpu: float) -> Start:
         eventually(lambda: (self.folder / "starts").stat().st_size >= len(self.names), START_TIMEOUT_S, every_s=0.02)
-        return time.monotonic() - began
+        return Start(time.monotonic() - began, cpu_time() - cpu)
 
 
 def measure(folder: Path, cluster: Cluster, count: int, rounds: int, under: Sequence[str]) -> dict[str, list[float]]:
     (environment,) = cluster.client_environments(1)
     rows = []
     for _ in range(rounds):
-        separate_s = Jobs(folder, count, environment).start_separately()
+        separate = Jobs(folder, count, environment).start_separately()
         jobs = Jobs(folder, count, environment)
         with jobs.scheduler("running") as first, cluster.client() as client:
             idle = memory(first)
-            scheduled_s = jobs.make_due()
+            scheduled = jobs.make_due()
             each_running = (memory(first) - idle) / count
             with jobs.scheduler("waiting") as second:
                 jobs.await_waiters(client)
@@ -103,9 +125,10 @@ def measure(folder: Path, cluster: Cluster, count: int, rounds: int, under: Sequ
             assert not [line for line in scheduler.lines if "failed" in line or "could not" in line], scheduler.lines
         rows.append(
             {
-                f"last of {count} starts, with lockd cron (s)": scheduled_s,
-                f"last of {count} starts, with separate lockd run commands (s)": separate_s,
-                "ratio of the two": scheduled_s / separate_s,
+                f"last of {count} starts, with lockd cron (s)": scheduled.elapsed_s,
+                f"last of {count} starts, with separate lockd run commands (s)": separate.elapsed_s,
+                "ratio of the two": scheduled.elapsed_s / separate.elapsed_s,
+                "ratio of their CPU time, including that of the nodes": scheduled.cpu_s / separate.cpu_s,
                 "idle scheduler (MiB)": idle,
                 "each running job (MiB)": each_running,
                 f"scheduler that waits for {count} jobs (MiB)": waiting,

@@ -27,7 +27,18 @@ Main = Callable[[list[str]], object]
 """A function like this runs the `lockd` command with some arguments, and raises SystemExit."""
 
 _CLIENT_PACKAGES = ("_api", "_async", "_config", "_engine", "_holds", "_rpc", "_runtime", "_schedules", "_sync")
-_LAZY_MODULES = ("difflib", "encodings.idna", "hashlib", "lockd.private_files", "tempfile", "tomllib", "zoneinfo")
+_LAZY_MODULES = (
+    "concurrent.futures.thread",
+    "difflib",
+    "encodings.idna",
+    "hashlib",
+    "lockd.private_files",
+    "tempfile",
+    "tomllib",
+    "zoneinfo",
+)
+_LAZY_GRPC_MODULES = ("grpc._channel", "grpc.experimental")
+"""gRPC imports these with its first channel. Any version that lacks one works all the same."""
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 
 
@@ -162,6 +173,9 @@ def _import_everything() -> None:
             import_module(module.name)
     for name in _LAZY_MODULES:
         import_module(name)
+    for name in _LAZY_GRPC_MODULES:
+        with suppress(ImportError):
+            import_module(name)
 
 
 # ---- in the server and in its children

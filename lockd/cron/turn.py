@@ -201,6 +201,7 @@ class Turn:
     def _request(self, ticket: int, ttl: float) -> Request:
         job, options = self._job, self._job.options
         values = {
+            "command": job.command,  # `lockd run` parses all that comes before this option repeatedly.
             "take_over": ticket,
             "ttl": ttl,
             "grace": options.grace and min(options.grace, ttl / 2),  # The cluster may have lowered a default TTL.
@@ -210,7 +211,6 @@ class Turn:
             "owner": options.owner,
             "when_asked": options.when_asked and options.when_asked.name,
             "forward_to": options.forward_to,
-            "command": job.command,
         }
         arguments = ["run", job.name]
         arguments += [f"{option_name(name)}={value}" for name, value in values.items() if value is not None]

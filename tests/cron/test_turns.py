@@ -152,6 +152,26 @@ def test_scheduler_runs_jobs_while_its_installation_is_being_replaced(hosts, tmp
 
 
 @slow
+def test_scheduler_and_its_runs_import_nothing_once_it_has_started(hosts):
+    imported = hosts.home / "imported"
+    with (hosts.clock.folder / "sitecustomize.py").open("a") as file:
+        file.write(
+            "import os, sys\n"
+            "def record(event, arguments):\n"
+            f"    if event == 'import' and os.path.exists('{imported}'):\n"
+            f"        with open('{imported}', 'a') as file:\n"
+            "            print(arguments[0], file=file)\n"
+            "sys.addaudithook(record)\n"
+        )
+    hosts.write(a="exit 1")
+    scheduler = hosts.start()
+    imported.touch()
+    hosts.reach()
+    scheduler.wait_for("a: failed")
+    assert imported.read_text() == ""
+
+
+@slow
 def test_run_by_hand_repeats_a_failed_job_and_clears_its_failure(hosts, lockd_client):
     hosts.crontab.write_text("WORD=fixed\n# lockd: a\n0 4 * * * echo $WORD; cat; test -e go%input\n")
     scheduler = hosts.start()

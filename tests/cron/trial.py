@@ -157,7 +157,7 @@ class Trial:
     # ---- rounds
 
     def rounds(self) -> Iterator[Callable[[], None]]:
-        """Yields the faults for ever. A host crashes in the first round, and the order is random after that."""
+        """Yields faults without end. A host crashes in the first round, and the order is random after that."""
         kinds = [self.crash_host, self.outlast_period, self.kill_scheduler, self.pause_scheduler]
         kinds += [self.stop_scheduler, self.restart_all, self.edit_file]
         while True:
