@@ -248,6 +248,8 @@ class Execution:
 def _environment(lock: "Lock") -> dict[str, str]:
     """Returns the variables that tell the command what it holds. Each lock or semaphore has one line."""
     names, held = [name for name, _ in lock.names], lock.held_slots
+    if lock.key:  # A run that may overlap also holds a lock for its key, which is no concern of the command.
+        names = names[:1]
     variables = {"LOCKD_NAME": "\n".join(names), "LOCKD_FENCE": str(lock.token)}
     if held:  # Otherwise the command inherits the slots of an enclosing run.
         variables["LOCKD_SLOTS"] = "\n".join(",".join(map(str, held[name])) for name in names if name in held)

@@ -52,7 +52,7 @@ def test_cluster_knows_why_each_job_has_failed(hosts, lockd_client):
 
 @slow
 def test_overlapping_job_starts_each_time_once_and_keeps_one_name(hosts, lockd_server, lockd_client):
-    hosts.write(**{"a --overlap": f"echo $LOCKD_RUN_KEY >> starts; {UNTIL_GO}"})
+    hosts.write(**{"a --overlap": f"echo $LOCKD_RUN_KEY >> starts; echo $LOCKD_NAME >> names; {UNTIL_GO}"})
     hosts.start()
     hosts.start()
     for key in (KEY, NEXT_DAY):
@@ -63,6 +63,7 @@ def test_overlapping_job_starts_each_time_once_and_keeps_one_name(hosts, lockd_s
     hosts.wait_for("a: finished", 2)
     hosts.wait_for("a: skipped", 2)
     assert sorted(hosts.read("starts").split()) == [KEY, NEXT_DAY]
+    assert hosts.read("names").split() == ["a", "a"]
     assert [(job.name, job.failed) for job in lockd_client.periodic_jobs()] == [("a", False)]
 
 
