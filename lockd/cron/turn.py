@@ -18,7 +18,7 @@ from lockd.run.options import option_name
 from lockd.run.scripts import main_program
 from lockd.supervision.child import exit_code
 from lockd.wording import duration, shorten_grpc_error
-from lockd_client import AlreadyDone, AsyncLockdClient, AttemptsExhausted, LockdError
+from lockd_client import AlreadyDone, AsyncLockdClient, AttemptsExhausted, LockdError, OutcomeUnknown
 from lockd_client.aio_locks import AsyncLock
 from lockd_client.clock import unix_time
 
@@ -60,7 +60,7 @@ class Turn:
         self._is_waiting = False
         self._may_wait = True
         self._pending_signal = 0
-        self._grants = 0  # The cluster counts each as an attempt, even if the job could not be started.
+        self._wasted_attempts = 0  # The cluster counts these, although the job was not started.
         self.task = asyncio.create_task(self._take())
 
     def end_wait(self) -> None:
@@ -123,7 +123,7 @@ class Turn:
         arguments = options.record_arguments
         assert arguments is not None
         if options.attempts:
-            arguments["attempts"] += self._grants
+            arguments["attempts"] += self._wasted_attempts
         lock = client.run_lock(
             self.name,
             **arguments,
@@ -170,11 +170,11 @@ class Turn:
     async def _hand_over(self, client: AsyncLockdClient, lock: AsyncLock) -> JobRun:
         """Starts a run that takes the lock over, and returns once its job has started. Raises _StartFailed."""
         spawner, ttl = self._services.spawner, lock.ttl
-        self._key = lock.key
-        self._grants += 1
+        self._key, token = lock.key, lock.token
         try:
             ticket = await lock.detach(ttl)
         except LockdError as error:
+            await self._record_failed_start(client, token)
             with suppress(LockdError):  # It may have been lost, or released in the background.
                 await lock.release()
             raise _StartFailed(shorten_grpc_error(str(error))) from error
@@ -194,9 +194,21 @@ class Turn:
             if self.has_started:
                 return run
             problem = describe_exit(await asyncio.wrap_future(run.ended))
+        await self._record_failed_start(client, ticket)
         with suppress(LockdError):  # The ticket then expires.
             await client.unlock(ticket)
         raise _StartFailed(problem)
+
+    async def _record_failed_start(self, client: AsyncLockdClient, token: int) -> None:
+        """Tells the cluster not to count this attempt. If it still does, this host allows itself another."""
+        try:
+            if await client.record_failure(token, "not_started"):
+                return
+        except OutcomeUnknown:  # A further attempt could exceed the job's limit.
+            return
+        except LockdError:
+            pass
+        self._wasted_attempts += 1
 
     def _request(self, ticket: int, ttl: float) -> Request:
         job, options = self._job, self._job.options

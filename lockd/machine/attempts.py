@@ -5,7 +5,8 @@ therefore count the key from its arrival, and a later grant never needs room. A 
 and is removed with its last waiter.
 
 A grant counts as an attempt at once, because its holder may die without a word. If it is cancelled, withdrawn or
-released as unused instead, the record and its job go back to what they were.
+released as unused instead, the record and its job go back to what they were. A hold that was taken over cannot be
+undone, but its holder can record that the work has not started. The next attempt then takes the place of that one.
 
 Runs that may *overlap* hold their lock in shared mode, together with an exclusive lock for their key. Each key thus
 still has one attempt at a time, and a request that does not overlap waits for all of them.
@@ -76,7 +77,7 @@ def begin(state: State, hold: Hold, schedule: Schedule | None, since_ms: int, un
     run = Run(
         name=before.name,
         key=before.key,
-        attempts=before.attempts + 1,
+        attempts=before.attempts + (before.failure is not Failure.NOT_STARTED),
         first_token=before.first_token or hold.token,
         token=hold.token,
         owner=hold.owner,

@@ -30,6 +30,7 @@ def describe_failure(record: "RunRecord") -> str:
         "error": "exception",
         "expired": "host lost",
         "broken": "lock broken",
+        "not_started": "not started",
     }
     return descriptions[record.failure]
 

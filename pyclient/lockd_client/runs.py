@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
-FailureCause = Literal["exit_code", "signal", "time_limit", "stopped", "error", "expired", "broken"]
+FailureCause = Literal["exit_code", "signal", "time_limit", "stopped", "error", "expired", "broken", "not_started"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,7 +25,8 @@ class RunRecord:
         every: The period of a scheduled job in seconds, or 0.
         schedule: The cron expression of a scheduled job that has one. Otherwise it is empty.
         failure: Why the last attempt failed, if that is known: `exit_code`, `signal`, `time_limit`, `stopped` (it was
-            told to stop), `error` (it raised an exception), `expired` (its holder was lost) or `broken`.
+            told to stop), `error` (it raised an exception), `expired` (its holder was lost), `broken`, or
+            `not_started`, which does not count as an attempt.
         failure_code: The exit code or the number of the signal, or 0.
         is_final: Whether that failure is final, so that nobody repeats the work.
         next_due: With a cron expression, the Unix time at which the run after this one is due. It is None before

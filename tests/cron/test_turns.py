@@ -108,6 +108,25 @@ def test_run_that_dies_before_its_job_has_started_is_tried_again_even_with_one_a
 
 
 @slow
+def test_host_that_cannot_start_a_run_leaves_the_only_attempt_to_another(hosts, lockd_server):
+    customization = hosts.clock.folder / "sitecustomize.py"
+    healthy = customization.read_text()
+    customization.write_text(
+        f"{healthy}import os, lockd.run.nesting as nesting\n"
+        "nesting.Nesting.apply_to = lambda *_: os.kill(os.getpid(), 9)\n"
+    )
+    hosts.write(**{"a --attempts 1": "echo $LOCKD_ATTEMPT >> runs"})
+    sick = hosts.start()
+    hosts.reach()
+    sick.wait_for(f"a: could not start {KEY}")
+    assert sick.stop() == 0
+    assert "failed  not started" in run(lockd_server.endpoint, "runs", "jobs").stdout
+    customization.write_text(healthy)
+    hosts.start().wait_for(f"a: finished {KEY}")
+    assert hosts.read("runs") == "1\n"
+
+
+@slow
 def test_host_that_has_lost_the_directory_of_a_job_uses_up_no_attempt(hosts):
     directory = hosts.home / "app"
     directory.mkdir()

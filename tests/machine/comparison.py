@@ -696,7 +696,7 @@ class ComparisonWithFailures(ComparisonWithSchedules):
         if self.model.scalars.version < FAILURES:
             return c.Barrier(call=call)
         token = self.pick([*[run.token for run in self.model.runs.values()], self.some_token()])
-        failure, is_final = self.pick([c.Failure.EXIT_CODE, c.Failure.SIGNAL]), self.pick([True, False])
+        failure, is_final = self.pick([c.Failure.EXIT_CODE, c.Failure.NOT_STARTED]), self.pick([True, False])
         return c.Renew(
             call=call, caller="ann", token=token, ttl_ms=0, failure=failure, failure_code=3, is_final=is_final
         )

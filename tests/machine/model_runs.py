@@ -42,7 +42,7 @@ class ModelRuns(ModelQuotas):
             return o.Done
         if run.is_final and not self.is_running(run):
             return o.AttemptsExhausted
-        failures = run.attempts - 1 if self.is_running(run) else run.attempts
+        failures = run.attempts - 1 if self.is_running(run) or run.failure is c.Failure.NOT_STARTED else run.attempts
         return o.AttemptsExhausted if row.once.max_attempts and failures >= row.once.max_attempts else None
 
     def update_reservations(self) -> None:
@@ -59,9 +59,10 @@ class ModelRuns(ModelQuotas):
         undo = t.Undo(run if run.attempts else None, job if is_periodic else None)
         if is_periodic and not job:
             self.jobs[name] = t.Job(last=run, since_unix_ms=self.wall_ms)
+        attempt = run.attempts if run.failure is c.Failure.NOT_STARTED else run.attempts + 1
         self.update_run(
             hold,
-            attempts=run.attempts + 1,
+            attempts=attempt,
             first_token=run.first_token or hold.token,
             began_unix_ms=self.wall_ms,
             ended_unix_ms=0,
@@ -79,7 +80,7 @@ class ModelRuns(ModelQuotas):
             expected = due if job is None else job.expected or t.Due(self.overdue_at(job), job.overdue_unix_ms)
             is_retrying = job is not None and not job.last.succeeded and (job.is_retrying or job.last.until_ms > 0)
             self.jobs[name] = replace(self.jobs[name], next=due, expected=expected, is_retrying=is_retrying)
-        return replace(hold, run_attempt=run.attempts + 1, undo=undo if self.is_v9 else None)
+        return replace(hold, run_attempt=attempt, undo=undo if self.is_v9 else None)
 
     def next_due(self, once: c.Once, waiter: t.Waiter, job: t.Job | None) -> t.Due:
         schedule = waiter.schedule or c.Schedule()

@@ -39,6 +39,17 @@ def test_waiter_gets_another_attempt_unless_the_failure_is_final(machine, is_fin
     assert machine.state.jobs["a"].has_failed
 
 
+def test_attempt_that_has_not_started_does_not_count_towards_the_limit(machine):
+    first, second, third = (replace(run_of("k"), once=c.Once("k", DAY_MS, max_attempts=1)) for _ in range(3))
+    token = machine.run(first).token
+    machine.entry(second, third, replace(renew(token, 0), failure=c.Failure.NOT_STARTED))
+    machine.restart()
+    machine.run(unlock(token))
+    assert machine.state.runs["a", "k"].attempts == 1
+    machine.run(unlock(machine.last_answer(second).token))
+    assert isinstance(machine.last_answer(third), o.AttemptsExhausted)
+
+
 def test_final_failure_keeps_its_reason_if_the_lock_is_left_to_expire(machine):
     machine.run(fail(start(machine, "k", ttl_ms=1_000), is_final=True))
     assert isinstance(machine.run(run_of("k"), at=1_001), o.AttemptsExhausted)

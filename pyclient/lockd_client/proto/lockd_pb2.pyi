@@ -51,6 +51,7 @@ class Failure(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     FAILURE_ERROR: _ClassVar[Failure]
     FAILURE_EXPIRED: _ClassVar[Failure]
     FAILURE_BROKEN: _ClassVar[Failure]
+    FAILURE_NOT_STARTED: _ClassVar[Failure]
 
 class ModeFilter(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -158,6 +159,7 @@ FAILURE_STOPPED: Failure
 FAILURE_ERROR: Failure
 FAILURE_EXPIRED: Failure
 FAILURE_BROKEN: Failure
+FAILURE_NOT_STARTED: Failure
 ANY_MODE: ModeFilter
 ONLY_EXCLUSIVE: ModeFilter
 ONLY_SHARED: ModeFilter

@@ -21,6 +21,7 @@ const FAILURES = {
   FAILURE_ERROR: () => "exception",
   FAILURE_EXPIRED: () => "host lost",
   FAILURE_BROKEN: () => "lock broken",
+  FAILURE_NOT_STARTED: () => "not started",
 };
 
 /** Returns a note that says why a run's last attempt failed, if the cluster knows that. */
