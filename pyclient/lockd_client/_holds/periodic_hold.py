@@ -25,6 +25,8 @@ AHEAD_MAX_S = HOUR_S
 """A caller is warned if its period starts more than this long after the present on the cluster's wall clock."""
 ZONES_APART_S = 26 * HOUR_S
 """A host in another time zone can rightly run a period this long before it starts here."""
+RECENT_RUNS = 50
+"""This many of a job's newest records are searched for a run of the same time in another zone."""
 
 _TTL_LIMITS = re.compile(r"ttl_ms is \d+\D.*?(\d+) (?:to|and) (\d+)")
 """Matches a node's rejection of a TTL, in the words of any release."""
@@ -71,13 +73,13 @@ class PeriodicState(ChangeableLockState):
             assert self.run is not None
             if self._starts_after(period, self.run.began + AHEAD_MAX_S):
                 self._warn(period, "starts more than an hour ahead of the cluster's clock. Check this host's clock")
-            # No other run can succeed while the lock is held, so the last success cannot change after this check.
-            if self.run.attempts == 1 and not run.extra_run:
-                if success := (yield from self._success_before_edit(began)):
+            # These checks follow the grant, so they see every run that began before this one.
+            if not run.extra_run:
+                if self.run.attempts == 1 and (success := (yield from self._success_before_edit(began))):
                     self._warn_of_edit(period, success)
                     raise runs.refusal_by(success)
-                if self.run.next_due and (success := (yield from self._success_in_other_zone(period))):
-                    raise runs.refusal_by(success)
+                if self.run.next_due and (other := (yield from self._run_in_other_zone(period, self.run))):
+                    raise runs.refusal_by(other)
         except BaseException:
             self.roll_back(0, self.token)
             raise
@@ -109,7 +111,7 @@ class PeriodicState(ChangeableLockState):
                 raise
             if other_zones.is_from_other_zone(schedule, refusal.record):
                 self._warn_of_other_zone(refusal.record)
-            if not other_zones.ended_before(schedule, period, refusal.record):
+            if not other_zones.is_for_earlier_time(schedule, period, refusal.record):
                 raise
         self._spec.key = other_zones.key_in_this_zone(schedule, period)
         return (yield from self._acquire_in_steps(agent, end, queued_by))
@@ -160,16 +162,17 @@ class PeriodicState(ChangeableLockState):
                 return None
         return success
 
-    def _success_in_other_zone(self, period: Period) -> Flow[RunRecord | None]:
-        """Returns the success that a host in another zone has recorded for this period under its own key, if any."""
+    def _run_in_other_zone(self, period: Period, own: RunRecord) -> Flow[RunRecord | None]:
+        """Returns the record of a host in another zone that has taken this period's turn under its own key, if any."""
         schedule = self._schedule
         assert not isinstance(schedule, Schedule)
-        success = yield from Patience(now() + self.remaining()).apply_to(runs.last_success(self._names()))
-        if success is None or not other_zones.is_from_other_zone(schedule, success):
-            return None
-        if self._spec.key == period.key:  # Otherwise the record with the usual key has caused this warning already.
-            self._warn_of_other_zone(success)
-        return success if other_zones.covers(schedule, period, success) else None
+        recent, _ = yield from Patience(now() + self.remaining()).apply_to(runs.page(name=own.name, limit=RECENT_RUNS))
+        others = [record for record in recent if record.key != own.key]
+        # If the key is not the usual one, the record with that key has caused this warning already.
+        if others and own.key == period.key and other_zones.is_from_other_zone(schedule, others[0]):
+            self._warn_of_other_zone(others[0])
+        rivals = other_zones.for_same_time(schedule, period, others)
+        return next((other for other in rivals if other_zones.has_taken_turn(other, own, self._spec.attempts)), None)
 
     def _period_blocked_by(self, age: float) -> str:
         """Returns the key of the first period that has begun and ended during a hold of this age, if there is one."""
