@@ -60,8 +60,8 @@ def test_overlapping_job_starts_each_time_once_and_keeps_one_name(hosts, lockd_s
         hosts.wait_for(f"a: started {key}")
         lockd_server.until_waiting(f"a@{key}")
     hosts.go()
-    hosts.wait_for("a: finished", 2)
-    hosts.wait_for("a: skipped", 2)
+    hosts.wait_for("a: finished", count=2)
+    hosts.wait_for("a: skipped", count=2)
     assert sorted(hosts.read("starts").split()) == [KEY, NEXT_DAY]
     assert hosts.read("names").split() == ["a", "a"]
     assert [(job.name, job.failed) for job in lockd_client.periodic_jobs()] == [("a", False)]
