@@ -3,9 +3,12 @@
 The state machine parses no schedule. A request says how long it is until the next run is due, and that time is kept on
 the cluster clock, so no wall clock decides whether a job is overdue.
 
-If the runs of a job overlap, its last attempt is the one that began or ended most recently. The job can then be
-forgotten while an earlier run goes on, and is not listed again until the next attempt.
+If the runs of a job overlap, its last attempt is the one that began or ended most recently. Once a newer run has
+ended, however, only the failure of an older one takes its place, so that a late success cannot hide a newer failure.
+The job can be forgotten while an earlier run goes on, and is not listed again until the next attempt.
 """
+
+from itertools import takewhile
 
 from msgspec.structs import replace
 
@@ -13,7 +16,7 @@ from lockd.machine.commands import Schedule
 from lockd.machine.constants import ALLOWANCE_DEFAULT_MAX_MS, JOB_KEEP_MS
 from lockd.machine.state import State
 from lockd.machine.tables import Due, Job, Run
-from lockd.machine.versions import SCHEDULES
+from lockd.machine.versions import OVERLAPS, SCHEDULES
 
 
 def begin(state: State, run: Run, schedule: Schedule | None, since_ms: int) -> None:
@@ -35,14 +38,16 @@ def succeed(state: State, run: Run) -> None:
     if job is None:
         return
     if state.scalars.version >= SCHEDULES:
-        job = replace(job, expected=_expected_after(job, run, state.scalars.clock_ms), is_retrying=False)
-    _store(state, job, run)
+        job = replace(job, expected=_expected_after(job, run, state.scalars.clock_ms))
+    if not _is_superseded(state, job, run):
+        job = replace(job, is_retrying=False)
+    _update(state, job, run)
 
 
 def update(state: State, run: Run) -> None:
     """Copies a run record into its scheduled job, after the attempt has ended or has been taken over."""
     if job := state.jobs.get(run.name):
-        _store(state, job, run)
+        _update(state, job, run)
 
 
 def revert(state: State, run: Run, before: Job | None) -> None:
@@ -93,6 +98,23 @@ def _expected_after(job: Job, run: Run, now_ms: int) -> Due:
 
 def _default_allowance(gap_ms: int) -> int:
     return min(gap_ms // 2, ALLOWANCE_DEFAULT_MAX_MS)
+
+
+def _is_superseded(state: State, job: Job, run: Run) -> bool:
+    """Returns whether a run has not failed, and a newer one that overlaps it already has a result."""
+    if state.scalars.version < OVERLAPS or job.last.key == run.key or not (run.succeeded or run.is_held):
+        return False
+    newer = takewhile(lambda other: other.key != run.key, state.run_index.listed_from(run.name))
+    return any(other.succeeded or not other.is_held for other in newer)
+
+
+def _update(state: State, job: Job, run: Run) -> None:
+    if not _is_superseded(state, job, run):
+        _store(state, job, run)
+        return
+    if run.succeeded and (job.success is None or job.success.first_token <= run.first_token):
+        job = replace(job, success=run)
+    _store(state, job, job.last)
 
 
 def _store(state: State, job: Job, run: Run) -> None:

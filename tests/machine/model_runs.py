@@ -62,6 +62,7 @@ class ModelRuns(ModelQuotas):
         attempt = run.attempts if run.failure is c.Failure.NOT_STARTED else run.attempts + 1
         self.update_run(
             hold,
+            is_new=True,
             attempts=attempt,
             first_token=run.first_token or hold.token,
             began_unix_ms=self.wall_ms,
@@ -115,7 +116,8 @@ class ModelRuns(ModelQuotas):
             elif job.success and job.success.schedule == run.schedule:
                 candidates.append(job.expected)
             expected = max(filter(None, candidates), key=lambda due: due.clock_ms)
-            self.jobs[run.name] = replace(job, expected=expected, is_retrying=False)
+            is_retrying = job.is_retrying and self.is_overtaken(run)
+            self.jobs[run.name] = replace(job, expected=expected, is_retrying=is_retrying)
         self.update_run(hold, succeeded=True, ended_unix_ms=self.wall_ms, failure=None, failure_code=0, is_final=False)
 
     def record_failure(self, hold: t.Hold, ask: c.Renew) -> None:
@@ -146,11 +148,23 @@ class ModelRuns(ModelQuotas):
             failure = c.Failure[how.name]
         self.update_run(hold, failure=failure, ended_unix_ms=ended_unix_ms, until_ms=self.now + once.keep_ms)
 
-    def update_run(self, hold: t.Hold, **fields: Any) -> None:
+    def update_run(self, hold: t.Hold, *, is_new: bool = False, **fields: Any) -> None:
         run = replace(self.runs[run_of(hold)], token=hold.token, owner=hold.owner, identity=hold.key.caller, **fields)
         self.runs[run_of(hold)] = run
         if (run.period_ms or run.schedule) and run.name in self.jobs:
-            self.update_job(self.jobs[run.name], run)
+            job, has_failed = self.jobs[run.name], run.until_ms and not run.succeeded
+            if is_new or has_failed or not self.is_overtaken(run):
+                self.update_job(job, run)
+            else:
+                successes = [each for each in (run, job.success) if each and each.succeeded]
+                success = max(successes, key=lambda each: each.first_token, default=None)
+                self.update_job(replace(job, success=success), job.last)
+
+    def is_overtaken(self, run: t.Run) -> bool:
+        """Returns whether a run is not its job's last attempt, and one that was first attempted later has a result."""
+        later = [each for each in self.runs.values() if each.name == run.name and each.first_token > run.first_token]
+        has_result = any(each.succeeded or each.until_ms for each in later)
+        return self.is_v11 and self.jobs[run.name].last.key != run.key and has_result
 
     def update_job(self, job: t.Job, run: t.Run) -> None:
         ends = [run.until_ms, self.now + JOB_KEEP_MS, self.overdue_at(job) + JOB_KEEP_MS if job.expected else 0]

@@ -40,7 +40,8 @@ def test_waiter_gets_another_attempt_unless_the_failure_is_final(machine, is_fin
 
 
 def test_attempt_that_has_not_started_does_not_count_towards_the_limit(machine):
-    first, second, third = (replace(run_of("k"), once=c.Once("k", DAY_MS, max_attempts=1)) for _ in range(3))
+    once = c.Once("k", DAY_MS, max_attempts=1)
+    first, second, third = (replace(run_of("k", ttl_ms=1_000), once=once) for _ in range(3))
     token = machine.run(first).token
     machine.entry(second, third, replace(renew(token, 0), failure=c.Failure.NOT_STARTED))
     machine.restart()
@@ -101,3 +102,29 @@ def test_job_is_not_left_running_after_overlapping_grants_are_given_back(machine
     for token in [start(machine, key, overlaps=True) for key in ("monday", "tuesday")]:
         machine.run(replace(unlock(token), unused=True))
     assert not machine.state.jobs
+
+
+@pytest.mark.parametrize("is_next_running", [False, True])
+def test_success_of_an_older_overlapping_run_does_not_clear_a_newer_failure(machine, is_next_running):
+    older = start(machine, "monday", overlaps=True)
+    machine.run(unlock(start(machine, "tuesday", overlaps=True)))
+    if is_next_running:
+        start(machine, "wednesday", overlaps=True)
+    machine.run(replace(unlock(older), succeeded=True))
+    job = machine.state.jobs["a"]
+    assert (job.has_failed, job.success.key) == (True, "monday")
+
+
+def test_last_success_does_not_go_back_to_an_older_overlapping_run(machine):
+    older, newer = (start(machine, key, overlaps=True) for key in ("monday", "tuesday"))
+    for token in (newer, older):
+        machine.run(replace(unlock(token), succeeded=True))
+    assert machine.state.jobs["a"].success.key == "tuesday"
+
+
+def test_job_whose_runs_always_overlap_fails_and_recovers_with_each_result(machine):
+    first, second, _ = (start(machine, key, overlaps=True) for key in ("monday", "tuesday", "wednesday"))
+    machine.run(unlock(first))
+    assert machine.state.jobs["a"].has_failed
+    machine.run(replace(unlock(second), succeeded=True))
+    assert not machine.state.jobs["a"].has_failed
