@@ -64,6 +64,7 @@ def run_in_ehive(run: Run, process: Process, origin: ehive.Origin, poller: Polle
 def wait_for_untracked(run: Run, other: Job, origin: ehive.Origin, poller: Poller) -> None:
     """Waits until eHive cannot run any more of a job that has ended early, as it does if its pipeline was missing."""
     id, wait = int(other.spec["job"]), POLL_MIN_S
+    run.pause(0)  # The first answer can take a while, in which the worker may start another job.
     with suppress(ehive.NoSuchJob):
         while not _give_up(poller.read(run, id, origin), poller.address, id, origin, "its event has ended"):
             run.status(f"Waiting for {label_of(other)}, which has ended but is still running in eHive")

@@ -5,14 +5,15 @@ gets the next free one before any new job does.
 """
 
 import threading
-import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 
 SUSPENDED_MAX = 200  # claimed jobs of one group that have no slot
 STARTING_MAX = 8
-"""This many jobs of one lane start at a time. Starting a thousand together would delay the renewal of their leases."""
-STARTING_S = 2.0  # a job counts as starting until its first pause, or for this long
+"""This many jobs of a named lane can be starting, which means that they have not paused or waited yet.
+
+On a busy machine, any number would otherwise pile up, and delay the renewal of all leases.
+"""
 
 
 class Slot:
@@ -40,7 +41,7 @@ class Slots:
         self._changed = threading.Condition()
         self._active: Counter[str] = Counter()  # by lane
         self._suspended: Counter[str] = Counter()  # by group
-        self._starting: dict[Slot, float] = {}  # maps a slot to the time when it stops counting as starting
+        self._starting: set[Slot] = set()
         self._returning: list[Slot] = []
 
     @property
@@ -50,9 +51,8 @@ class Slots:
 
     def take(self, lane: str = "", group: str = "", *, is_needed: bool = True) -> Slot | None:
         """Returns a slot for a new job, or None if that job cannot start now. One that is not needed is suspended."""
-        now = time.monotonic()
         with self._changed:
-            starting = sum(slot.lane == lane and now < until for slot, until in self._starting.items())
+            starting = sum(slot.lane == lane for slot in self._starting)
             if starting >= STARTING_MAX or self._suspended[group] >= SUSPENDED_MAX:
                 return None
             if is_needed and not self._has_room(lane):
@@ -62,21 +62,22 @@ class Slots:
             slot.is_needed = is_needed
             if is_needed:
                 self._activate(slot)
-            self._starting = {each: until for each, until in self._starting.items() if now < until}
-            self._starting[slot] = now + STARTING_S
+            if lane:
+                self._starting.add(slot)
             return slot
 
     def settle(self, slot: Slot) -> None:
         """Records that a job has finished starting."""
         with self._changed:
-            was_starting = self._starting.pop(slot, None) is not None
+            was_starting = slot in self._starting
+            self._starting.discard(slot)
         if was_starting:
             self._on_free()
 
     def suspend(self, slot: Slot) -> None:
         """Makes a job's slot available to other jobs until resume()."""
         with self._changed:
-            self._starting.pop(slot, None)
+            self._starting.discard(slot)
             if slot.is_active:
                 slot.is_active = False
                 self._active[slot.lane] -= 1

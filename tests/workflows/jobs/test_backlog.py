@@ -91,11 +91,11 @@ def test_group_whose_jobs_are_all_held_up_gets_no_more_slots(monkeypatch):
     assert counted.take(group="stuck")
 
 
-def test_only_a_few_jobs_of_a_lane_start_at_a_time(monkeypatch):
-    monkeypatch.setattr(slots, "STARTING_S", 1000 * TIMEOUT_S)
+def test_only_a_few_jobs_of_a_lane_start_at_a_time():
     counted = Slots(100, {})
-    starting = [take(counted) for _ in range(slots.STARTING_MAX)]
-    assert counted.take() is None
+    starting = [counted.take("pipeline") for _ in range(slots.STARTING_MAX)]
+    assert counted.take("pipeline") is None
     assert counted.take("other")
+    assert starting[0]
     counted.settle(starting[0])
-    assert counted.take()
+    assert counted.take("pipeline")
