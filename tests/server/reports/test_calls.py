@@ -64,9 +64,12 @@ async def test_contention_report_matches_the_lock_requests_made_to_a_real_node()
         report = await node.call("Report", prefix="db/")
         (timeout,), (broken,), (holder,) = report.timeouts, report.breaks, report.holders
         assert timeout.duration_ms >= 20
-        assert report.totals.waited_ms == holder.caused_wait_ms == bob.waited_ms + timeout.duration_ms
+        assert report.totals.waited_ms == bob.waited_ms + timeout.duration_ms
+        # Bob has no request ID, so nobody held the lock between its offer to him and his node's claim.
+        assert holder.caused_wait_ms == report.totals.waited_ms - report.totals.unattributed_ms > timeout.duration_ms
         assert (holder.owner, holder.worst.token, holder.worst.reason) == ("ann", ann.token, "load")
-        assert (broken.by, broken.why, broken.duration_ms) == ("ops", "hangs", bob.clock_ms - ann.clock_ms)
+        held_ms = bob.clock_ms - ann.clock_ms - report.totals.unattributed_ms
+        assert (broken.by, broken.why, broken.duration_ms) == ("ops", "hangs", held_ms)
         assert (report.totals.holds, report.totals.waits, report.totals.timeouts) == (2, 2, 1)
         assert report.coverage.until_unix_ms - report.coverage.from_unix_ms == DAY_MS
         assert report.coverage.staleness.applied_index
