@@ -60,8 +60,8 @@ class WorkerPool:
             jobs.database, self._client, workflow, outage_max=common.outage_max, prepare_report=prepare_report
         )
         self._backlog = Backlog(jobs.database, workflow.kind, workflow.place_of)
-        share = 0 if common.at_once else workflow.at_once // max(1, len(workflow.lanes))  # A set limit is exact.
-        self.slots = Slots(common.at_once or workflow.at_once, workflow.lanes, share=share, on_free=self._on_free)
+        at_once = common.at_once or workflow.at_once
+        self.slots = Slots(at_once, workflow.lanes, is_exact=bool(common.at_once), on_free=self._on_free)
         self._changed = threading.Condition()
         self._threads: dict[int, threading.Thread] = {}  # by the job's number
         self._skipped: dict[int, float] = {}  # maps a job's number to the time until which it is skipped

@@ -4,6 +4,7 @@ A job gets a slot before it is claimed. It gives the slot up while it waits for 
 gets the next free one before any new job does.
 """
 
+import math
 import threading
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -30,14 +31,22 @@ class Slots:
     """The thread-safe count of the slots of one workflow in one process."""
 
     def __init__(
-        self, at_once: int, lanes: Mapping[str, float], *, share: int = 0, on_free: Callable[[], object] = lambda: None
+        self,
+        at_once: int,
+        lanes: Mapping[str, float],
+        *,
+        is_exact: bool = True,
+        on_free: Callable[[], object] = lambda: None,
     ) -> None:
         """Creates `at_once` slots, of which each lane can use the number in `lanes`.
 
-        A lane can use `share` slots even if the others have taken all, so that a stuck lane cannot stop them. `on_free`
-        is called when another job may be able to start.
+        Unless the limit `is_exact`, a stuck lane cannot stop the others. A lane with a finite limit then has its slots
+        to itself, and each other lane gets an equal part of `at_once` even if all are taken. `on_free` is called when
+        another job may be able to start.
         """
-        self._at_once, self._lanes, self._share, self._on_free = at_once, lanes, share, on_free
+        self._at_once, self._lanes, self._on_free = at_once, lanes, on_free
+        self._separate = set() if is_exact else {lane for lane, limit in lanes.items() if limit < math.inf}
+        self._share = 0 if is_exact else at_once // max(1, len(lanes) - len(self._separate))
         self._changed = threading.Condition()
         self._active: Counter[str] = Counter()  # by lane
         self._suspended: Counter[str] = Counter()  # by group
@@ -109,7 +118,8 @@ class Slots:
 
     def _has_room(self, lane: str) -> bool:
         used = self._active[lane]
-        is_within_total = self._active.total() < self._at_once or used < self._share
+        total = self._active.total() - sum(self._active[each] for each in self._separate)
+        is_within_total = lane in self._separate or total < self._at_once or used < self._share
         return is_within_total and used < self._lanes.get(lane, self._at_once)
 
     def _activate(self, slot: Slot) -> None:

@@ -1,5 +1,6 @@
 """Tests which unfinished jobs have their turn, in each supported job database, and how slots are shared."""
 
+import math
 import threading
 
 from lockd.workflows.handover.workflow import place_of as place_of_handover
@@ -59,11 +60,19 @@ def test_handovers_to_one_target_take_turns_in_the_order_of_their_submission(loc
     assert backlog.explain(local_jobs.get(KIND, "new")).waits_for == ("handover:old",)
 
 
+LANES = {"full": math.inf, "other": math.inf, "small": 1}
+
+
 def test_lane_gets_its_share_of_slots_although_another_has_taken_all():
-    counted = Slots(4, {"small": 1}, share=2)
+    counted = Slots(4, LANES, is_exact=False)
+    assert [bool(counted.take("small")) for _ in range(2)] == [True, False]
     assert [bool(counted.take("full")) for _ in range(5)] == [True] * 4 + [False]
     assert [bool(counted.take("other")) for _ in range(3)] == [True, True, False]
-    assert [bool(counted.take("small")) for _ in range(2)] == [True, False]
+
+
+def test_exact_limit_counts_the_slots_of_all_lanes():
+    counted = Slots(2, LANES)
+    assert [bool(counted.take(lane)) for lane in ("small", "small", "full", "other")] == [True, False, True, False]
 
 
 def test_returning_job_gets_a_free_slot_before_a_new_job():
