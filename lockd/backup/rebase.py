@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from lockd.machine.constants import TOKEN_MAX
 from lockd.machine.state import State
-from lockd.machine.versions import IDENTITY, SCHEDULES
+from lockd.machine.versions import FAILURES, IDENTITY, SCHEDULES
 from lockd.raft.codec import encode_change, version_markers
 from lockd.raft.journal import NO_OP, Journal, RestorePoint, WriteBatch
 from lockd.raft.ports import Store
@@ -75,7 +75,7 @@ def rebase_state(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) 
         return by_clock if reachable <= by_clock else reachable + AHEAD
 
     state.set_scalars(
-        version=max(scalars.version, SCHEDULES if _uses_schedules(state) else IDENTITY),
+        version=max(scalars.version, _version_of_optional_fields(state)),
         cluster_id=1 + secrets.randbelow(2**64 - 1),
         restored_from=(scalars.cluster_id, *scalars.restored_from),
         last_token=min(further(scalars.last_token), TOKEN_MAX),
@@ -98,6 +98,24 @@ def rebase_state(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) 
             state.drop_credential(credential)
     longest_ms = max((max(lease.ttl_ms, state.remaining_ms(lease.id)) for lease in leases), default=0)
     return Rebased(state.scalars.last_token + 1, longest_ms)
+
+
+def _version_of_optional_fields(state: State) -> int:
+    """Returns the version of the state's newest fields that a backup's version leaves out (versions.py).
+
+    A node of an older release would drop them while newer nodes kept them, so it must not start on this state.
+    """
+    undos = [hold.undo for hold in state.holds.values() if hold.undo]
+    jobs = [*state.jobs.values(), *(undo.job for undo in undos if undo.job)]
+    runs = chain(
+        state.runs.values(),
+        (record.run for record in state.records.values()),
+        (undo.run for undo in undos),
+        (run for job in jobs for run in (job.last, job.success)),
+    )
+    if any(run and (run.failure or run.next_due_unix_ms) for run in runs):
+        return FAILURES
+    return SCHEDULES if _uses_schedules(state) else IDENTITY
 
 
 def _uses_schedules(state: State) -> bool:

@@ -50,8 +50,6 @@ async def version_needed(scalars: t.Scalars, rows: t.Rows) -> int:
 
 
 def _of_hold(hold: t.Hold) -> int:
-    if hold.undo and max(_of_run(hold.undo.run), _of_job(hold.undo.job)) >= FAILURES:
-        return FAILURES
     if hold.once and len(hold.wants) > 1:
         return OVERLAPS
     if hold.is_lost:
@@ -85,14 +83,9 @@ def _of_wants(row: t.Hold | t.Waiter) -> int:
 def _of_run(run: t.Run | None) -> int:
     if run is None:
         return OLDEST
-    # If only some nodes dropped one of these fields after a restore, their states would differ.
-    if run.is_final or run.failure or run.next_due_unix_ms:
+    if run.is_final:
         return FAILURES
     return SCHEDULES if run.schedule else RUNS
-
-
-def _of_job(job: t.Job | None) -> int:
-    return OLDEST if job is None else max(_of_run(job.last), _of_run(job.success))
 
 
 def _of_record(record: t.Record) -> int:
@@ -124,6 +117,6 @@ _VERSION_OF_ROW: dict[str, Callable[[Any], int]] = {
     "records": _of_record,
     "sizes": lambda _: MODES,
     "runs": _of_run,
-    "jobs": _of_job,
+    "jobs": lambda job: max(_of_run(job.last), _of_run(job.success)),
 }
 """For each table, this function returns the version that one row needs. The other tables never need a newer one."""

@@ -189,17 +189,16 @@ async def test_backup_with_a_lost_reentrant_hold_needs_the_version_that_remember
         assert (await taken(node)).header.machine == LOST_HOLDS
 
 
-async def test_backup_with_the_reason_for_a_failure_needs_the_version_that_records_it():
+@pytest.mark.parametrize("job", [{}, {"schedule": "@daily", "due_in_ms": 1_000, "due_unix_ms": 10**12}])
+async def test_restored_state_has_the_version_of_run_fields_that_its_backup_does_not_require(job: dict[str, Any]):
     async with running() as node:
-        grant = await node.lock("a", mode=pb.ONCE, key="monday")
-        await node.unlock(token=grant.token, force=True)
-        assert (await taken(node)).header.machine == FAILURES
-
-
-async def test_backup_with_the_end_of_a_scheduled_runs_period_needs_the_version_that_records_it():
-    async with running() as node:
-        await node.lock("a", mode=pb.ONCE, key="monday", schedule="@daily", due_in_ms=1_000, due_unix_ms=10**12)
-        assert (await taken(node)).header.machine == FAILURES
+        grant = await node.lock("a", mode=pb.ONCE, key="monday", **job)
+        if not job:
+            await node.unlock(token=grant.token, force=True)  # The record says why the attempt failed.
+        backup = await taken(node)
+    assert backup.header.machine < FAILURES
+    rebase_state(backup.state, 0, backup.header.taken_unix_ms, keeps_tokens=True)
+    assert backup.state.scalars.version == FAILURES
 
 
 @pytest.mark.parametrize("secret", [BOUND, CI, READER])
