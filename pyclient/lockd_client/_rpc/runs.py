@@ -5,12 +5,15 @@ from typing import NamedTuple, get_args
 
 from lockd_client._arguments import build, checked_key
 from lockd_client._rpc import methods, translate
-from lockd_client._rpc.calls import PAGE, Call, Flow
+from lockd_client._rpc.calls import PAGE, Call, Flow, status
 from lockd_client._rpc.old_nodes import if_supported
 from lockd_client._rpc.retry import Repeat
 from lockd_client.errors import AlreadyDone, AttemptsExhausted, HoldBusy, InvalidArgument, Unsupported
 from lockd_client.proto import lockd_pb2
 from lockd_client.runs import FailureCause, PeriodicJob, RunRecord
+
+FAILURES_VERSION = 11
+"""The machine version from which nodes record failures."""
 
 _CAUSES: dict[int, FailureCause] = dict(enumerate(get_args(FailureCause), 1))
 
@@ -62,6 +65,9 @@ def record_failure(token: int, cause: FailureCause, code: int, *, is_final: bool
     message = build(
         lockd_pb2.RenewRequest, token=token, failure=f"FAILURE_{cause.upper()}", failure_code=code, is_final=is_final
     )
+    # An older node would count the call as one that broke its limit on TTLs, which `lockd doctor` reports.
+    if 0 < (yield status()).machine_version < FAILURES_VERSION:
+        raise Unsupported("The node cannot record failures.")
     try:
         answer = yield from if_supported(Call(methods.RENEW, message, translate.renew_answer, Repeat.SAFE))
     except InvalidArgument as error:
