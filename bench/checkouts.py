@@ -25,7 +25,7 @@ from bench.gaps import FAULTS, gap_of_lockd
 from bench.loops import NameOf, Window
 from bench.services import CALL_S, LockdRedisPort, LockdSingleCalls, Service, lockd_services
 from bench.slices import Slices, in_slices
-from tests.redis_clients.nodes import RedisCluster, running_with_redis
+from tests.suites.redis_clients.nodes import RedisCluster, running_with_redis
 from tests.support.cluster import Cluster, running
 from tests.support.json_process import JsonProcess, serve
 

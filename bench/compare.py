@@ -42,7 +42,7 @@ from bench.services import (
     lockd_services,
 )
 from bench.shares import leaders_shares
-from tests.redis_clients.nodes import running_with_redis
+from tests.suites.redis_clients.nodes import running_with_redis
 from tests.support.cluster import ROOT, Cluster, running
 from tests.support.json_process import JsonProcess
 

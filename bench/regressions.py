@@ -1,4 +1,4 @@
-"""Compares this checkout with an earlier commit in every default shape of `make compare`, and in failover times.
+"""Compares this checkout with an earlier commit in every default shape of compare.py, and in failover times.
 
 Each commit runs its own nodes and its own client. For one shape at a time, both keep their clients connected and take
 turns in very short slices, so that they meet the same background load. A round is one slice of each. Identical clusters
@@ -57,7 +57,7 @@ Sides = Sequence[JsonProcess]
 
 @dataclass
 class Shape:
-    """One cell of a table of `make compare`, with its results."""
+    """One cell of a table of `make bench NAME=compare`, with its results."""
 
     part: str
     service: str

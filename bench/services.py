@@ -19,7 +19,7 @@ from bench.etcd import BlockingEtcdClient, Etcd, EtcdClient
 from lockd_client import AsyncLockdClient, LockdClient, LockLost
 from lockd_client.aio_locks import AsyncLock, AsyncSession
 from lockd_client.proto import lockd_pb2, lockd_pb2_grpc
-from tests.redis_clients.nodes import RedisCluster
+from tests.suites.redis_clients.nodes import RedisCluster
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 from tests.support.ports import free_port, is_free

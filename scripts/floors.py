@@ -59,12 +59,13 @@ FLOORS = {
         extras=(*CLIENT_EXTRAS, "otel", "testing"),
         tools=(*TOOLS, *DRIVERS, FOR_OLD_TOOZ, "apscheduler<4", "fixtures", "opentelemetry-sdk", "testtools<2.7"),
         tests=(
-            *("cli", "config", "daemon", "adapters", "fence", "gateway", "pki", "server", "testing"),
-            *("frameworks/celery_in_process", "frameworks/test_django.py"),
+            *("backup", "cli", "config", "daemon", "diagnosis", "gateway", "logs", "metrics", "pki", "server"),
+            *("testing", "client/adapters", "client/fence"),
+            *("client/frameworks/celery_in_process", "client/frameworks/test_django.py"),
         ),
         sample=(
-            *("cli/test_certs.py", "daemon/test_systemd.py", "adapters/test_redis_lock.py", "fence/test_sql.py"),
-            *("frameworks/test_django.py", "gateway/test_api.py", "gateway/test_metrics_spans.py"),
+            *("cli/test_certs.py", "daemon/test_systemd.py", "gateway/test_api.py", "metrics/test_spans.py"),
+            *("client/adapters/test_redis_lock.py", "client/fence/test_sql.py", "client/frameworks/test_django.py"),
             "server/test_watch.py",
         ),
     ),

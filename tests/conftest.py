@@ -28,18 +28,17 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 for number in (signal.SIGHUP, signal.SIGTERM, signal.SIGQUIT, signal.SIGCHLD):
     signal.signal(number, signal.SIG_DFL)
 
-WAITING = ("client/", "adapters/")
+WAITING = ("client/",)
 """The tests that mostly wait for leases and timeouts. They run first, beside the background jobs of .ci/run."""
 
 LONGEST = (
     "bench/test_bench_runs",
     "gateway/console/",
-    "other_languages/",
-    "soak/",
-    "tutorial/",
+    "packaging/clients/",
+    "suites/",
+    "docs/tutorial/",
     "workflows/event/test_workflow",
     "workflows/jobs/",
-    "workflows/trial/",
 )
 """The slowest files. They start early, because one process runs a whole file and the others would have to wait."""
 

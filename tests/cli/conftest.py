@@ -4,13 +4,13 @@ from functools import partialmethod
 from pathlib import Path
 
 import pytest
-import structlog
 from click.testing import CliRunner, Result
 
 from lockd.testing import InProcessLockd
 from tests.cli.shell import Shell
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S
+from tests.support.logging_state import restored_structlog  # noqa: F401  # a fixture
 from tests.support.time_zones import midday_zone, time_zone
 
 
@@ -38,16 +38,6 @@ def sh(tmp_path: Path, lockd_server: InProcessLockd) -> Iterator[Shell]:
     """Provides a shell whose `lockd` uses a real node in this process."""
     with closing(Shell(tmp_path, lockd_server.endpoint)) as shell:
         yield shell
-
-
-@pytest.fixture(autouse=True)
-def restored_structlog() -> Iterator[None]:
-    """Undoes what a command such as `lockd serve` has configured in this process."""
-    config = structlog.get_config() if structlog.is_configured() else None
-    yield
-    structlog.reset_defaults()
-    if config:
-        structlog.configure(**config)
 
 
 @pytest.fixture(autouse=True)

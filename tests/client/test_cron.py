@@ -8,7 +8,7 @@ import pytest
 from lockd_client import InvalidArgument
 from lockd_client._schedules.cron import checked_cron
 from lockd_client._schedules.system_zone import unknown_zone
-from tests.schedules.debian_cron import starts
+from tests.suites.cron_year.debian_cron import starts
 from tests.support.time_zones import time_zone
 
 DAY_S = 86_400

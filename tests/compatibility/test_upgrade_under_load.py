@@ -18,7 +18,7 @@ from tests.support.load import LoadProcesses
 from tests.support.workloads import SHARED, STEADY_PROCESSES, steady, steady_interval_s
 
 COMMITS = ("aaf61ce", "ba60fd5", NEWEST)
-"""The releases to upgrade from: the first one, the last without quotas, and the newest. `make trial` covers another."""
+"""The releases to upgrade from: the first one, the last without quotas, and the newest. `make faults` has another."""
 
 LOCKS_PER_SECOND = 60
 HELD = 100

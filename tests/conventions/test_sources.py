@@ -11,7 +11,7 @@ from tests.conventions.sources import ROOT, all_files, place, product_files, pyt
 
 LONGEST_FILE = 800
 MAY_SLEEP = ROOT / "tests" / "support" / "eventually.py"
-SIMULATION = ROOT / "tests" / "simulation"  # asyncio.sleep there moves simulated time
+SIMULATION = ROOT / "tests" / "suites" / "simulation"  # asyncio.sleep there moves simulated time
 
 
 def test_no_file_exceeds_the_line_limit():

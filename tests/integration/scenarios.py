@@ -14,7 +14,7 @@ from lockd_client import CycleLink, DeadlockError, LockdClient
 from tests.integration.checks import held_through, milliseconds, tokens_of
 from tests.integration.leases import leases_end_in_time, leases_outlive_their_leader
 from tests.integration.repeats import a_lost_answer_is_asked_for_again, a_withdrawn_call_frees_nothing_of_another
-from tests.soak.network import run_isolated
+from tests.suites.faults.network import run_isolated
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import TIMEOUT_S, eventually
 
@@ -55,7 +55,7 @@ def pass_entries(client: LockdClient, count: int) -> None:
 def run_preset(preset: str, *options: str) -> str:
     """Runs one round of a preset of the fault runner with a fixed seed, and returns the runner's output."""
     arguments = [preset, *options, "--rounds", "1", "--seed", "1", "--isolated"]
-    done = run_isolated("tests.soak.run", arguments, capture=True)
+    done = run_isolated("tests.suites.faults.run", arguments, capture=True)
     assert done.returncode == 0, done.stdout + done.stderr
     return "".join(f"\n       {line}" for line in done.stdout.splitlines())
 
@@ -95,12 +95,12 @@ def crashes_under_load(_folder: Path) -> str:
 
 def waiters_keep_their_places(_folder: Path) -> str:
     """Processes that keep queueing for one lock keep their places when the leader is killed."""
-    return run_preset("queues", "--fault", "kill-leader")
+    return run_preset("queue-order", "--fault", "kill-leader")
 
 
 def holders_lose_their_locks(_folder: Path) -> str:
     """Holders that are paused or cut off past their leases stop before the next client gets their locks."""
-    return run_preset("losses")
+    return run_preset("lost-locks")
 
 
 def a_follower_falls_behind_compaction(folder: Path) -> str:

@@ -23,7 +23,7 @@ from lockd.raft.ports import LinkEvents
 from lockd.raft.proposal_queue import Authorizer, allow_all
 from lockd.raft.replica import Replica
 from lockd.raft.settings import Settings, Timing
-from tests.simulation.world import Process, World
+from tests.suites.simulation.world import Process, World
 
 HOP_S = 0.001
 WRITE_S = 0.001

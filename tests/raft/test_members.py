@@ -16,7 +16,7 @@ from lockd.raft.settings import Timing
 from tests.raft.cluster import Cluster, Member
 from tests.raft.membership import ask, grown, restart, start, voters, waiting
 from tests.raft.rig import ManualClock, Ours, vote
-from tests.simulation.mutants_of_members import storage_ids_are_ignored
+from tests.suites.simulation.mutants_of_members import storage_ids_are_ignored
 
 
 def is_removed(member: Member) -> bool:

@@ -120,7 +120,7 @@ def test_pysyncobj_patches_are_deactivated_after_a_raft_tick_raises_an_exception
 
 TRACE = """
 import hashlib
-from tests.simulation.run import Simulation, silence
+from tests.suites.simulation.run import Simulation, silence
 silence()
 simulation = Simulation(7)
 print(sorted(simulation.run().items()))

@@ -1,4 +1,4 @@
-"""Tests how the port recognises hand-written scripts. tests/redis_clients/scripts.py compares them with Redis."""
+"""Tests how the port recognises hand-written scripts. The redis-clients suite compares them with Redis."""
 
 import hashlib
 

@@ -7,7 +7,7 @@ import pytest
 
 from lockd.server.gathering import GROUP_MAX, IDLE_POLLS_MIN, OVERLAPS_PER_PLACE, POLL_S, POLLS_MAX, Gathering
 from lockd_client.proto import lockd_pb2 as pb
-from tests.simulation.world import Process, World
+from tests.suites.simulation.world import Process, World
 from tests.support.node import running
 
 

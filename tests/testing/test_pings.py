@@ -2,7 +2,7 @@
 
 import socket
 
-from tests.fuzz.frames import GOAWAY, OPENING, PING, frame
+from tests.suites.fuzz.frames import GOAWAY, OPENING, PING, frame
 from tests.support.eventually import TIMEOUT_S
 
 PINGS = 10

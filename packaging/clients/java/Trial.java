@@ -13,7 +13,7 @@ import lockd.client.Lock;
 import lockd.client.LockdClient;
 import lockd.client.LockdException;
 
-/** The conformance tests drive this program. tests/other_languages/programs.py describes its commands. */
+/** The conformance tests drive this program. tests/packaging/clients/programs.py describes its commands. */
 public final class Trial {
     private static final Map<Class<?>, String> NAMES = Map.of(
             LockdException.Timeout.class, "LockTimeout", LockdException.Lost.class, "LockLost",

@@ -1,6 +1,6 @@
 # frozen_string_literal: true
 
-# The conformance tests drive this program. tests/other_languages/programs.py describes its commands.
+# The conformance tests drive this program. tests/packaging/clients/programs.py describes its commands.
 
 require 'lockd'
 require 'timeout'

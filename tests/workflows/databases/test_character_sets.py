@@ -19,7 +19,9 @@ from tests.workflows.databases.text_databases import Builder
 
 TOKEN = "token"
 SERVERS = ["mariadb", "mysql57", "mysql8"]
-EXAMPLES = int(os.environ.get("COPY_EXAMPLES", "0"))  # `make copies` sets it. Otherwise a few seeds run.
+EXAMPLES = int(
+    os.environ.get("COPY_EXAMPLES", "0")
+)  # `make suite NAME=database-copies` sets it. Otherwise a few seeds run.
 PORTABLE = "COLLATE utf8mb4_general_ci"
 PLACES = "INSERT INTO t VALUES ('Aberdeen'), ('Cork'), ('Évora'), ('Oslo');"
 BY_RANGE = """CREATE TABLE t (k VARCHAR(20)) PARTITION BY RANGE COLUMNS (k)

@@ -24,7 +24,9 @@ from tests.workflows.databases.random_databases import DAMAGES, DATABASES, build
 from tests.workflows.databases.rich import create, rows
 
 TOKEN = "token"
-EXAMPLES = int(os.environ.get("COPY_EXAMPLES", "0"))  # `make copies` sets it. Otherwise a few fixed examples run.
+EXAMPLES = int(
+    os.environ.get("COPY_EXAMPLES", "0")
+)  # `make suite NAME=database-copies` sets it. Otherwise a few fixed examples run.
 PORTABLE = "COLLATE utf8mb4_general_ci"
 COMMON = r"""
 SET NAMES utf8mb4 COLLATE utf8mb4_general_ci;

@@ -28,7 +28,9 @@ from tests.workflows.handover import samples
 
 TOKEN = "token-a"
 SERVERS = ["mariadb", "mysql57", "mysql8"]
-EACH = int(os.environ.get("PAUSE_EVERY", "8"))  # Each pause takes two seconds. `make pauses` tries every statement.
+EACH = int(
+    os.environ.get("PAUSE_EVERY", "8")
+)  # Each pause takes two seconds. `make suite NAME=paused-swaps` tries every statement.
 CHANGES = (b"CREATE", b"DROP", b"RENAME", b"ALTER", b"REPLACE", b"DELETE", b"LOCK")
 TABLES = "CREATE TABLE gene (id INT) ENGINE=InnoDB; INSERT INTO gene VALUES ({0});"
 OBJECTS = (

@@ -1,7 +1,8 @@
 """Tests that a handover reports a blocked table, a full disk and a silent server, and gets over each of them.
 
-A server looks for free space only once a minute, so most tests of a full disk run only in `make stalls`. That target
-also uses the real delay before a report, and prints how long each report took.
+A server looks for free space only once a minute, so most tests of a full disk run only in
+`make suite NAME=blocked-databases`. That suite also uses the real delay before a report, and prints how long each
+report took.
 """
 
 import os
@@ -76,7 +77,7 @@ def reported(service: Service, pattern: str) -> str:
     found = eventually(lambda: re.search(pattern, service.job("h").message), every_s=0.1)
     assert found
     seconds = time.monotonic() - began
-    print(f"reported after {seconds:.0f} s: {found.string}")  # noqa: T201 - for `make stalls`
+    print(f"reported after {seconds:.0f} s: {found.string}")  # noqa: T201 - for `make suite NAME=blocked-databases`
     return found.string
 
 

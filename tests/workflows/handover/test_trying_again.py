@@ -1,6 +1,6 @@
 """Tests that a retry, a resubmission and a rerun of a bulk file each have the effect of one clean handover.
 
-`make retries` tries every combination. Otherwise, one in STRIDE is tried.
+`make suite NAME=handover-retries` tries every combination. Otherwise, one in STRIDE is tried.
 """
 
 import itertools

@@ -1,4 +1,4 @@
-// The conformance tests drive this program. tests/other_languages/programs.py describes its commands.
+// The conformance tests drive this program. tests/packaging/clients/programs.py describes its commands.
 package main
 
 import (

@@ -1,0 +1,43 @@
+"""Runs one benchmark, or lists the benchmarks. This is `make bench`."""
+
+import os
+import sys
+
+BENCHMARKS = {
+    "one-lock": "The latency of one lock, beside that of gRPC and of the disk.",
+    "failover": "The time without a leader after the leader is killed.",
+    "compare": "Throughput and failover beside etcd and Redis. Rewrites docs/performance.md. About 10 minutes.",
+    "deployments": "Latency beside etcd, with simulated zones, regions and slow disks. About 5 minutes.",
+    "regressions": "Throughput and failover beside an earlier commit. About 9 minutes.",
+    "budget": "The Python calls, log entries, syncs and messages of one lock and release.",
+    "shares": "The leader's CPU time by package.",
+    "beside": "The cost of an idle HTTP port and of tree locks.",
+    "single-calls": "How well concurrent unary calls share log entries. About 4 minutes.",
+    "capacity": "Thousands of idle and waiting clients. About 6 minutes.",
+    "many-locks": "Holding and expiring 100,000 locks. About 2 minutes.",
+    "job-arrays": "Job arrays of 10,000 beside an unrelated client. About 1 minute.",
+    "greedy": "How much a greedy caller slows down another. About 2 minutes.",
+    "trees": "The cost of a tree request above many held locks.",
+    "reports": "Reports on a night of 3 million holds. About 6 minutes.",
+    "backups": "A backup of very many locks.",
+    "startup": "The time that `lockd run x -- true` takes.",
+    "crontab": "The start and the memory of 50 jobs that are due at once. About 2 minutes.",
+    "event-backlog": "The event service with 1,000 jobs in eHive and 10,000 queued. About 7 minutes.",
+    "database-copy": "A database copy beside `mysqldump | mysql`. About 3 minutes.",
+}
+"""What each benchmark measures. Its module has the same name, with underscores."""
+
+
+def main(name: str = "", *arguments: str) -> None:
+    if not name:
+        print("Run a benchmark with `make bench NAME=one-lock`. ARGS=--help shows its options.\n")
+        for each, subject in BENCHMARKS.items():
+            print(f"  {each:<15}{subject}")
+    elif name in BENCHMARKS:
+        os.execv(sys.executable, [sys.executable, "-m", f"bench.{name.replace('-', '_')}", *arguments])
+    else:
+        sys.exit(f"Error: there is no benchmark named {name}; `make bench` lists them")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,149 @@
+"""Runs contenders.py under real application servers and process pools.
+
+`make suite NAME=frameworks` adds Apache, Dask, joblib and the uWSGI from PyPI to those that CI runs.
+"""
+
+import http.client
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from tests.client.frameworks.guides import IS_FULL_SIZE
+from tests.support.eventually import TIMEOUT_S
+from tests.support.ports import free_port
+from tests.support.servers import serving
+
+pytestmark = [pytest.mark.external, pytest.mark.slow]
+
+JOBS, WORKERS = (2000, 4) if IS_FULL_SIZE else (40, 2)
+PROGRAM = Path(__file__).with_name("contenders.py")
+EXTRAS = Path(sys.prefix, "frameworks")
+"""`make suite NAME=frameworks` installs its additional packages here."""
+APACHE = """
+LoadModule mpm_event_module /usr/lib/apache2/modules/mod_mpm_event.so
+LoadModule authz_core_module /usr/lib/apache2/modules/mod_authz_core.so
+LoadModule wsgi_module /usr/lib/apache2/modules/mod_wsgi.so
+ServerName 127.0.0.1
+Listen {address}
+User nobody
+Group nogroup
+PidFile {folder}/pid
+ErrorLog {folder}/log
+DefaultRuntimeDir {folder}
+WSGISocketPrefix {folder}/wsgi
+WSGIPythonHome {prefix}
+WSGIDaemonProcess app processes={workers} threads=4
+WSGIScriptAlias / {program}
+"""
+
+
+@pytest.fixture
+def folder(endpoints, monkeypatch):
+    with tempfile.TemporaryDirectory() as name:
+        os.chmod(name, 0o777)  # Apache's workers never run as root.
+        monkeypatch.setenv("CONTENDERS_FOLDER", name)
+        monkeypatch.setenv("LOCKD_ENDPOINTS", endpoints)
+        yield Path(name)
+
+
+def debian_uwsgi(_folder, address):
+    plugin = f"python3{sys.version_info.minor}"
+    if not shutil.which(f"uwsgi_{plugin}"):
+        pytest.skip("Debian's uwsgi-plugin-python3 is not installed for this version of Python")
+    return [f"uwsgi_{plugin}", *pypi_uwsgi(_folder, address)[1:]]
+
+
+def pypi_uwsgi(_folder, address):
+    options = ["--master", "--processes", str(WORKERS), "--need-app", "--die-on-term", "--home", sys.prefix]
+    return [str(EXTRAS / "bin/uwsgi"), "--http-socket", address, "--wsgi-file", str(PROGRAM), *options]
+
+
+def gunicorn(_folder, address):
+    options = ["--preload", "--no-control-socket", "--workers", str(WORKERS), "--pythonpath", str(PROGRAM.parent)]
+    return [sys.executable, "-m", "gunicorn", "--bind", address, *options, "contenders"]
+
+
+def apache(folder, address):
+    text = APACHE.format(address=address, folder=folder, prefix=sys.prefix, workers=WORKERS, program=PROGRAM)
+    (folder / "apache.conf").write_text(text)
+    return ["/usr/sbin/apache2", "-D", "FOREGROUND", "-f", str(folder / "apache.conf")]
+
+
+def answers_of(server, folder, *options):
+    """Starts a server, sends it all jobs, and returns the distinct answers."""
+    port = free_port()
+
+    def is_listening():
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    def get(number):
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)
+        try:
+            connection.request("GET", f"/{number}")
+            return connection.getresponse().read().decode()
+        finally:
+            connection.close()
+
+    command = [*server(folder, f"127.0.0.1:{port}"), *options]
+    with serving(command, folder, is_listening, ended_by=signal.SIGTERM), ThreadPoolExecutor(8) as callers:
+        return set(callers.map(get, range(JOBS)))
+
+
+def check_jobs(folder, observer):
+    """Checks that each job ran once with a fencing token of its own, and that no lock is left."""
+    rows = [line.split() for line in (folder / "done").read_text().splitlines()]
+    assert sorted(int(number) for _, _, number, _ in rows) == list(range(JOBS))
+    for lock in {name for name, *_ in rows}:
+        tokens = [int(token) for name, token, *_ in rows if name == lock]
+        assert tokens == sorted(set(tokens))
+    assert list(observer.list()) == []
+
+
+MAIN_INTERPRETER, DAEMON = ["-c", "WSGIApplicationGroup %{GLOBAL}"], ["-c", "WSGIProcessGroup app"]
+SERVERS = {"uwsgi": (debian_uwsgi, []), "uwsgi with threads": (debian_uwsgi, ["--threads", "4"])}
+SERVERS["gunicorn"] = gunicorn, []
+if IS_FULL_SIZE:
+    SERVERS["uwsgi from PyPI"] = pypi_uwsgi, []
+    SERVERS["mod_wsgi embedded"] = apache, MAIN_INTERPRETER
+    SERVERS["mod_wsgi daemon"] = apache, MAIN_INTERPRETER + DAEMON
+
+    def test_subinterpreter_of_mod_wsgi_works_or_names_a_setting_that_helps(folder):
+        (answer,) = answers_of(apache, folder)
+        assert "WSGIApplicationGroup" in answer if sys.version_info < (3, 12) else answer == "ok"
+
+
+@pytest.mark.parametrize("name", SERVERS)
+def test_web_server_workers_never_hold_the_same_lock_at_once(folder, observer, name):
+    server, options = SERVERS[name]
+    assert answers_of(server, folder, *options) == {"ok"}, (folder / "log").read_text()
+    check_jobs(folder, observer)
+    log = (folder / "log").read_text()
+    assert ("Set enable-threads" in log) == ("Python threads support is disabled" in log)
+
+
+def test_fork_error_in_a_uwsgi_worker_suggests_lazy_apps_if_the_parent_was_connected(folder, observer, monkeypatch):
+    monkeypatch.setenv("CONTENDERS_CONNECT", "1")
+    (answer,) = answers_of(debian_uwsgi, folder, "--enable-threads")
+    assert answer.startswith("ForkError")
+    assert "lazy-apps" in answer
+    assert answers_of(debian_uwsgi, folder, "--enable-threads", "--lazy-apps") == {"ok"}
+    check_jobs(folder, observer)
+
+
+@pytest.mark.parametrize("kind", ["fork", "forkserver", "spawn", *(["dask", "joblib"] if IS_FULL_SIZE else [])])
+def test_workers_of_a_pool_use_pickled_clients_and_locks(folder, observer, monkeypatch, kind):
+    monkeypatch.setenv("CONTENDERS_CONNECT", "1")
+    monkeypatch.setenv("PYTHONPATH", str(EXTRAS))
+    command = [sys.executable, str(PROGRAM), kind, str(WORKERS), str(JOBS)]
+    done = subprocess.run(command, capture_output=True, text=True, cwd=folder, timeout=5 * TIMEOUT_S, check=False)
+    assert (done.returncode, done.stdout) == (0, "held by parent\n"), done.stderr
+    check_jobs(folder, observer)

@@ -1,0 +1,160 @@
+"""Follows the transcripts of docs/runbooks.md, docs/security.md and docs/compatibility.md on emulated machines.
+
+    python -m tests.docs.runbooks.run [--rewrite] [SCENARIO...]
+
+Each scenario runs in namespaces of its own, so it changes nothing on the real machine, and leaves no process behind.
+"""
+
+import argparse
+import json
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.compatibility.released import as_released, unpack_code
+from tests.conventions.sources import ROOT
+from tests.docs.runbooks.machines import CURRENT, Machines, shell
+from tests.docs.runbooks.transcripts import Page
+from tests.suites.faults.network import INIT, OWN_NETWORK
+from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.examples import DOCS, blocks
+
+PREVIOUS = "f99b3903"
+"""The commit of the release from which docs/compatibility.md upgrades."""
+
+LOCKD = [sys.executable, "-m", "lockd"]
+HOSTS = ["db1", "db2", "db3"]
+NAMESPACES = [*OWN_NETWORK, "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+DIES_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
+
+
+def set_up_cluster(machines: Machines) -> None:
+    """Follows docs/cluster.md, and takes a lock that must survive everything."""
+    (cluster,) = blocks("cluster.md", "2. Write cluster.yml", "yaml")
+    (machines.home() / "cluster.yml").write_text(cluster)
+    shutil.copy(ROOT / "packaging/debian/lockd.service", machines.home())
+    for heading in ("3. Create and copy certificates and secrets", "5. Start the nodes"):
+        machines.run(*blocks("cluster.md", heading, ""))
+    machines.run(f"lockd status --wait {TIMEOUT_S} --cluster cluster.yml")
+    machines.run("lockd lock db/orders --owner ada@web1 --reason migration --cluster cluster.yml")
+
+
+def replace_secret_and_ca(machines: Machines) -> None:
+    """Follows docs/security.md, and checks that the operator's directory ends with the same files, but new ones."""
+    page, home = Page(DOCS / "security.md", machines, rewrite=False), machines.home()
+    before = {file.name: file.read_bytes() for file in home.iterdir() if file.is_file()}
+    (line,) = blocks("security.md", "Changing a running cluster", "yaml")
+    (home / "cluster.yml").write_bytes(before["cluster.yml"] + line.encode())
+    page.follow("accept-secret")
+    eventually(lambda: "accepted by nodes 1, 2, 3" in machines.run("lockd status --cluster cluster.yml 2>&1"))
+    (home / "cluster.yml").write_bytes(before["cluster.yml"])
+    page.follow("switch-secret")
+    page.follow("replace-ca")
+    after = {file.name: file.read_bytes() for file in home.iterdir() if file.is_file()}
+    assert after.keys() == before.keys()
+    assert all(after[name] != before[name] for name in ("peer.secret", "ca.crt", "ca.key", "node-1.crt"))
+
+
+def lost_hosts(folder: Path, *, rewrite: bool) -> Page:
+    machines = Machines(folder, HOSTS, {CURRENT: LOCKD})
+    page = Page(DOCS / "runbooks.md", machines, rewrite=rewrite)
+    set_up_cluster(machines)
+    for _ in range(2):
+        replace_secret_and_ca(machines)
+    page.follow("healthy")
+
+    machines.lose("db3")
+    page.follow("host-lost")
+    machines.create("db3")
+    page.follow("replace")
+
+    machines.lose("db2")
+    machines.lose("db3")
+    page.follow("quorum-lost")
+    machines.create("db2")
+    machines.create("db3")
+    page.follow("restore")
+
+    machines.lose("db3")
+    page.follow("remove")
+    return page
+
+
+def kubernetes(folder: Path, *, rewrite: bool) -> Page:
+    machines = Machines(folder, ["lockd-0", "lockd-1", "lockd-2", "lockd-restore"], {CURRENT: LOCKD})
+    shutil.copytree(ROOT / "packaging/kubernetes", machines.home(), dirs_exist_ok=True)
+    machines.run("sed -n '/^  cluster.yml:/,/^---/s/^    //p' lockd.yml > cluster.yml")
+    machines.run("lockd certs init --cluster cluster.yml; kubectl -n lockd scale statefulset lockd --replicas 3")
+    machines.run(f"lockd status --wait {TIMEOUT_S} --cluster cluster.yml")
+    machines.run("lockd lock db/orders --cluster cluster.yml")
+    page = Page(DOCS / "runbooks.md", machines, rewrite=rewrite)
+    page.follow("kubernetes")
+    assert "db/orders" in machines.run("lockd list --cluster cluster.yml")
+    return page
+
+
+def upgrade(folder: Path, *, rewrite: bool) -> Page:
+    previous = [*as_released(unpack_code(PREVIOUS, folder / PREVIOUS)), *LOCKD]
+    machines = Machines(folder, HOSTS, {CURRENT: LOCKD, "OLD": previous}, active="OLD", columns=120)
+    page = Page(DOCS / "compatibility.md", machines, rewrite=rewrite)
+
+    def nodes() -> list[tuple[str, int]]:
+        statuses = json.loads(machines.run("lockd status --cluster cluster.yml -o json"))
+        return [(each["version"], each["version_in_force"]) for each in statuses]
+
+    set_up_cluster(machines)
+    before = nodes()
+    page.follow("hold")
+    page.follow("upgrade")
+    assert nodes() != before
+    page.follow("roll-back")
+    assert nodes() == before
+
+    switch = f"ln -sf /opt/lockd-{CURRENT}/bin/lockd /usr/local/bin/lockd"
+    for host in HOSTS:  # The restarts of the last step also start the new release again, which saves a round.
+        machines.run(switch, host)
+    page.follow("finish")
+    assert nodes()[0][1] > before[0][1]
+    assert "db/orders" in machines.run("lockd list --cluster cluster.yml")
+    return page
+
+
+SCENARIOS = {"lost-hosts": lost_hosts, "kubernetes": kubernetes, "upgrade": upgrade}
+
+
+def run(scenario: str, *, rewrite: bool = False) -> int:
+    """Runs a scenario in new namespaces, and returns its exit code."""
+    with tempfile.TemporaryDirectory(prefix="lockd-runbooks-") as folder:
+        inner = [
+            sys.executable,
+            "-m",
+            "tests.docs.runbooks.run",
+            scenario,
+            "--inside",
+            folder,
+            *["--rewrite"] * rewrite,
+        ]
+        return subprocess.run(
+            [*DIES_WITH_PARENT, *NAMESPACES, *INIT, *inner], cwd=ROOT, stdin=subprocess.DEVNULL
+        ).returncode
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"one of {', '.join(SCENARIOS)}; default: all")
+    parser.add_argument("--rewrite", action="store_true", help="save output that differs in the page")
+    parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if unknown := set(options.scenarios) - set(SCENARIOS):
+        parser.error(f"unknown scenario: {', '.join(sorted(unknown))}")
+    if options.inside is None:
+        return max(run(each, rewrite=options.rewrite) for each in options.scenarios or SCENARIOS)
+    shell(f"mount -t tmpfs none {options.inside}")
+    SCENARIOS[options.scenarios[0]](options.inside, rewrite=options.rewrite).save()
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

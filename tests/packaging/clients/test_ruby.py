@@ -1,0 +1,62 @@
+"""Tests of faults that only the Ruby client can have."""
+
+import shutil
+import subprocess
+
+import pytest
+
+from tests.packaging.clients.programs import CLIENTS
+from tests.support.eventually import TIMEOUT_S
+
+pytestmark = [
+    pytest.mark.external,
+    pytest.mark.skipif(not shutil.which("grpc_tools_ruby_protoc"), reason="Debian's Ruby with gRPC is not installed"),
+]
+
+KILLS_READERS = """
+require 'lockd'
+
+def failing_stream = Lockd::Stream.new('127.0.0.1:1', :this_channel_is_insecure, {}, Lockd::Cluster.new([]))
+
+first = failing_stream # This starts gRPC's own threads.
+Thread.pass until first.ended_at
+300.times do
+  others = Thread.list
+  stream = failing_stream
+  started = Thread.list - others
+  Thread.pass until stream.ended_at
+  started.each { |thread| thread.kill.join }
+end
+GC.start
+puts 'done'
+"""
+
+
+def test_a_thread_that_is_killed_while_it_closes_a_channel_does_not_abort_the_process() -> None:
+    """Ruby kills all other threads when the main thread ends, so any program could abort at its exit."""
+    command = ["ruby", "-I", str(CLIENTS / "ruby" / "lib"), "-e", KILLS_READERS]
+    done = subprocess.run(command, capture_output=True, text=True)
+    assert (done.returncode, done.stdout) == (0, "done\n"), done.stderr
+
+
+AT_THE_THREAD_LIMIT = """
+require 'lockd'
+
+time, refusals, told = 0, Queue.new, Queue.new
+Lockd.define_singleton_method(:now) { time }
+grant = Lockd::V1::LockResponse.new(token: 1, lease_remaining_ms: 100)
+lock = Lockd::Lock.new(Struct.new(:closed).new(false), 'job', 0.1, grant, 0, '')
+lock.on_lost { told << 'lost' }
+lock.start { nil }
+Lockd.define_singleton_method(:background) { raise ThreadError if refusals << true }
+time = 0.04 # The renewal is due.
+refusals.pop
+time = 1
+puts told.pop
+"""
+
+
+def test_holder_is_told_of_its_loss_if_no_thread_can_be_started_for_a_renewal() -> None:
+    command = ["ruby", "-I", str(CLIENTS / "ruby" / "lib"), "-e", AT_THE_THREAD_LIMIT]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert (done.returncode, done.stdout) == (0, "lost\n"), done.stderr

@@ -1,0 +1,223 @@
+"""Tests what the conformance scenarios leave out of the single-file Python client. Its code runs on Python 3.8."""
+
+import os
+import shutil
+import subprocess
+import sys
+import textwrap
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+from lockd_client.distributed_lock.by_lockd import LockdServer
+from lockd_client.proto import lockd_pb2
+from tests.packaging.clients.nodes import FakeNode, http_endpoint, running
+from tests.packaging.clients.programs import CLIENTS, PYTHON38, code_blocks
+from tests.support.cluster import Cluster
+from tests.support.eventually import eventually
+
+pytestmark = [
+    pytest.mark.external,
+    pytest.mark.skipif(not shutil.which(PYTHON38), reason="Python 3.8 (make python38) is not installed"),
+]
+
+PRELUDE = """
+import os, unittest, lockd_http
+from lockd_http import *
+raises = unittest.TestCase().assertRaisesRegex
+endpoints = os.environ["LOCKD_HTTP_ENDPOINTS"]
+client = Client(endpoints, timeout=60)
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with running(tmp_path_factory.mktemp("cluster"), size=1) as cluster:
+        yield cluster
+
+
+@contextmanager
+def background(code: str, *endpoints: str, python: str = PYTHON38) -> Iterator[None]:
+    """Runs the code during the block, and then waits for it to succeed."""
+    env = os.environ | {"LOCKD_HTTP_ENDPOINTS": ",".join(map(http_endpoint, endpoints))}
+    command = [python, "-B", "-c", PRELUDE + textwrap.dedent(code)]
+    with subprocess.Popen(command, cwd=CLIENTS / "python", env=env) as process:
+        try:
+            yield
+            assert process.wait() == 0
+        finally:
+            process.kill()
+
+
+def run(code: str, *endpoints: str, python: str = PYTHON38) -> None:
+    with background(code, *endpoints, python=python):
+        pass
+
+
+CONTENDER = """
+import time
+with open({log!r}, "ab", buffering=0) as log:
+    while not os.path.exists({stop!r}):
+        with client.lock("job", ttl=120) as hold:
+            log.write(b"enter {kind} %d\\n" % hold.token)
+            time.sleep(0.02)
+            log.write(b"leave {kind} %d\\n" % hold.token)
+"""
+
+
+def test_single_file_and_full_clients_never_overlap_while_leaders_are_killed(tmp_path: Path) -> None:
+    log, stop = tmp_path / "holds", tmp_path / "stop"
+    log.touch()
+
+    def wait_for_turns_of_both() -> None:
+        before = Counter(log.read_text().split())
+
+        def both_have_had_turns() -> bool:
+            lines = Counter(log.read_text().split()) - before
+            return min(lines["single"], lines["full"]) >= 20
+
+        eventually(both_have_had_turns)
+
+    with running(tmp_path, size=3) as cluster:
+        endpoints = cluster.endpoints()
+        single, full = (CONTENDER.format(log=str(log), stop=str(stop), kind=kind) for kind in ("single", "full"))
+        with ExitStack() as contenders:
+            for index in range(3):  # One of them starts on the leader.
+                contenders.enter_context(background(f"client._transport._preferred = {index}{single}", *endpoints))
+            full = (
+                f"from lockd_client import LockdClient; client = LockdClient(endpoints={endpoints}, timeout=60){full}"
+            )
+            contenders.enter_context(background(full, *endpoints, python=sys.executable))
+            wait_for_turns_of_both()
+            for _ in range(2):
+                leader = cluster.wait_until_healthy()
+                cluster.kill(leader)
+                wait_for_turns_of_both()
+                cluster.start(leader)
+            stop.touch()
+        with cluster.client() as python:
+            assert not python.is_locked("job")
+    lines = [line.split() for line in log.read_text().splitlines()]
+    holds = [line[1:] for line in lines[::2]]
+    assert lines == [[event, *hold] for hold in holds for event in ("enter", "leave")]
+    tokens = [int(token) for _, token in holds]
+    assert tokens == sorted(set(tokens))
+
+
+@pytest.mark.parametrize("fork", ["os.fork", "ctypes.PyDLL(None).fork"], ids=["with-hooks", "without-hooks"])
+def test_forked_children_inherit_neither_holds_nor_request_ids(cluster: Cluster, fork: str) -> None:
+    code = f"""
+        import ctypes, time
+        lock = client.lock("parent", ttl=3600, owner="web")
+        with lock as hold:
+            while not hold._changed._waiters:  # The renewing thread must not be waiting for the GIL during the fork.
+                time.sleep(0.01)
+            time.sleep(0.1)
+            codes = []
+            for _ in range(2):
+                if {fork}() == 0:
+                    assert not hold.held
+                    assert not lock.acquire(blocking=False)
+                    raises(LockLost, "parent process", lock.release)
+                    os._exit(10 + client.lock("{fork}", ttl=3600, owner="web").acquire(blocking=False))
+                codes.append(os.WEXITSTATUS(os.wait()[1]))
+            assert codes == [11, 10], codes
+    """
+    run(code, *cluster.endpoints())
+
+
+@pytest.mark.parametrize("python", [PYTHON38, sys.executable], ids=["oldest", "current"])
+def test_threads_that_share_a_lock_object_have_their_own_holds(cluster: Cluster, python: str) -> None:
+    code = """
+        import threading
+        from concurrent.futures import ThreadPoolExecutor
+        gpus, together = client.lock("gpus", slots=3), threading.Barrier(3)
+
+        def work(_):
+            with gpus as hold:
+                together.wait()
+                return hold.slots
+
+        with ThreadPoolExecutor(3) as pool, client.lock("other"):
+            assert sorted(pool.map(work, range(3))) == [(0,), (1,), (2,)]
+            assert not client.lock("other").acquire(timeout=0.05)
+            with gpus:
+                raises(RuntimeError, "has not acquired", pool.submit(gpus.release).result)
+                raises(RuntimeError, "already acquired", gpus.acquire)
+    """
+    run(code, *cluster.endpoints(), python=python)
+
+
+def test_readme_example_for_the_single_file_client_respects_a_read_lock_held_through_an_adapter(
+    cluster: Cluster,
+) -> None:
+    code = """
+        from pathlib import Path
+        for name in ("/data/résultats 1", Path("/data/résultats 1")):
+            assert not get_lock(name).acquire(blocking=False)
+            assert not get_write_lock(name).acquire(blocking=False)
+            reader = get_read_lock(name)
+            assert reader.acquire(blocking=False)
+            reader.release()
+    """
+    adapter = LockdServer({"endpoints": cluster.endpoints()})
+    with adapter.client:
+        reader = adapter.hold("/data/résultats 1", shared=True)
+        assert reader.acquire(0)
+        run(code_blocks("python")[1] + textwrap.dedent(code), *cluster.endpoints())
+        reader.release()
+
+
+def test_single_file_client_presents_its_tls_certificate(tmp_path: Path) -> None:
+    with running(tmp_path, size=1, tls="required") as cluster:
+        files = {name: str(file) for name, file in cluster.secured.credentials().items() if name != "token_file"}
+        code = f"""
+            files, token = {files}, {cluster.secured.secret("admin")!r}
+            Client(endpoints, token=token, timeout=60, **files).acquire("job").release()
+            without = Client(endpoints, token=token, timeout=0.3, cacert=files["cacert"])
+            raises(LockdError, ".", without.acquire, "job")
+        """
+        run(code, *cluster.endpoints())
+
+
+def test_single_file_client_error_names_the_invalid_setting(cluster: Cluster) -> None:
+    code = """
+        for bad in ([], "", "db1", "db1:port", "db1:99999", "ftp://db1:21", "http://me:secret@db1:2081"):
+            raises(ValueError, "endpoints", Client, bad)
+        raises(ValueError, "https URL", Client, "http://db1:2081", cacert="ca.crt")
+        raises(ValueError, "without TLS", Client, "db1:2081", token="secret")
+        raises(ValueError, "token", Client, endpoints, token="two\\nlines")
+        raises(ValueError, "ttl", client.acquire, "job", ttl=float("nan"))
+        raises(ValueError, "wait", client.acquire, "job", wait=-2)
+        raises(Refused, "owner", client.acquire, "job", owner="x" * 300)
+    """
+    run(code, *cluster.endpoints())
+
+
+def test_single_file_client_does_not_request_lock_takeover_protection_from_older_nodes() -> None:
+    with FakeNode() as node:
+        node.machine_version = 6
+        run("client.acquire('job').release()", node.endpoint)
+        assert not node.calls(lockd_pb2.LockRequest)[0].in_use
+
+
+def test_a_waiting_request_leaves_a_node_that_has_frozen() -> None:
+    with FakeNode() as one, FakeNode(2, state=one.state) as two:
+        one.before.append(one.hang)
+        one.before_status.extend([lambda _: None, one.hang])
+        code = "lockd_http._PROBE_EVERY = client._transport._preferred = 0; client.acquire('job')"
+        run(code, one.endpoint, two.endpoint)
+        assert one.calls(lockd_pb2.LockRequest)[0].request == two.calls(lockd_pb2.LockRequest)[0].request
+
+
+def test_a_wait_outlasts_an_outage_that_is_longer_than_the_timeout() -> None:
+    with FakeNode() as node:
+        node.after.append(lambda _: setattr(node, "leader_id", 0))
+        code = "client.acquire('first'); client._transport.timeout = 0.01; client.acquire('job', wait=3600)"
+        with background(code, node.endpoint):
+            eventually(lambda: len(node.calls(lockd_pb2.StatusRequest)) > 3)
+            node.leader_id = 1
+        assert "job" in node.holds

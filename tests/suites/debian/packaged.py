@@ -1,0 +1,96 @@
+"""Supports the tests of the Debian packages with packages to upgrade from and to, and clients that take locks."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from lockd_client import LockdClient
+from tests.compatibility.released import NEWEST, unpack
+from tests.suites.debian.emulated import System, run
+from tests.support.examples import blocks
+from tests.support.load import Load
+from tests.support.tally import Tally
+
+ROOT = Path(__file__).resolve().parents[3]
+CACHE = ROOT / ".debian"
+SYSTEM = System(CACHE)
+CLIENTS = 4
+JOB_HOSTS = ("install.md", "Hosts that only run jobs")
+
+
+def require(programs: Sequence[str], packages: str) -> None:
+    """Exits with advice unless this process runs as root and finds the programs, which are in `packages`."""
+    missing = [name for name in programs if shutil.which(name) is None]
+    if missing or os.geteuid():
+        sys.exit(f"This needs root and {', '.join(missing) or 'nothing else'}: apt-get install {packages}")
+
+
+def run_isolated(module: str, *arguments: str | Path) -> int:
+    """Runs a Python module with its own network, mounts and processes, and returns its exit code."""
+    unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+    return subprocess.run([*unshare, sys.executable, "-m", module, *arguments]).returncode
+
+
+def job_host_files(folder: Path) -> dict[str, bytes]:
+    """Creates a token in the cluster whose files are in the folder, and returns the files that a job's host needs."""
+    token = ("token", "create", "cron", "--role", "lock", "--out", folder / "cron.token")
+    run(Path(sys.executable).with_name("lockd"), *token, "--cluster", folder / "cluster.yml")
+    (settings,) = blocks(*JOB_HOSTS, "toml")
+    return {"client.toml": settings.encode()} | {
+        name: (folder / name).read_bytes() for name in ("ca.crt", "cron.token")
+    }
+
+
+def job_host_script(user: str) -> str:
+    """Returns the manual's commands that install those files for a user. They must work under a strict umask."""
+    (script,) = blocks(*JOB_HOSTS, "sh")
+    return f"set -e; umask 077\n{script.replace('alice', user)}"
+
+
+def newest_package(name: str) -> Path:
+    """Returns the package of this name that `make deb` built last."""
+    return max((ROOT / "dist").glob(f"{name}_*.deb"), key=lambda each: each.stat().st_mtime)
+
+
+def released_package(name: str = "lockd") -> Path:
+    """Returns one of the newest release's two packages, which its own script builds the first time."""
+    package = CACHE / f"{name}-{NEWEST}.deb"
+    if not package.exists():
+        with tempfile.TemporaryDirectory(prefix="lockd-release-") as folder:
+            script = unpack(NEWEST, Path(folder)) / "scripts" / "build_deb"
+            subprocess.run([sys.executable, script], check=True)
+            for made in list(Path(folder, "dist").glob("*.deb")):
+                shutil.move(made, CACHE / f"{made.name.partition('_')[0]}-{NEWEST}.deb")
+    return package
+
+
+def next_version(package: Path, into: Path) -> Path:
+    """Repacks a package with a higher version number, and returns the new file."""
+    with tempfile.TemporaryDirectory() as folder:
+        subprocess.run(["dpkg-deb", "--raw-extract", package, folder], check=True)
+        control = Path(folder, "DEBIAN", "control")
+        control.write_text(re.sub(r"(?m)^(Version: .*)$", r"\1+next", control.read_text()))
+        made = into / "next.deb"
+        subprocess.run(["dpkg-deb", "--root-owner-group", "-Zgzip", "--build", folder, made], check=True, stdout=-3)
+    return made
+
+
+@contextmanager
+def clients_at_work(**settings: Any) -> Iterator[Load]:
+    """Runs several clients with these settings, each of which takes and releases a lock of its own."""
+
+    def caller(client: LockdClient, name: str, tally: Tally) -> None:
+        with client.lock(name, ttl=30):
+            tally.calls += 2
+
+    with ExitStack() as stack:
+        clients = {f"job/{number}": stack.enter_context(LockdClient(**settings)) for number in range(CLIENTS)}
+        yield stack.enter_context(Load({name: partial(caller, client, name) for name, client in clients.items()}))

@@ -1,0 +1,318 @@
+"""Tests the Debian packages under a real systemd. Run it with `make suite NAME=debian-packages`, as root on Debian.
+
+It boots three emulated machines and installs lockd on each, on the first by upgrading the newest release's package. It
+forms a cluster with TLS and access tokens as the manual describes. While clients take locks, a node then hangs, apt
+upgrades each node in turn, one host reboots and another loses power. That host then changes to lockd-client, and runs
+the manual's systemd units. Finally both packages are removed and purged, and the newest release's lockd-client
+is upgraded.
+"""
+
+import argparse
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from tests.suites.debian.emulated import NEEDS, PACKAGES, Host, hosts, names, run
+from tests.suites.debian.packaged import (
+    SYSTEM,
+    clients_at_work,
+    job_host_files,
+    job_host_script,
+    newest_package,
+    next_version,
+    released_package,
+    require,
+    run_isolated,
+)
+from tests.support.eventually import eventually
+from tests.support.examples import blocks
+
+COUNT = 3
+EXPOSURE = 2.0
+"""The highest score that `systemd-analyze security` may give the service, out of 10. Most Debian services score 9.6."""
+
+EMULATED_TIMEOUT_S = 300.0
+PATIENT = f"--timeout {EMULATED_TIMEOUT_S:g}"
+"""An emulated host can take longer than the default timeout to answer a call."""
+
+APT = "DEBIAN_FRONTEND=noninteractive apt-get install -y -qq"
+
+CLUSTER = """\
+nodes:
+  - {id: 1, host: db1, http_port: 2081, listen: 0.0.0.0, peer_listen: 0.0.0.0}
+  - {id: 2, host: db2, http_port: 2081, listen: 0.0.0.0, peer_listen: 0.0.0.0}
+  - {id: 3, host: db3, http_port: 2081, listen: 0.0.0.0, peer_listen: 0.0.0.0}
+
+data_dir: /var/lib/lockd
+peer_secret_file: peer.secret
+heartbeat_ms: 1000  # emulated hosts are some ten times as slow
+election_timeout_min_ms: 4000
+election_timeout_max_ms: 10000
+
+tls:
+  ca: ca.crt
+  cert: node-{id}.crt
+  key: node-{id}.key
+
+auth:
+  tokens:
+    - {name: admin, role: admin, file: admin.token}
+"""
+
+IN_FORCE = {"NoNewPrivs": "1", "Seccomp": "2", "CapBnd": "0000000000000000"}
+"""The restrictions that /proc/PID/status must show for the node's process."""
+
+COUNTS_SIGTERM = """\
+#!/bin/sh
+trap 'echo TERM >>"$log"; exec 2>/dev/null; ended=1' TERM
+log=/tmp/${0##*/}.log
+echo started >"$log"
+until [ "$ended" ]; do sleep 1; done
+sleep 2
+exit 143
+"""
+"""A program that logs each SIGTERM, and takes a while to stop after the first."""
+
+
+def report(what: str) -> None:
+    sys.stdout.write(f"try-deb: {what}\n")
+    sys.stdout.flush()
+
+
+def on_each(hosts: list[Host], do: Callable[[Host], object]) -> None:
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(do, hosts))
+
+
+def lockd(*arguments: str, folder: Path) -> str:
+    """Runs `lockd` on this machine, from which the hosts are administered."""
+    return run(Path(sys.executable).with_name("lockd"), *arguments, "--cluster", folder / "cluster.yml")
+
+
+def apt_install(host: Host, package: Path) -> None:
+    host.run("cat >package.deb", package.read_bytes())
+    host.run(f"{APT} ./package.deb")
+
+
+def install(hosts: list[Host], package: Path) -> None:
+    def install_on(host: Host) -> None:
+        if host is hosts[0]:
+            upgrade_release(host, package)
+        else:
+            apt_install(host, package)
+        assert host.run(f"lockd run demo {PATIENT} -- sh -c 'echo $LOCKD_NAME'") == "demo\n"
+
+    on_each(hosts, install_on)
+    report(f"installed on {len(hosts)} hosts, and a lock taken on each")
+
+
+def upgrade_release(host: Host, package: Path) -> None:
+    """Upgrades the newest release's package, whose node must keep running with its locks, records and settings."""
+    apt_install(host, released_package())
+    token = host.run(f"lockd lock kept {PATIENT} --ttl 0").strip()
+    assert host.run(f"lockd run job {PATIENT} --once key -- echo ran") == "ran\n"
+    host.run("echo '# edited' >>/etc/lockd/cluster.yml")
+    old, before = host.run("lockd --version").strip(), main_process(host)
+    apt_install(host, package)
+    assert state(host) == "active"
+    assert main_process(host) != before
+    assert "(commit " in host.run("lockd --version")
+    host.run("systemctl is-enabled lockd && grep -q '# edited' /etc/lockd/cluster.yml")
+    assert host.run(f"lockd run job {PATIENT} --once key -- echo ran") == ""
+    host.run(f"lockd unlock kept {PATIENT} --token {token}")
+    report(f"upgraded from {old}: the node is running, and kept its lock, its record and its cluster.yml")
+
+
+def check_service(host: Host) -> None:
+    """Checks that the unit's restrictions are in force, and that systemd understands every line of it."""
+    status = host.run("cat /proc/$(systemctl show -P MainPID lockd)/status")
+    fields = dict(line.split(":\t", 1) for line in status.splitlines())
+    assert {name: fields[name] for name in IN_FORCE} == IN_FORCE
+    complaints = host.run("systemd-analyze verify --man=no lockd.service 2>&1; journalctl -q -b -u lockd -p warning")
+    assert "lockd" not in complaints, complaints
+    overall = host.run("systemd-analyze security --no-pager lockd").strip().splitlines()[-1]
+    assert float(overall.split(":")[1].split()[0]) < EXPOSURE, overall
+    report(overall.strip(" →"))
+
+
+def join(hosts: list[Host], folder: Path) -> None:
+    """Forms a cluster as the manual describes: node 1 keeps its locks, and the others are added as members."""
+    (folder / "cluster.yml").write_text(CLUSTER)
+    lockd("certs", "init", folder=folder)
+    for host in hosts:
+        files = ["cluster.yml", "ca.crt", f"node-{host.number}.crt", f"node-{host.number}.key"]
+        packed = subprocess.run(
+            ["tar", "-C", folder, "-c", *files, "peer.secret", "admin.token"], check=True, stdout=subprocess.PIPE
+        )
+        host.run("tar -C /etc/lockd -x && chown -R lockd /etc/lockd", packed.stdout)
+        host.run("systemctl restart --no-block lockd")
+    eventually(lambda: state(hosts[0]) == "active", EMULATED_TIMEOUT_S, every_s=1.0)
+    assert state(hosts[1]) == "activating"
+    lockd("member", "add", "2", "3", folder=folder)
+    on_each(hosts, lambda host: eventually(lambda: state(host) == "active", EMULATED_TIMEOUT_S, every_s=1.0))
+    report(lockd("status", folder=folder).strip())
+
+
+def state(host: Host) -> str:
+    return host.run("systemctl is-active lockd || true").strip()
+
+
+def hang(host: Host, folder: Path) -> None:
+    before = main_process(host)
+    host.run(f"kill -STOP {before}")
+    eventually(lambda: main_process(host) not in (before, "0"), EMULATED_TIMEOUT_S, every_s=1.0)
+    lockd("status", "--wait", "300", folder=folder)
+    assert "watchdog" in host.run("journalctl -b -u lockd").lower()
+    report(f"{host.name} hung, and systemd started it again")
+
+
+def main_process(host: Host) -> str:
+    return host.run("systemctl show -P MainPID lockd").strip()
+
+
+def upgrade(hosts: list[Host], package: Path, folder: Path) -> None:
+    for host in hosts:
+        before = main_process(host)
+        apt_install(host, package)
+        assert main_process(host) != before
+        assert "+next" in host.run("dpkg-query --show lockd")
+        lockd("status", "--wait", "300", folder=folder)
+
+
+def restart(host: Host, folder: Path, *, by: Callable[[], object]) -> None:
+    boot = host.wait_until_up()
+    by()
+    host.wait_until_up(boot)
+    lockd("status", "--wait", "300", folder=folder)
+
+
+def reboot(host: Host) -> None:
+    host.run("systemctl reboot --no-block")
+
+
+def lose_power(host: Host) -> None:
+    host.cut_power()
+    host.switch_on()
+
+
+def change_to_client(host: Host, folder: Path) -> None:
+    """Replaces a host's node with lockd-client, and configures it as the manual describes."""
+    apt_install(host, newest_package("lockd-client"))
+    assert state(host) != "active"
+    host.run("test -d /var/lib/lockd && apt-get purge -y -qq lockd && useradd alice && useradd bob")
+    assert not host.run("ss -Hltn sport = 2080; find /lib/systemd/system/ -name 'lockd*' ! -name lockd-cron@.service")
+    job = f"lockd run demo {PATIENT} -- id -un 2>&1"
+    assert "/etc/lockd/client.toml: endpoints must not be empty" in host.run(f"! runuser -u alice -- {job}")
+    for name, content in job_host_files(folder).items():
+        host.run(f"cat >{name}", content)
+    host.run(job_host_script("alice"))
+    assert host.run(f"runuser -u alice -- {job}") == "alice\n"
+    assert "cron.token: Permission denied" in host.run(f"! runuser -u bob -- {job}")
+    report(f"{host.name} changed to lockd-client: it has no node, and an ordinary user takes locks from the cluster")
+
+
+def check_recipes(host: Host) -> None:
+    """Starts and stops the manual's services. Each program must get one SIGTERM, and no unit may fail."""
+    for unit in blocks("scheduled-jobs.md", "", "ini") + blocks("recipes.md", "", "ini"):
+        # The long election timeout of this cluster raises its shortest TTL to 20 seconds.
+        host.run(f"cat >{unit.splitlines()[0].removeprefix('# ')}", unit.replace("--ttl 10", "--ttl 30").encode())
+    host.run("systemctl daemon-reload && systemctl enable --now report.timer")
+    for name in ("report", "scheduler"):
+        host.run(f"cat >/usr/local/bin/{name} && chmod +x /usr/local/bin/{name}", COUNTS_SIGTERM.encode())
+        host.run(f"systemctl start --no-block {name}")
+        wait = f"timeout {EMULATED_TIMEOUT_S} sh -c 'until [ -s /tmp/{name}.log ]; do sleep 1; done'"
+        host.run(f"{wait} || ! journalctl -u {name}")
+        host.run(f"systemctl stop {name}")
+        outcome = host.run(f"cat /tmp/{name}.log; systemctl show -P ActiveState {name}").split()
+        assert outcome == ["started", "TERM", "inactive"], (outcome, host.run(f"journalctl -u {name}"))
+    report("the manual's units stop with one SIGTERM, and do not fail")
+
+
+def remove_client(host: Host) -> None:
+    host.run("apt-get remove -y -qq lockd-client && grep -q db1 /etc/lockd/client.toml")
+    host.run("apt-get purge -y -qq lockd-client")
+    left = host.run("ls -d /etc/lockd/client.toml /usr/bin/lockd /usr/lib/lockd 2>/dev/null || true")
+    assert not left, left
+
+
+def upgrade_released_client(host: Host) -> None:
+    """Upgrades the newest release's lockd-client on a host whose client.toml was deleted, which must stay deleted."""
+    apt_install(host, released_package("lockd-client"))
+    host.run("rm /etc/lockd/client.toml")
+    apt_install(host, newest_package("lockd-client"))
+    assert "(commit " in host.run("lockd --version")
+    host.run("test ! -e /etc/lockd/client.toml && apt-get purge -y -qq lockd-client")
+    report("upgraded lockd-client: a deleted client.toml did not come back")
+
+
+def remove(host: Host) -> None:
+    host.run("apt-get remove -y -qq lockd && test -d /var/lib/lockd && ! systemctl is-active -q lockd")
+    host.run("apt-get purge -y -qq lockd")
+    left = host.run("ls -d /var/lib/lockd /etc/default/lockd /usr/lib/lockd 2>/dev/null || true")
+    assert not left, left
+    report("removed and purged: nothing is left")
+
+
+def live_through(hosts: list[Host], next_package: Path, folder: Path) -> None:
+    """Puts the hosts through a hang, an upgrade, a reboot and a power cut, while clients take locks."""
+    first, second, third = hosts
+    client = {
+        "endpoints": [f"{host.name}:2080" for host in hosts],
+        "cacert": folder / "ca.crt",
+        "token_file": folder / "admin.token",
+        "timeout": 30,  # An election in this cluster can take as long as the default.
+    }
+    events: dict[str, Callable[[], object]] = {
+        f"{first.name} hung": lambda: hang(first, folder),
+        "each node was upgraded": lambda: upgrade(hosts, next_package, folder),
+        f"{second.name} rebooted": lambda: restart(second, folder, by=lambda: reboot(second)),
+        f"{third.name} lost its power": lambda: restart(third, folder, by=lambda: lose_power(third)),
+    }
+    for what, happen in events.items():
+        with clients_at_work(**client) as load:
+            happen()
+        report(
+            f"{what}: {load.rounds.total()} locks, {len(load.failures)} failed; longest: {load.take_longest_rounds()}"
+        )
+        assert not load.failures, load.failures
+
+
+def try_it(package: Path, folder: Path) -> None:
+    upgraded = next_version(package, folder)
+    hosts_file = folder / "hosts"
+    hosts_file.write_text(names(COUNT))
+    run("mount", "--bind", hosts_file, "/etc/hosts")
+    with hosts(COUNT, SYSTEM, folder) as found:
+        install(found, package)
+        check_service(found[0])
+        join(found, folder)
+        live_through(found, upgraded, folder)
+        change_to_client(found[-1], folder)
+        check_recipes(found[-1])
+        remove_client(found[-1])
+        upgrade_released_client(found[-1])
+        remove(found[0])
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("package", type=Path, nargs="?", help="default: the newest in dist/")
+    parser.add_argument("--apart", action="store_true", help=argparse.SUPPRESS)  # already on a network of its own
+    options = parser.parse_args()
+    package = (options.package or newest_package("lockd")).resolve()
+    if options.apart:
+        with tempfile.TemporaryDirectory(prefix="lockd-hosts-") as folder:
+            try_it(package, Path(folder))
+        return 0
+    require(NEEDS, PACKAGES)
+    SYSTEM.make()
+    for each in (released_package(), released_package("lockd-client"), package):
+        SYSTEM.fetch_needs_of(each)
+    return run_isolated("tests.suites.debian.packages", "--apart", package)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

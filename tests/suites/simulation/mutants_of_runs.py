@@ -1,0 +1,109 @@
+"""Switches off single rules of run records, one at a time."""
+
+import contextlib
+from typing import Any
+from unittest.mock import patch
+
+from msgspec.structs import replace
+
+from lockd.machine import attempts, jobs, locking
+from lockd.machine import commands as c
+from lockd.machine.dedup import record_release
+from lockd.machine.outcomes import EventKind, NotHeld, Outcome, Released
+from lockd.machine.state import State
+from lockd.machine.tables import Hold, Run, Waiter
+from lockd.machine.transaction import Transaction
+from tests.suites.simulation.mutants_of_rules import Off, patch_handler
+
+
+@contextlib.contextmanager
+def an_expired_hold_records_success() -> Off:
+    """The last attempt records its success even if its hold has ended."""
+
+    def lenient(txn: Transaction, ask: c.Release) -> Outcome:
+        outcome = locking.release(txn, ask)
+        if ask.succeeded and isinstance(outcome, NotHeld):
+            for run in [run for run in txn.state.runs.values() if run.token == ask.token]:
+                txn.state.put_run(replace(run, succeeded=True))
+        return outcome
+
+    with patch_handler(c.Release, lenient):
+        yield
+
+
+@contextlib.contextmanager
+def success_takes_two_steps() -> Off:
+    """The lock passes to the next waiter before the success is recorded."""
+
+    def late(txn: Transaction, ask: c.Release, hold: Hold) -> Outcome:
+        txn.end_hold(hold, EventKind.RELEASED, reason="succeeded")
+        if attempts.run_key(hold) in txn.state.run_index.waiters:
+            txn.grant_waiters()
+        attempts.succeed(txn.state, hold, txn.unix_ms)
+        released = Released(hold.token, 0, txn.state.runs[attempts.run_key(hold)])
+        return record_release(txn, ask.request, released)
+
+    with patch.object(locking, "_release_succeeded", late):
+        yield
+
+
+@contextlib.contextmanager
+def waiters_ignore_success() -> Off:
+    """A success is checked only when a request arrives, so those that were already waiting repeat the work."""
+    dismiss = Transaction._dismiss
+
+    def unless_succeeded(self: Transaction, waiter: Waiter) -> bool:
+        return not self.state.runs[attempts.run_key(waiter)].succeeded and dismiss(self, waiter)
+
+    with patch.object(Transaction, "_dismiss", unless_succeeded):
+        yield
+
+
+@contextlib.contextmanager
+def a_backlog_ignores_success() -> Off:
+    """A waiter that is granted ahead of a backlog is not checked against its run record."""
+    grant = Transaction._grant_waiter
+
+    def unchecked(self: Transaction, waiter: Waiter) -> None:
+        with waiters_ignore_success():
+            grant(self, waiter)
+
+    with patch.object(Transaction, "_grant_waiter", unchecked):
+        yield
+
+
+@contextlib.contextmanager
+def an_unused_grant_counts() -> Off:
+    """A grant that was given back still counts as an attempt."""
+    end_hold = Transaction.end_hold
+
+    def as_used(self: Transaction, hold: Hold, kind: EventKind, **how: Any) -> None:
+        end_hold(self, hold, kind, **how | {"is_unused": False})
+
+    with patch.object(Transaction, "end_hold", as_used):
+        yield
+
+
+@contextlib.contextmanager
+def a_failure_postpones_the_report() -> Off:
+    """Every attempt moves the time at which its job is overdue, not only one that succeeds."""
+    begin = jobs.begin
+
+    def postponing(state: State, run: Run, schedule: c.Schedule | None, since_ms: int) -> None:
+        begin(state, run, schedule, since_ms)
+        job = state.jobs[run.name]
+        state.put_job(replace(job, expected=job.next))
+
+    with patch.object(jobs, "begin", postponing):
+        yield
+
+
+RUNS = {
+    "expired-hold-succeeds": (an_expired_hold_records_success, 3),
+    "success-in-two-steps": (success_takes_two_steps, 3),
+    "waiters-ignore-success": (waiters_ignore_success, 3),
+    "backlog-ignores-success": (a_backlog_ignores_success, 3),
+    "unused-grant-counts": (an_unused_grant_counts, 3),
+    "failure-postpones-report": (a_failure_postpones_the_report, 3),
+}
+"""These mutants are merged into MUTANTS in mutants.py."""

@@ -1,0 +1,112 @@
+"""Simulates programs that run work once, and checks what they are told without relying on the model."""
+
+from collections import defaultdict
+from contextlib import suppress
+from typing import Any
+
+from lockd_client import (
+    AlreadyDone,
+    AsyncLock,
+    AttemptsExhausted,
+    HoldBusy,
+    OutcomeUnknown,
+    RunRecord,
+    SuccessNotRecorded,
+)
+from tests.suites.simulation.modes_client import ModesClient
+from tests.suites.simulation.network import Network
+from tests.suites.simulation.python_client import LONG_TTL, SHORT_TTLS, LockBelief
+from tests.suites.simulation.referee import Referee, Violation
+from tests.suites.simulation.world import World
+
+LASTING, BRIEF = "d/1", "a"
+"""The records of the first lock outlast the simulation. Those of the second expire, and are forgotten."""
+
+SCHEDULES: tuple[dict[str, Any], ...] = ({"every": 1, "keep": 2}, {"every": 2, "keep": 4}, {"cron": "* * * * *"})
+
+
+class Ledger:
+    """Collects what all clients did and were told about the lasting records."""
+
+    def __init__(self) -> None:
+        self.finished: set[int] = set()
+        """The fencing tokens whose holders have finished their work."""
+        self.lost: set[int] = set()
+        """The fencing tokens whose holders were told that they could not record their success."""
+        self._successes: dict[str, int] = {}
+        self._last_grants: defaultdict[str, int] = defaultdict(int)
+
+    def check(self, name: str, key: str, token: int, *, has_succeeded: bool) -> None:
+        """Checks what a client was told about the attempt with this fencing token."""
+        if name != LASTING:
+            return
+        last = self._last_grants[key] = max(self._last_grants[key], token)
+        if has_succeeded:
+            if token not in self.finished or token in self.lost:
+                raise Violation(f"run {key} succeeded with token {token}, which failed or was lost")
+            if self._successes.setdefault(key, token) != token:
+                raise Violation(f"run {key} succeeded twice")
+        if last > self._successes.get(key, last):
+            raise Violation(f"run {key} was granted token {last} after it had succeeded")
+
+    def check_record(self, record: RunRecord | None) -> None:
+        if record is not None:
+            self.check(record.name, record.key, record.token, has_succeeded=record.succeeded)
+
+
+class RunsClient(ModesClient):
+    """A program whose locks mostly have a key. All programs move on to a new key every two seconds."""
+
+    def __init__(
+        self, world: World, network: Network, referee: Referee, name: str, tickets: list[int], ledger: Ledger
+    ) -> None:
+        self._ledger = ledger
+        super().__init__(world, network, referee, name, tickets)
+
+    async def _new_lock(self, held: tuple[str, ...]) -> AsyncLock:
+        rng = self._rng
+        if held or rng.random() < 0.2:
+            return await super()._new_lock(held)
+        key = str(int(self.process.time() / 2))
+        options: dict[str, Any] = {"ttl": rng.choice((LONG_TTL, *SHORT_TTLS)), "attempts": rng.choice((None, 1, 2, 3))}
+        if rng.random() < 0.6:
+            return self._client.run_lock(LASTING, key, **options)
+        if rng.random() < 0.6:
+            return self._client.run_lock(BRIEF, timezone="UTC", **rng.choice(SCHEDULES), **options)
+        if rng.random() < 0.5:
+            async with self._trying(3):
+                with suppress(HoldBusy):  # The work is running.
+                    self._referee.counts["runs forgotten"] += await self._client.forget_run(BRIEF, key)
+        return self._client.run_lock(BRIEF, key, keep=rng.choice((0.001, 1)), **options)
+
+    async def _acquire(self, lock: AsyncLock, *, is_nested: bool) -> AsyncLock | None:
+        try:
+            acquired = await super()._acquire(lock, is_nested=is_nested)
+        except (AlreadyDone, AttemptsExhausted) as refusal:
+            self._referee.counts["done" if isinstance(refusal, AlreadyDone) else "attempts_exhausted"] += 1
+            self._ledger.check_record(refusal.record)
+            return None
+        if acquired and lock.key:
+            self._ledger.check(lock.names[0][0], lock.key, lock.token, has_succeeded=False)
+        return acquired
+
+    async def _release(self, belief: LockBelief) -> None:
+        """Releases a lock, and half of the time reports that its run has succeeded, even if the lock was lost."""
+        lock = belief.lock
+        if not lock.key or self._rng.random() < 0.5:
+            await super()._release(belief)
+            return
+        name, key = lock.names[0][0], lock.key
+        self._ledger.finished.add(belief.token)
+        self._stall(0.2)
+        async with self._trying(0.01, 20, 20, 20):
+            try:
+                await lock.release(succeeded=True)
+            except SuccessNotRecorded as error:
+                if error.reason != OutcomeUnknown.default_reason:
+                    self._referee.counts["successes too late"] += 1
+                    self._ledger.lost.add(belief.token)
+                self._ledger.check_record(await self._client.run_record(name, key))
+            else:
+                self._referee.counts["runs succeeded"] += 1
+                self._ledger.check(name, key, belief.token, has_succeeded=True)

@@ -1,0 +1,28 @@
+"""Runs a few of the seeds of `make suite NAME=simulated-damage`, and checks that such seeds detect the mutants."""
+
+from collections import Counter
+
+import pytest
+
+from tests.suites.simulation import damage
+from tests.suites.simulation.mutants_of_damage import MUTANTS
+from tests.suites.simulation.run import many
+
+pytestmark = pytest.mark.slow
+
+FIRST_SEEDS = {"copies-are-witnesses": 3, "outvoted-node-sends": 36}
+"""The first seed that exposes each mutant. After a change to lockd it may be a later one."""
+
+
+@pytest.mark.parametrize(("mutant", "first"), FIRST_SEEDS.items())
+def test_simulator_detects_a_bug_that_lets_a_damaged_state_spread(is_detected, mutant: str, first: int) -> None:
+    assert is_detected(damage.simulate, MUTANTS, mutant, first)
+
+
+def test_no_sound_node_is_outvoted_when_one_state_is_damaged() -> None:
+    totals: Counter[str] = Counter()
+    for nodes, seeds in (3, range(1, 9)), (5, range(1, 4)):
+        for result in many(seeds, nodes, jobs=2, simulate=damage.simulate):
+            assert not result.failure
+            totals += result.counts
+    assert min(totals[what] for what in ("damaged copies", "outvoted", "disputes decided", "let in")) > 0

@@ -1,0 +1,113 @@
+"""Runs an upgrade, a rollback, a new peer secret, a repair and a restore on one cluster, under load.
+
+A second, new cluster then has its lost leader removed. No lock may be lost before the disks are, and none may ever be
+held twice.
+"""
+
+import os
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+import click
+
+from tests.compatibility.released import NEWEST, unpack_code
+from tests.integration.checks import held_through
+from tests.suites.faults.trial import Trial
+from tests.suites.faults.workloads.catalog import WORKLOADS
+from tests.suites.faults.workloads.holders import HELD
+from tests.suites.faults.workloads.host import RELIABLE
+from tests.suites.upgrade_and_recovery import procedures
+from tests.suites.upgrade_and_recovery.holders import TTL_S, Contest
+from tests.suites.upgrade_and_recovery.hosts import Hosts
+from tests.support.load import LoadProcesses
+
+LOAD = [name for name in WORKLOADS if name != "holders"]
+"""The drill has holders of its own, which outlive the other workloads, and half of which run the old release."""
+
+STEPS = {
+    "upgrade with the version held": procedures.try_upgrade,
+    "roll back": procedures.roll_back,
+    "upgrade for good": procedures.upgrade_for_good,
+    "replace the peer secret": procedures.replace_peer_secret,
+    "start a node with the old secret": procedures.return_with_old_secret,
+    "repair a diverged node": procedures.repair_diverged_node,
+}
+
+
+def maintain(hosts: Hosts, contests: list[Contest], steps: Mapping[str, Callable[[Hosts], None]]) -> None:
+    """Runs the steps during which no call may fail, no lock may be lost, and no sound node may diverge."""
+
+    def check_health() -> None:
+        hosts.lockd("backup", str(hosts.folder / "step.backup"))  # It makes the nodes compare their state.
+        assert [problem for status in hosts.statuses().values() for problem in status.problems] == []
+        for contest in contests:
+            contest.check_held()
+
+    held = held_through(hosts, 1, HELD)
+    with LoadProcesses(None, hosts.client_environments(len(RELIABLE))) as load:
+        trial = Trial(hosts, load, check_health)
+        addresses = {id: node.host for id, node in hosts.nodes.items()}
+        trial.start_workloads(LOAD, addresses, seed=1, rate=30, pace=10, ttl=TTL_S)
+        for name, step in steps.items():
+            trial.do(name, partial(step, hosts))
+        trial.end()
+    assert all(held_through(hosts, id, HELD) == held for id in hosts.nodes)
+
+
+def recover(hosts: Hosts, contests: list[Contest], processes: ExitStack) -> None:
+    """Loses all disks while locks are held, including two that the backup lacks, and restores the cluster."""
+    click.echo("lose all disks and restore: ", nl=False)
+    began, backup = time.monotonic(), str(hosts.folder / "last.backup")
+    hosts.lockd("backup", backup)
+    contests = [*contests, Contest(hosts, "after-the-backup", processes)]
+    # A holder that renews its lock soon learns that it is missing. This one relies on its lease until the end.
+    lease_ends_at = time.monotonic() + TTL_S
+    hosts.lockd("lock", "never-renewed", "--ttl", f"{TTL_S}s")
+    last_token = max(held_through(hosts, 1).values())
+    procedures.lose_all_disks(hosts)
+    procedures.restore(hosts, backup)
+    with hosts.client() as client, client.lock("never-renewed") as lock:
+        assert time.monotonic() >= lease_ends_at, "a lock was granted again before its lease had ended"
+        assert lock.token > last_token
+    for contest in contests:
+        contest.check_passed_on()
+    hosts.lockd("doctor")
+    click.echo(f"{time.monotonic() - began:.0f} s")
+
+
+def shrink(folder: Path) -> None:
+    """Removes the lost leader of a cluster whose members have never changed."""
+    with Hosts(folder) as hosts, ExitStack() as processes:
+        hosts.start()
+        hosts.wait()
+        steps = {"remove the lost leader of a new cluster": procedures.remove_lost_leader}
+        maintain(hosts, [Contest(hosts, "holder", processes)], steps)
+
+
+@click.command()
+def main() -> None:
+    """Follow the manual through an upgrade, a rollback, a new peer secret, a repair, a restore and a removal."""
+    os.environ["GRPC_VERBOSITY"] = "NONE"  # gRPC would log every node that is killed.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # Unwind the stack, so that no node is left running.
+    folder = Path(tempfile.mkdtemp(prefix="lockd-drill-"))
+    click.echo(f"starting on {NEWEST}, logs in {folder}")
+    with Hosts(folder / "cluster", unpack_code(NEWEST, folder / NEWEST)) as hosts, ExitStack() as processes:
+        hosts.start()
+        hosts.wait(is_old=True)
+        contests = [Contest(hosts, "old-holder", processes, is_old=True), Contest(hosts, "new-holder", processes)]
+        maintain(hosts, contests, STEPS)
+        recover(hosts, contests, processes)
+    shrink(folder / "new-cluster")
+    click.echo("no lock was lost before the disks were, and none had two holders")
+    shutil.rmtree(folder)  # After a failure the folder is kept for inspection.
+
+
+if __name__ == "__main__":
+    main()
