@@ -173,5 +173,6 @@ def test_quota_remove_says_that_nothing_was_changed_only_if_it_was_refused(node,
 
     monkeypatch.setattr(LockdClient, "remove_quota", fail)
     result = run(node, "quota", "remove", "--prefix", "ci/")
-    assert (result.exit_code, "nothing was changed" in result.stderr) == (code, reason == "OLDER_NODES")
+    assert result.exit_code == code, result.stderr
+    assert ("nothing was changed" in result.stderr) == (reason == "OLDER_NODES"), result.stderr
     assert result.stderr.endswith(": the details\n")

@@ -112,7 +112,9 @@ def test_restore_refuses_an_existing_data_directory_and_leaves_it_unchanged(data
     assert restore(data)[0] == 0
     before = {path: path.stat().st_mtime_ns for path in data.rglob("*")}
     code, _, why = restore(data)
-    assert (code, str(data) in why, "is not empty: it contains a node's data" in why) == (74, True, True)
+    assert code == 74, why
+    assert str(data) in why
+    assert "is not empty: it contains a node's data" in why
     assert {path: path.stat().st_mtime_ns for path in data.rglob("*")} == before
 
 
@@ -120,7 +122,8 @@ def test_restore_refuses_a_directory_with_unrelated_files(data: Path):
     data.mkdir()
     (data / "notes.txt").write_text("mine")
     code, _, why = restore(data)
-    assert (code, "it contains notes.txt" in why) == (74, True)
+    assert code == 74, why
+    assert "it contains notes.txt" in why
     (data / "notes.txt").unlink()
     (data / "lost+found").mkdir()
     (data / ".restoring-abc").mkdir()
@@ -135,7 +138,9 @@ def test_failed_restore_leaves_the_directory_empty(data: Path, monkeypatch: pyte
     with monkeypatch.context() as patch:
         patch.setattr(LevelStore, "_commit", full)
         code, _, why = restore(data)
-    assert (code, "No space left" in why, list(data.iterdir())) == (74, True, [])
+    assert code == 74, why
+    assert "No space left" in why
+    assert list(data.iterdir()) == []
     assert restore(data)[0] == 0
 
 
@@ -144,13 +149,17 @@ def test_restore_refuses_a_truncated_backup_and_names_the_file(data: Path, tmp_p
     damaged.write_bytes(SAMPLE.read_bytes()[:-200])
     for options in ((), ("--check",)):
         code, _, why = restore(data, *options, file=damaged)
-        assert (code, "damaged.backup is cut short" in why, data.exists()) == (65, True, False)
+        assert code == 65, why
+        assert "damaged.backup is cut short" in why
+        assert not data.exists()
 
 
 def test_restore_refuses_if_the_clock_is_earlier_than_the_backup(data: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(time, "time", lambda: 1.0)
     code, _, why = restore(data)
-    assert (code, "Set the clock first" in why, data.exists()) == (65, True, False)
+    assert code == 65, why
+    assert "Set the clock first" in why
+    assert not data.exists()
 
 
 def test_restore_can_omit_access_tokens(data: Path):
@@ -168,4 +177,5 @@ def test_failed_backup_keeps_the_previous_file(node: FakeNode, tmp_path: Path):
     assert result.exit_code == 69
     assert [(each.name, each.read_text()) for each in tmp_path.iterdir()] == [("kept", "of yesterday")]
     result = run(node, "backup", str(tmp_path / "no" / "such" / "folder"))
-    assert (result.exit_code, "folder cannot be written: No such file" in result.stderr) == (74, True)
+    assert result.exit_code == 74, result.stderr
+    assert "folder cannot be written: No such file" in result.stderr

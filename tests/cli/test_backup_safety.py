@@ -123,7 +123,9 @@ def test_backup_from_a_hung_node_times_out_and_keeps_the_previous_backup(node: N
 def test_a_backup_that_arrives_damaged_replaces_nothing(node: Node, file: Path, parts: list[int], why: str):
     node.parts = [node.parts[each] for each in parts]
     result = backup([node], file)
-    assert (result.exit_code, why in result.stderr, contents(file.parent)) == (70, True, [b"yesterday"])
+    assert result.exit_code == 70, result.stderr
+    assert why in result.stderr
+    assert contents(file.parent) == [b"yesterday"]
 
 
 # ---- where it goes
@@ -174,7 +176,8 @@ def test_a_named_pipe_gets_the_backup_and_stays_a_pipe(node: Node, tmp_path: Pat
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     result = backup([node], pipe, "--timeout", "0.1")
-    assert (result.exit_code, "no program opened this pipe for reading" in result.stderr) == (74, True)
+    assert result.exit_code == 74, result.stderr
+    assert "no program opened this pipe for reading" in result.stderr
     with ThreadPoolExecutor() as pool:
         received = pool.submit(pipe.read_bytes)
         result = backup([node], pipe, "-o", "json")
@@ -213,7 +216,9 @@ def test_backup_refuses_to_write_to_a_terminal(node: Node):
 def test_invalid_backup_path_is_rejected_before_any_request(node: Node, tmp_path: Path, name: str, why: str):
     (tmp_path / "loop").symlink_to("loop")
     result = backup([node], f"{tmp_path}/{name}")
-    assert (result.exit_code, why in result.stderr, node.seen) == (74, True, [])
+    assert result.exit_code == 74, result.stderr
+    assert why in result.stderr
+    assert node.seen == []
 
 
 def test_backup_to_an_open_file_descriptor_writes_at_its_current_offset(node: Node, file: Path):
@@ -259,7 +264,8 @@ def test_restore_reads_standard_input(tmp_path: Path):
 )
 def test_restore_rejects_an_invalid_backup_on_stdin_and_says_why(data: bytes, why: str):
     result = restore_from_stdin(data, "--check")
-    assert (result.exit_code, why in result.stderr) == (65, True)
+    assert result.exit_code == 65, result.stderr
+    assert why in result.stderr
     assert result.stderr.startswith("lockd: standard input ")
 
 
@@ -283,7 +289,8 @@ def test_large_invalid_backup_is_rejected_without_loading_it_into_memory(start: 
     file = Measured(start + bytes(2**23))
     with pytest.raises(BadBackup):
         read_file(file)
-    assert (file.tell() <= read_at_most, file.longest <= 2**20) == (True, True)
+    assert file.tell() <= read_at_most
+    assert file.longest <= 2**20
 
 
 def test_unknown_fields_in_a_backup_header_are_ignored():

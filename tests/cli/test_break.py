@@ -41,7 +41,8 @@ def test_next_holder_starts_only_after_the_command_of_a_broken_lock_is_gone(sh, 
     assert stderr.endswith("The holder of a confirmed that it has stopped.\n")
     assert finish(successor)[:2] == (0, "alone\n")
     code, _, stderr = finish(job)
-    assert (code, "the lock a was broken by " in stderr) == (75, True)
+    assert code == 75, stderr
+    assert "the lock a was broken by " in stderr
 
 
 @pytest.mark.slow
@@ -80,12 +81,15 @@ def test_break_of_an_unreachable_holder_says_that_it_did_not_confirm(
     assert "told to stop 0s ago by bob (stuck)" in sh.run("lockd explain a")[1]
     lockd_server.advance(seconds + 1)
     code, _, stderr = finish(breaking)
-    assert (code, "did not confirm" in stderr, message in stderr) == (0, True, True)
+    assert code == 0, stderr
+    assert "did not confirm" in stderr
+    assert message in stderr
 
 
 def test_break_refuses_now_together_with_wait_for_expiry(sh):
     code, _, stderr = sh.run(f"{BREAK} --token 1 --now --wait-for-expiry")
-    assert (code, "cannot be combined" in stderr) == (64, True)
+    assert code == 64, stderr
+    assert "cannot be combined" in stderr
 
 
 DOCKER = f"""#!/bin/sh

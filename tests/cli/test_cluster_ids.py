@@ -64,7 +64,8 @@ def test_command_warns_if_the_cluster_id_changed_since_the_last_command(tmp_path
         assert run(both, "lock", "x", env=state).stderr == ""
     with FakeNode(port=second.port, cluster_id=B):
         result = run(endpoints(second, first), "lock", "x", env=state)
-        assert (result.exit_code, f"used cluster {B}, but the last one" in result.stderr) == (0, True)
+        assert result.exit_code == 0, result.stderr
+        assert f"used cluster {B}, but the last one" in result.stderr
         assert A in result.stderr
         assert run(both, "lock", "y", env=state).stderr == ""
 
@@ -81,7 +82,8 @@ def test_status_shows_each_nodes_cluster_id_and_reports_a_shared_problem_once(no
     result = run(endpoints(*nodes), "status")
     headings, *rows = map(str.split, result.stdout.splitlines())
     assert [row[headings.index("CLUSTER")] for row in rows] == [B, A, A]
-    assert (result.stderr.count(DIVERGED.message), f"cluster {B} at {nodes[0].endpoint}" in result.stderr) == (1, True)
+    assert result.stderr.count(DIVERGED.message) == 1
+    assert f"cluster {B} at {nodes[0].endpoint}" in result.stderr
     (status,) = json.loads(run(nodes[1], "status", "-o", "json").stdout)
     assert (status["cluster_id"], status["restored_from"]) == (A, [B])
     assert status["problems"] == [{"kind": "diverged", "node_id": 2, "message": DIVERGED.message}]

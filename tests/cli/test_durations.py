@@ -70,7 +70,9 @@ def test_duration_options_are_sent_to_the_node_in_milliseconds(node: FakeNode) -
 )
 def test_a_duration_out_of_range_is_quoted_as_it_was_typed(node: FakeNode, option: str, value: str, code: int) -> None:
     result = run(node, "lock", "a", option, value)
-    assert (result.exit_code, option in result.stderr, f" {value}" in result.stderr) == (code, True, True)
+    assert result.exit_code == code, result.stderr
+    assert option in result.stderr
+    assert f" {value}" in result.stderr
 
 
 def test_lockd_run_reports_an_invalid_wait_duration_even_if_its_command_uses_the_same_flag() -> None:

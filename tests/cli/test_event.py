@@ -66,7 +66,9 @@ def test_rejected_event_is_reported_with_the_reason(
     service: Service, arguments: tuple[str, ...], code: int, said: str
 ) -> None:
     result = run(service, "submit", *arguments)
-    assert (result.exit_code, said in result.stderr, "s3cret" in result.output) == (code, True, False)
+    assert result.exit_code == code, result.stderr
+    assert said in result.stderr
+    assert "s3cret" not in result.output
 
 
 def test_event_list_prints_one_line_per_job_at_80_columns(service: Service, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -88,7 +90,8 @@ def test_event_list_state_filter_accepts_the_state_names_of_database_handovers(s
 def test_duplicate_event_submit_fails_when_the_if_running_option_is_refuse(service: Service) -> None:
     assert run(service, "submit", "new_assembly", "homo_sapiens").exit_code == 0
     result = run(service, "submit", "new_assembly", "homo_sapiens", "--if-running", "refuse")
-    assert (result.exit_code, "nothing was changed" in result.stderr) == (exits.ANSWER_IS_NO, True)
+    assert result.exit_code == exits.ANSWER_IS_NO, result.stderr
+    assert "nothing was changed" in result.stderr
 
 
 def test_event_follow_exits_when_the_last_job_ends(service: Service) -> None:
@@ -99,7 +102,8 @@ def test_event_follow_exits_when_the_last_job_ends(service: Service) -> None:
         for job in service.jobs.list(kind="event").jobs:
             service.jobs.delete("event", job.id)
         code, _, error = follows.end()
-    assert (code, "2 of 2 jobs did not succeed" in error) == (exits.ANSWER_IS_NO, True)
+    assert code == exits.ANSWER_IS_NO, error
+    assert "2 of 2 jobs did not succeed" in error
 
 
 def test_event_list_shows_ehive_jobs_created_outside_lockd_only_if_given_a_process_name(

@@ -172,7 +172,9 @@ def test_history_of_all_locks_shows_only_the_prefixes_that_the_access_token_allo
     for name in ("db/visible", "hidden"):
         client.unlock(client.try_lock(name, ttl=60).token)
     code, shown, _ = answered(cluster, "history", "--since", "1h", "-n", "1000", token="db")
-    assert (code, "db/visible" in shown, "hidden" in shown) == (0, True, False)
+    assert code == 0, shown
+    assert "db/visible" in shown
+    assert "hidden" not in shown
 
 
 def test_unlock_says_that_a_lock_belongs_to_another_identity(cluster: Cluster, client: LockdClient) -> None:

@@ -123,7 +123,8 @@ def test_bulk_handover_submits_nothing_if_an_input_line_is_malformed(
 ) -> None:
     text = f"sqlite:///{tmp_path}/{samples.CORE}.db new genes\n{line}\n"
     result = run(service, "bulk", "-", "--contact", "ann@example.org", input=text)
-    assert (result.exit_code, said in result.stderr) == (exits.DATA, True)
+    assert result.exit_code == exits.DATA, result.stderr
+    assert said in result.stderr
     assert "no matching handovers" in run(service, "list").stderr
 
 
@@ -148,7 +149,8 @@ def test_follow_prints_each_report_and_exits_when_the_handover_ends(service: Ser
         assert follows.line().endswith("run GRANT ALL ON `a\\_%`.*\\x1b\n")
         service.jobs.delete("handover", token)
         code, _, said = follows.end()
-    assert (code, "was not handed over" in said) == (exits.ANSWER_IS_NO, True)
+    assert code == exits.ANSWER_IS_NO, said
+    assert "was not handed over" in said
 
 
 def test_unreachable_service_error_suggests_handover_serve() -> None:

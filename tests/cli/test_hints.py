@@ -47,7 +47,8 @@ def test_unlock_without_a_fencing_token_is_a_usage_error_even_if_the_lock_is_fre
 
 def test_unlock_force_suggests_the_break_command(node: FakeNode) -> None:
     result = run(node, "unlock", "a", "--force", "--insecure")
-    assert (result.exit_code, "use break:\n  lockd break a --insecure\n" in result.stderr) == (64, True)
+    assert result.exit_code == 64, result.stderr
+    assert "use break:\n  lockd break a --insecure\n" in result.stderr
 
 
 def test_refused_lock_command_with_the_timeout_option_suggests_the_wait_option(node: FakeNode) -> None:

@@ -64,7 +64,8 @@ def test_removed_quota_is_not_enforced(endpoint: str) -> None:
     run(endpoint, "quota", "set", "--prefix", "no/", "--holds", "0")
     assert run(endpoint, "quota", "remove", "--prefix", "no/").exit_code == 0
     again = run(endpoint, "quota", "remove", "--prefix", "no/")
-    assert (again.exit_code, "there is no quota for no/" in again.stderr) == (1, True)
+    assert again.exit_code == 1, again.stderr
+    assert "there is no quota for no/" in again.stderr
     assert run(endpoint, "lock", "no/a", "--ttl", "2").exit_code == 0
 
 
@@ -80,4 +81,5 @@ def test_removed_quota_is_not_enforced(endpoint: str) -> None:
 )
 def test_quota_usage_error_names_the_missing_option(endpoint: str, arguments: tuple[str, ...], said: str) -> None:
     result = run(endpoint, "quota", *arguments)
-    assert (result.exit_code, said in result.stderr) == (64, True), result.stderr
+    assert result.exit_code == 64, result.stderr
+    assert said in result.stderr

@@ -130,7 +130,9 @@ def test_lock_delay_blocks_a_lock_after_break(endpoint: str) -> None:
     assert (refused.exit_code, refused.stdout) == (1, "")
     assert refused.stderr.startswith("lockd: press is blocked by a lock delay for another ")
     lock = json.loads(ok(endpoint, "info", "press", "-o", "json"))
-    assert (lock["holders"], lock["is_free"], lock["delay_remaining"] > 0) == ([], False, True)
+    assert lock["holders"] == []
+    assert lock["is_free"] is False
+    assert lock["delay_remaining"] > 0
 
 
 def test_leadership_transfer_is_refused_on_a_single_node(endpoint: str) -> None:

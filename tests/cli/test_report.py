@@ -68,7 +68,8 @@ def test_report_command_filters_by_prefix_time_range_and_row_limit(endpoint: str
     assert "  lockd report db/\n" in run(endpoint, "report", "db/*/load").stderr
     for arguments in (("--since", "1h", "--until", "2h"), ("--since", "2999-01-01")):
         result = run(endpoint, "report", *arguments)
-        assert (result.exit_code, "must be earlier than" in result.stderr) == (64, True)
+        assert result.exit_code == 64, result.stderr
+        assert "must be earlier than" in result.stderr
 
 
 def test_contention_report_escapes_names_and_labels_locks_that_are_still_held(endpoint: str) -> None:

@@ -86,7 +86,8 @@ def test_process_without_standard_streams_can_log():
 @pytest.mark.linux
 def test_crash_in_c_code_is_reported():
     done = run("os.abort()")
-    assert (done.returncode, "Fatal Python error: Aborted" in done.stderr) == (-signal.SIGABRT, True)
+    assert done.returncode == -signal.SIGABRT, done.stderr
+    assert "Fatal Python error: Aborted" in done.stderr
 
 
 def test_program_that_replaces_the_process_gets_the_original_streams():

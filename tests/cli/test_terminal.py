@@ -37,7 +37,8 @@ def test_lock_prints_the_unlock_command(endpoint: str) -> None:
     code, text = read(endpoint, "lock", "report", "--ttl", "60")
     held = r"(\d+)\nYou hold report for 1m00s, until \d\d:\d\d UTC. To release it:\n"
     found = re.fullmatch(held + r"(lockd unlock report --token \1)\n", text)
-    assert (code, found is not None) == (0, True), text
+    assert code == 0, text
+    assert found is not None, text
     code, again = read(endpoint, "lock", "report")
     assert code == 1
     assert again.endswith(f"To release it:\n{found[2]}\n" if found else "")
@@ -93,7 +94,8 @@ def test_cli_wraps_long_output_to_the_terminal_width_without_splitting_words(end
     token = run(endpoint, "lock", "vault", "--reason", "the nightly backup " * 8).stdout.strip()
     for command in ("explain", "lock"):
         _, text = read(endpoint, command, "vault")
-        assert (max(map(len, text.splitlines())) <= WIDTH, text.split().count("backup")) == (True, 8), text
+        assert max(map(len, text.splitlines())) <= WIDTH, text
+        assert text.split().count("backup") == 8, text
     run(endpoint, "unlock", "vault", "--token", token)
 
 

@@ -179,7 +179,9 @@ def test_calls_raise_cluster_mismatch_until_one_cluster_has_most_endpoints(nodes
     for _ in range(2):
         with pytest.raises(ClusterMismatch, match=f"cluster {A} at a:1 and to cluster {B} at b:1"):
             world.locks_at()
-    assert (world.served, len(world.warnings), world.time < 101) == ([], 1, True)
+    assert world.served == []
+    assert len(world.warnings) == 1
+    assert world.time < 101
     world.become(*[node(A)] * len(nodes))
     assert world.locks_at()
 
@@ -187,7 +189,8 @@ def test_calls_raise_cluster_mismatch_until_one_cluster_has_most_endpoints(nodes
 def test_client_ignores_a_node_that_reports_being_in_a_different_cluster_than_its_peers():
     misplaced = node(B, leader_id=0, problems=[pb.Problem(kind="foreign_node", node_id=1)])
     world = connected(misplaced, node(A))
-    assert (world.engine.clusters.id, f"cluster {B} at a:1" in world.warnings[0]) == (A, True)
+    assert world.engine.clusters.id == A
+    assert f"cluster {B} at a:1" in world.warnings[0]
     with pytest.raises(ClusterMismatch, match="than its peers"):
         connected(misplaced)
 
@@ -225,7 +228,8 @@ def test_client_does_not_switch_clusters_while_its_own_may_still_exist(nodes: li
     assert world.served == []
     world.pass_time(1)
     world.become(nodes[0], node(A), node(A))
-    assert (world.locks_at() != "a", lease.is_lost) == (True, False)
+    assert world.locks_at() != "a"
+    assert lease.is_lost is False
 
 
 def test_a_leader_address_that_leads_to_another_cluster_is_not_followed():
@@ -297,7 +301,8 @@ def test_client_does_not_switch_to_a_restored_cluster_while_the_original_is_runn
     world = connected(node(A), node(A), node(A))
     world.become(restored(B, A), node(A, leader_id=leader_id), node(A, leader_id=leader_id))
     world.finish(world.lock())
-    assert (world.engine.clusters.id, world.served[-1][0] != "a:1") == (A, True)
+    assert world.engine.clusters.id == A
+    assert world.served[-1][0] != "a:1"
 
 
 def test_client_does_not_fail_over_to_a_lone_restored_node_that_ran_beside_the_original_cluster():

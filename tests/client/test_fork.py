@@ -363,7 +363,8 @@ def test_child_forked_without_python_fork_hooks_owns_no_lock_and_gets_an_error_f
         in_child(lambda: LockdClient().status())
     """
     owned, error = run(WITHOUT_HOOKS + script, node).splitlines()
-    assert (owned, "set lazy-apps" in error) == ("False", True)
+    assert owned == "False"
+    assert "set lazy-apps" in error
 
 
 def test_client_call_in_a_forked_child_fails_at_once_if_grpc_fork_support_is_off(node: FakeNode) -> None:

@@ -31,7 +31,8 @@ from lockd_client._config.strict_yaml import as_bool, as_int, as_number, infer_t
 )
 def test_yaml_value_stays_a_string_unless_it_is_clearly_a_number_boolean_or_null(written: str, value: object) -> None:
     found = infer_types(load(f"a: {written}"))["a"]
-    assert (found, type(found).__name__ == "Plain") == (value, False)
+    assert found == value
+    assert type(found).__name__ != "Plain"
 
 
 def test_reading_a_yaml_value_as_a_number_or_boolean_returns_none_if_it_has_another_type() -> None:

@@ -124,7 +124,8 @@ def test_new_lock_modes_are_refused_until_the_last_node_is_upgraded(tmp_path: Pa
             with wire_to(cluster, id) as wire:
                 assert [(each.name, each.token) for each in wire.ask("List").holders] == [("a", 1)]
                 status = wire.ask("Status")
-                assert (status.revision, status.version_in_force < MODES) == (1, True)
+                assert status.revision == 1
+                assert status.version_in_force < MODES
 
         cluster.stop(3)
         released.clear()

@@ -3,6 +3,7 @@
 import ast
 import re
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,8 @@ from tests.conventions.sources import ROOT, all_files, place, product_files, pyt
 LONGEST_FILE = 800
 MAY_SLEEP = ROOT / "tests" / "support" / "eventually.py"
 SIMULATION = ROOT / "tests" / "suites" / "simulation"  # asyncio.sleep there moves simulated time
+FROZEN_PROGRAMS = ROOT / "tests" / "compatibility" / "programs"
+TUPLE_ASSERTION = re.compile(r"^( *)assert \[?\(.*(\n\1[ )\]}].*)*", re.MULTILINE)  # with its continuation lines
 
 
 def test_no_file_exceeds_the_line_limit():
@@ -50,6 +53,39 @@ def is_sleep(call: ast.Call, path: Path) -> bool:
     # sleep(0) gives other tasks a turn: it waits for nothing.
     only_a_turn = name == "asyncio.sleep" and [ast.unparse(each) for each in call.args] == ["0"]
     return name in ("time.sleep", "asyncio.sleep", "sleep") and not only_a_turn
+
+
+def test_assertions_do_not_hide_a_comparison_in_a_tuple():
+    """When such an assertion fails, pytest shows `False` instead of the values that were compared."""
+    hidden = [
+        place(path, line)
+        for path in python_files("tests")
+        if not path.is_relative_to(FROZEN_PROGRAMS)
+        for line in hidden_comparisons(path.read_text())
+    ]
+    assert hidden == [], "give the comparison an assertion of its own"
+
+
+def hidden_comparisons(source: str) -> Iterator[int]:
+    """Yields the lines of such assertions. Only the candidates are parsed, because parsing every test takes seconds."""
+    for found in TUPLE_ASSERTION.finditer(source):
+        match ast.parse(found[0].strip()).body[0]:
+            case ast.Assert(test=ast.Compare(left=ast.Tuple(elts=items) | ast.ListComp(elt=ast.Tuple(elts=items)))):
+                if any(isinstance(item, ast.Compare) for item in items):
+                    yield source.count("\n", 0, found.start()) + 1
+
+
+@pytest.mark.parametrize(
+    ("code", "lines"),
+    [
+        ('assert (code, "held" in stderr) == (1, True)', [1]),
+        ("if late:\n    assert (\n        code,\n        age > 3,\n    ) == (1, True)\n    stop()", [2]),
+        ('assert [(each.level, "a" in each.text) for each in log] == [(1, True)]', [1]),
+        ('assert (code, forced) == (1, button == "Break")', []),
+    ],
+)
+def test_assertion_rule_reports_comparisons_only_among_the_actual_values(code, lines):
+    assert list(hidden_comparisons(code)) == lines
 
 
 def test_nothing_imports_from_a_test_module():

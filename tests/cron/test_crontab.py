@@ -194,7 +194,8 @@ def test_comments_that_check_suggests_make_an_ordinary_crontab_valid(check):
 def test_scheduler_refuses_to_start_if_a_job_has_no_home_directory(tmp_path):
     (tmp_path / "jobs").write_text("HOME=/nowhere\n# lockd: a\n@daily true\n")
     result = run(None, "cron", str(tmp_path / "jobs"))
-    assert (result.exit_code, "Set HOME above the job" in result.stderr) == (78, True)
+    assert result.exit_code == 78, result.stderr
+    assert "Set HOME above the job" in result.stderr
 
 
 def test_watcher_reports_a_change_once_and_only_after_the_file_has_stopped_changing(tmp_path):

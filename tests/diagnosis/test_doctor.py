@@ -95,7 +95,8 @@ def test_doctor_reports_an_unreachable_cluster(node: FakeNode):
     result = run(None, "doctor", "--json")
     assert result.exit_code == 1
     (only,) = json.loads(result.stdout)["findings"]
-    assert (only["about"], "connection refused" in only["what"]) == ("nodes", True)
+    assert only["about"] == "nodes"
+    assert "connection refused" in only["what"]
 
 
 @pytest.mark.slow

@@ -100,11 +100,13 @@ def test_compatibility_apis_are_blocked_by_a_tree_lock_and_cannot_release_it():
 
         read = {"client_name": "me", "resource_uri": "db/a", "lock_type": "read"}
         status, body = await said(http, "POST", "/locks", json=read)
-        assert (status, f"write lock {token} of ops" in body["error"]) == (424, True)
+        assert status == 424
+        assert f"write lock {token} of ops" in body["error"]
         (listed,) = (await http.get("/locks", params={"resource_uri": "db/a"})).json()
         assert (listed["resource_lock_id"], listed["client"]["name"]) == (int(token), "ops")
         status, body = await said(http, "DELETE", f"/locks/{token}")
-        assert (status, "covers everything under db/" in body["error"]) == (424, True)
+        assert status == 424
+        assert "covers everything under db/" in body["error"]
 
         assert (await post(http, "unlock", token=token))["released"]
         assert (await http.post("/locks", json=read)).status_code == 200

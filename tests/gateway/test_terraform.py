@@ -56,7 +56,8 @@ async def test_terraform_cannot_take_or_release_a_native_lock(metadata: dict[str
     async with serving() as (http, node):
         await node.lock("prod/network", owner="eve", metadata=metadata)
         status, holder = await said(http, "LOCK", STATE, json=info("one"))
-        assert (status, "held by eve" in holder["ID"]) == (423, True)
+        assert status == 423
+        assert "held by eve" in holder["ID"]
         assert (await said(http, "UNLOCK", STATE, content=b""))[0] == 409
         assert (await node.get("prod/network")).holders_count == 1
 

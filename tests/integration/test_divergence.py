@@ -66,7 +66,8 @@ def test_damaged_node_gives_no_backup_even_before_the_routine_comparison(cluster
     eventually(lambda: lockd(cluster, "backup", file).exit_code == 0)
     assert json.loads(file.read_bytes().splitlines()[1])["node"] != 1
     forced = lockd(cluster, "resolve", "--keep", "1")
-    assert (forced.exit_code, "add --force" in forced.stderr) == (1, True)
+    assert forced.exit_code == 1, forced.stderr
+    assert "add --force" in forced.stderr
 
 
 def test_copy_confirms_no_backup_and_the_operator_decides_its_dispute_with_the_sound_node(cluster: Cluster, tmp_path):

@@ -60,7 +60,8 @@ async def test_only_admins_change_quotas_and_listing_is_filtered_by_caller():
 async def test_invalid_quota_is_refused_with_the_field_name(fields: dict[str, Any], said: str):
     async with running(auth=AUTH) as node:
         refusal = await refused(node, "SetQuota", ADMIN, **fields)
-        assert (refusal.reason, said in refusal.message) == ("INVALID_ARGUMENT", True), refusal.message
+        assert refusal.reason == "INVALID_ARGUMENT", refusal.message
+        assert said in refusal.message
 
 
 async def test_identity_quota_is_refused_when_auth_is_disabled():

@@ -32,7 +32,9 @@ def test_at_least_option_stops_a_host_with_a_late_clock_from_running_the_job_aga
     lockd_server.advance(1)
     with runs(lockd_server, *job) as second:
         code, stdout, stderr = second.end()
-    assert (code, stdout, "job is held by" in stderr) == (1, "", True)
+    assert code == 1, stderr
+    assert stdout == ""
+    assert "job is held by" in stderr
     kept = hold(lockd_client)
     assert kept is not None
     assert kept.lease_remaining == pytest.approx(49, abs=0.01)
@@ -133,7 +135,8 @@ def test_lock_broken_during_the_job_exits_75(lockd_server: InProcessLockd, lockd
         lockd_client.break_hold(held.token, reason="for a test", owner="ann")
         _, stderr = process.popen.communicate("\n", timeout=TIMEOUT_S)
         code = process.popen.returncode
-    assert (code, "the lock job was broken by ann: for a test" in stderr) == (75, True)
+    assert code == 75, stderr
+    assert "the lock job was broken by ann: for a test" in stderr
 
 
 def test_lockd_run_rejects_a_minimum_hold_time_above_the_cluster_limit(
@@ -169,6 +172,7 @@ def test_break_of_a_finished_job_neither_waits_nor_warns(
         arguments = "job", "--token", str(holder.token), "--reason", "again", "--yes"
         with Process(cast(FakeNode, lockd_server), "break", *arguments) as breaking:
             code, _, stderr = breaking.end()
-        assert (code, "confirm" in stderr) == (0, False)
+        assert code == 0, stderr
+        assert "confirm" not in stderr
         assert job.end()[0] == 0
     assert lockd_client.try_lock("job", ttl=60)

@@ -135,7 +135,8 @@ def test_lost_lock_kills_background_processes(node: FakeNode, end: Path) -> None
         assert len(left) >= 3
         node.lose(node.holds["a"].token)
         code, _, stderr = process.end()
-        assert (code, "the lock a was lost; the background work of sh was killed" in stderr) == (75, True)
+        assert code == 75, stderr
+        assert "the lock a was lost; the background work of sh was killed" in stderr
         eventually(lambda: all(has_ended(each) for each in left))
 
 

@@ -80,7 +80,8 @@ def test_hidden_process_in_another_session_is_not_reported_as_ended(start, lockd
     """It may be a daemon, or work under sudo, whose parent was hidden too."""
     process, _ = start("sleep 600 & setsid WORK", "--time-limit 3")
     code, _, stderr = finish(process)
-    assert (code, "Some of its processes may still be running" in stderr) == (124, True)
+    assert code == 124, stderr
+    assert "Some of its processes may still be running" in stderr
     assert lockd_client.is_locked("a")
 
 

@@ -72,7 +72,8 @@ def test_launcher_that_the_watchdog_has_killed_is_reported(sh):
     eventually(lambda: not psutil.pid_exists(pid))
     process.send_signal(signal.SIGCONT)
     code, _, stderr = finish(process)
-    assert (code, "elsewhere with mpirun may still be running" in stderr) == (75, True)
+    assert code == 75, stderr
+    assert "elsewhere with mpirun may still be running" in stderr
 
 
 def test_run_record_around_a_bare_submission_warns_even_with_quiet(sh):

@@ -55,7 +55,8 @@ def test_run_once_job_in_progress_is_not_treated_as_done_and_cannot_be_reset(loc
     with lockd_client.run_lock("index", "v1", owner="ann"):
         assert lockd("run", "index", "--once", "v1", "-n", "-E", "9", "--", "true").exit_code == 9
         refused = lockd("runs", "forget", "index", "v1")
-        assert (refused.exit_code, "ann is running attempt 1" in refused.stderr) == (1, True)
+        assert refused.exit_code == 1, refused.stderr
+        assert "ann is running attempt 1" in refused.stderr
     assert answered(lockd_server.endpoint, "runs", "forget", "i") == ["index"]
     assert answered(lockd_server.endpoint, "runs", "forget", "index", "") == ["v1"]
 
@@ -169,7 +170,9 @@ def test_run_once_inside_a_run_on_the_same_lock_reports_a_deadlock_unless_the_jo
     # Without a place for the marker file, the inner run is an agent of its own.
     with Process(lockd_server, "run", "index", "--", *inner, env={"TMPDIR": "/nonexistent"}) as process:
         exit_code, stdout, stderr = process.end()
-    assert (exit_code, stdout, message in stderr) == (code, "", True)
+    assert exit_code == code, stderr
+    assert stdout == ""
+    assert message in stderr
 
 
 @pytest.mark.parametrize(

@@ -251,7 +251,8 @@ def test_run_imports_nothing_after_its_wait_has_begun(sh, lockd_server, lockd_cl
         process.stdout.readline()
         lockd_client.break_hold(lockd_client.holders("index")[0].token, reason="stuck", stop_within=10)
     found, _, stderr = finish(process)
-    assert (found, "late import" in stderr) == (code, False), stderr
+    assert found == code, stderr
+    assert "late import" not in stderr
 
 
 # ---- Ctrl-C

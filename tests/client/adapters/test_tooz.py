@@ -116,7 +116,9 @@ def test_upstream_tooz_group_tests_are_skipped_as_not_implemented(
 
 
 def test_upstream_tooz_tests_are_discovered() -> None:
-    assert (len(LOCKS) >= 33, len(ELECTIONS) >= 6, len(GROUPS) >= 42) == (True, True, True)
+    assert len(LOCKS) >= 33
+    assert len(ELECTIONS) >= 6
+    assert len(GROUPS) >= 42
     assert {"test_get_lock", "test_heartbeat_loop", "test_get_shared_lock_locking_same_lock_twice"} <= set(LOCKS)
 
 

@@ -220,7 +220,8 @@ def test_access_token_prefixes_limit_which_handovers_a_caller_can_submit_and_see
             ):
                 body = {**spec, "token": other} if path == "/v1/handovers" else None
                 answer = await call(service, verb, path, "ann", json=body)
-                assert (answer.status_code, "theirs" in answer.text) == (403, False), path
+                assert answer.status_code == 403, path
+                assert "theirs" not in answer.text, path
 
     run(go())
 
@@ -231,7 +232,8 @@ def test_workflow_service_requiring_access_tokens_returns_401_if_lockd_has_authe
     async def go() -> None:
         async with with_tokens(tmp_path) as service:
             answer = await call(service, "GET", "/v1/handovers", "ann")
-            assert (answer.status_code, "auth section" in answer.json()["detail"]) == (401, True)
+            assert answer.status_code == 401
+            assert "auth section" in answer.json()["detail"]
 
     run(go())
 

@@ -82,7 +82,8 @@ def test_invalid_event_field_gets_status_400_with_the_reason_and_is_reported(ser
         event = f'{{"type": "listed", "genome": "g", {field}}}'
         for path, body in (("/jobs", event), ("/v1/jobs", f'{{"event": {event}}}')):
             response = http.post(path, content=body, headers=JSON)
-            assert (response.status_code, reason in response.text) == (400, True), (path, response.text)
+            assert response.status_code == 400, (path, response.text)
+            assert reason in response.text, (path, response.text)
             assert reason in service.rejected.pop()
     for request in ({"event": "listed"}, {"event": EVENT, "id": 5}):
         assert http.post("/v1/jobs", json=request).status_code == 400
@@ -99,7 +100,8 @@ def test_a_json_syntax_error_is_explained(http):
     ):
         for path in ("/jobs", "/v1/jobs"):
             response = http.post(path, content=body, headers=JSON)
-            assert (response.status_code, cause in response.text) == (400, True), response.text
+            assert response.status_code == 400, response.text
+            assert cause in response.text
 
 
 def test_grpc_event_with_nan_or_an_id_too_large_for_a_double_is_refused(service, stub):
@@ -147,7 +149,9 @@ def test_a_damaged_job_is_listed_and_can_be_deleted(service, stub):
     with service.jobs.database.writing() as connection:
         connection.execute(text("UPDATE lockd_jobs SET spec = '{'"))
     (job,) = stub.List(pb.ListRequest()).jobs
-    assert (job.process, job.id, "spec" in job.message) == ("list", "one", True)
+    assert job.process == "list"
+    assert job.id == "one"
+    assert "spec" in job.message
     stub.Delete(pb.DeleteRequest(process="list", id="one"))
     assert service.jobs.list().jobs == ()
 

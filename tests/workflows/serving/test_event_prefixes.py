@@ -49,7 +49,8 @@ def test_no_event_api_route_shows_a_job_outside_the_callers_prefixes(
                     ]
                     for verb, path in (*requests, ("GET", f"/v1/jobs/{process}/{id}/watch")):
                         response = await call(service, verb, path, name)
-                        assert (response.status_code, "secret" in response.text) == (403, False), (name, verb, path)
+                        assert response.status_code == 403, (name, verb, path)
+                        assert "secret" not in response.text, (name, verb, path)
                 for name, path, visible in (
                     ("ann", f"/v1/jobs/dump_dna/{dna}", True),
                     ("ann", "/jobs/dump_peptide", False),
@@ -58,7 +59,8 @@ def test_no_event_api_route_shows_a_job_outside_the_callers_prefixes(
                     ("boss", f"/jobs/dump_dna/{part}", True),
                 ):
                     response = await call(service, "GET", path, name)
-                    assert (response.status_code, "secret" in response.text) == (200, visible), (name, path)
+                    assert response.status_code == 200, (name, path)
+                    assert ("secret" in response.text) == visible, (name, path)
                 assert (await call(service, "GET", "/v1/jobs?process=away", "ann")).json()["missing"] == ""
                 for name, has_totals in (("boss", True), ("ann", False)):
                     assert bool((await call(service, "GET", "/v1/status", name)).json()["jobs"]) is has_totals

@@ -68,7 +68,8 @@ def test_rejected_event_gets_status_400_with_the_reason_and_is_reported(
 ) -> None:
     async def test(service: Service) -> None:
         answer = await service.http.post("/jobs", json=event)
-        assert (answer.status_code, said in answer.json()["error"]) == (400, True)
+        assert answer.status_code == 400
+        assert said in answer.json()["error"]
         assert [said in each for each in service.rejected] == [True]
 
     run(test)
@@ -82,11 +83,13 @@ def test_invalid_requests_get_an_error_status_and_message(run: Callable[..., Non
             ("/jobs/dump_dna/1?format=xml", 400),
         ):
             answer = await service.http.get(path)
-            assert (answer.status_code, "error" in answer.json()) == (status, True), path
+            assert answer.status_code == status, path
+            assert "error" in answer.json(), path
         answer = await service.http.post("/jobs?if_running=perhaps", json=EVENT)
         assert answer.status_code == 400
         answer = await service.http.post("/jobs", json=EVENT | {"event_id": 2**60})
-        assert (answer.status_code, "2^53" in answer.json()["error"]) == (400, True)
+        assert answer.status_code == 400
+        assert "2^53" in answer.json()["error"]
 
     run(test)
 
@@ -156,7 +159,9 @@ def test_listing_event_jobs_succeeds_while_the_ehive_database_is_unreachable(run
     async def test(service: Service) -> None:
         assert (await service.http.get("/jobs/away")).json() == []
         answer = (await service.http.get("/v1/jobs", params={"process": "away"})).json()
-        assert (answer["jobs"], "away" in answer["missing"], "S3cret" in answer["missing"]) == ([], True, False)
+        assert answer["jobs"] == []
+        assert "away" in answer["missing"]
+        assert "S3cret" not in answer["missing"]
 
     run(test)
 

@@ -136,7 +136,8 @@ def test_a_retry_never_skips_datachecks_that_have_not_passed(site: Site) -> None
 
     site.spec(genes=5)
     followed = run(site.service, "retry", NEW, "--follow")
-    assert (followed.exit_code, "problems" in followed.stdout) == (0, False)
+    assert followed.exit_code == 0, followed.stdout
+    assert "problems" not in followed.stdout
     assert samples.genes(site.target()) == 5
     assert site.client.retrieve_handover(token)[0]["message"].startswith("Handover successful")
     for call in (site.client.retry_handover, site.client.cancel_handover):

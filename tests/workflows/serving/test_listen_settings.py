@@ -82,7 +82,8 @@ def test_a_certificate_is_replaced_while_the_service_runs(tmp_path: Path) -> Non
             wrong = await asyncio.to_thread(
                 CliRunner().invoke, main, [*arguments, "--cacert", str(old.ca), "--timeout", "5"]
             )
-            assert (wrong.exit_code, "check cacert" in wrong.stderr) == (69, True)
+            assert wrong.exit_code == 69, wrong.stderr
+            assert "check cacert" in wrong.stderr
 
     asyncio.run(go())
 

@@ -99,4 +99,6 @@ def test_service_exits_with_the_reason_for_an_invalid_setting(
         text=True,
         check=False,
     )
-    assert (done.returncode, said in done.stderr, "s3cret" in done.stderr) == (code, True, False)
+    assert done.returncode == code, done.stderr
+    assert said in done.stderr
+    assert "s3cret" not in done.stderr

@@ -134,7 +134,8 @@ def test_handover_request_body_that_is_not_json_is_refused(tmp_path: Path) -> No
         async with serving(tmp_path) as service:
             assert (await service.http.post("/handovers", content=b"src_uri=x")).status_code == 415
             answer = await service.http.post("/handovers", content=b"[", headers={"content-type": "application/json"})
-            assert (answer.status_code, "not valid JSON" in answer.json()["error"]) == (400, True)
+            assert answer.status_code == 400
+            assert "not valid JSON" in answer.json()["error"]
 
     run(go())
 

@@ -42,7 +42,9 @@ def test_dropped_duplicate_task_is_logged_as_info_or_as_a_warning_if_the_task_qu
     first, _ = job.delay(), job.delay()
     broker.deliver_all()
     logged = [each for each in caplog.records if each.name == "lockd_client.celery"]
-    assert [(each.levelname, first.id in each.getMessage()) for each in logged] == [("INFO", True), ("WARNING", True)]
+    assert [each.levelname for each in logged] == ["INFO", "WARNING"]
+    for each in logged:
+        assert first.id in each.getMessage()
 
 
 @pytest.mark.parametrize("end", ["revoked here", "revoked elsewhere", "expired", "unknown task", "invalid"])
