@@ -25,11 +25,8 @@ AHEAD_PER_S = 100_000
 backups the two were made from.
 """
 
-AHEAD = 10_000_000_000
-"""A counter that is ahead of the clock skips this many more, because a clock that was wrong once may be wrong again."""
-
-CLOCK_BASE = 10_000 * AHEAD
-"""This is added to the clock's value. Releases before 0.11 added AHEAD for each restore in a cluster's ancestry."""
+CLOCK_BASE = 10**14
+"""This is added to the clock's value. Releases before 0.11 added 10**10 for each restore in a cluster's ancestry."""
 
 IDS_AHEAD = 100_000
 """The IDs of access tokens and registry entries skip ahead by only this much, because people type them."""
@@ -70,9 +67,11 @@ def rebase_state(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) 
     by_clock = CLOCK_BASE + AHEAD_PER_S * now_ms // 1000
 
     def further(number: int) -> int:
-        """Returns a counter's new value. The clock decides, unless it was wrong at this restore or an earlier one."""
-        reachable = number + AHEAD_PER_S * age_ms // 1000
-        return by_clock if reachable <= by_clock else reachable + AHEAD
+        """Returns a counter's new value. The clock decides, unless it was wrong at this restore or an earlier one.
+
+        No margin is added, because a later restore of another backup would start lower by that margin.
+        """
+        return max(by_clock, number + AHEAD_PER_S * age_ms // 1000)
 
     state.set_scalars(
         version=max(scalars.version, _version_of_optional_fields(state)),

@@ -9,7 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from lockd.backup.format import BackupHeader, encode_backup, header_fields, read
-from lockd.backup.rebase import AHEAD, AHEAD_PER_S, GENERATION, rebase_state, seed_records
+from lockd.backup.rebase import AHEAD_PER_S, GENERATION, rebase_state, seed_records
 from lockd.machine import commands as c
 from lockd.machine.constants import TOKEN_MAX
 from lockd.machine.state import State
@@ -314,15 +314,28 @@ def test_counters_rise_with_every_restore_whichever_backup_it_uses(backup: bytes
 
 def test_counters_start_above_those_of_nested_restores_by_an_earlier_release(backup: bytes):
     now_ms, restores = 1_800_000_000_000, 1000
-    earlier = AHEAD * restores + AHEAD_PER_S * now_ms // 1000
+    earlier = 10**10 * restores + AHEAD_PER_S * now_ms // 1000
     assert min(counters(restored_state(backup, taken_ms=0, now_ms=now_ms))) > earlier
 
 
-def test_counters_that_a_wrong_clock_has_put_ahead_keep_a_margin(backup: bytes):
+def test_counters_that_a_wrong_clock_has_put_ahead_continue_from_the_backup(backup: bytes):
     now_ms = 1_800_000_000_000
     ahead = restored_state(backup, taken_ms=0, now_ms=now_ms + 365 * DAY_MS)
-    state = restored_state(backup_of_state(ahead), taken_ms=now_ms, now_ms=now_ms)
-    assert min(counters(state)) >= max(counters(ahead)) + AHEAD
+    state = restored_state(backup_of_state(ahead), taken_ms=now_ms, now_ms=now_ms + 5000)
+    assert min(counters(state)) >= max(counters(ahead)) + 5 * AHEAD_PER_S
+
+
+def test_counters_rise_if_restores_are_further_apart_than_a_clock_was_ahead(backup: bytes):
+    now_ms, error_ms, rng = 1_800_000_000_000, 60_000, Random(1)
+    state = restored_state(backup, taken_ms=now_ms, now_ms=now_ms + error_ms)
+    backups = [(backup, now_ms)]
+    for _ in range(30):
+        backups.append((backup_of_state(state), now_ms))
+        highest = max(counters(state))
+        now_ms += error_ms + 1000
+        chosen, taken_ms = rng.choice(backups)
+        state = restored_state(chosen, taken_ms=taken_ms, now_ms=now_ms)
+        assert min(counters(state)) > highest
 
 
 def restored_state(backup: bytes, *, taken_ms: int, now_ms: int) -> State:

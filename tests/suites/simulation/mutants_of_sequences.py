@@ -28,7 +28,7 @@ def tokens_depend_on_the_ancestry() -> Off:
 
     def with_ancestry(self: State, **values: Any) -> None:
         if "restored_from" in values:
-            values["last_token"] += rebase.AHEAD * len(values["restored_from"])
+            values["last_token"] += 10**10 * len(values["restored_from"])
         set_scalars(self, **values)
 
     with patch.object(State, "set_scalars", with_ancestry):
