@@ -66,6 +66,9 @@ RESENT_ATTEMPTS = 11
 FAILURES = 11
 """From this version on, a run record says why its attempt failed, and a failure can be final (attempts.py)."""
 
+FIXED_VOTERS = 11
+"""Once this version is in force, no node runs a release that lets cluster.yml add voters."""
+
 OVERLAPS = 11
 """From this version on, runs with different keys can overlap, and a record says when its period ends (attempts.py)."""
 

@@ -5,8 +5,11 @@ from structlog.testing import capture_logs
 
 from lockd.machine.outcomes import Granted
 from lockd.machine.tables import LEARNER, REMOVED
+from lockd.machine.versions import FIXED_VOTERS
 from lockd.raft.errors import RaftError, VotersDropped
 from lockd.raft.journal import _MEMBERS
+from lockd.raft.membership.peer_reports import PeerReports
+from lockd.raft.peer_messages import LogReport
 from tests.raft.cluster import Cluster, Member
 from tests.raft.membership import ask, grown, start, voters
 from tests.raft.safeguards import started
@@ -96,6 +99,72 @@ def test_node_counts_the_voters_that_an_earlier_release_added_while_it_was_stopp
     member.boot()
     cluster.until(lambda: member.disk.journal.known_voters == {1, 2, 3, 4, 5})
     assert list(member.replica.members.config.voters) == [1, 2, 3, 4, 5]
+
+
+def started_at_version(size: int, version: int) -> Cluster:
+    cluster = Cluster(size, boot=False)
+    for member in cluster.members.values():
+        member.max_machine_version = version
+        member.boot()
+    cluster.do(range(3))
+    cluster.run(3.0)
+    return cluster
+
+
+@pytest.mark.parametrize("unaware", [(1, 2), (1, 2, 3)])
+def test_upgrade_right_after_a_growth_by_cluster_file_allows_only_one_quorum(unaware: tuple[int, ...]):
+    cluster = started_at_version(5, FIXED_VOTERS - 1)
+    for id in unaware:
+        cluster.members[id].kill()
+        cluster.members[id].disk.records[_MEMBERS] = b"1 2 3"
+    cluster.cut |= {pair for here in (1, 2) for there in (3, 4, 5) for pair in ((here, there), (there, here))}
+    for id in unaware:
+        cluster.members[id].boot()
+    assert is_granted(cluster.members[4], 9)
+    assert not is_granted(cluster.members[1], 9)
+    cluster.cut.clear()
+    cluster.until(lambda: all(len(member.disk.journal.known_voters) == 5 for member in cluster.alive))
+    assert is_granted(cluster.members[1], 10)
+
+
+def test_upgraded_cluster_tolerates_a_failure_if_the_added_nodes_never_started():
+    cluster = started_at_version(3, FIXED_VOTERS - 1)
+    for member in cluster.members.values():
+        restart_with(member, 1, 2, 3, 4, 5)
+    cluster.run(3.0)
+    cluster.members[3].kill()
+    assert is_granted(cluster.members[1], 9)
+
+
+def test_edited_cluster_file_does_not_enlarge_the_quorum_once_the_upgrade_is_finished():
+    cluster = started_at_version(3, FIXED_VOTERS)
+    cluster.members[3].kill()
+    for id in (1, 2):
+        restart_with(cluster.members[id], 1, 2, 3, 4, 5)
+    assert is_granted(cluster.members[1], 9)
+
+
+@pytest.mark.parametrize("odd", [1, 2])
+def test_node_that_lost_its_disk_counts_no_node_that_never_joined_if_its_peers_disagree(odd: int):
+    cluster = started()
+    lost = cluster.members[3]
+    for member in (cluster.members[odd], lost):
+        member.kill()
+    cluster.members[odd].disk.records[_MEMBERS] = b"1 2 3 4 5"
+    lost.lose_disk()
+    start(cluster, 4, 5)
+    for member in (cluster.members[odd], lost):
+        member.boot()
+    cluster.until(lambda: lost.disk.journal.joined)
+    assert lost.disk.journal.known_voters == {1, 2, 3}
+
+
+@pytest.mark.parametrize("order", [(1, 2, 4, 5), (5, 4, 2, 1)])
+def test_reported_voters_include_joined_nodes_that_one_peer_does_not_count(order: tuple[int, ...]):
+    reports = PeerReports(frozenset(order))
+    for peer in order:
+        reports.note(peer, 1, LogReport(False, 9, members=frozenset((1, 2, 3) if peer == 1 else (1, 2, 3, 4, 5))))
+    assert reports.voters == {1, 2, 3, 4, 5}
 
 
 def test_member_add_makes_a_node_agree_that_an_earlier_release_left_with_voters_that_never_joined():

@@ -31,7 +31,7 @@ class Joiner:
         self._send, self._start = send, start
         self.reports = PeerReports(members.configured_nodes - {members.me})
         self._is_no_voter = self._is_searching = False
-        self._voters = members.configured_nodes
+        self._first_file = members.configured_nodes
         self._queried_at = float("-inf")
         self._differing: list[int] = []
 
@@ -44,6 +44,10 @@ class Joiner:
     def awaits_admission(self) -> bool:
         """Whether this node must be added by a log entry, because it cannot join by its node ID alone."""
         return not self._journal.joined and (self._is_no_voter or self._members.config.is_replicated)
+
+    @property
+    def _voters(self) -> frozenset[int]:
+        return self.reports.voters or self._first_file
 
     def accept_report(self, peer: int, report: LogReport) -> bool:
         """Learns the voters from a peer's report, and returns whether the report counts towards joining.
@@ -58,8 +62,6 @@ class Joiner:
             self._is_no_voter = True
         elif report.members:
             self.reports.others |= report.members - {self._members.me}  # any of them may be the only one with an entry
-            if not report.blank:
-                self._voters = report.members
         return True
 
     def step(self, now: float, connected: set[int]) -> None:

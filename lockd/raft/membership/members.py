@@ -6,6 +6,8 @@ specific failure:
 
 - A store remembers the founders, and cluster.yml cannot change them. Otherwise the voters would depend on which nodes
   have restarted since the file was edited.
+- If an earlier release may have added voters from cluster.yml, a quorum must be a majority with and without them, until
+  the peers have shown whether it did. Otherwise two of three old voters could form a quorum beside three of five.
 - A change takes effect when it is applied, and carries the number of earlier changes (machine/members.py). Otherwise
   two changes could overlap.
 - A leader appends nothing after a change until it has applied it (pipeline.py). Otherwise the old voters could commit
@@ -43,7 +45,7 @@ from lockd.machine import commands as c
 from lockd.machine.members import RANDOM_STORAGE_ID_MIN, Configuration, placeholder_for
 from lockd.machine.state import State
 from lockd.machine.tables import LEARNER, REMOVED, VOTER, Scalars
-from lockd.machine.versions import PLACEHOLDERS
+from lockd.machine.versions import FIXED_VOTERS, PLACEHOLDERS
 from lockd.raft.engine.adapter import Engine
 from lockd.raft.errors import Removed, VotersDropped
 from lockd.raft.journal import Journal
@@ -124,6 +126,8 @@ class Members:
         """The IDs of all voters except this node."""
         self.followers: frozenset[int]
         """The nodes to which this node replicates the log when it leads: the other voters and the learners."""
+        self._possible_voters = possible_voters(self.journal, configured_nodes)
+        self._is_growth_ruled_out = False
         self.update_from(state)
 
     # -- the configuration
@@ -157,9 +161,10 @@ class Members:
         self.others = frozenset(now.voters) - {self.me}
         self.followers = self.others.union(now.learners)
         live = [*now.voters, *now.learners]
-        self.engine.set_members(
-            now.voters, now.learners, [node for node in live if before.storage_id_of(node) != now.storage_id_of(node)]
-        )
+        replaced = [node for node in live if before.storage_id_of(node) != now.storage_id_of(node)]
+        # Possible voters only enlarge the quorum, because admit() drops their votes and acknowledgements.
+        possible = () if now.is_replicated or self._is_growth_ruled_out else self._possible_voters
+        self.engine.set_members({*now.voters, *possible}, now.learners, replaced)
         self.engine.is_voter = self._is_among(self.me, self.storage_id, now.voters)
         if now.is_replicated:
             log.info("members", votes=[*now.voters], learns=[*now.learners])
@@ -219,15 +224,23 @@ class Members:
         """Counts the voters that joined under an earlier release, given the voters according to each joined peer.
 
         Releases before 0.11 let cluster.yml add voters, once every node ran with the new file. A node that stopped
-        before it had heard from them has not stored them. It counts one when that node and a known voter both do.
+        before it had heard from them has not stored them. It counts a node that has joined, if that is a possible voter
+        or a known voter counts it. It rules the growth out once a majority of the larger cluster counts no such node.
         """
         known = self.journal.known_voters
         if not known or not self.journal.joined or self.config.is_replicated:
             return
-        counted = {node for peer in self.others for node in voters_of_peers.get(peer, ())} - known
+        possible = self._possible_voters - known
+        counted = possible.union(*(voters_of_peers.get(peer, ()) for peer in self.others)) - known
         if joined := {node for node in counted - self.journal.dropped if node in voters_of_peers.get(node, ())}:
             self.journal.set_known_voters(known | joined)
             self.update_from(self._state)
+        elif possible and not self._is_growth_ruled_out:
+            nodes = known | possible
+            agreeing = {self.me} | {peer for peer, voters in voters_of_peers.items() if not voters & possible}
+            if 2 * len(agreeing & nodes) > len(nodes):
+                self._is_growth_ruled_out = True
+                self.update_from(self._state)
 
     # -- messages from peers
 
@@ -307,6 +320,9 @@ class Members:
         if not self._is_file_checked and not self.engine.has_backlog:  # the backlog may hold changes of the members
             self._is_file_checked = True
             self._check_file()
+            if self._possible_voters and self.scalars.version >= FIXED_VOTERS:
+                self._possible_voters = frozenset()  # The upgrade was finished before this start.
+                self.update_from(self._state)
 
     def _check_file(self) -> None:
         voters = self.config.voters.keys()
@@ -447,6 +463,16 @@ class Members:
         if node not in self.config.voters:
             return 0
         return self.storage_id if node == self.me else self._voter_storage_ids.get(node, 0)
+
+
+def possible_voters(journal: Journal, configured_nodes: frozenset[int]) -> frozenset[int]:
+    """Returns the nodes in cluster.yml that a release before 0.11 may have made voters without storing them.
+
+    Those releases added nodes only if they were fewer than the old voters. A single node is left out here, because
+    every quorum with it overlaps every quorum without it.
+    """
+    added = configured_nodes - journal.known_voters - journal.dropped
+    return added if 1 < len(added) < len(journal.known_voters & configured_nodes) else frozenset()
 
 
 def initial_voters(journal: Journal, configured_nodes: frozenset[int]) -> frozenset[int]:

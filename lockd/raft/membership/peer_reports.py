@@ -57,6 +57,18 @@ class PeerReports:
         """The peers that must answer. They exclude nodes that cluster.yml names, but that have not been added."""
         return self.others & frozenset().union(*self.voters_of.values()) if self.voters_of else self.others
 
+    @property
+    def voters(self) -> frozenset[int]:
+        """The voters according to the peers that have joined. The set is empty if none has.
+
+        Peers can disagree after an earlier release has read an edited cluster.yml. A node that only some of them count
+        is a voter if it has joined.
+        """
+        if not self.voters_of:
+            return frozenset()
+        counted = {node for peer, voters in self.voters_of.items() for node in voters - {peer}}
+        return frozenset.intersection(*self.voters_of.values()) | (counted & self.voters_of.keys())
+
     def other_files(self, own: frozenset[int]) -> list[int]:
         """Returns the peers that would found a cluster with other nodes than `own`, unless one has been founded."""
         return [] if self.voters_of else sorted(peer for peer, nodes in self.files_of.items() if nodes != own)

@@ -111,7 +111,8 @@ class PeerMonitor:
         if peer not in self.ignored:
             self.note_health(peer, status.health)
             self._divergence.note(peer, storage_id, status)
-            self._members.note_voters({node: each.voters for node, each in self.statuses.items()})
+            voters = {node: each.voters for node, each in self.statuses.items() if node not in self.ignored}
+            self._members.note_voters(voters)
 
     def link_up(self, peer: int) -> None:
         """Schedules a status message to this peer for the next tick."""
