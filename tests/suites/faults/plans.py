@@ -43,7 +43,7 @@ class Plan:
         names = dict.fromkeys(name for each in self.faults for name in GROUPS.get(each, [each]))
         if "restore" in names:
             names["back-up"] = None
-        return [name for name in names if self.tls or name != "renew-certificates"]
+        return [name for name in names if self.tls or name not in ("renew-certificates", "replace-ca")]
 
     @property
     def workload_names(self) -> list[str]:

@@ -33,7 +33,7 @@ def test_clients_carry_on_through_every_task_and_mistake_of_an_operator(code_of)
         code_of(commit)  # This skips the test in a shallow clone.
     faults, workloads = "pause tasks members hosts mistakes", "steady blocking semaphores redis"
     output = run_trial("operations", "--minutes=0", "--rate=30", faults=faults, workloads=workloads)
-    assert "22 faults in" in output
+    assert "23 faults in" in output
     assert "8 of 81 ordered pairs of tasks occurred" in output
 
 

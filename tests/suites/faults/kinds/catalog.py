@@ -37,6 +37,7 @@ GROUPS = {
         "restore": Fault(tasks.restore, needs="steady", is_possible=lambda operator: bool(operator.backups)),
         "replace-secret": Fault(tasks.replace_peer_secret),
         "renew-certificates": Fault(tasks.renew_certificates),
+        "replace-ca": Fault(tasks.replace_ca),
         "set-quota": Fault(tasks.set_quota, needs="steady"),
     },
     "members": {

@@ -1,14 +1,17 @@
 """Performs an operator's routine tasks, as the manual describes them."""
 
 import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 
+from lockd.pki.x509 import Pair
 from lockd.private_files import NewFile, replace
 from lockd_client import LockdClient
 from tests.cli.command import run
 from tests.compatibility.released import as_released
 from tests.integration.checks import held_through
 from tests.suites.faults.control import MEMBERS_MIN, PREVIOUS_VERSION, Operator, nodes, run_ok
-from tests.support.cluster import new_secret
+from tests.support.cluster import DAYS, new_secret
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.workloads import KEPT, SHARED, SHARED_LOCKS, STEADY_PROCESSES, STEADY_TASKS
 
@@ -114,10 +117,10 @@ def restore(operator: Operator) -> str:
 
 
 def _clear(client: LockdClient) -> bool:
-    """Ends what the clients of the backup have left, and returns whether there was nothing."""
+    """Ends what earlier clients have left, and returns whether there was nothing."""
     waiters, tokens, records = [*client.waiters()], {holder.token for holder in client.list()}, [*client.runs()]
     for token in tokens:
-        client.break_hold(token, reason="its holder ended with the old cluster")
+        client.break_hold(token, reason="its holder has ended")
     for record in records:
         client.forget_run(record.name, record.key)
     return not (waiters or tokens or records)
@@ -142,12 +145,43 @@ def replace_peer_secret(operator: Operator) -> str:
     return nodes(cluster.nodes)
 
 
-def renew_certificates(operator: Operator) -> str:
-    """Renews the certificate of every node. It needs TLS."""
+@contextmanager
+def _new_certificates(operator: Operator) -> Iterator[None]:
+    """Waits after the block until every node has loaded the certificates that it changed."""
     cluster = operator.cluster
     renewals = {id: len(node.log_events("certificates renewed")) for id, node in cluster.nodes.items()}
-    for id in cluster.nodes:
-        operator.lockd("certs", "node", "--id", str(id), "--renew")
+    yield
     for id, before in renewals.items():
         cluster.wait_for_log(id, "certificates renewed", after=before)
+
+
+def renew_certificates(operator: Operator) -> str:
+    """Renews the certificate of every node. It needs TLS."""
+    with _new_certificates(operator):
+        for id in operator.cluster.nodes:
+            operator.lockd("certs", "node", "--id", str(id), "--renew")
+    return nodes(operator.cluster.nodes)
+
+
+def replace_ca(operator: Operator) -> str:
+    """Replaces the CA, while nodes and clients trust both the old and the new one. It needs TLS."""
+    cluster, authority = operator.cluster, operator.cluster.secured.authority
+    new = authority.folder / "next"
+    run_ok("certs", "init", str(new))
+    authority.pair = Pair(cert=(new / "ca.crt").read_bytes(), key=(new / "ca.key").read_bytes())
+    with _new_certificates(operator):
+        replace(NewFile(authority.ca, authority.ca.read_bytes() + authority.pair.cert))
+    with operator.without_clients(), cluster.client(timeout=TIMEOUT_S) as client:  # HTTP clients read ca.crt only once.
+        eventually(lambda: _clear(client), 2 * TIMEOUT_S)
+    operator.between_steps()
+
+    (new / "ca.key").replace(authority.folder / "ca.key")
+    renew_certificates(operator)
+    for id in operator.nodes.keys() - cluster.nodes.keys():
+        authority.node(id, operator.nodes[id].host, days=DAYS)
+    operator.between_steps()
+
+    with _new_certificates(operator):
+        (new / "ca.crt").replace(authority.ca)
+    new.rmdir()
     return nodes(cluster.nodes)
