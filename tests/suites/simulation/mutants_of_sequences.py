@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
 
-from lockd.backup import rebase
 from lockd.machine.state import State
 from lockd.raft.engine.adapter import TERM_JUMP_MAX
 from lockd.raft.journal import Journal
