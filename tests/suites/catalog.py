@@ -73,6 +73,12 @@ SUITES = [
         ("tests.suites.upgrade_and_recovery.run",),
     ),
     Suite(
+        "runbooks",
+        "The runbooks work as printed after the peer secret and the CA were replaced twice.",
+        5,
+        ("tests.docs.runbooks.run",),
+    ),
+    Suite(
         "blocked-logs",
         "Nodes whose logs are blocked still fail over, in bounded memory.",
         6,

@@ -1,6 +1,6 @@
 """Follows the transcripts of docs/runbooks.md, docs/security.md and docs/compatibility.md on emulated machines.
 
-    python -m tests.docs.runbooks.run [--rewrite] [SCENARIO...]
+    python -m tests.docs.runbooks.run [--rewrite] [--rotations N] [SCENARIO...]
 
 Each scenario runs in namespaces of its own, so it changes nothing on the real machine, and leaves no process behind.
 """
@@ -26,6 +26,8 @@ PREVIOUS = "f99b3903"
 
 LOCKD = [sys.executable, "-m", "lockd"]
 HOSTS = ["db1", "db2", "db3"]
+PODS = ["lockd-0", "lockd-1", "lockd-2"]
+REPLACED_FILES = ("peer.secret", "ca.crt", "ca.key", "node-1.crt")
 NAMESPACES = [*OWN_NETWORK, "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
 DIES_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
 
@@ -54,14 +56,36 @@ def replace_secret_and_ca(machines: Machines) -> None:
     page.follow("replace-ca")
     after = {file.name: file.read_bytes() for file in home.iterdir() if file.is_file()}
     assert after.keys() == before.keys()
-    assert all(after[name] != before[name] for name in ("peer.secret", "ca.crt", "ca.key", "node-1.crt"))
+    assert all(after[name] != before[name] for name in REPLACED_FILES)
 
 
-def lost_hosts(folder: Path, *, rewrite: bool) -> Page:
+def replace_secret_and_ca_of_pods(machines: Machines) -> None:
+    """Takes the steps of docs/security.md in the manifest's `secrets/`, and updates the pods as a kubelet would."""
+    home = machines.home()
+    before = {file.name: file.read_bytes() for file in (home / "secrets").iterdir()}
+
+    def apply(script: str) -> None:
+        machines.run(script)
+        for pod in PODS:
+            machines.run(f"cp -pR {home}/secrets {home}/cluster.yml /etc/lockd/; systemctl reload lockd", pod)
+        machines.run(f"lockd status --wait {TIMEOUT_S} --cluster cluster.yml")
+
+    apply("echo 'next_peer_secret_file: secrets/next.secret' >> cluster.yml; lockd certs init --cluster cluster.yml")
+    eventually(lambda: "accepted by nodes 1, 2, 3" in machines.run("lockd status --cluster cluster.yml 2>&1"))
+    apply("sed -i /next_peer_secret_file/d cluster.yml; mv secrets/next.secret secrets/peer.secret")
+    apply("lockd certs init next; cat next/ca.crt >> secrets/ca.crt")
+    apply("mv next/ca.key secrets/; for n in 1 2 3; do lockd certs node --cluster cluster.yml --id $n --renew; done")
+    apply("mv next/ca.crt secrets/; rmdir next")
+    after = {file.name: file.read_bytes() for file in (home / "secrets").iterdir()}
+    assert after.keys() == before.keys()
+    assert all(after[name] != before[name] for name in REPLACED_FILES)
+
+
+def lost_hosts(folder: Path, rotations: int, *, rewrite: bool) -> Page:
     machines = Machines(folder, HOSTS, {CURRENT: LOCKD})
     page = Page(DOCS / "runbooks.md", machines, rewrite=rewrite)
     set_up_cluster(machines)
-    for _ in range(2):
+    for _ in range(rotations):
         replace_secret_and_ca(machines)
     page.follow("healthy")
 
@@ -82,20 +106,22 @@ def lost_hosts(folder: Path, *, rewrite: bool) -> Page:
     return page
 
 
-def kubernetes(folder: Path, *, rewrite: bool) -> Page:
-    machines = Machines(folder, ["lockd-0", "lockd-1", "lockd-2", "lockd-restore"], {CURRENT: LOCKD})
+def kubernetes(folder: Path, rotations: int, *, rewrite: bool) -> Page:
+    machines = Machines(folder, [*PODS, "lockd-restore"], {CURRENT: LOCKD})
     shutil.copytree(ROOT / "packaging/kubernetes", machines.home(), dirs_exist_ok=True)
     machines.run("sed -n '/^  cluster.yml:/,/^---/s/^    //p' lockd.yml > cluster.yml")
     machines.run("lockd certs init --cluster cluster.yml; kubectl -n lockd scale statefulset lockd --replicas 3")
     machines.run(f"lockd status --wait {TIMEOUT_S} --cluster cluster.yml")
     machines.run("lockd lock db/orders --cluster cluster.yml")
+    for _ in range(rotations):
+        replace_secret_and_ca_of_pods(machines)
     page = Page(DOCS / "runbooks.md", machines, rewrite=rewrite)
     page.follow("kubernetes")
     assert "db/orders" in machines.run("lockd list --cluster cluster.yml")
     return page
 
 
-def upgrade(folder: Path, *, rewrite: bool) -> Page:
+def upgrade(folder: Path, rotations: int, *, rewrite: bool) -> Page:
     previous = [*as_released(unpack_code(PREVIOUS, folder / PREVIOUS)), *LOCKD]
     machines = Machines(folder, HOSTS, {CURRENT: LOCKD, "OLD": previous}, active="OLD", columns=120)
     page = Page(DOCS / "compatibility.md", machines, rewrite=rewrite)
@@ -105,6 +131,8 @@ def upgrade(folder: Path, *, rewrite: bool) -> Page:
         return [(each["version"], each["version_in_force"]) for each in statuses]
 
     set_up_cluster(machines)
+    for _ in range(rotations):
+        replace_secret_and_ca(machines)
     before = nodes()
     page.follow("hold")
     page.follow("upgrade")
@@ -124,7 +152,7 @@ def upgrade(folder: Path, *, rewrite: bool) -> Page:
 SCENARIOS = {"lost-hosts": lost_hosts, "kubernetes": kubernetes, "upgrade": upgrade}
 
 
-def run(scenario: str, *, rewrite: bool = False) -> int:
+def run(scenario: str, rotations: int, *, rewrite: bool = False) -> int:
     """Runs a scenario in new namespaces, and returns its exit code."""
     with tempfile.TemporaryDirectory(prefix="lockd-runbooks-") as folder:
         inner = [
@@ -132,6 +160,7 @@ def run(scenario: str, *, rewrite: bool = False) -> int:
             "-m",
             "tests.docs.runbooks.run",
             scenario,
+            f"--rotations={rotations}",
             "--inside",
             folder,
             *["--rewrite"] * rewrite,
@@ -145,14 +174,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"one of {', '.join(SCENARIOS)}; default: all")
     parser.add_argument("--rewrite", action="store_true", help="save output that differs in the page")
+    parser.add_argument("--rotations", type=int, default=2, help="how often to replace the peer secret and CA first")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if unknown := set(options.scenarios) - set(SCENARIOS):
         parser.error(f"unknown scenario: {', '.join(sorted(unknown))}")
     if options.inside is None:
-        return max(run(each, rewrite=options.rewrite) for each in options.scenarios or SCENARIOS)
+        return max(run(each, options.rotations, rewrite=options.rewrite) for each in options.scenarios or SCENARIOS)
     shell(f"mount -t tmpfs none {options.inside}")
-    SCENARIOS[options.scenarios[0]](options.inside, rewrite=options.rewrite).save()
+    SCENARIOS[options.scenarios[0]](options.inside, options.rotations, rewrite=options.rewrite).save()
     return 0
 
 

@@ -20,7 +20,8 @@ def test_runbook_commands_print_the_documented_output(scenario: str, tmp_path: P
             unpack(run.PREVIOUS, tmp_path, "pyproject.toml")
         except NoHistory as error:
             pytest.skip(str(error))
-    assert run.run(scenario) == 0
+    # Only these runbooks copy secrets. `make suite NAME=runbooks` replaces the secrets before the others too.
+    assert run.run(scenario, rotations=2 if scenario == "lost-hosts" else 0) == 0
 
 
 def test_every_step_of_the_pages_belongs_to_a_scenario() -> None:
