@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 NO_CONTACT = "has no contact with"
 """These words mark the error with which a node describes a peer that it cannot reach."""
 
-IF_HOST_IS_LOST = "If the host is lost for good, replace or remove it: see docs/members.md#replacing-a-disk-or-a-host."
-IF_QUORUM_IS_LOST = "If their hosts are lost for good, back up a remaining node and restore it: see docs/backup.md."
+IF_HOST_IS_LOST = "If the host is lost for good, replace or remove it: see docs/runbooks.md#one-host-is-lost."
+IF_QUORUM_IS_LOST = "If their hosts are lost for good, back up a remaining node and restore it: see docs/runbooks.md#the-quorum-is-lost."
 
 FIXED_LIMITS = frozenset(("backups", "history_readers", "reports", "searches"))
 """These limits on concurrent calls have no setting in cluster.yml."""
@@ -241,7 +241,7 @@ def stragglers(statuses: Statuses) -> Iterator[Finding]:
             f"node {node} is connected, but does not keep up with the leader",
             "It does not count towards the quorum until it catches up. If this persists, check its log and its disk, "
             "and that it runs the same release as the leader. To replace its data, see "
-            "docs/members.md#replacing-a-disk-or-a-host.",
+            "docs/runbooks.md#replace-the-disk.",
         )
 
 

@@ -126,11 +126,11 @@ def repair_diverged_node(hosts: Hosts) -> None:
 
 
 def remove_lost_leader(hosts: Hosts) -> None:
-    """Loses the leader's host for good, and follows `lockd doctor` and docs/members.md."""
+    """Loses the leader's host for good, and follows `lockd doctor` and docs/runbooks.md."""
     lost = hosts.wait_for_leader()
     hosts.kill(lost)
     hosts.wait_for_leader(*hosts.others(lost))
-    assert "docs/members.md#replacing-a-disk-or-a-host" in hosts.lockd("doctor", exit_code=1)
+    assert "docs/runbooks.md#one-host-is-lost" in hosts.lockd("doctor", exit_code=1)
     hosts.lockd("member", "remove", str(lost))
 
     hosts.configure(nodes=[node for node in json.loads(hosts.file.read_text())["nodes"] if node["id"] != lost])
@@ -151,7 +151,7 @@ def lose_all_disks(hosts: Hosts) -> None:
 
 
 def restore(hosts: Hosts, backup: str) -> None:
-    """Follows docs/backup.md without stopping the old holders, so the grace period has to outlast their TTL."""
+    """Restores a backup without stopping the old holders, so the grace period has to outlast their TTL."""
     restored = hosts.run("restore", backup, *hosts.node_options(1))
     assert restored.returncode == 0, restored.stdout
     assert "lockd grace --end" in restored.stdout
