@@ -34,7 +34,10 @@ NO_CONTACT = "has no contact with"
 """These words mark the error with which a node describes a peer that it cannot reach."""
 
 IF_HOST_IS_LOST = "If the host is lost for good, replace or remove it: see docs/runbooks.md#one-host-is-lost."
-IF_QUORUM_IS_LOST = "If their hosts are lost for good, back up a remaining node and restore it: see docs/runbooks.md#the-quorum-is-lost."
+IF_QUORUM_IS_LOST = (
+    "If their hosts are lost for good, back up a remaining node and restore it: "
+    "see docs/runbooks.md#the-quorum-is-lost."
+)
 
 FIXED_LIMITS = frozenset(("backups", "history_readers", "reports", "searches"))
 """These limits on concurrent calls have no setting in cluster.yml."""
