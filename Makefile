@@ -15,7 +15,12 @@ SHELL := /bin/sh
 unexport PYTHONDONTWRITEBYTECODE
 
 PYTHON_VERSION := $(shell $(PYTHON) -c 'import platform; print(platform.python_version())' 2>/dev/null)
+# Each stamp stands for a set of packages that contains the one before it. A target uses the largest set that is installed.
+RUN_STAMP := $(VENV)/set-up-for-run-with-$(PYTHON_VERSION)
+DEMO_STAMP := $(VENV)/set-up-for-demo-with-$(PYTHON_VERSION)
 STAMP := $(VENV)/set-up-with-$(PYTHON_VERSION)
+FOR_RUN := $(or $(wildcard $(STAMP)),$(wildcard $(DEMO_STAMP)),$(RUN_STAMP))
+FOR_DEMO := $(or $(wildcard $(STAMP)),$(DEMO_STAMP))
 BIN := $(VENV)/bin
 
 .PHONY: help
@@ -25,9 +30,12 @@ help:
 
 ## Try lockd
 
-.PHONY: run
-run: $(STAMP)  ## start three nodes on loopback; Ctrl-C stops them, and their state stays in .run
+.PHONY: run demo
+run: $(FOR_RUN)  ## start three nodes on loopback; Ctrl-C stops them, and their state stays in .run
 	@$(BIN)/python scripts/run_cluster --cluster $(CLUSTER) --state $(STATE)
+
+demo: $(FOR_DEMO)  ## show a failover, a database handover and an event; ARGS=--stay keeps the consoles up
+	@$(BIN)/python scripts/demo $(ARGS)
 
 ## Check a change
 
@@ -129,12 +137,15 @@ deb:
 .PHONY: set-up clean
 set-up: $(STAMP)
 
-$(STAMP): pyproject.toml pyclient/pyproject.toml scripts/set_up scripts/environments.py requirements/build.txt requirements/dev.txt
+$(RUN_STAMP): SET = run
+$(DEMO_STAMP): SET = demo
+$(STAMP): SET = dev
+$(RUN_STAMP) $(DEMO_STAMP) $(STAMP): pyproject.toml pyclient/pyproject.toml scripts/set_up scripts/environments.py \
+		$(patsubst %,requirements/%.txt,build run demo dev)
 ifeq ($(PYTHON_VERSION),)
 	@echo "$(PYTHON) is not a Python that runs here. Name another one: make test PYTHON=python3.12" >&2; exit 1
 endif
-	@$(PYTHON) scripts/set_up --venv $(VENV)
-	@touch $@
+	@$(PYTHON) scripts/set_up --venv $(VENV) --packages $(SET)
 
 clean:
 	rm -rf $(VENV) $(STATE) .proto-venv .floor-venv .lock-venv .newest-venv .release-venv .site-venv .pythons .debian .mysql57 .mysql8 .python38 .grpcurl

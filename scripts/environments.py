@@ -11,6 +11,9 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 LOCKS = ROOT / "requirements"
 PIP = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
+PACKAGES = "lib/python*/site-packages"
+INSTALLED = "INSTALLER"
+"""pip adds this file to a package's metadata once all of the package's modules and scripts are in place."""
 
 
 def version_in(venv: Path) -> str | None:
@@ -19,6 +22,8 @@ def version_in(venv: Path) -> str | None:
     """
     python = venv / "bin" / "python"
     if not python.exists():
+        return None
+    if not any(venv.glob(f"{PACKAGES}/pip-*.dist-info/{INSTALLED}")):
         return None
     ask = [str(python), "-c", "import pip, platform; print(platform.python_version())"]
     asked = subprocess.run(ask, capture_output=True, text=True)
@@ -52,17 +57,28 @@ def make(venv: Path, base: str = sys.executable) -> str:
     wanted = subprocess.check_output([base, "-c", "import platform; print(platform.python_version())"], text=True)
     if version_in(venv) != wanted.strip():
         subprocess.run([base, "-m", "venv", "--clear", str(venv)], check=True)
+    forget_incomplete_packages(venv)
     return str(venv / "bin" / "python")
 
 
-def install(python: str, lock: str, *editable: str, compiling: bool = True) -> None:
+def forget_incomplete_packages(venv: Path) -> None:
+    """Removes the metadata that an interrupted pip has left, because pip would take those packages for installed."""
+    for metadata in list(venv.glob(f"{PACKAGES}/*.dist-info")):
+        if metadata.name.startswith("~") or not (metadata / INSTALLED).exists():  # pip renames what it uninstalls.
+            shutil.rmtree(metadata)
+
+
+def install(python: str, lock: str, *editable: str, compiling: bool = True, bytecode: bool = True) -> None:
     """Installs the packages of a lock file, and then the `editable` folders without their dependencies.
 
     The build backends are installed first, also from a lock file. Build isolation is off, so that no other versions of
-    them are used. If `compiling` is false, every package must have a wheel.
+    them are used. If `compiling` is false, every package must have a wheel. If `bytecode` is false, modules are
+    compiled only when they are first imported.
     """
     only_wheels = [] if compiling else ["--only-binary", ":all:"]
     locked = [python, *PIP, "--require-hashes", "--no-build-isolation", "--use-pep517"]
+    if not bytecode:
+        locked.append("--no-compile")
     subprocess.run([*locked, "--requirement", str(LOCKS / "build.txt")], check=True)
     subprocess.run([*locked, "--requirement", str(LOCKS / f"{lock}.txt"), *only_wheels], check=True)
     if editable:

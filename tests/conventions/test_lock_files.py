@@ -57,6 +57,16 @@ def test_lock_file_has_no_requirement_removed_from_pyproject():
     assert asked_for_by_hand("dev") <= {canonicalize_name(each.name) for each in needs()}, STALE
 
 
+def test_each_set_of_packages_only_adds_to_the_smaller_one():
+    """`make test` must not replace a package under the nodes of `make run`."""
+    assert set(locked("run")) < set(locked("demo")) < set(locked("dev")), STALE
+
+
+def test_lock_file_of_the_demo_has_the_dependencies_of_the_workflow_services():
+    extra = project("pyproject.toml")["project"]["optional-dependencies"]["workflows"]
+    assert unmet(map(Requirement, extra), locked("demo")) == [], STALE
+
+
 def test_build_dependencies_are_pinned_in_the_requirements_files():
     backends = [Requirement(each) for path in PROJECTS for each in project(path)["build-system"]["requires"]]
     assert unmet(backends, locked("build")) == [], STALE
@@ -75,7 +85,9 @@ def test_every_minimum_dependency_version_has_a_test_environment():
         assert {lowest(each) for group in (declared["dependencies"], *extras) for each in group} <= tested
 
 
-@pytest.mark.parametrize("name", ["build", "dev", "proto", "site", *(f"floor-{name}" for name in FLOORS)])
+@pytest.mark.parametrize(
+    "name", ["build", "run", "demo", "dev", "proto", "site", *(f"floor-{name}" for name in FLOORS)]
+)
 def test_requirements_files_have_hashes_for_every_package_and_no_urls(name):
     text = (ROOT / "requirements" / f"{name}.txt").read_text()
     assert "://" not in text

@@ -1,6 +1,9 @@
 """Tests scripts/environments.py, which creates the virtual environments of a checkout."""
 
+import os
 import platform
+import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -16,3 +19,53 @@ def test_incomplete_virtual_environment_reports_no_python_version(tmp_path):
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", str(folder)], check=True)
     assert environments.version_in(folder) is None
     assert environments.version_in(Path(sys.prefix)) == platform.python_version()
+
+
+def test_environment_with_a_partly_installed_pip_reports_no_python_version(tmp_path):
+    (tmp_path / "lib/python3.11/site-packages/pip-23.0.dist-info").mkdir(parents=True)
+    python = tmp_path / "bin" / "python"
+    python.parent.mkdir()
+    python.write_text("#!/bin/sh\necho 3.11.2\n")
+    python.chmod(0o755)
+    assert environments.version_in(tmp_path) is None
+
+
+def test_only_the_metadata_of_incomplete_packages_is_removed(tmp_path):
+    packages = tmp_path / "lib/python3.11/site-packages"
+    for file in ("whole-1.dist-info/INSTALLER", "partial-1.dist-info/METADATA", "~eplaced-1.dist-info/INSTALLER"):
+        (packages / file).parent.mkdir(parents=True)
+        (packages / file).touch()
+    environments.forget_incomplete_packages(tmp_path)
+    assert [each.name for each in packages.iterdir()] == ["whole-1.dist-info"]
+
+
+def sets_to_install(target: str, venv: Path) -> list[str]:
+    """Returns the sets of packages that make would install for a target."""
+    if not shutil.which("make"):
+        pytest.skip("needs make")
+    command = ["make", "--dry-run", target, f"VENV={venv}", f"PYTHON={sys.executable}"]
+    plan = subprocess.check_output(command, cwd=environments.ROOT, env={"PATH": os.environ["PATH"]}, text=True)
+    return re.findall(r"--packages (\w+)", plan)
+
+
+@pytest.mark.external
+@pytest.mark.parametrize(
+    ("stamp", "expected"),
+    [
+        ("nothing", [["run"], ["demo"], ["dev"]]),
+        ("set-up-for-run", [[], ["demo"], ["dev"]]),
+        ("set-up-for-demo", [[], [], ["dev"]]),
+        ("set-up", [[], [], []]),
+    ],
+)
+def test_make_installs_a_set_of_packages_unless_it_or_a_larger_one_is_installed(tmp_path, stamp, expected):
+    (tmp_path / f"{stamp}-with-{platform.python_version()}").touch()
+    assert [sets_to_install(target, tmp_path) for target in ("run", "demo", "test")] == expected
+
+
+@pytest.mark.external
+def test_make_run_updates_all_packages_of_an_outdated_full_environment(tmp_path):
+    stamp = tmp_path / f"set-up-with-{platform.python_version()}"
+    stamp.touch()
+    os.utime(stamp, (1, 1))
+    assert sets_to_install("run", tmp_path) == ["dev"]
