@@ -29,6 +29,7 @@ include_patterns = [
     "CHANGELOG.md",
     "bench/README.md",
     "docs/**.md",
+    "examples/README.md",
     "pyclient/README.md",
     "packaging/**.md",
     "tests/compatibility/README.md",

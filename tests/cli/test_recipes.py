@@ -26,6 +26,7 @@ from tests.support import examples
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.examples import DOCS
 
+SYSTEM_CRONTAB = (examples.EXAMPLES / "cron" / "system.crontab").read_text()
 PIP, DEBIAN = "/usr/local/bin", "/usr/bin"
 """The directories into which pip and the Debian packages install the command."""
 CRON_PATH = "/usr/bin:/bin"
@@ -109,23 +110,23 @@ def option(command: str, name: str) -> str:
     return words[words.index(name) + 1]
 
 
-def cron_jobs(page: str, heading: str = "") -> list[tuple[str, str, dict[str, str]]]:
-    """Returns the schedule, the command and the environment of each job in a page's crontabs for the system's cron."""
+def cron_jobs(*crontabs: str) -> list[tuple[str, str, dict[str, str]]]:
+    """Returns the schedule, the command and the environment of each job in the crontabs for the system's cron."""
     jobs = []
-    for crontab in [each for each in examples.blocks(page, heading, "crontab") if "# lockd:" not in each]:
+    for crontab in [each for each in crontabs if "# lockd:" not in each]:
         environment = {"PATH": CRON_PATH}
         for line in crontab.splitlines():
             if setting := re.fullmatch(r"(\w+)=(.*)", line):
                 environment = environment | {setting[1]: setting[2]}
-            else:
+            elif not line.startswith("#"):
                 *schedule, command = line.split(maxsplit=5)
                 jobs.append((" ".join(schedule), re.split(r"(?<!\\)%", command)[0].replace("\\%", "%"), environment))
     return jobs
 
 
 @pytest.mark.parametrize("hosts", [PIP, pytest.param(DEBIAN, marks=pytest.mark.slow)], indirect=True)
-def test_readme_crontab_makes_one_backup_on_two_hosts_without_output(hosts: Hosts, lockd_client: LockdClient) -> None:
-    ((_, command, environment),) = cron_jobs("../README.md")
+def test_example_crontab_makes_one_backup_on_two_hosts_without_output(hosts: Hosts, lockd_client: LockdClient) -> None:
+    ((_, command, environment),) = cron_jobs(SYSTEM_CRONTAB)
     hosts.program("pg_dump", WORK + "echo rows\n")
     hosts.program("gzip")
     with hosts.starts(command, **environment) as first, hosts.starts(command, **environment) as second:
@@ -139,7 +140,7 @@ def test_readme_crontab_makes_one_backup_on_two_hosts_without_output(hosts: Host
 @pytest.mark.slow
 def test_each_crontab_line_of_the_manual_runs_its_job_without_output(hosts: Hosts) -> None:
     hosts.finish()
-    for _, command, environment in cron_jobs("scheduled-jobs.md"):
+    for _, command, environment in cron_jobs(*examples.blocks("scheduled-jobs.md", "", "crontab")):
         programs = [each.split()[0] for each in option(command, "-c").split("&&")]
         for program in programs:
             hosts.program(program)
@@ -149,7 +150,9 @@ def test_each_crontab_line_of_the_manual_runs_its_job_without_output(hosts: Host
 
 
 def test_recipes_give_lockd_the_same_schedule_as_the_scheduler() -> None:
-    for schedule, command, _ in cron_jobs("../README.md") + cron_jobs("scheduled-jobs.md", "With cron"):
+    for schedule, command, _ in cron_jobs(
+        SYSTEM_CRONTAB, *examples.blocks("scheduled-jobs.md", "With cron", "crontab")
+    ):
         assert option(command, "--cron") == schedule
     hour, minute = map(int, unit(TIMER, 1)["Timer"]["OnCalendar"].split(":"))
     assert option(unit(TIMER)["Service"]["ExecStart"], "--cron") == f"{minute} {hour} * * *"

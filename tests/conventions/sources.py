@@ -37,6 +37,10 @@ def place(path: Path, line: int) -> str:
 
 
 PAGES = sorted(
-    [*ROOT.glob("*.md"), ROOT / "pyclient" / "README.md", ROOT / "bench" / "README.md", *(ROOT / "docs").rglob("*.md")]
+    [
+        *ROOT.glob("*.md"),
+        *(ROOT / each / "README.md" for each in ("pyclient", "bench", "examples")),
+        *(ROOT / "docs").rglob("*.md"),
+    ]
 )
 FENCED = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)

@@ -30,7 +30,7 @@ def test_script_in_the_path_of_the_crontab_gets_a_warning_if_it_only_submits_a_j
     assert any("sbatch only submits a job" in line for line in scheduler.lines)
 
 
-def test_readme_crontab_runs_its_whole_line_on_one_of_two_hosts(hosts, lockd_server):
+def test_example_crontab_runs_its_whole_line_on_one_of_two_hosts(hosts, lockd_server):
     programs = hosts.home / "bin"
     programs.mkdir()
     (programs / "pg_dump").write_text(f"#!/bin/sh\necho dumping >&2; {UNTIL_GO}; echo rows\n")
@@ -38,7 +38,7 @@ def test_readme_crontab_runs_its_whole_line_on_one_of_two_hosts(hosts, lockd_ser
     for each in programs.iterdir():
         each.chmod(0o755)
     hosts.environment["PATH"] = f"{programs}:{os.environ['PATH']}"
-    hosts.crontab.write_text(examples.blocks("../README.md", "", "crontab")[0])
+    hosts.crontab.write_text((examples.EXAMPLES / "cron" / "jobs.crontab").read_text())
     both = [hosts.start(), hosts.start()]
     hosts.reach()
     lockd_server.until_waiting("cron/backup")

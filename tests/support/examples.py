@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
+EXAMPLES = DOCS.with_name("examples")
 
 
 def section(page: str, heading: str = "") -> str:

@@ -1,10 +1,10 @@
-"""Runs the README's crontabs under Debian's cron and under `lockd cron`. It needs root on Debian.
+"""Runs the crontabs in examples/cron/ under Debian's cron and under `lockd cron`. It needs root on Debian.
 
 It installs cron and lockd-client in a throwaway chroot, and configures that as the manual describes. Two users, who
-stand for two hosts, then have the README's crontab with a schedule of every minute. Three minutes must give three runs
+stand for two hosts, then have system.crontab with a schedule of every minute. Three minutes must give three runs
 and no mail. A third user's job fails, which shows that mail would be noticed.
 
-Meanwhile, the two users run the README's other crontab with the command of the package's systemd unit.
+Meanwhile, the two users run jobs.crontab with the command of the package's systemd unit.
 """
 
 import argparse
@@ -19,7 +19,7 @@ from pathlib import Path
 from tests.suites.debian.emulated import run
 from tests.suites.debian.packaged import SYSTEM, job_host_files, job_host_script, newest_package, require, run_isolated
 from tests.support.eventually import eventually
-from tests.support.examples import blocks
+from tests.support.examples import EXAMPLES
 
 USERS = ("alice", "bob")
 FAILING_USER = "carol"
@@ -73,7 +73,8 @@ def add_users(root: Path, folder: Path) -> None:
     """Creates the users, lets them use the cluster, and installs their crontabs."""
     for name, content in job_host_files(folder).items():
         (root / name).write_bytes(content)
-    own, crontab = (each.replace("0 4 * * *", "* * * * *") for each in blocks("../README.md", "", "crontab"))
+    files = (EXAMPLES / "cron" / "jobs.crontab", EXAMPLES / "cron" / "system.crontab")
+    own, crontab = (each.read_text().replace("0 4 * * *", "* * * * *") for each in files)
     for user in (*USERS, FAILING_USER):
         (root / "crontab").write_text(crontab if user in USERS else crontab.replace("cron/backup", "cron/other"))
         inside(root, f"useradd --create-home {user}\n{job_host_script(user)}\ncrontab -u {user} /crontab")

@@ -1,0 +1,34 @@
+"""Elects one leader among the copies of this program. Start it in two terminals, and stop the one that leads."""
+
+import socket
+import time
+
+from lockd_client import LockdClient, LockLost, OutcomeUnknown, Unavailable
+
+PAUSE = 1  # seconds between steps
+
+
+def lead(client, address, step):
+    """Call step() repeatedly, but only while this process is the leader."""
+    while True:
+        try:
+            with client.elect("leader/scheduler", value=address, ttl=10) as leadership:  # waits for its turn
+                token = leadership.token
+                while True:
+                    leadership.check()  # raises LockLost once another process may be the leader
+                    step(token)
+                    leadership.lost.wait(PAUSE)  # ends early if leadership is lost
+        except LockLost:
+            print("no longer the leader", flush=True)
+        except (Unavailable, OutcomeUnknown) as error:
+            print("cannot reach lockd:", error, flush=True)
+            time.sleep(PAUSE)
+
+
+def step(token):
+    print("leading with fencing token", token, flush=True)  # Do a short piece of work here.
+
+
+if __name__ == "__main__":
+    with LockdClient() as client:
+        lead(client, socket.gethostname(), step)
