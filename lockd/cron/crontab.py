@@ -183,7 +183,7 @@ class _Parser:
             return
         comment = self._read_comment(number, named_by, command, parts[1])
         schedule = checked_cron(parts[1], comment.options.timezone or self._zone)
-        for warning in dialects.differences(schedule.fields, parts[2]):
+        for warning in dialects.differences(schedule.fields, parts[2], has_every_weekday=schedule.has_every_weekday):
             self._report(number, warning, is_error=False)
         job = CrontabJob(
             name=comment.name,

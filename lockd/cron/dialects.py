@@ -8,12 +8,10 @@ import re
 import shutil
 from collections.abc import Iterator
 
-from lockd_client._schedules.cron import checked_cron
-
 VARIABLES_APPLY_BELOW = "a variable applies only to the jobs below it. In supercronic, it applies to all"
 
 
-def differences(fields: str, command: str) -> Iterator[str]:
+def differences(fields: str, command: str, *, has_every_weekday: bool) -> Iterator[str]:
     """Yields a warning for each difference, given a line's five time fields and the rest of it as it was written."""
     if "\\\\" in command:
         yield (
@@ -24,7 +22,7 @@ def differences(fields: str, command: str) -> Iterator[str]:
         yield "a backslash does not continue the line, as it does in BusyBox. Join the lines"
     if re.match(r"-[nq]\s", command):
         yield f"{command[:2]} is passed to the shell, so the job will fail. Only cronie and BSD know it. Remove it"
-    yield from _day_differences(fields)
+    yield from _day_differences(fields, has_every_weekday)
 
 
 def uses_variable(command: str, name: str) -> bool:
@@ -34,7 +32,7 @@ def uses_variable(command: str, name: str) -> bool:
     return bool(is_expanded) and name not in os.environ and not re.search(rf"\b{word}=", command)
 
 
-def _day_differences(fields: str) -> Iterator[str]:
+def _day_differences(fields: str, has_every_weekday: bool) -> Iterator[str]:
     day, weekday = fields.split()[2::2]
     if day.startswith("*/") and day != "*/1" and _has_busybox_cron():
         yield f"{day} counts the days of the month from 1, but this host's BusyBox counts from 0. List the days instead"
@@ -45,7 +43,7 @@ def _day_differences(fields: str) -> Iterator[str]:
             "a day must match both day fields, because one of them begins with *. In BusyBox and supercronic, it only "
             "has to match one"
         )
-    elif checked_cron(f"* * * * {weekday}", "UTC").has_same_times(checked_cron("* * * * *", "UTC")):
+    elif has_every_weekday:
         yield (
             f"the job runs every day, because a day only has to match one of {day} and {weekday}. BusyBox reads "
             f"{weekday} as *"

@@ -10,7 +10,6 @@ from pathlib import Path
 
 from lockd.cron.crontab import Crontab, CrontabJob, Problem, parse
 from lockd.run.scripts import refuses_commands
-from lockd_client._schedules.system_zone import unknown_zone
 
 _USER_AND_COMMAND = re.compile(r"([a-z_][a-z0-9_.-]*)[ \t]+(\S+)")
 _BUILTINS = re.compile(
@@ -34,7 +33,7 @@ def load(file: Path, content: bytes, *, is_check: bool = False) -> Crontab:
             if text not in reported:
                 reported.add(text)
                 crontab.problems.append(Problem(job.line, text, is_error=not is_check))
-    if (zone := unknown_zone()) and any(job.schedule.uses_system_zone for job in crontab.jobs):
+    for zone in {job.schedule.unknown_zone for job in crontab.jobs} - {""}:
         text = f"TZ is {zone!r}, which is not in this host's tzdata, so the schedules are in UTC. Install or correct it"
         crontab.problems.append(Problem(0, text, is_error=False))
     crontab.problems.sort(key=lambda problem: problem.line)

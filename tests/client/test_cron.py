@@ -7,7 +7,7 @@ import pytest
 
 from lockd_client import InvalidArgument
 from lockd_client._schedules.cron import checked_cron
-from lockd_client._schedules.system_zone import unknown_zone
+from lockd_client._schedules.periods import unknown_system_zone
 from tests.suites.cron_year.debian_cron import starts
 from tests.support.time_zones import time_zone
 
@@ -118,10 +118,10 @@ def test_invalid_cron_expression_is_refused_with_the_name_of_its_field(expressio
 @pytest.mark.parametrize("value", ["", "UTC", LONDON, f":{LONDON}", "EST5EDT,M3.2.0,M11.1.0", "<+0530>-5:30", "LOC-3"])
 def test_zone_names_and_rules_in_tz_are_known(value, monkeypatch):
     monkeypatch.setenv("TZ", value)
-    assert unknown_zone() == ""
+    assert unknown_system_zone() == ""
 
 
 @pytest.mark.parametrize("value", ["Europe/Lundon", "Europe", "BST", ":/no/such/file", f'"{LONDON}"'])
 def test_other_values_of_tz_are_unknown(value, monkeypatch):
     monkeypatch.setenv("TZ", value)
-    assert unknown_zone() == value
+    assert unknown_system_zone() == value

@@ -184,9 +184,7 @@ class PeriodicState(ChangeableLockState):
         return self._schedule.period_at(moment).end < period.end
 
     def _warn_of_unknown_zone(self, period: Period) -> None:
-        from lockd_client._schedules.system_zone import unknown_zone
-
-        if self._schedule.uses_system_zone and (zone := unknown_zone()):
+        if zone := self._schedule.unknown_zone:
             self._warn(period, f"is counted in UTC, because TZ is {zone!r}, which is not a known time zone")
 
     def _warn(self, period: Period, problem: str) -> None:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from cronsim import CronSim, CronSimError
 
 from lockd_client._arguments import wrong_type
-from lockd_client._schedules.periods import DAY_S, Period, checked_zone, first_reached, local_time
+from lockd_client._schedules.periods import DAY_S, Period, checked_zone, first_reached, local_time, unknown_system_zone
 from lockd_client.clock import unix_time
 from lockd_client.errors import InvalidArgument
 
@@ -77,6 +77,16 @@ class CronSchedule(NamedTuple):
     @property
     def uses_system_zone(self) -> bool:
         return self.zone is None
+
+    @property
+    def unknown_zone(self) -> str:
+        """The value of `TZ` if this schedule depends on it and the system does not know it, or an empty string."""
+        return unknown_system_zone() if self.uses_system_zone else ""
+
+    @property
+    def has_every_weekday(self) -> bool:
+        """Whether the day-of-week field matches all seven days, however it is written."""
+        return _matches(f"* * * * {self.fields.split()[4]}") == _matches("* * * * *")
 
     @property
     def shortest_period(self) -> int:

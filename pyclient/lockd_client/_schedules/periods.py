@@ -3,6 +3,8 @@
 Hosts with different versions of the client must agree on the keys, so their format can never change.
 """
 
+import os
+import re
 from bisect import bisect_left
 from datetime import datetime, timedelta, timezone, tzinfo
 from typing import NamedTuple
@@ -14,6 +16,9 @@ MINUTE_S, HOUR_S, DAY_S, WEEK_S = 60, 3600, 86_400, 604_800
 
 _UNITS = ((DAY_S, "d"), (HOUR_S, "h"), (MINUTE_S, "m"), (1, "s"))
 _A_MONDAY = datetime.fromisoformat("2001-01-01")
+_TZ_DIRS = ("/usr/share/zoneinfo", "/usr/lib/zoneinfo", "/usr/share/lib/zoneinfo", "/etc/zoneinfo", "/share/zoneinfo")
+_UTC_NAMES = ("", "UTC", "GMT", "Etc/UTC", "Etc/GMT")
+_POSIX_RULE = r"([A-Za-z]{3,}|<[-+A-Za-z0-9]{3,}>)[-+]?[0-9]"
 
 
 class Period(NamedTuple):
@@ -41,6 +46,11 @@ class Schedule(NamedTuple):
     @property
     def uses_system_zone(self) -> bool:
         return self.zone is None and self.length > HOUR_S
+
+    @property
+    def unknown_zone(self) -> str:
+        """The value of `TZ` if this schedule depends on it and the system does not know it, or an empty string."""
+        return unknown_system_zone() if self.uses_system_zone else ""
 
     def period_at(self, moment: float) -> Period:
         """Returns the period that contains a Unix time.
@@ -103,6 +113,19 @@ def checked_zone(zone: object) -> tzinfo | None:
         raise InvalidArgument(
             f"timezone must be UTC or a name in this host's tzdata, such as Europe/London, not {zone!r}"
         ) from None
+
+
+def unknown_system_zone() -> str:
+    """Returns the value of `TZ` if it is neither a zone in the system's database nor a rule such as `EST5`.
+
+    The C library silently treats such a value as UTC.
+    """
+    value = os.environ.get("TZ", "")
+    name = value.removeprefix(":")
+    if name in _UTC_NAMES or re.match(_POSIX_RULE, name):
+        return ""
+    folders = (os.environ["TZDIR"],) if os.environ.get("TZDIR") else _TZ_DIRS
+    return "" if any(os.path.isfile(os.path.join(folder, name)) for folder in folders) else value
 
 
 def local_time(moment: float, zone: tzinfo | None) -> datetime:
