@@ -95,7 +95,7 @@ class Attempt:
         timeout = -1 if self.wait in (0, math.inf) else self.wait
         outlasts_outage = is_given("wait") and self.wait > 0
         if outlasts_outage:
-            lock.configure(outlast_outages=True, needs_contact=None if is_given("timeout") else False)
+            lock._set_outage_policy(outlast_outages=True, needs_contact=None if is_given("timeout") else False)
         shows_status = self.wait > 0 and is_terminal(sys.stderr)
         try:
             with showing_wait_status(client, self.wants, lock.agent) if shows_status else nullcontext():

@@ -132,11 +132,11 @@ class Turn:
             reason=self._reason,
             independent=True,
         )
-        lock.configure(
+        lock._set_outage_policy(outlast_outages=bool(options.wait))
+        lock._set_run_options(
             scheduled_at=self._time.moment,
             overlap=self._job.overlaps,
             extra_run=self._extra_run,
-            outlast_outages=bool(options.wait),
             forget_command=self._services.suggest("runs forget"),
         )
         try:

@@ -39,7 +39,7 @@ class Nesting:
 
     def apply_to(self, lock: "Lock") -> None:
         """Makes a lock object send this run's agent instead of the label of the calling thread."""
-        lock.configure(agent=self.agent)
+        lock._set_agent(self.agent)
 
     @property
     def has_other_agents_around(self) -> bool:

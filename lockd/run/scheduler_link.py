@@ -92,7 +92,7 @@ class SchedulerLink:
             if not lock.token:
                 raise _WaitEnded
 
-        lock.configure(scheduled_at=self._order.due)
+        lock._set_run_options(scheduled_at=self._order.due)
         try:
             try:
                 signal.signal(signal.SIGIO, end_wait)

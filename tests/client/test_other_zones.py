@@ -19,7 +19,7 @@ def lock_at(lockd_client, monkeypatch):
             monkeypatch.setattr(module, "unix_time", lambda: START + 3600 * hours)
         zone = timezone(timedelta(hours=offset), "Host")
         lock = lockd_client.run_lock("a", cron=cron, timezone=zone, independent=True, **options)
-        lock.configure(overlap=overlap)
+        lock._set_run_options(overlap=overlap)
         return lock
 
     return lock_at

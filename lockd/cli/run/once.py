@@ -114,7 +114,7 @@ def _check_key_is_no_option(key: str) -> None:
 
 def configure_run(lock: "Lock", timeout: float) -> None:
     """Tells a run with a record which options were given, and how to suggest commands that reach the same cluster."""
-    lock.configure(
+    lock._set_run_options(
         fit_ttl=not is_given("ttl"),
         outage_limit=timeout if is_given("timeout") else None,
         forget_command=command_line("runs forget"),

@@ -236,12 +236,10 @@ class _Lock(_WithCallbacks):
         outage_limit: float | timedelta | None = None,
         scheduled_at: float | None = None,
         forget_command: str = "",
-        overlap: bool | None = None,
-        extra_run: str = "",
     ) -> None:
-        """Set the options for a program that runs the work of others, as `lockd run` does. Call it before acquiring.
+        """Set low-level options before acquiring. This is kept for programs written for 0.10, and gains no options.
 
-        An option that is omitted stays as it is. The last six apply only to a `run_lock()` with a schedule.
+        An option that is omitted stays as it is. The last four apply only to a `run_lock()` with a schedule.
 
         Args:
             agent: The label to use instead of that of the calling thread or task, so that nested processes can count as
@@ -252,17 +250,41 @@ class _Lock(_WithCallbacks):
             outage_limit: How many seconds to keep trying if the cluster is down at the start.
             scheduled_at: The Unix time at which the run was due. A start up to 15 minutes later keeps that period.
             forget_command: The command that warnings suggest instead of `lockd runs forget`.
-            overlap: Do not wait for the runs of other periods that also set this. It needs machine version 11.
-            extra_run: A label that is added to the key, for a run in addition to the scheduled one.
         """
-        wants = self._holding.wants
         if agent:
-            self._agent = lambda: agent
+            self._set_agent(agent)
+        self._set_outage_policy(outlast_outages=outlast_outages, needs_contact=needs_contact)
+        self._set_run_options(
+            fit_ttl=fit_ttl, outage_limit=outage_limit, scheduled_at=scheduled_at, forget_command=forget_command
+        )
+
+    # `lockd run` and `lockd cron` call the next three methods. They ship with this client, so the methods can change.
+
+    def _set_agent(self, agent: str) -> None:
+        """Makes all callers of this object count as one agent with this label."""
+        self._agent = lambda: agent
+
+    def _set_outage_policy(self, *, outlast_outages: bool | None, needs_contact: bool | None = None) -> None:
+        """Sets how a wait behaves while the cluster is down (see `LockSpec`). None leaves an option as it is."""
+        wants = self._holding.wants
         if outlast_outages is not None:
             wants.is_patient = outlast_outages
         if needs_contact is not None:
             wants.needs_contact = needs_contact
-        if (run := wants.run) is None:
+
+    def _set_run_options(
+        self,
+        *,
+        fit_ttl: bool | None = None,
+        outage_limit: float | timedelta | None = None,
+        scheduled_at: float | None = None,
+        forget_command: str = "",
+        overlap: bool | None = None,
+        extra_run: str = "",
+    ) -> None:
+        """Sets the given options of a scheduled run (see `RunSpec`). It does nothing for a plain lock."""
+        run = self._holding.wants.run
+        if run is None:
             return
         if fit_ttl is not None:
             run.has_default_ttl = fit_ttl
