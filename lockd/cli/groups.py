@@ -43,7 +43,8 @@ class SectionedCommand(click.Command):
         self._sections = sections
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        rows = {each.opts[-1]: row for each in self.get_params(ctx) if (row := each.get_help_record(ctx))}
+        options = [each for each in self.get_params(ctx) if isinstance(each, click.Option)]
+        rows = {each.opts[-1]: row for each in options if (row := each.get_help_record(ctx))}
         for heading, names in self._sections.items():
             with formatter.section(heading):
                 formatter.write_dl([rows.pop(name) for name in names])

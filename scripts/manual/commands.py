@@ -6,6 +6,7 @@ from pathlib import Path
 import click
 
 from lockd.cli import main
+from lockd.cli.commands.run import SHORT_HELP
 from scripts.manual import after_introduction
 
 WIDTH = 80
@@ -34,6 +35,13 @@ def help_texts() -> Iterator[tuple[str, str]]:
         yield _title(context), context.get_help()
 
 
+def _section(title: str, text: str) -> str:
+    summary = ""
+    if title == "lockd run":
+        summary = f"`-h` shows the common options:\n\n```\n{SHORT_HELP}\n```\n\n`--help` shows all of them:\n\n"
+    return f"## {title}\n\n{summary}```\n{text}\n```\n"
+
+
 def pages() -> Iterator[tuple[Path, str]]:
-    sections = (f"## {title}\n\n```\n{text}\n```\n" for title, text in help_texts())
+    sections = (_section(title, text) for title, text in help_texts())
     yield after_introduction("cli-reference.md", "\n".join(sections))

@@ -11,9 +11,10 @@ import lockd_client
 from lockd.cli import exits, main
 from lockd.cli.commands.run import HELP_SECTIONS
 from lockd.cli.output.locks import info_json
+from lockd.daemon.reload import _RELOADED
 from lockd_client.proto import event_pb2, handover_pb2
 from scripts.manual.commands import WIDTH, help_texts
-from tests.cli.command import ROOT
+from tests.cli.command import ROOT, run
 
 DOCS = ROOT / "docs" / "cli.md"
 TEXT = DOCS.read_text()
@@ -36,7 +37,7 @@ def names(kind: type) -> set[str]:
 
 def test_every_cli_option_appears_in_its_commands_help_or_in_the_top_level_help() -> None:
     texts = dict(help_texts())
-    row = re.compile(r"^  (?:-\w, )?(--[\w-]+)", re.MULTILINE)
+    row = re.compile(r"^  (?:-\w, )?(--?[\w-]+)", re.MULTILINE)
     for title, text in texts.items():
         command: Any = main
         for word in title.split()[1:]:
@@ -50,6 +51,25 @@ def test_help_of_run_lists_each_option_once_and_under_a_heading_of_its_subject()
     text = dict(help_texts())["lockd run"]
     listed = re.findall(r"^  (?:-\w, )?(--[\w-]+)", text[text.index("Examples:") :], re.MULTILINE)
     assert listed == [*(option for options in HELP_SECTIONS.values() for option in options), "--help"]
+
+
+def test_short_help_of_run_fits_one_screen_and_spells_options_as_the_full_help_does() -> None:
+    short, full = run(None, "run", "-h"), run(None, "run", "--help")
+    assert (short.exit_code, full.exit_code) == (0, 0)
+    lines = short.stdout.splitlines()
+    assert len(lines) < 24
+    assert max(map(len, lines)) <= WIDTH
+    assert lines[0] == dict(help_texts())["lockd run"].splitlines()[0]
+    option = re.compile(r"^  (-.+?)  ", re.MULTILINE)
+    assert set() < set(option.findall(short.stdout)) < set(option.findall(full.stdout))
+
+
+def test_help_of_serve_names_every_setting_that_sighup_applies() -> None:
+    text = " ".join(dict(help_texts())["lockd serve"].split())
+    applied = text.partition("SIGHUP")[2].partition("Any other change")[0]
+    wording = {"auth": "access tokens", "tls": "certificates"}
+    for name in _RELOADED:
+        assert ("peer secrets" if "peer_secret" in name else wording.get(name, name)) in applied
 
 
 def test_top_level_help_names_the_ensembl_commands_only_in_its_last_part() -> None:

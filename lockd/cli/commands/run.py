@@ -55,6 +55,37 @@ HELP_SECTIONS = {
     "Signals": ("--when-wanted", "--when-asked", "--forward-to", "--single-sigterm"),
 }
 
+SHORT_HELP = """\
+Usage: lockd run [OPTIONS] NAME... -- COMMAND [ARG]...
+
+  Acquire the lock NAME, run COMMAND, and release the lock when COMMAND exits.
+  Exit with its code, with 1 if the lock is not acquired, or 75 if it is lost.
+
+  Examples:
+    lockd run nightly-report -- make report
+    lockd run --wait 5m db/main -c 'pg_dump main | gzip > main.sql.gz'
+    lockd run cron/backup --every 1d --time-limit 2h -- make-backup
+
+Common options:
+  -w, --wait DURATION    How long to wait for the lock. Default: forever.
+  -n, --no-wait          Do not wait for the lock.
+  -c, --command STRING   Run this string with a shell, instead of COMMAND.
+  --time-limit DURATION  Stop COMMAND after this long, and exit with 124.
+  --ttl DURATION         How long the lock outlives a host that dies.
+  --once KEY             Skip COMMAND if it has succeeded for this key.
+  --every PERIOD         Skip COMMAND if it has succeeded in this period.
+  --cron EXPRESSION      Like --every, with the five fields of a crontab line.
+  -s, --shared           Acquire the lock in shared mode.
+  --slots N              Use NAME as a semaphore with N slots.
+
+See `lockd run --help` for all options."""
+
+
+def _print_short_help(ctx: click.Context, _option: click.Parameter, is_given: bool) -> None:
+    if is_given and not ctx.resilient_parsing:
+        click.echo(SHORT_HELP)
+        ctx.exit()
+
 
 @click.command("run", cls=WithCommand, sections=HELP_SECTIONS, short_help="Run a command while holding a lock.")
 @click.argument("names", metavar="NAME... -- COMMAND [ARG]...", nargs=-1, type=NAME)
@@ -154,6 +185,14 @@ HELP_SECTIONS = {
 @click.option("--reason", type=TEXT, help="Why you need the lock. Others can see this. Default: the command's name.")
 @click.option("--owner", type=TEXT, help="Owner label that others see. Default: user@host:pid.")
 @cluster_options
+@click.option(
+    "-h",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_print_short_help,
+    help="Show only the common options, and exit.",
+)
 def run_command(
     names: tuple[str, ...],
     script: str | None,

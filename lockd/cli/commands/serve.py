@@ -65,8 +65,9 @@ def serve_command(log_level: "Level", log_format: "Format", **options: Any) -> N
     directory.
 
     SIGTERM and Ctrl-C stop the node after it has transferred leadership and finished the calls in progress. SIGHUP
-    reloads cluster.yml: it applies changes to access tokens, certificates, peer secrets, the other nodes and
-    http_origins, and logs any other change.
+    reloads cluster.yml: it applies changes to access tokens, certificates, peer secrets, the other nodes, priorities,
+    slow_leader_steps_aside, http_origins and the redis section. Any other change needs a restart, and is logged. That
+    includes turning tls or auth on or off.
 
     To try an upgrade and still be able to roll it back, set LOCKD_MAX_MACHINE_VERSION to the machine version of the old
     release.
