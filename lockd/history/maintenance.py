@@ -24,7 +24,7 @@ BACKFILL_EVERY_S = 5.0
 POLL_EVERY_S = 0.1
 SORT_EVERY_S = 1.0
 
-BACKFILL_PATIENCE_S = 60.0
+BACKFILL_WAIT_S = 60.0
 """Sorting waits this long for a gap to be filled, because a hold looks routine while its waiters' rows are missing."""
 
 RETRY_DAMAGED_S = 3600.0
@@ -42,7 +42,7 @@ class Maintenance:
         self._copied_from: set[int] = set()
         """The peers whose history has already been copied."""
         self._tried_at: dict[int, float] = {}
-        self._backfill_at = self._poll_at = self._sort_at = self._patient_until = 0.0
+        self._backfill_at = self._poll_at = self._sort_at = self._backfill_deadline = 0.0
 
     def next_job(self, now: float, connected: set[int]) -> Coroutine[None, None, None] | None:
         """Returns a coroutine for the job that is due now, or None."""
@@ -50,7 +50,7 @@ class Maintenance:
             return None
         self._poll_at, history = now + POLL_EVERY_S, self._history
         if history.restarts != self._restarts:
-            self._restarts, self._patient_until = history.restarts, now + BACKFILL_PATIENCE_S
+            self._restarts, self._backfill_deadline = history.restarts, now + BACKFILL_WAIT_S
             self._copied_from.clear()
         self._copied_from &= connected
         sources = sorted(connected - self._copied_from)
@@ -59,7 +59,7 @@ class Maintenance:
             peer = min(sources, key=lambda each: self._tried_at.get(each, -inf))
             self._tried_at[peer], self._backfill_at = now, now + BACKFILL_EVERY_S
             job = self._backfill(peer)
-        elif history.has_unsorted and now >= self._sort_at and not (may_fill and now < self._patient_until):
+        elif history.has_unsorted and now >= self._sort_at and not (may_fill and now < self._backfill_deadline):
             self._sort_at = now + SORT_EVERY_S
             job = sort(history)
         elif self._pruning.is_due:

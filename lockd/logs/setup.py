@@ -32,7 +32,7 @@ LEVELS: tuple[Level, ...] = get_args(Level)
 AUDIT_LOGGER = "lockd.audit"
 GRPC_LOGGER = "grpc._cython.cygrpc"
 
-_QUIETER = {"asyncio": logging.INFO, "grpc": logging.INFO, "httpx": logging.WARNING, "pysyncobj": logging.INFO}
+_LIBRARY_LEVELS = {"asyncio": logging.INFO, "grpc": logging.INFO, "httpx": logging.WARNING, "pysyncobj": logging.INFO}
 """The minimum levels of the library loggers that would flood the log at level debug."""
 
 
@@ -133,7 +133,7 @@ def configure_logging(
     root.handlers[:] = [_handler(stream, formatter)]
     root.setLevel(level.upper())
     logging.getLogger(AUDIT_LOGGER).setLevel(logging.INFO)
-    for name, minimum in _QUIETER.items():
+    for name, minimum in _LIBRARY_LEVELS.items():
         logging.getLogger(name).setLevel(max(minimum, root.level))
     logging.getLogger(GRPC_LOGGER).filters[:] = [drop_disconnect_errors]
     logging.captureWarnings(True)

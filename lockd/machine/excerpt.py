@@ -169,7 +169,7 @@ class Excerpt:
                     self.holds[token], self.reaches_own = hold, True
                 elif hold.agent_id in self._index.waiting_holders:
                     others.append(hold)
-        for hold in others if self._affords(len(others)) else others[:SAMPLE]:
+        for hold in others if self._has_budget_for(len(others)) else others[:SAMPLE]:
             self.holds[hold.token] = hold
             self._add_agent(hold.agent_id)
 
@@ -182,12 +182,12 @@ class Excerpt:
             locks.append(state.lock(want.name))
         count = sum([len(lock.holders) for lock in locks]) if has_all else LATEST
         groups: list[Collection[int]] = [lock.holders for lock in locks]
-        if len(agents) < count and self._affords(len(agents), ROW_STEPS):
+        if len(agents) < count and self._has_budget_for(len(agents), ROW_STEPS):
             self._budget.spend(len(agents))
             theirs = [state.of_agent(agent).holds for agent in sorted(agents)]
             if len(self._own) + sum(map(len, theirs)) < count:
                 groups, has_all = [self._own, *theirs], True
-        if not (has_all and self._affords(sum(map(len, groups)), ROW_STEPS)):
+        if not (has_all and self._has_budget_for(sum(map(len, groups)), ROW_STEPS)):
             groups = [list(islice(lock.holders, SAMPLE)) for lock in locks]
             groups.append(list(islice(self._own, self._budget.steps_left // ROW_STEPS)))
         for tokens in groups:
@@ -210,14 +210,14 @@ class Excerpt:
         if want.mode not in TREE_MODES or locks.first_conflict_beneath(want) >= horizon:
             return enclosing
         found = list(islice(locks.awaited(want), SAMPLE + self._budget.steps_left // BRANCH_STEPS + 1))
-        is_affordable = self._affords(len(found))
+        is_affordable = self._has_budget_for(len(found))
         self._budget.spend(len(found))
         return found if is_affordable else found[: len(enclosing) + SAMPLE]
 
     def _representatives(self, label: Want | Agent, keys: dict[Key, int], horizon: int) -> list[Waiter]:
         """Takes the last member before the horizon of each cohort of a want or agent, whose waiters are `keys`."""
         cohorts = self._index.cohorts.of(label)
-        if not self._affords(len(cohorts)):
+        if not self._has_budget_for(len(cohorts)):
             sample = {keys[key] for key in (*islice(keys, SAMPLE), *islice(reversed(keys), SAMPLE))}
             if isinstance(label, Want) and label.mode is Mode.SLOTS:
                 sample.update(self._likely_to_reserve(self._state.lock(label.name), horizon))
@@ -245,10 +245,10 @@ class Excerpt:
             waiter, width = self._index.by_arrival[first], SAMPLE
             if len(waiter.wants) > 1 or waiter.passes or self._state.trees or waiter.agent_id in self._agents:
                 filling = max([self._state.locks.bound(slots) // slots.take + 1 for slots in waiter.slots], default=0)
-                if filling > width and self._affords(min(count, filling), BRANCH_STEPS // 2):
+                if filling > width and self._has_budget_for(min(count, filling), BRANCH_STEPS // 2):
                     width = filling
             members = cohort[: min(SAMPLE, count)] + cohort[max(SAMPLE, count - width) : count]
-            if len(members) < count and self._affords(len(firsts)):
+            if len(members) < count and self._has_budget_for(len(firsts)):
                 members += [cohort[bisect_left(cohort, other, hi=count - 1)] for other in firsts]
             self._budget.spend(len(members))
             self._take(members)
@@ -261,7 +261,7 @@ class Excerpt:
         self._waiters.update({waiter.arrival: waiter for waiter in taken})
         return taken
 
-    def _affords(self, count: int, steps_each: int = BRANCH_STEPS) -> bool:
+    def _has_budget_for(self, count: int, steps_each: int = BRANCH_STEPS) -> bool:
         """Returns whether the budget allows for this many branches. If not, the excerpt becomes partial."""
         is_affordable = count <= SAMPLE or count * steps_each <= self._budget.steps_left
         self.is_partial |= not is_affordable

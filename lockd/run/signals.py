@@ -166,8 +166,8 @@ class Signals:
         is_sigterm_due = time.monotonic() >= self._sigterm_due_at
         if is_sigterm_due:
             self._sigterm_due_at = math.inf
-            self._child.await_sightings()
-        for number, is_from_command, is_from_outside in self._child.take_sightings():
+            self._child.flush_received_signals()
+        for number, is_from_command, is_from_outside in self._child.take_received_signals():
             self._work_had_sigterm |= number == signal.SIGTERM and not is_from_command
             is_typed = number in _KEYBOARD and self._child.has_terminal and not is_from_outside
             if number in self._ignored or (is_from_command and not is_typed):

@@ -31,7 +31,7 @@ from lockd.supervision.kernel import is_readable, try_signal
 from lockd.supervision.launchers import LAUNCHERS, launcher_named
 from lockd.supervision.processes import Process, attached, descendants, group_of
 from lockd.supervision.watchdog import Report, Watchdog
-from lockd.supervision.witness import Sighting, Witness
+from lockd.supervision.witness import ReceivedSignal, Witness
 
 CANNOT_RUN = 126
 NOT_FOUND = 127
@@ -99,7 +99,7 @@ class Child:
         os.close(read_fd)
         os.close(closed_at_exec)
         self._witness = Witness(self.pid) if has_witness or _has_terminal() else None
-        self._sightings: list[Sighting] = []
+        self._received_signals: list[ReceivedSignal] = []
         self.is_started = self.is_stopped = False
         self.status: int | None = None
         """The command's exit status, which is -N if signal N killed it, or None until it has exited."""
@@ -194,19 +194,19 @@ class Child:
         self.start_error = kernel.read_available(self._started_fd).decode(errors="replace")
         os.close(self._started_fd)
 
-    def take_sightings(self) -> list[Sighting]:
+    def take_received_signals(self) -> list[ReceivedSignal]:
         """Returns the stopping signals that others have sent to the command's group. `close()` adds the last ones."""
-        found, self._sightings = self._sightings, []
-        return found + (self._witness.sightings() if self._witness else [])
+        found, self._received_signals = self._received_signals, []
+        return found + (self._witness.received_signals() if self._witness else [])
 
-    def await_sightings(self) -> None:
-        """Makes sure that `take_sightings()` includes the signals that have been sent so far."""
+    def flush_received_signals(self) -> None:
+        """Makes sure that `take_received_signals()` includes the signals that have been sent so far."""
         if self._witness:
             self._witness.catch_up()
 
     def _dismiss_witness(self) -> None:
         if self._witness:
-            self._sightings += self._witness.dismiss()
+            self._received_signals += self._witness.dismiss()
             if self._witness.was_killed:
                 self._note_lost_witness()
             self._witness = None

@@ -23,7 +23,7 @@ from typing import Any
 from lockd.supervision import kernel
 from lockd.supervision.child import Child
 from lockd.supervision.kernel import clock
-from lockd.supervision.watchdog import TIDY_S
+from lockd.supervision.watchdog import HELPER_EXIT_S
 from lockd.supervision.witness import STOPPING
 
 OUTPUT_MAX = 64 * 1024
@@ -98,9 +98,9 @@ class _Runner:
             self._step(longest=self._time_out_at - clock())
         if (child.is_terminated or child.is_killed) and not self._has_timed_out:
             self._interruption = self._interruption or _LEASE_ENDS
-        tidy_until = clock() + TIDY_S
+        helpers_exit_by = clock() + HELPER_EXIT_S
         while tracked := child.remaining_work():
-            if clock() >= tidy_until and self._stop_by == math.inf:
+            if clock() >= helpers_exit_by and self._stop_by == math.inf:
                 self._leftovers = [process.described() for process in tracked]
                 self._stop()
             self._step(longest=0.1)
@@ -158,9 +158,9 @@ class _Runner:
             self._stop(f"it received {signal.Signals(number).name}")
 
     def _handle_group_signals(self) -> None:
-        for sighting in self._child.take_sightings():
-            if not (sighting.is_from_command or self._child.is_terminated):
-                self._on_signal(sighting.number)
+        for received in self._child.take_received_signals():
+            if not (received.is_from_command or self._child.is_terminated):
+                self._on_signal(received.number)
 
     def _feed(self) -> None:
         try:

@@ -27,7 +27,7 @@ TICK_S = 1.0 if kernel.IS_LINUX else 0.1
 """The watchdog sleeps at most this long. Timers pause while the machine is suspended, and only Linux signals the death
 of a parent.
 """
-TIDY_S = 0.3
+HELPER_EXIT_S = 0.3
 """A process that a terminating signal ends this soon after the command is a helper that the command has killed."""
 
 _ORDER = struct.Struct("ddi")
@@ -40,7 +40,7 @@ _REPORT = struct.Struct("iii")
 _RELAYED = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2}
 """If the command sends one of these signals to its parent, the watchdog passes it on to the supervisor."""
 _WAKING = {signal.SIGCHLD, signal.SIGCONT, signal.SIGALRM}
-_TIDYING = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGKILL, signal.SIGPIPE)
+_CLEANUP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGKILL, signal.SIGPIPE)
 
 
 class Report(IntEnum):
@@ -304,7 +304,7 @@ class _Guard:
     def _is_failure(self, status: int) -> bool:
         """Returns whether an orphan with this wait status is background work that the command left unfinished."""
         code, age = os.waitstatus_to_exitcode(status), clock() - self._exited_at
-        is_helper = age < TIDY_S and (-code in _TIDYING or code - 128 in _TIDYING)
+        is_helper = age < HELPER_EXIT_S and (-code in _CLEANUP_SIGNALS or code - 128 in _CLEANUP_SIGNALS)
         return code != 0 and age >= 0 and not is_helper
 
     def _report(self, kind: Report, pid: int = 0, status: int = 0) -> None:

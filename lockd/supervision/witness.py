@@ -21,10 +21,10 @@ _FLUSH = signal.SIGPROF
 Pending signals with lower numbers arrive before it, so by then the witness has reported all the stopping signals.
 """
 _FLUSH_WAIT_S = 1.0
-_SIGHTING = struct.Struct("i??")
+_SIGNAL_RECORD = struct.Struct("i??")
 
 
-class Sighting(NamedTuple):
+class ReceivedSignal(NamedTuple):
     """Describes one signal that the group received."""
 
     number: int
@@ -35,7 +35,7 @@ class Sighting(NamedTuple):
 
 
 class Witness:
-    """Starts a witness in a process group, and reads its sightings. `pid` is 0 once it has been reaped."""
+    """Starts a witness in a process group, and reads its reports. `pid` is 0 once it has been reaped."""
 
     def __init__(self, group: int) -> None:
         self._fd, write_fd = os.pipe()
@@ -52,12 +52,12 @@ class Witness:
             os.setpgid(self.pid, group)
         os.close(write_fd)
         os.set_blocking(self._fd, False)
-        self._collected: list[Sighting] = []
+        self._collected: list[ReceivedSignal] = []
         self.was_killed = False
         """This is true if `dismiss()` found that someone had killed the witness."""
 
-    def sightings(self) -> list[Sighting]:
-        """Returns the new sightings, without blocking."""
+    def received_signals(self) -> list[ReceivedSignal]:
+        """Returns the newly received signals, without blocking."""
         found = self._collected + self._read()
         self._collected = []
         return [each for each in found if each.number != _FLUSH]
@@ -81,24 +81,24 @@ class Witness:
         return True
 
     def forget(self) -> bool:
-        """Works like `catch_up()`, but discards the sightings. No signal that is sent afterwards is ever missed."""
+        """Works like `catch_up()`, but discards the reports. No signal that is sent afterwards is ever missed."""
         is_alive = self.catch_up()
         self._collected = []
         return is_alive
 
-    def dismiss(self) -> list[Sighting]:
-        """Ends the witness, and returns the last sightings, which include every signal that was sent before."""
+    def dismiss(self) -> list[ReceivedSignal]:
+        """Ends the witness, and returns the last reports, which include every signal that was sent before."""
         if self.pid:
             with contextlib.suppress(ProcessLookupError):  # It has been killed.
                 os.setpgid(self.pid, self.pid)
             self.was_killed = os.WIFSIGNALED(kernel.signal_until_exit(self.pid, _FLUSH))
-        found = self.sightings()
+        found = self.received_signals()
         self.pid = 0
         os.close(self._fd)
         return found
 
-    def _read(self) -> list[Sighting]:
-        return [Sighting(*fields) for fields in _SIGHTING.iter_unpack(kernel.read_available(self._fd))]
+    def _read(self) -> list[ReceivedSignal]:
+        return [ReceivedSignal(*fields) for fields in _SIGNAL_RECORD.iter_unpack(kernel.read_available(self._fd))]
 
 
 def _watch(parent: int, group: int, write_fd: int) -> None:
@@ -111,6 +111,6 @@ def _watch(parent: int, group: int, write_fd: int) -> None:
             return
         if number == _FLUSH or sender != parent:
             is_from_outside = kernel.group_id(sender) not in (None, group)
-            with contextlib.suppress(BlockingIOError):  # Thousands of sightings are waiting to be read.
-                os.write(write_fd, _SIGHTING.pack(number, sender == group, is_from_outside))
+            with contextlib.suppress(BlockingIOError):  # Thousands of reports are waiting to be read.
+                os.write(write_fd, _SIGNAL_RECORD.pack(number, sender == group, is_from_outside))
             os.kill(parent, signal.SIGCHLD)

@@ -34,8 +34,8 @@ from lockd_client._holds.session_state import ManagedSessions, cancel_waits
 from lockd_client._rpc import asks, calls, methods
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._runtime.agents import ThreadAgents, independent_label
-from lockd_client._slips import explaining_keywords
 from lockd_client._sync.transport import Transport
+from lockd_client._usage_checks import explaining_keywords
 from lockd_client.clock import now
 from lockd_client.errors import Compacted, InvalidArgument
 from lockd_client.values import (
@@ -456,8 +456,8 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
             yield leader
             try:
                 for event in self.watch(name, status.revision + 1):
-                    if concerns(event, name) and (news := self.leader(name)) != leader:
-                        leader = news
+                    if concerns(event, name) and (latest := self.leader(name)) != leader:
+                        leader = latest
                         yield leader
             except Compacted:
                 continue

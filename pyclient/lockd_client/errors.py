@@ -31,7 +31,7 @@ class LockdError(Exception):
         super().__init__(last_error)
 
     def __str__(self) -> str:
-        return " ".join([self._opening(), *self._particulars()])
+        return " ".join([self._opening(), *self._detail_sentences()])
 
     def __reduce__(self) -> tuple[object, ...]:
         """Pickles the error without calling its constructor, whose arguments differ among the subclasses."""
@@ -41,7 +41,7 @@ class LockdError(Exception):
         paragraph = (type(self).__doc__ or f"{type(self).__name__}.").split("\n\n")[0]
         return " ".join(paragraph.split())
 
-    def _particulars(self) -> list[str]:
+    def _detail_sentences(self) -> list[str]:
         tried = [f"Tried {', '.join(self.endpoints)}."] if self.endpoints else []
         label = "Last error: " if self.endpoints else ""
         return tried + ([label + self.last_error] if self.last_error else [])

@@ -27,12 +27,12 @@ from lockd_client._runtime import greenlets
 from lockd_client._runtime.finalizers import Finalizer
 from lockd_client._runtime.frameworks import database_in_transaction
 from lockd_client._runtime.signals import defer_signals
-from lockd_client._slips import describe
 from lockd_client._sync import reentrant_holds
 from lockd_client._sync.early_release import warn_if_before_commit
 from lockd_client._sync.fifo_mutex import FifoMutex
 from lockd_client._sync.hold_watch import follow_hold_in_thread
 from lockd_client._sync.transport import Transport
+from lockd_client._usage_checks import describe
 from lockd_client.clock import now
 from lockd_client.errors import DeadlockError, InvalidArgument, LockdError, NotOwned
 from lockd_client.values import CycleLink, Slots, Tree

@@ -46,7 +46,7 @@ def renewals(node: FakeNode) -> int:
 def test_async_client_on_one_responsive_event_loop_never_falls_back_to_threads(
     node: FakeNode, client: AsyncLockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watchdog, "PATIENCE_MAX_S", 0)
+    monkeypatch.setattr(watchdog, "LOOP_WAIT_MAX_S", 0)
     monkeypatch.setattr(watchdog, "BLOCKED_S", 1.0)
 
     async def main() -> None:
@@ -79,7 +79,7 @@ def test_async_client_on_a_blocked_event_loop_falls_back_to_threads_in_order_of_
     node: FakeNode, client_clock: ClientClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first lease is not due, the second is due but has an hour left, and the third is about to expire."""
-    monkeypatch.setattr(watchdog, "DEAF_MAX_S", math.inf)
+    monkeypatch.setattr(watchdog, "BREAK_DELAY_MAX_S", math.inf)
 
     async def main() -> None:
         async with AsyncExitStack() as stack:
@@ -94,7 +94,7 @@ def test_async_client_on_a_blocked_event_loop_falls_back_to_threads_in_order_of_
                         engine.leases.keep(lock._holding.lease)
             client_clock.advance_until(lambda: clients[2]._transport.threads)
             assert [client._transport.threads for client in clients[:2]] == [None, None]
-            client_clock.advance_until(lambda: clients[1]._transport.threads)  # after PATIENCE_MAX_S
+            client_clock.advance_until(lambda: clients[1]._transport.threads)  # after LOOP_WAIT_MAX_S
             assert clients[0]._transport.threads is None
             lock.check()
 
@@ -153,7 +153,7 @@ def test_async_client_reuses_one_connection_for_all_event_loops_after_the_first(
 def test_asyncio_lock_is_renewed_while_no_event_loop_is_running(
     node: FakeNode, client: AsyncLockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watchdog, "PATIENCE_MAX_S", 0)
+    monkeypatch.setattr(watchdog, "LOOP_WAIT_MAX_S", 0)
     lock = client.lock("a", ttl=LONG_TTL_S)
     assert asyncio.run(lock.acquire())
     eventually(lambda: renewals(node) >= 2)

@@ -130,7 +130,7 @@ def program(
 ) -> Iterator[Program]:
     for module in (transport, async_transport, watchdog):
         monkeypatch.setattr(module, "SLEEP_MAX_S", 0.01)  # The clients notice at once that the clock has jumped.
-    monkeypatch.setattr(watchdog, "PATIENCE_MAX_S", 0.0)
+    monkeypatch.setattr(watchdog, "LOOP_WAIT_MAX_S", 0.0)
     with AskingNode() as node, ExitStack() as stack:
         program = Program(request.param, node, client_clock, stack)
         monkeypatch.setattr(threading, "excepthook", lambda arguments: program.reported.append(arguments.exc_value))

@@ -7,7 +7,7 @@ import pytest
 
 from lockd_client._config.settings import Settings
 from lockd_client._rpc import channels
-from lockd_client._rpc.channels import CONNECT_TIMEOUTS_S, REPRIEVES_MAX, RESOLVE_AGAIN_S, Channels
+from lockd_client._rpc.channels import CONNECT_TIMEOUTS_S, RESOLVE_AGAIN_S, TOLERATED_TIMEOUTS_MAX, Channels
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._rpc.retry import Failure
 
@@ -112,6 +112,12 @@ def test_each_replacement_of_an_unresponsive_connection_is_kept_through_one_more
             pool.replace("a:1")
         return pooled.timeouts
 
-    assert [timeouts_until_replaced() for _ in range(5)] == [1, 2, 3, REPRIEVES_MAX + 1, REPRIEVES_MAX + 1]
+    assert [timeouts_until_replaced() for _ in range(5)] == [
+        1,
+        2,
+        3,
+        TOLERATED_TIMEOUTS_MAX + 1,
+        TOLERATED_TIMEOUTS_MAX + 1,
+    ]
     pool.keep_only("a:1")
     assert timeouts_until_replaced() == 1

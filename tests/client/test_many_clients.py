@@ -26,8 +26,8 @@ from lockd_client._holds.lock_state import lock
 from lockd_client._holds.wanted import NameWatch, WantedMonitor
 from lockd_client._rpc import calls
 from lockd_client._rpc.credentials import Credentials
-from lockd_client._rpc.patience import Patience
 from lockd_client._rpc.retry import ATTEMPT_S, OUTCOME_UNKNOWN, Failure
+from lockd_client._rpc.retry_window import RetryWindow
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.values import State
 from tests.client.engine_bench import QUEUED, WANTS
@@ -561,7 +561,7 @@ def test_calls_that_are_answered_promptly_cause_no_pings() -> None:
 
 def waiting_client(seed: int) -> tuple[Client, Operation]:
     client, call = Client(seed), lock(WANTS, wait=math.inf)
-    call.patience = Patience(math.inf)
+    call.retry_window = RetryWindow(math.inf)
     waiter = client.engine.submit(call, ignore_result, client.time)
     client.run(20 + seed / 10)
     return client, waiter

@@ -164,7 +164,7 @@ def test_finished_run_once_is_broken_without_a_stop(lockd_server, break_hold):
 
 
 def test_minimum_hold_confirms_a_stop_that_it_had_not_heard_of(lockd_client, break_hold, monkeypatch):
-    monkeypatch.setattr(LeaseRenewer, "heed", lambda *_: None)
+    monkeypatch.setattr(LeaseRenewer, "handle_notices", lambda *_: None)
     with lockd_client.lock("a", ttl=TTL_S, at_least=60) as lock:
         answer = break_hold(lock.token, math.inf)
         eventually(lambda: lockd_client.holders("a")[0].stopping)

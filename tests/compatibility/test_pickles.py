@@ -43,7 +43,7 @@ sys.stdout.buffer.write(pickle.dumps(objects))
 """
 
 
-@pytest.mark.parametrize(("release", "runs"), [("c17a54af", 0), ("fbe5396d", 2), ("f99b3903", 3)])
+@pytest.mark.parametrize(("release", "runs"), [("c17a54af", 0), ("fbe5396d", 2), ("f99b3903", 3), ("a9a92fbf", 3)])
 async def test_objects_that_a_release_pickled_can_be_used(lockd_server, code_of, release, runs):
     command = [*as_released(code_of(release)), sys.executable, "-c", PROGRAM, lockd_server.endpoint]
     objects = pickle.loads(subprocess.check_output(command, timeout=TIMEOUT_S))
@@ -64,3 +64,23 @@ async def test_objects_that_a_release_pickled_can_be_used(lockd_server, code_of,
     assert isinstance(objects["error"], LockTimeout)
     assert "bob" in str(objects["error"])
     assert all(function in (None, getattr(lockd_client, name)) for name, function in objects["functions"].items())
+
+
+CONFIGURED = """
+import pickle, sys
+from lockd_client import LockdClient
+
+lock = LockdClient(sys.argv[1]).lock("configured")
+lock.configure(outlast_outages=True, needs_contact=False)
+sys.stdout.buffer.write(pickle.dumps(lock))
+"""
+
+
+def test_lock_that_a_release_pickled_keeps_its_configured_options(lockd_server, code_of):
+    command = [*as_released(code_of("a9a92fbf")), sys.executable, "-c", CONFIGURED, lockd_server.endpoint]
+    lock = pickle.loads(subprocess.check_output(command, timeout=TIMEOUT_S))
+    assert lock._holding.wants.outlasts_outages
+    assert not lock._holding.wants.needs_contact
+
+    lock.configure(outlast_outages=False)
+    assert not pickle.loads(pickle.dumps(lock))._holding.wants.outlasts_outages

@@ -288,7 +288,7 @@ MENU: list[list[Any]] = [
 def test_deadlock_search_on_a_subset_of_waiters_matches_a_full_search(seed, monkeypatch):
     if seed % 2:  # so that it affords only samples
         monkeypatch.setattr("lockd.machine.excerpt.BRANCH_STEPS", 10**9 // 3)
-        monkeypatch.setattr("lockd.machine.excerpt.Excerpt._affords.__defaults__", (10**9 // 3,))
+        monkeypatch.setattr("lockd.machine.excerpt.Excerpt._has_budget_for.__defaults__", (10**9 // 3,))
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 10**9)
     # Without this, version 6 overlooks the waiter of the previous test.
     monkeypatch.setattr("lockd.machine.before_v7._is_still_taken", lambda *_: False)

@@ -13,7 +13,7 @@ import click
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
 from lockd.cli.diagnosis.freezes import describe_freezes, restored_freezes
-from lockd.cli.diagnosis.jobs import describe_jobs, troubled_jobs
+from lockd.cli.diagnosis.jobs import describe_jobs, failed_or_overdue_jobs
 from lockd.cli.diagnosis.queries import query_cluster
 from lockd.cli.options import (
     cluster_options,
@@ -63,7 +63,7 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
     """
     with connected(cluster, timeout) as client:
         answers = query_cluster(client)
-        jobs = troubled_jobs(client, answers)
+        jobs = failed_or_overdue_jobs(client, answers)
         freezes = restored_freezes(client, answers)
     found = [
         *findings.diagnose(answers, cluster.cluster, command_line),

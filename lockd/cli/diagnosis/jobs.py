@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 LISTED_MAX = 5
 
 
-def troubled_jobs(client: "LockdClient", answers: tuple[StatusResult, ...]) -> list["PeriodicJob"]:
+def failed_or_overdue_jobs(client: "LockdClient", answers: tuple[StatusResult, ...]) -> list["PeriodicJob"]:
     """Returns the failed and overdue jobs that the caller may see, or none if the cluster cannot say."""
     from lockd_client import LockdError
 

@@ -159,7 +159,7 @@ def take_over(store: Address, token: str, remembered: Announcement, source: Addr
             _merge(connection, first, second)
         for each in earlier:
             if each.state == ABANDONED and not each.is_of(target) and each.load.type == latest.load.type:
-                _take_news(connection, each, latest)
+                _adopt_unsent_events(connection, each, latest)
         if (latest.load.source, latest.announcement.content) == (source.safe_uri, remembered.content):
             _adopt(connection, latest, token)
         _save(connection, latest)
@@ -177,11 +177,11 @@ def combined(unsent: Sequence[Event], own: Sequence[Event], load_id: int, databa
         is_same = event.type == "new_genome" and event.database_uri == database_uri  # A genome is new only once.
         renewed = replace(event, event_id=f"{event.event_id}.{load_id}", database_uri=database_uri)
         found.setdefault((event.genome, event.type), event if is_same else renewed)
-    has_news = {genome for genome, type in found if type != _OTHER}
+    with_specific_event = {genome for genome, type in found if type != _OTHER}
     kept = [
         event
         for (genome, type), event in found.items()
-        if not (type == _OTHER and genome in has_news)
+        if not (type == _OTHER and genome in with_specific_event)
         and not (type == "new_genebuild" and (genome, "new_assembly") in found)
     ]
     return sorted(kept, key=lambda event: (event.genome, _ORDER.get(event.type, len(_ORDER))))
@@ -209,8 +209,8 @@ def _merge(connection: Connection, first: _Record, second: _Record) -> None:
         add(connection, first.load.load_id, Announcement(old.content, [e for e in old.events if e.is_sent], []), DONE)
 
 
-def _take_news(connection: Connection, elsewhere: _Record, own: _Record) -> None:
-    """Takes the news that an abandoned handover to another target has not sent, if they are true of this one too."""
+def _adopt_unsent_events(connection: Connection, elsewhere: _Record, own: _Record) -> None:
+    """Adopts the unsent events of an abandoned handover to another target, if they are true of this one too."""
     species = _species(connection, own)
     differing = {event.genome for event in own.announcement.events if event.type == "new_assembly"}
     taken = [

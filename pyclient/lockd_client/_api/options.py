@@ -9,7 +9,7 @@ from inspect import isasyncgen, isawaitable, iscoroutine, iscoroutinefunction, i
 from typing import Any, NoReturn, TypedDict, TypeVar, cast
 
 from lockd_client._arguments import seconds
-from lockd_client._slips import describe, is_coroutine_function, is_generator_function
+from lockd_client._usage_checks import describe, is_coroutine_function, is_generator_function
 from lockd_client.errors import InvalidArgument
 
 T = TypeVar("T")

@@ -12,7 +12,7 @@ from typing import Any, ParamSpec, TypeVar
 
 from lockd_client._async.any_loop import Event
 from lockd_client._runtime.frameworks import shielded_from_anyio
-from lockd_client._slips import describe, refusing_coroutines
+from lockd_client._usage_checks import describe, refusing_coroutines
 from lockd_client.errors import InvalidArgument, NotOwned
 
 P = ParamSpec("P")

@@ -20,17 +20,17 @@ from lockd_client.clock import now
 
 BLOCKED_S = 0.25
 """A loop counts as blocked if it does not run a callback within this time."""
-LOOKS = 5
+RESPONSE_CHECKS = 5
 """The watchdog checks for the response this many times within BLOCKED_S."""
-PATIENCE_SHARE = 1 / 8
+LOOP_WAIT_SHARE = 1 / 8
 """A client waits for a blocked loop for this share of the time that is left on its shortest lease."""
-PATIENCE_MAX_S = 5.0
-RELEASE_PATIENCE_S = 1.0
+LOOP_WAIT_MAX_S = 5.0
+RELEASE_DELAY_MAX_S = 1.0
 """A client waits for a blocked loop for at most this long if it has a release to send."""
-DEAF_MAX_S = 1.0
+BREAK_DELAY_MAX_S = 1.0
 """A client that holds a lock waits this long for a blocked loop even if no renewal is due, because of breaks."""
-DEAF_BATCH = 8
-"""Only this many clients leave for that reason every BLOCKED_S, so that a pause does not start thousands of threads."""
+MOVE_BATCH_SIZE = 8
+"""Only this many clients move to threads for that reason every BLOCKED_S, so that a pause does not start thousands."""
 SLEEP_MAX_S = 1.0
 """The longest sleep while leases are held. Timers stop while the machine is suspended, but leases do not."""
 
@@ -73,11 +73,11 @@ class Watch:
             oldest_release = next(iter(self._engine.releases), None)
             return min(self._engine.leases.next_due(), oldest_release.began + BLOCKED_S if oldest_release else math.inf)
 
-    def report_blocked(self, seconds: float, *, is_deaf: bool) -> None:
-        """Calls `on_blocked` if a renewal or release cannot wait any longer, or with `is_deaf`, if there is a lease."""
+    def report_blocked(self, seconds: float, *, may_miss_break: bool) -> None:
+        """Calls `on_blocked` if a renewal or release cannot wait, or with `may_miss_break`, if there is a lease."""
         try:
             with self._try_mutex() as is_locked:
-                if is_locked and ((is_deaf and self.has_leases) or self._is_call_late(seconds)):
+                if is_locked and ((may_miss_break and self.has_leases) or self._is_call_late(seconds)):
                     self.stop()
                     self._on_blocked()
         except RuntimeError:  # No thread can be started. The engine is unlocked first, because a handler may block.
@@ -87,13 +87,13 @@ class Watch:
         time = now()
         if self.due() > time:
             return False
-        patience = RELEASE_PATIENCE_S if self._engine.releases else PATIENCE_MAX_S
-        return blocked_for >= min(patience, PATIENCE_SHARE * (self._engine.leases.first_deadline() - time))
+        longest = RELEASE_DELAY_MAX_S if self._engine.releases else LOOP_WAIT_MAX_S
+        return blocked_for >= min(longest, LOOP_WAIT_SHARE * (self._engine.leases.first_deadline() - time))
 
     @contextmanager
     def _try_mutex(self) -> Iterator[bool]:
         """Yields whether the engine could be locked. One that stays locked must not hold up the other clients."""
-        is_locked = self._mutex.acquire(timeout=BLOCKED_S / LOOKS)
+        is_locked = self._mutex.acquire(timeout=BLOCKED_S / RESPONSE_CHECKS)
         try:
             yield is_locked
         finally:
@@ -194,23 +194,27 @@ class Watchdog:
         """Waits until the loop responds or no client needs it, and meanwhile tells the clients that it is blocked."""
         self.wakes_at = -math.inf
         self._was_active, began = False, now()
-        deaf_at = monotonic() + DEAF_MAX_S
+        break_check_at = monotonic() + BREAK_DELAY_MAX_S
         with suppress(RuntimeError):  # The loop is closed.
             self._loop.call_soon_threadsafe(self.note_activity)
         while not self._responds():
             watches = self._all_watches()
-            deaf = [watch for watch in watches if watch.has_leases][:DEAF_BATCH] if monotonic() >= deaf_at else []
+            holders = (
+                [watch for watch in watches if watch.has_leases][:MOVE_BATCH_SIZE]
+                if monotonic() >= break_check_at
+                else []
+            )
             for watch in watches:
                 if not self._was_active:
-                    watch.report_blocked(now() - began, is_deaf=watch in deaf)
+                    watch.report_blocked(now() - began, may_miss_break=watch in holders)
             if self._next_due() > now() and not self._has_leases():
                 return
 
     def _responds(self) -> bool:
         """Waits for BLOCKED_S in several steps, so that a pause of the whole process is not blamed on the loop."""
-        for _ in range(LOOKS):
+        for _ in range(RESPONSE_CHECKS):
             with self._changed:
-                self._changed.wait_for(lambda: not self._watches, BLOCKED_S / LOOKS)
+                self._changed.wait_for(lambda: not self._watches, BLOCKED_S / RESPONSE_CHECKS)
             if self._was_active:
                 return True
         return False

@@ -24,7 +24,7 @@ _ENCODINGS = (  # UTF-32 comes first, because its byte-order mark starts with th
 )
 _BEGIN = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----")
 _DER = (b"\x30\x81", b"\x30\x82")
-_GLUED = re.compile(r"(-----END [A-Z0-9 ]+-----)(?=-----BEGIN )")
+_JOINED_PEM_BLOCKS = re.compile(r"(-----END [A-Z0-9 ]+-----)(?=-----BEGIN )")
 _TRAILING_COMMA = re.compile(r",\s*[]}]")
 _QUOTED = re.compile(rb"""(["'])([!-~ ]*)\1""")
 
@@ -91,7 +91,7 @@ def pem(content: bytes, kind: str) -> bytes:
     found = content.decode(_marked(content) or "utf-8", "replace").replace(_MARK, "")  # comments may hold any bytes
     lines: list[str] = []
     end = ""
-    for line in map(str.strip, _GLUED.sub(r"\1\n", found).splitlines()):
+    for line in map(str.strip, _JOINED_PEM_BLOCKS.sub(r"\1\n", found).splitlines()):
         if begin := _BEGIN.fullmatch(line):
             if end:
                 break

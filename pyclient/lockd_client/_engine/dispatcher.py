@@ -93,8 +93,8 @@ class Dispatcher:
         """Starts a call. `done` is called once, with the engine locked, when `operation.result` has been set."""
         timeout = self.timeout if call.timeout is None else call.timeout
         operation = Operation(call, done, time, timeout)
-        if call.patience is not None and (self._has_reached_node or not call.patience.needs_contact):
-            self._extend_if_patient(operation)
+        if call.retry_window is not None and (self._has_reached_node or not call.retry_window.needs_contact):
+            self._apply_retry_window(operation)
         if not self._operations and self.links.current is None:
             self.links.picker.reset_backoff()
         self._operations[operation] = None
@@ -115,7 +115,7 @@ class Dispatcher:
             self._ask(operation, None, time)
         elif self.is_paused or self._queue or not self._send(operation, time):
             self._queue.append(operation)
-            self.links.hurry(operation, time)
+            self.links.shorten_wait(operation, time)
             self._dispatch(time)
         return operation
 
@@ -172,7 +172,7 @@ class Dispatcher:
         self.refuses_waits = True
         for operation in list(self._operations):
             call = operation.call
-            if operation.result is None and (call.wait or operation.is_patient) and not call.is_essential:
+            if operation.result is None and (call.wait or operation.outlasts_outages) and not call.is_essential:
                 self._cancel_wait(operation, WaitCancelled(), time)
 
     def close_waits_in(self, session_id: int, time: float) -> None:
@@ -183,9 +183,9 @@ class Dispatcher:
             if is_meant and operation.result is None:
                 self._cancel_wait(operation, ClientClosed(), time)
 
-    def _extend_if_patient(self, operation: Operation) -> None:
+    def _apply_retry_window(self, operation: Operation) -> None:
         if operation.call.is_essential or not self.refuses_waits:
-            operation.extend_if_patient()
+            operation.apply_retry_window()
 
     def acknowledge(self, request: RequestId) -> None:
         """Lets the cluster forget a request of this client, because its outcome is known."""
@@ -257,7 +257,7 @@ class Dispatcher:
             operation.limit_renewal_attempt(time)
             link.outbox.appendleft(operation)
         else:
-            if operation.is_patient:
+            if operation.outlasts_outages:
                 operation.attempt_s = max(operation.attempt_s, operation.slack(time))
             link.outbox.append(operation)
         return True
@@ -459,13 +459,13 @@ class Dispatcher:
         Those calls fail now if the node rejected this client, or if no endpoint is usable.
         """
         unsent = replace(failure, sent=failure.is_refusal)
-        is_hopeless = self.links.picker.is_hopeless(time)
+        has_failed_permanently = self.links.picker.has_failed_permanently(time)
         for operation in list(self._queue):
             if operation.result is None and not operation.key:
                 error = operation.attempt_log.failed(unsent)
                 # A proxy whose nodes are down closes connections, just like a node that expects TLS.
-                keeps_trying = operation.is_background or (operation.is_patient and failure.give_up_after > 0)
-                if is_hopeless and not keeps_trying and not operation.attempt_log.in_doubt:
+                keeps_trying = operation.is_background or (operation.outlasts_outages and failure.give_up_after > 0)
+                if has_failed_permanently and not keeps_trying and not operation.attempt_log.in_doubt:
                     error = error or operation.attempt_log.exhausted()
                 if error is not None and not (operation.is_background and failure.may_clear_up):
                     self._finish(operation, error, time)

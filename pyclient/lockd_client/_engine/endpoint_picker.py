@@ -64,7 +64,7 @@ class EndpointPicker:
         is_between_rounds = self._failures > 0 and self._failures % len(self.endpoints) == 0
         self._paused_until = time + slack * self.rng() if slack and (is_first or is_between_rounds) else 0.0
 
-    def hurry(self, time: float, slack: float) -> None:
+    def shorten_wait(self, time: float, slack: float) -> None:
         """Shortens the pause for a new call that can spare only `slack` seconds."""
         self._paused_until = min(self._paused_until, time + slack)
 
@@ -92,7 +92,7 @@ class EndpointPicker:
         self._backoff_until = time + (self._backoff(self._reconnects) if self._reconnects else 0.0)
         self._reconnects += 1
 
-    def is_hopeless(self, time: float) -> bool:
+    def has_failed_permanently(self, time: float) -> bool:
         """Returns whether every endpoint has failed in a way that retries will not fix, such as a TLS mismatch."""
         return all(self._give_up_at.get(endpoint, math.inf) <= time for endpoint in self.endpoints)
 

@@ -88,7 +88,7 @@ class Engine(Dispatcher):
             return
         link.last_response = time
         if response.notices:
-            self.leases.heed(response.notices, time)
+            self.leases.handle_notices(response.notices, time)
         if response.stalled:
             link.is_stalled = True
             self._wake_at(self._listening.plan(self.links, time))
@@ -157,7 +157,7 @@ class Engine(Dispatcher):
         self.leases.process_due(time)
         if time >= self._listening.due and not self.is_paused:
             self._listening.attempt(self.links, time, holds_locks=bool(self.leases))
-        self._review_patient_calls(time)
+        self._review_retrying_calls(time)
         self._alarm = min([*self.links.due(), *(operation.due() for operation in self._operations)], default=math.inf)
         if not self.is_paused:
             self._wake_at(min(self.links.silence_due(), self._listening.due, self.links.backoff_end(self._queue, time)))
@@ -289,7 +289,7 @@ class Engine(Dispatcher):
         if not self._has_reached_node:
             self._has_reached_node = True
             for operation in self._operations:
-                self._extend_if_patient(operation)
+                self._apply_retry_window(operation)
         if link is self.links.standby and status is not None and status.leader_id:
             moved = Failure(endpoint=link.endpoint, code="CANCELLED", details="the client moved to this node")
             self._requeue(self.links.take_long_waits(link, time), moved, time)
@@ -327,11 +327,11 @@ class Engine(Dispatcher):
 
     # ---- timers
 
-    def _review_patient_calls(self, time: float) -> None:
+    def _review_retrying_calls(self, time: float) -> None:
         """Ends the unanswered waits whose session is lost, and warns once if others have outlasted their timeout."""
-        for operation in [each for each in self._operations if each.is_patient and not each.is_parked]:
-            patience, since = operation.call.patience, operation.unanswered_since
-            if patience is not None and patience.has_lost_session:
+        for operation in [each for each in self._operations if each.outlasts_outages and not each.is_parked]:
+            retry_window, since = operation.call.retry_window, operation.unanswered_since
+            if retry_window is not None and retry_window.has_lost_session:
                 self._cancel_wait(operation, SessionLost("It ended while the cluster was not responding."), time)
             elif self._outage_reported < since <= time - operation.timeout:
                 self._outage_reported, error = time, operation.attempt_log.exhausted()
@@ -347,7 +347,7 @@ class Engine(Dispatcher):
             if operation.link is not None:
                 self._attempt_timed_out(operation, operation.link, time)
             return
-        if operation.is_patient and operation.is_parked and link is not None and link.is_working(time):
+        if operation.outlasts_outages and operation.is_parked and link is not None and link.is_working(time):
             # The cluster would end the wait late, because its clock stopped during an outage.
             self._cancel_wait(operation, Answer(lockd_pb2.LockResponse(outcome=lockd_pb2.TIMED_OUT), time), time)
             return

@@ -32,7 +32,7 @@ class Lease:
 
     is_replacing = False
     """Whether a request that changes the hold's token may have taken effect. See `replacement.py`."""
-    is_outrun = False
+    used_replaced_token = False
     """Whether the last renewal named a token that a conversion had just replaced."""
     unreferenced: tuple[str, ...] = ()
     """Describes the locks or the session whose objects were garbage-collected, until the renewer has warned of them."""
@@ -123,7 +123,7 @@ class Lease:
         self.extend(answer)
         return True
 
-    def excuse_rejection(self, time: float) -> bool:
+    def note_rejection_if_token_changed(self, time: float) -> bool:
         """Returns whether the last renewal may have been rejected only because the hold has a new token.
 
         The lease is then renewed again as soon as that token is known. Its deadline does not move.
@@ -131,8 +131,8 @@ class Lease:
         if self.is_replacing:
             self._was_rejected = True
             self.postpone(time)
-        self.is_outrun = self.is_replacing or self._renewed_token != self.token
-        return self.is_outrun
+        self.used_replaced_token = self.is_replacing or self._renewed_token != self.token
+        return self.used_replaced_token
 
     def end_replacement(self, token: int, time: float) -> None:
         """Switches to the token that counts after a conversion, which may be the old one."""
@@ -142,7 +142,7 @@ class Lease:
 
     def extend(self, answer: RenewAnswer) -> None:
         """Moves the deadline forward. Unlike `renewed()`, this also revives a lease that no caller has seen yet."""
-        self.is_outrun = False
+        self.used_replaced_token = False
         self.deadline = max(self.deadline, answer.deadline)
         self.next_renewal = max(self.next_renewal, answer.sent + self._third)
 

@@ -138,10 +138,10 @@ class Links:
             self.current.slack = least_slack(waiting, time)
             self.current.connect_s = min((operation.connect_s for operation in waiting), default=CONNECT_S)
 
-    def hurry(self, operation: Operation, time: float) -> None:
-        """Makes sure that a new call does not wait for a link as patiently as the earlier calls could."""
+    def shorten_wait(self, operation: Operation, time: float) -> None:
+        """Makes sure that a new call does not wait for a link as long as the earlier calls could."""
         slack = operation.slack(time)
-        self.picker.hurry(time, slack)
+        self.picker.shorten_wait(time, slack)
         if self.current is not None:
             self.current.slack = min(self.current.slack, slack)
             self.current.connect_s = min(self.current.connect_s, operation.connect_s)

@@ -71,10 +71,10 @@ class Operation:
     """The state of one call, from its submission until `result` is set.
 
     A call that gets no response fails after `timeout` seconds. A Lock call that a node has queued (a parked call) may
-    take as long as its wait. If its link breaks, the timeout starts again, unless the call is patient (`patience.py`).
+    take as long as its wait. If its link breaks, the timeout starts again, unless the call has an active RetryWindow.
     """
 
-    is_patient = False  # it is retried until its caller's wait ends
+    outlasts_outages = False  # it is retried until its caller's wait ends
     is_polling = False  # it is repeated until a holder has stopped
     interrupted = 0.0  # when it last stopped being parked
     first_ping = 0.0  # while it is parked, it needs no ping before this time
@@ -139,15 +139,15 @@ class Operation:
         return self.interrupted or self.began
 
     def is_long_wait(self, time: float) -> bool:
-        return self.is_patient and time - self.began >= LONG_WAIT_S
+        return self.outlasts_outages and time - self.began >= LONG_WAIT_S
 
-    def extend_if_patient(self) -> None:
-        """Moves the deadline to the end of the caller's wait, if the call's patience is active."""
-        patience = self.call.patience
-        if patience is not None and patience.is_active and patience.end > self.began:
-            self.is_patient = True
-            self.last = max(self.last, patience.end)
-            self.deadline = min(self.last, patience.queued_by)
+    def apply_retry_window(self) -> None:
+        """Moves the deadline to the end of the caller's wait, if the call's retry window is active."""
+        retry_window = self.call.retry_window
+        if retry_window is not None and retry_window.is_active and retry_window.end > self.began:
+            self.outlasts_outages = True
+            self.last = max(self.last, retry_window.end)
+            self.deadline = min(self.last, retry_window.queued_by)
 
     def limit_renewal_attempt(self, time: float) -> None:
         """Sets the time limit of a renewal's next attempt, so that there is time for another one."""
@@ -187,7 +187,7 @@ class Operation:
         self.deadline = self.last
 
     def on_queued(self, waiters_ahead: int, time: float) -> None:
-        """Parks the call after a node's notice that it is queued, and makes it patient."""
+        """Parks the call after a node's notice that it is queued, and lets it outlast outages."""
         self.park()
         message = self.call.message
         takes_turns = (
@@ -195,15 +195,15 @@ class Operation:
         )
         self.first_ping = time + PING_S + (min(PING_S, waiters_ahead * HAND_OVER_S) if takes_turns else 0.0)
         self.reconnects = 0
-        if self.call.patience is not None:
-            self.call.patience.on_queued()
-            self.extend_if_patient()
+        if self.call.retry_window is not None:
+            self.call.retry_window.on_queued()
+            self.apply_retry_window()
 
     def detach(self, time: float) -> None:
         """Takes the call off its link, so that it can be sent again."""
         if self.is_parked:
             self.is_parked, self.interrupted = False, time
-            if not self.is_patient:
+            if not self.outlasts_outages:
                 self.deadline = min(time + self.timeout, self.last)
         self.link = None
         self.key = 0
@@ -235,12 +235,12 @@ class Operation:
         attempt with this id took effect or ever will: the id was based on a cluster time that lagged, from a node that
         was cut off from the others.
 
-        The id of a patient call may really be too old. The cluster keeps a record for as long as its request waits or
+        The id of a long wait may really be too old. The cluster keeps a record for as long as its request waits or
         holds a lock, so that call can start again too. So can a call that does no harm if it takes effect twice.
         """
         is_young = time - self.id_created < NOT_AFTER_MS / 1000
         self.ids = self.ids + 1 if is_young else 0
-        is_safe = is_young or self.is_patient or self.call.is_idempotent
+        is_safe = is_young or self.outlasts_outages or self.call.is_idempotent
         if self.call.request is not None or not is_safe or self.ids >= REQUESTS_PER_CALL_MAX:
             return False
         self.forget_request(requests)
@@ -384,8 +384,8 @@ class Link:
         if self.state is LinkState.OPENING:
             return self.opened + max(self.connect_s, self.slack)
         if self.is_pinged:
-            is_patient = self.is_under_review and all(each.call.is_scheduled for each in self.in_flight.values())
-            return self.ping_sent + max(ATTEMPT_S, self.slack if is_patient else 0.0)
+            can_wait = self.is_under_review and all(each.call.is_scheduled for each in self.in_flight.values())
+            return self.ping_sent + max(ATTEMPT_S, self.slack if can_wait else 0.0)
         newest = next((operation for operation in reversed(self.in_flight.values()) if operation.is_parked), None)
         if newest is None:
             return math.inf

@@ -113,7 +113,7 @@ class LeaseRenewer(LeaseSchedule):
         self.taken = {}  # The next cluster may reuse the tokens.
         return super().take_all()
 
-    def heed(self, notices: Sequence[lockd_pb2.Notice], time: float) -> None:
+    def handle_notices(self, notices: Sequence[lockd_pb2.Notice], time: float) -> None:
         """Reports the holds that a node's notices name as lost. They are released only when their work has ended."""
         sessions: defaultdict[int, list[TakenHold]] = defaultdict(list)
         for notice in notices:
@@ -211,11 +211,13 @@ class LeaseRenewer(LeaseSchedule):
             return
         if isinstance(result, Answer):
             answer = operation.call.decode(result.message, result.sent)
-            if not (lease.renewed(answer, time) or lease.excuse_rejection(time)):
+            if not (lease.renewed(answer, time) or lease.note_rejection_if_token_changed(time)):
                 self.lose(lease)
                 return
             if lease.session_id and (missed := [token for token in result.message.taken if token not in self.taken]):
-                self.heed([lockd_pb2.Notice(token=token, session_id=lease.session_id) for token in missed], time)
+                self.handle_notices(
+                    [lockd_pb2.Notice(token=token, session_id=lease.session_id) for token in missed], time
+                )
         else:
             lease.postpone(time)
         lease.notify(time)

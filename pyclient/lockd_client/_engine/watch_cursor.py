@@ -81,6 +81,6 @@ class WatchCursor:
         else:
             self.picker.failed(failure.endpoint, time, failure.give_up_after)
         error = self._attempt_log.failed(as_lost_connection(failure))
-        if error is None and (time - self._without_since >= self._timeout or self.picker.is_hopeless(time)):
+        if error is None and (time - self._without_since >= self._timeout or self.picker.has_failed_permanently(time)):
             return self._attempt_log.exhausted()
         return error

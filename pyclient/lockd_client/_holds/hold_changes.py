@@ -85,7 +85,7 @@ class ChangeableLockState(RecordingLockState):
         with self.driver.locked_engine():
             lease = self._require_replaceable()
             token = self.token
-            if not lease.is_outrun:
+            if not lease.used_replaced_token:
                 return
         with suppress(Unavailable, OutcomeUnknown):  # The conversion reports its own failure.
             answer = yield calls.renew(token, lease.ttl).issued_at(lease.opened)

@@ -15,7 +15,7 @@ from lockd_client._holds.periodic_hold import PeriodicState
 from lockd_client._holds.session_state import SessionState
 from lockd_client._holds.wanted import WantedMonitor
 from lockd_client._runtime.decorated import is_in_decorated_call
-from lockd_client._slips import check_callback, refusing_coroutines
+from lockd_client._usage_checks import check_callback, refusing_coroutines
 from lockd_client.errors import InvalidArgument, WaitCancelled
 from lockd_client.runs import RunRecord
 from lockd_client.values import Asked, State
@@ -268,7 +268,7 @@ class _Lock(_WithCallbacks):
         """Sets how a wait behaves while the cluster is down (see `LockSpec`). None leaves an option as it is."""
         wants = self._holding.wants
         if outlast_outages is not None:
-            wants.is_patient = outlast_outages
+            wants.outlasts_outages = outlast_outages
         if needs_contact is not None:
             wants.needs_contact = needs_contact
 

@@ -37,8 +37,8 @@ class LockSpec:
     run: RunSpec | None = None
     is_ticket = False
     """Whether the caller may pass the hold's token to `take_over()`, because it does not renew the hold itself."""
-    is_patient = False
-    """Whether even a wait without a time limit outlasts an outage that began before it (see `patience.py`)."""
+    outlasts_outages = False
+    """Whether even a wait without a time limit outlasts an outage that began before it (see `retry_window.py`)."""
     needs_contact = True
     """Whether a wait fails after the client's timeout if the client has never reached a node."""
     wait_for_release = True
@@ -83,6 +83,11 @@ class LockSpec:
 
     def __getstate__(self) -> dict[str, Any]:
         return vars(self) | {"_metadata": dict(self._metadata or {})}  # Not every Mapping can be pickled.
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state)
+        if "is_patient" in state:  # Releases up to 0.10 pickled it under this name.
+            self.outlasts_outages = vars(self).pop("is_patient")
 
     @property
     def names(self) -> tuple[tuple[str, bool], ...]:

@@ -35,8 +35,8 @@ from lockd_client._rpc import calls, methods, runs, translate
 from lockd_client._rpc.calls import Call, OnAbandon
 from lockd_client._rpc.calls import Flow as Flow
 from lockd_client._rpc.old_nodes import raise_if_unsupported
-from lockd_client._rpc.patience import Patience
 from lockd_client._rpc.retry import WAIT_REFUSED, WITHDRAWN, Repeat
+from lockd_client._rpc.retry_window import RetryWindow
 from lockd_client._runtime.decorated import is_in_decorated_call
 from lockd_client.clock import deadline_of, now
 from lockd_client.errors import (
@@ -311,24 +311,24 @@ class LockState(LeaseOwner):
                 raise HoldBusy("Another call is converting or detaching it.")
         elif self.monitor is not None:
             self.monitor.reset()
-        refusal, patience = None, Patience(end, is_requested=self.wants.is_patient)
-        patience.needs_contact = self.wants.needs_contact
+        refusal, retry_window = None, RetryWindow(end, is_requested=self.wants.outlasts_outages)
+        retry_window.needs_contact = self.wants.needs_contact
         may_wait = True
         for tries in count(1):
             session = None
             try:
                 if self._session is not None:
-                    session = yield from patience.apply_to(self._session())
-                    patience.session = session.lease
+                    session = yield from retry_window.apply_to(self._session())
+                    retry_window.session = session.lease
                 left = math.inf if end == math.inf else max(0.0, end - now())
                 call = acquire_call(
                     self.wants, session.id if session else 0, agent, left if may_wait else 0.0, must_succeed
                 )
-                call.patience = patience
+                call.retry_window = retry_window
                 call.is_essential = is_in_decorated_call()
                 answer = yield call
                 if isinstance(answer, Grant):
-                    if (yield from self._adopt_grant(answer, session, patience)):
+                    if (yield from self._adopt_grant(answer, session, retry_window)):
                         return True
                 elif isinstance(answer, RunRecord):
                     raise runs.refusal_by(answer)
@@ -339,7 +339,7 @@ class LockState(LeaseOwner):
                 if error.reason == WAIT_REFUSED:  # A lock that is free can still be acquired.
                     may_wait = False
                     continue
-                if error.reason != WITHDRAWN and not self._may_replace_session(error, session, patience):
+                if error.reason != WITHDRAWN and not self._may_replace_session(error, session, retry_window):
                     raise_if_unsupported(error)
                     rename(error, **{"wait": "wait" if must_succeed else "timeout"} | self.wants.aliases)
                     raise
@@ -542,13 +542,15 @@ class LockState(LeaseOwner):
         call.is_idempotent = not self.wants.reentrant
         engine.release(call, self._names(), time)
 
-    def _may_replace_session(self, error: LockdError, session: SessionState | None, patience: Patience) -> bool:
+    def _may_replace_session(self, error: LockdError, session: SessionState | None, retry_window: RetryWindow) -> bool:
         """Returns whether a wait can go on in a new session, because the client's own session expired during it."""
         if not isinstance(error, SessionLost) or session is None or not session.is_managed or self.count:
             return False
-        return session.state() is State.LOST and now() < patience.end
+        return session.state() is State.LOST and now() < retry_window.end
 
-    def _adopt_grant(self, answer: Grant, session: SessionState | None, patience: Patience | None = None) -> Flow[bool]:
+    def _adopt_grant(
+        self, answer: Grant, session: SessionState | None, retry_window: RetryWindow | None = None
+    ) -> Flow[bool]:
         """Starts holding a granted lock. Returns False if the hold has already ended or is about to expire."""
         try:
             if session is not None:
@@ -566,7 +568,7 @@ class LockState(LeaseOwner):
                     lease.outlasts_client = True
                 if lease.is_expiring(now()):
                     renewal = renew_if_short(lease)
-                    if not (yield from patience.apply_to(renewal) if patience else renewal):
+                    if not (yield from retry_window.apply_to(renewal) if retry_window else renewal):
                         self.in_background(calls.give_back(answer.token).issued_at(answer.sent))
                         return False
             with self.driver.locked_engine() as engine:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from lockd_client._holds.hold_changes import ChangeableLockState
 from lockd_client._rpc import runs
 from lockd_client._rpc.calls import Flow
-from lockd_client._rpc.patience import Patience
+from lockd_client._rpc.retry_window import RetryWindow
 from lockd_client._schedules import other_schedules, other_zones
 from lockd_client._schedules.periods import DAY_S, HOUR_S, Period, Schedule
 from lockd_client._schedules.run_spec import PUNCTUAL_S, RunSpec
@@ -99,7 +99,7 @@ class PeriodicState(ChangeableLockState):
         """Returns the time at which a caller whose wait ends at `end` gives up on a cluster that does not respond."""
         if self._spec.outage_limit is not None:
             return now() + self._spec.outage_limit
-        return math.inf if end < math.inf or self.wants.is_patient else now() + OUTAGE_S
+        return math.inf if end < math.inf or self.wants.outlasts_outages else now() + OUTAGE_S
 
     def _acquire_period(self, period: Period, agent: str, end: float, queued_by: float) -> Flow[bool]:
         """Acquires the lock with the period's key, or with another if that was used earlier in a zone further east."""
@@ -121,10 +121,10 @@ class PeriodicState(ChangeableLockState):
         step = float(DAY_S)  # This is the nodes' default limit.
         while True:
             until = min(end, now() + step)
-            patience = Patience(until)
-            patience.needs_contact, patience.queued_by = self.wants.needs_contact, queued_by
+            retry_window = RetryWindow(until)
+            retry_window.needs_contact, retry_window.queued_by = self.wants.needs_contact, queued_by
             try:
-                return (yield from patience.apply_to(super().acquire(agent, until, must_succeed=True)))
+                return (yield from retry_window.apply_to(super().acquire(agent, until, must_succeed=True)))
             except LockTimeout:
                 if until == end:
                     raise
@@ -152,13 +152,13 @@ class PeriodicState(ChangeableLockState):
         start = schedule.start_at(began)
         if began - start <= PUNCTUAL_S:
             return None
-        patience = Patience(now() + self.remaining())
-        success = yield from patience.apply_to(runs.last_success(name))
+        retry_window = RetryWindow(now() + self.remaining())
+        success = yield from retry_window.apply_to(runs.last_success(name))
         if success is None or not other_schedules.stands_in(schedule, success, began):
             return None
         if isinstance(schedule, Schedule):
             previous = schedule.period_at(start - 1).key
-            if success.began < start or (yield from patience.apply_to(runs.get(name, previous))):
+            if success.began < start or (yield from retry_window.apply_to(runs.get(name, previous))):
                 return None
         return success
 
@@ -166,7 +166,9 @@ class PeriodicState(ChangeableLockState):
         """Returns the record of a host in another zone that has taken this period's turn under its own key, if any."""
         schedule = self._schedule
         assert not isinstance(schedule, Schedule)
-        recent, _ = yield from Patience(now() + self.remaining()).apply_to(runs.page(name=own.name, limit=RECENT_RUNS))
+        recent, _ = yield from RetryWindow(now() + self.remaining()).apply_to(
+            runs.page(name=own.name, limit=RECENT_RUNS)
+        )
         others = [record for record in recent if record.key != own.key]
         # If the key is not the usual one, the record with that key has caused this warning already.
         if others and own.key == period.key and other_zones.is_from_other_zone(schedule, others[0]):

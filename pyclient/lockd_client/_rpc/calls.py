@@ -17,8 +17,8 @@ from google.protobuf.message import Message
 from lockd_client._arguments import build, check_type, milliseconds, seconds
 from lockd_client._rpc import methods, translate
 from lockd_client._rpc.methods import Method
-from lockd_client._rpc.patience import Patience
 from lockd_client._rpc.retry import Repeat
+from lockd_client._rpc.retry_window import RetryWindow
 from lockd_client.errors import InvalidArgument, LockdError
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 from lockd_client.values import (
@@ -68,7 +68,7 @@ class Call(Generic[T]):
         undo: With `OnAbandon.CANCEL`, a function that undoes the call instead of the engine. It is given the finished
             Operation, and must acknowledge the request id if the outcome is unknown.
         is_scheduled: Whether the client makes this call periodically by itself, like a renewal. Nobody waits for it.
-        patience: Lets the call outlast its timeout, because its caller is waiting for a lock.
+        retry_window: Lets the call outlast its timeout, because its caller is waiting for a lock.
         is_idempotent: Whether the call may be repeated with a new request id, once its own has become too old.
         is_essential: Whether running work needs this lock to finish, so that `Engine.cancel_waits()` spares the call.
     """
@@ -86,7 +86,7 @@ class Call(Generic[T]):
     issued: float = math.inf
     undo: Callable[[Any], None] | None = None
     is_scheduled: bool = False
-    patience: Patience | None = None
+    retry_window: RetryWindow | None = None
     is_idempotent: bool = False
     is_essential: bool = False
 

@@ -26,7 +26,7 @@ CONNECT_TIMEOUTS_S = (2.0, 8.0, 16.0)
 On a path that silently drops large packets, the kernel's MTU probing stalls a new connection for about three seconds in
 each direction. No call waits longer because of this: it tries other nodes while the handshake goes on.
 """
-REPRIEVES_MAX = 3
+TOLERATED_TIMEOUTS_MAX = 3
 """A connection that has replaced an unresponsive one is kept through at most this many timeouts of its own."""
 RECONNECTS_WHILE_IDLE = tuple(map(int, grpc.__version__.split(".")[:2])) >= (1, 85)
 """Whether gRPC is known to reconnect without a call in flight. Older versions, such as 1.73, poll an idle blocking
@@ -278,7 +278,7 @@ class Channels:
         if pooled is None or not pooled.has_responded:
             return
         pooled.timeouts += 1
-        if pooled.timeouts > min(self._replacements[endpoint], REPRIEVES_MAX):
+        if pooled.timeouts > min(self._replacements[endpoint], TOLERATED_TIMEOUTS_MAX):
             self._replacements[endpoint] += 1
             del self._current[endpoint]
             self._retire(pooled)

@@ -108,7 +108,7 @@ class SingleScheduler(PersistentScheduler):  # type: ignore[misc]  # Celery has 
     def _follow_clock(self) -> None:
         """Moves last runs back from the future, where this host's clock put them before it was corrected."""
         for entry in self.schedule.values():
-            if _last_run(entry) > _latest_credible(entry):
+            if _last_run(entry) > _latest_possible_run(entry):
                 self._set_last_run(entry, maybe_make_aware(entry.default_now()))
                 self._sent.pop(entry.name, None)
 
@@ -137,7 +137,7 @@ class SingleScheduler(PersistentScheduler):  # type: ignore[misc]  # Celery has 
     def _resume(self) -> None:
         """Continues the schedule from the recorded times, and records those of new entries."""
         try:
-            limits = {entry.name: _latest_credible(entry) for entry in self.schedule.values()}
+            limits = {entry.name: _latest_possible_run(entry) for entry in self.schedule.values()}
             recorded = self._last_runs.read(maybe_make_aware(self.app.now()), limits)
             new = []
             for entry in self.schedule.values():
@@ -163,7 +163,7 @@ class SingleScheduler(PersistentScheduler):  # type: ignore[misc]  # Celery has 
         time = _last_run(next(entry) if successor is entry else successor)
         send = partial(self._send, entry, time, producer)
         try:
-            latest = self._last_runs.advance(entry.name, _last_run(entry), time, _latest_credible(entry), send)
+            latest = self._last_runs.advance(entry.name, _last_run(entry), time, _latest_possible_run(entry), send)
         except _NO_RECORDS as error:
             _log_refusal(error)
             send()
@@ -201,7 +201,7 @@ def _last_run(entry: Any) -> datetime:
     return time.astimezone(timezone.utc)
 
 
-def _latest_credible(entry: Any) -> datetime:
+def _latest_possible_run(entry: Any) -> datetime:
     """Returns the latest time that can be an entry's last run, given that the clocks of beats differ a little."""
     now: datetime = maybe_make_aware(entry.default_now())
     return now.astimezone(timezone.utc) + min(getattr(entry.schedule, "run_every", MAX_SKEW), MAX_SKEW)

@@ -138,7 +138,7 @@ def test_command_that_takes_over_a_run_once_lock_is_recorded_as_succeeded(lockd_
 @pytest.mark.slow
 def test_run_once_reports_that_success_was_not_recorded_if_its_lock_was_broken(lockd_server, lockd_client):
     """The run misses the notice, as it does if the break coincides with the end of the command."""
-    deaf = f"from lockd_client._engine import renewals; renewals.LeaseRenewer.heed = lambda *_: None; {MAIN}"
+    deaf = f"from lockd_client._engine import renewals; renewals.LeaseRenewer.handle_notices = lambda *_: None; {MAIN}"
     once = ("run", "index", "--once", "v1", "--ttl", "1h")
     with Started(lockd_server, sys.executable, "-c", deaf, *once, *UNTIL_INPUT_ENDS) as process:
         process.line()

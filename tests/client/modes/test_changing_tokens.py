@@ -51,7 +51,7 @@ def test_lease_renewal_refused_during_a_lock_conversion_is_retried_by_the_next_c
         converting = in_thread(lock.convert, ["part/1"])
         eventually(lambda: faults.responses("convert"))
         renew_now(lock)
-        eventually(lambda: lock._holding.lease.is_outrun)
+        eventually(lambda: lock._holding.lease.used_replaced_token)
         lock._holding.lease.is_renewing = True  # The background thread loses the race against the next conversion.
         faults.deliver()
         assert converting.result(TIMEOUT_S)

@@ -49,7 +49,7 @@ def test_call_times_out_if_the_pipelines_tables_stay_locked(mariadb, new_name, m
 def test_call_is_refused_while_earlier_calls_to_its_pipeline_are_stuck(hive, tmp_path, monkeypatch):
     (tmp_path / "other.sqlite").touch()
     other = Hive(Address.of(f"sqlite:///{tmp_path}/other.sqlite"))
-    monkeypatch.setattr(connections, "PATIENCE_S", 0.05)
+    monkeypatch.setattr(connections, "STALLED_AFTER_S", 0.05)
     with ExitStack() as stuck:
         for _ in range(CALLS_MAX):
             stuck.enter_context(open_hive(hive.address))
@@ -60,7 +60,7 @@ def test_call_is_refused_while_earlier_calls_to_its_pipeline_are_stuck(hive, tmp
 
 
 def test_pipelines_on_one_silent_server_share_one_limit(silent, monkeypatch):
-    monkeypatch.setattr(connections, "PATIENCE_S", 0.05)
+    monkeypatch.setattr(connections, "STALLED_AFTER_S", 0.05)
     monkeypatch.setattr(connections, "TIMEOUT_S", TIMEOUT_S)
     with ThreadPoolExecutor(CALLS_MAX) as threads, ExitStack() as accepted:
         for number in range(CALLS_MAX):
@@ -71,7 +71,7 @@ def test_pipelines_on_one_silent_server_share_one_limit(silent, monkeypatch):
 
 
 def test_burst_of_calls_to_a_healthy_pipeline_waits_for_its_turn(hive, monkeypatch):
-    monkeypatch.setattr(connections, "PATIENCE_S", TIMEOUT_S)
+    monkeypatch.setattr(connections, "STALLED_AFTER_S", TIMEOUT_S)
     with ThreadPoolExecutor(4 * CALLS_MAX) as threads:
         list(threads.map(lambda number: ehive.add(hive.address, [("dump_dna", {"n": number})]), range(4 * CALLS_MAX)))
     assert len(hive.jobs()) == 4 * CALLS_MAX

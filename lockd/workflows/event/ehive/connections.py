@@ -19,7 +19,7 @@ from lockd.workflows.steps import TryAgain, current_run
 TIMEOUT_S: Final = 30.0
 CALLS_MAX: Final = 4
 """This many calls can use one pipeline at a time, and this many can be connecting to one server."""
-PATIENCE_S: Final = 5.0
+STALLED_AFTER_S: Final = 5.0
 """Further calls wait for their turn, unless all of those have already taken this long."""
 
 
@@ -36,7 +36,7 @@ class _Bulkhead:
         """Counts the `with` block as a call, once its turn has come. Raises TryAgain if the others are stuck."""
         with self._changed:
             while self._calls >= CALLS_MAX:
-                remaining = self._last_start + PATIENCE_S - time.monotonic()
+                remaining = self._last_start + STALLED_AFTER_S - time.monotonic()
                 if remaining <= 0:
                     raise TryAgain(f"{address} does not answer: {self._calls} earlier calls are still waiting for it")
                 self._changed.wait(remaining)

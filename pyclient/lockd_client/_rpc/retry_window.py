@@ -13,7 +13,7 @@ class _Session(Protocol):
     is_lost: bool
 
 
-class Patience:
+class RetryWindow:
     """Says how long the calls of one `acquire()` are retried, usually only once the client has reached a node.
 
     A wait without a time limit is the default, so its caller may not expect to hang while the cluster is down. For such
@@ -42,12 +42,12 @@ class Patience:
         return self.session is not None and self.session.is_lost
 
     def apply_to(self, flow: Generator[Any, Any, T]) -> Generator[Any, Any, T]:
-        """Runs a flow that needs no open session, and gives this patience to each of its calls."""
+        """Runs a flow that needs no open session, and gives this window to each of its calls."""
         self.session = None
         try:
             call = next(flow)
             while True:
-                call.patience = self
+                call.retry_window = self
                 call.is_essential = is_in_decorated_call()
                 try:
                     answer = yield call
