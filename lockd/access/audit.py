@@ -32,7 +32,12 @@ def log_command(command: c.Command, outcome: o.Outcome | RaftError, peer: str, i
     if entry is None:
         return
     event, succeeded, fields = entry
-    result = "done" if succeeded else outcome.name if isinstance(outcome, o.Refusal) else type(outcome).__name__
+    if succeeded:
+        result = "done"
+    elif isinstance(outcome, o.Refusal):
+        result = outcome.name
+    else:
+        result = type(outcome).__name__
     log.info(event, **{"outcome": result, "identity": identity, "credential": credential, "peer": peer, **fields})
 
 

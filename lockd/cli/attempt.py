@@ -188,7 +188,12 @@ class Attempt:
         return f"the tree {name}" if want.tree else name
 
     def _json(self) -> dict[str, object]:
-        refused = "NOT_HELD" if self.ticket else "TIMED_OUT" if self.wait else "HELD_BY_OTHER"
+        if self.ticket:
+            refused = "NOT_HELD"
+        elif self.wait:
+            refused = "TIMED_OUT"
+        else:
+            refused = "HELD_BY_OTHER"
         return {
             "names": self.names,
             "mode": self.wants[0].mode if self.wants else "",

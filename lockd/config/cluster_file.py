@@ -110,10 +110,9 @@ def _load(text: str, source: str) -> object:
         if text.lstrip().startswith("{"):
             with suppress(json.JSONDecodeError, RecursionError):  # YAML has braces, too
                 return json.loads(text, object_pairs_hook=_json_object, parse_int=Plain, parse_float=Plain)
-        return strict_yaml.load(text)
+        return strict_yaml.load(text, error_prefix="is neither YAML nor JSON")
     except BadFile as error:
-        what = str(error).replace("is not YAML", "is neither YAML nor JSON", 1)
-        raise ConfigError("the file", what, source) from error
+        raise ConfigError("the file", str(error), source) from error
 
 
 # ---- the Go lockd's form: {"1": "host:port", ...}

@@ -126,7 +126,9 @@ class _Parser:
     def finish(self) -> Crontab:
         if self._comment:
             self._report(self._comment[0], "no job follows this comment. It belongs above the job's line")
-        for name, number in self._unused_variables.items() if self._crontab.jobs else ():
+        if not self._crontab.jobs:
+            return self._crontab
+        for name, number in self._unused_variables.items():
             self._report(number, f"{name} has no effect, because {dialects.VARIABLES_APPLY_BELOW}", is_error=False)
         return self._crontab
 

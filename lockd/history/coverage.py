@@ -109,7 +109,8 @@ def outages(view: HistoryView) -> list[Outage]:
     offsets = _corrected(recorded)
     for before, at in pairwise(offsets):
         was_corrected = (offsets[before], offsets[at]) != (recorded[before], recorded[at])
-        if was_corrected if at in found else at <= view.summary.refusals_since_ms:
+        needs_estimate = was_corrected if at in found else at <= view.summary.refusals_since_ms
+        if needs_estimate:
             is_same_jump = offsets[at] - offsets[before] == recorded[at] - recorded[before]
             if (outage := found.pop(at, None)) and is_same_jump:
                 start = outage.from_unix_ms + offsets[at] - recorded[at]

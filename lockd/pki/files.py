@@ -61,7 +61,12 @@ class Material:
         if left >= EXPIRES_SOON:
             return ""
         what, how = self.expiry_advice
-        days = f"in {left.days} days" if left.days > 0 else "within a day" if left.days == 0 else "and is not valid now"
+        if left.days > 0:
+            days = f"in {left.days} days"
+        elif left.days == 0:
+            days = "within a day"
+        else:
+            days = "and is not valid now"
         return f"{what} expires on {self.expires:%Y-%m-%d}, {days}. {how}"
 
 

@@ -65,7 +65,9 @@ def value_of(holder: Holder) -> bytes | None:
         return None
     ((key, text),) = holder.metadata
     try:
-        return text.encode() if key == TEXT else base64.b64decode(text, validate=True) if key == BINARY else None
+        if key == TEXT:
+            return text.encode()
+        return base64.b64decode(text, validate=True) if key == BINARY else None
     except ValueError:  # Any client can write anything into the metadata.
         return None
 

@@ -88,7 +88,9 @@ class ScriptCall:
         effects, results, value = self._form.effects, self._form.results, self._value
         if effects[Case.OWN] is Effect.RELEASE:
             count, is_taken = await locks.release(target, value)
-            return Case.OWN if count else Case.OTHER if is_taken else Case.FREE
+            if count:
+                return Case.OWN
+            return Case.OTHER if is_taken else Case.FREE
         if self.extends and await locks.expire(target, value, self._ttl_ms):
             return Case.OWN
         if self.takes:

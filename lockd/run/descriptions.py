@@ -11,7 +11,9 @@ if TYPE_CHECKING:
 
 
 def state_of(record: "RunRecord") -> str:
-    return "succeeded" if record.succeeded else "running" if record.running else "failed"
+    if record.succeeded:
+        return "succeeded"
+    return "running" if record.running else "failed"
 
 
 def signal_name(number: int) -> str:

@@ -330,7 +330,9 @@ class InProcessLockd:
             self._busy_rounds += not is_quiet
             idle = self._node.run(self._node.settle())
             has_events = idle.revision != self._delivered
-            if not has_events if is_quiet else self._busy_rounds >= BUSY_ROUNDS_MAX:
+            if is_quiet and not has_events:
+                break
+            if not is_quiet and self._busy_rounds >= BUSY_ROUNDS_MAX:
                 break
             self._delivered = idle.revision
             self._all_clients.ping()

@@ -69,7 +69,10 @@ class _LostEvent(threading.Event):
         waiter.acquire()
         self._waiters.append(waiter)
         try:
-            return self._flag or waiter.acquire(timeout=-1 if timeout is None else max(0, timeout)) or self._flag
+            if self._flag:
+                return True
+            was_woken = waiter.acquire(timeout=-1 if timeout is None else max(0, timeout))
+            return was_woken or self._flag  # It may have been set just as the wait timed out.
         finally:
             with suppress(ValueError):
                 self._waiters.remove(waiter)

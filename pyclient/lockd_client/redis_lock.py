@@ -209,7 +209,9 @@ class _BaseLock(Generic[ClientT]):
             self.local.held = None
 
     def _wait(self, blocking: bool | None, blocking_timeout: float | timedelta | None) -> float:
-        if not (self.blocking if blocking is None else blocking):
+        if blocking is None:
+            blocking = self.blocking
+        if not blocking:
             return 0.0
         with _translated(self.name):
             return time_left(

@@ -170,7 +170,12 @@ class LockdLock(locking.Lock):
         """
         blocking, timeout = utils.convert_blocking(blocking, timeout)
         lock = self._coord.new_lock(self.key, shared)
-        wait = 0.0 if not blocking else -1 if timeout is None else max(0.0, timeout)
+        if not blocking:
+            wait = 0.0
+        elif timeout is None:
+            wait = -1
+        else:
+            wait = max(0.0, timeout)
         if not lock.acquire(timeout=wait):
             return False
         with self._guard:

@@ -227,7 +227,12 @@ def break_command(
         if not reason.strip() or (reason == WHY and may_ask):
             reason = click.prompt("Reason for breaking it (others will see this)", err=True)
         if not yes:
-            what = f"all {hold.names} locks" if hold.names > 1 else "the whole tree lock" if hold.tree else "the lock"
+            if hold.names > 1:
+                what = f"all {hold.names} locks"
+            elif hold.tree:
+                what = "the whole tree lock"
+            else:
+                what = "the lock"
             confirm(f"Break {what} of {escaped(hold.owner)}?")
         if hold.in_use and hold.ttl and stop_within and is_terminal(sys.stderr):
             longest = max(STOP_WITHIN_S, hold.lease_remaining) if wait_for_expiry else stop_within
@@ -242,7 +247,9 @@ def break_command(
 def _stop_within(now: bool, wait_for_expiry: bool) -> float:
     if now and wait_for_expiry:
         raise click.UsageError("--now and --wait-for-expiry cannot be combined")
-    return 0.0 if now else math.inf if wait_for_expiry else STOP_WITHIN_S
+    if now:
+        return 0.0
+    return math.inf if wait_for_expiry else STOP_WITHIN_S
 
 
 def _describe_stop(name: str, answer: "UnlockAnswer") -> str:

@@ -158,7 +158,12 @@ def _row(answer: StatusResult, lagging: Collection[int] = ()) -> tuple[str, ...]
         return ("?", answer.endpoint, "no answer", *["-"] * (_HEADINGS.index("CLUSTER") - 3), "", "", "")
     down = ",".join(str(peer.node_id) for peer in status.peers if not peer.connected)
     is_learner = any(member.node_id == status.node_id and member.part == "learns" for member in status.members)
-    link = "behind" if status.node_id in lagging else "ok" if status.peers else "-"
+    if status.node_id in lagging:
+        link = "behind"
+    elif status.peers:
+        link = "ok"
+    else:
+        link = "-"
     return (
         str(status.node_id),
         answer.endpoint,

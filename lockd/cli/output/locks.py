@@ -46,7 +46,12 @@ def _describe_held(holder: "Holder") -> str:
     name = escaped(holder.name)
     if holder.held_slots:
         return f"{describe_slots(holder.held_slots)} of {name} {'are' if len(holder.held_slots) > 1 else 'is'} held"
-    state = "frozen" if is_freeze(holder) else "held shared" if holder.mode == SHARED else "held"
+    if is_freeze(holder):
+        state = "frozen"
+    elif holder.mode == SHARED:
+        state = "held shared"
+    else:
+        state = "held"
     if not holder.tree:
         return f"{name} is {state}"
     tree = f"the tree {escaped(holder.tree)}"

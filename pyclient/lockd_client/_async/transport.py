@@ -335,7 +335,12 @@ class AioTransport:
             return
         # Tasks and timers keep a copy of their context. The caller's may refer to a lock, and so keep its client alive.
         Context().run(connections.perform, engine.take_actions(), is_overloaded=engine.is_lagging)
-        moment = -math.inf if self._callbacks_due else math.inf if engine.is_closed else engine.alarm
+        if self._callbacks_due:
+            moment = -math.inf
+        elif engine.is_closed:
+            moment = math.inf
+        else:
+            moment = engine.alarm
         if moment < self._wakes_at:
             if self._timer is not None:
                 self._timer.cancel()

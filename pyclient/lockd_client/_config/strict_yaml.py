@@ -30,7 +30,7 @@ class RepeatedKey(BadFile):
     """A mapping has the same key twice. The message is meant to follow the file's name and a colon."""
 
 
-def load(text: str) -> Any:
+def load(text: str, *, error_prefix: str = "is not YAML") -> Any:
     """Parses a YAML document, leaving every scalar as a string or None.
 
     Raises BadFile for invalid YAML. The message gives the line number but does not quote the line, which may hold a
@@ -44,10 +44,10 @@ def load(text: str) -> Any:
         what = _QUOTED.sub(
             "here (text that begins with *, & or ! needs quotes)", error.problem or error.context or "it cannot be read"
         )
-        raise BadFile(f"is not YAML: {position}{what}{_hint(text, mark)}") from None
+        raise BadFile(f"{error_prefix}: {position}{what}{_hint(text, mark)}") from None
     except (yaml.YAMLError, RecursionError) as error:
         what = "it is nested too deeply" if isinstance(error, RecursionError) else "it has control characters"
-        raise BadFile(f"is not YAML: {what}") from None
+        raise BadFile(f"{error_prefix}: {what}") from None
 
 
 def check_unique_keys(keys: Sequence[object], lines: Sequence[int] = ()) -> None:
@@ -79,9 +79,9 @@ def as_number(value: object) -> int | float | None:
 
 def as_bool(value: object) -> bool | None:
     """Returns a YAML value as a boolean, or None if it is not a word such as `true`, `no` or `on`."""
-    return (
-        _BOOLEANS.get(value.strip().lower()) if isinstance(value, str) else value if isinstance(value, bool) else None
-    )
+    if isinstance(value, str):
+        return _BOOLEANS.get(value.strip().lower())
+    return value if isinstance(value, bool) else None
 
 
 def infer_types(value: Any) -> Any:

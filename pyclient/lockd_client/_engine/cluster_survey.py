@@ -83,7 +83,8 @@ class ClusterSurvey:
             self._warn_once(
                 f"cluster {before} was restored from a backup, and this client now uses cluster {clusters.id}"
             )
-        if clusters.is_split if decision is Decision.UNDECIDED else clusters.conflict:
+        has_conflict = clusters.is_split if decision is Decision.UNDECIDED else bool(clusters.conflict)
+        if has_conflict:
             self._warn_once(clusters.conflict)
         return decision
 

@@ -130,7 +130,12 @@ def acquire_call(
     message = wants.message(session_id, agent, wait)
     if is_block and wants.is_ticket:
         message.in_use = True
-    decode = _run_grant if wants.run else detailed_grant if wants.has_slots else _grant
+    if wants.run:
+        decode = _run_grant
+    elif wants.has_slots:
+        decode = detailed_grant
+    else:
+        decode = _grant
     return Call(methods.LOCK, message, decode, Repeat.SAFE, needs_id=True, wait=wait, on_abandon=OnAbandon.CANCEL)
 
 

@@ -206,7 +206,12 @@ def _definer_problems(
         return
     if not grants.has_global(*SET_DEFINER):
         version = version_of(execute)
-        needed = "SET USER" if version.is_mariadb else "SET_ANY_DEFINER" if version.series >= (8, 2) else "SET_USER_ID"
+        if version.is_mariadb:
+            needed = "SET USER"
+        elif version.series >= (8, 2):
+            needed = "SET_ANY_DEFINER"
+        else:
+            needed = "SET_USER_ID"
         if version.series < ((10, 5) if version.is_mariadb else (8, 0)):
             needed = "SUPER"
         yield f"the target's user may not create objects for copy_definer: run {grants.statement([needed], '*.*')}"
