@@ -54,7 +54,7 @@ def connection_limits(
 
 
 def _raise_soft_limit() -> int:
-    """Raises the soft limit on open files, and returns its new value.
+    """Increases the soft limit on open files, and returns its new value.
 
     macOS reports an infinite hard limit, but may reject a soft limit above the kernel's maximum for one process.
     """

@@ -15,7 +15,7 @@ CatchUp = Callable[[], Awaitable[bool]]
 
 
 class Certificate(NamedTuple):
-    """Holds the names in a verified client certificate."""
+    """Contains the names in a verified client certificate."""
 
     common_name: str = ""
     names: frozenset[str] = frozenset()

@@ -27,7 +27,7 @@ PERMISSION_HINT = "use an access token that allows this (LOCKD_TOKEN, --token-fi
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cluster:
-    """Holds the connection options that were given on the command line.
+    """Contains the connection options that were given on the command line.
 
     For any that are missing, lockd_client falls back to the environment and to client.toml.
     """

@@ -57,7 +57,7 @@ _FIELDS = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterFile:
-    """Holds the parsed content of cluster.yml. `source` is its name in messages, or empty if there is no file.
+    """Contains the parsed content of cluster.yml. `source` is its name in messages, or empty if there is no file.
 
     Paths are kept as they are written. A token that is stored in a file has no hash yet.
     """

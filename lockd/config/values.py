@@ -59,7 +59,7 @@ class NodeAddress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timing:
-    """Holds the Raft timeouts, and the longest delay of a renewal.
+    """Contains the Raft timeouts, and the longest delay of a renewal.
 
     The timeouts must satisfy 3 * heartbeat_ms < election_timeout_min_ms < election_timeout_max_ms.
     """
@@ -91,7 +91,7 @@ class HistoryLimits:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """Holds the limits that a node enforces on its clients. They must satisfy two conditions:
+    """Contains the limits that a node enforces on its clients. They must satisfy two conditions:
 
     - 2 * election_timeout_max_ms <= ttl_min_ms <= ttl_max_ms
     - metadata_bytes + reason_bytes + owner_bytes + name_bytes <= message_bytes / 2
@@ -154,7 +154,7 @@ RoleName = Literal["read", "lock", "admin"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tls:
-    """Holds the paths of the PEM files that secure client and peer connections. They are reloaded when they change.
+    """Contains the paths of the PEM files that secure client and peer connections. They are reloaded when they change.
 
     `ca` contains the trusted CA certificates. They verify peers, and also clients if client certificates are required.
     """
@@ -213,7 +213,7 @@ RedisOperation = Literal[
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RedisSettings:
-    """Holds the `redis` section of cluster.yml, which applies to the nodes that have a `redis_port`."""
+    """Contains the `redis` section of cluster.yml, which applies to the nodes that have a `redis_port`."""
 
     allow_unchecked_writes: bool = True
     """Whether clients may use DEL, SET XX and EXPIRE, which do not compare the lock's value."""
@@ -225,7 +225,7 @@ class RedisSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Flags:
-    """Holds the command-line options of `lockd serve`."""
+    """Contains the command-line options of `lockd serve`."""
 
     cluster: Path | None = None
     id: int | None = None
@@ -239,7 +239,7 @@ class Flags:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
-    """Holds the complete, validated configuration of one node."""
+    """Contains the complete, validated configuration of one node."""
 
     me: NodeAddress
     nodes: tuple[NodeAddress, ...]

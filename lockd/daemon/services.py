@@ -58,7 +58,7 @@ _LOCKAPI = lockapi_pb2.DESCRIPTOR.services_by_name
 
 
 class Services:
-    """Holds the gRPC service implementations of one node, and `web`, the ASGI application that serves them over
+    """Contains the gRPC service implementations of one node, and `web`, the ASGI application that serves them over
     HTTP.
     """
 

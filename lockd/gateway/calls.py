@@ -68,7 +68,7 @@ class MetricsSource(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class HttpContext:
-    """Holds the services, authentication and limits that all HTTP requests share, and handles requests with them."""
+    """Contains the services, authentication and limits that all HTTP requests share, and handles requests with them."""
 
     services: ServiceTable
     authentication: Authenticator

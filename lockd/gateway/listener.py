@@ -14,7 +14,7 @@ log = structlog.get_logger("lockd")
 
 
 class Pem(Protocol):
-    """Holds a server's certificate, its private key and its trusted CA certificates, all in PEM."""
+    """Contains a server's certificate, its private key and its trusted CA certificates, all in PEM."""
 
     @property
     def ca(self) -> bytes: ...

@@ -102,7 +102,7 @@ class HistoryRow:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryPage:
-    """Holds one page of history rows."""
+    """Contains one page of history rows."""
 
     rows: list[HistoryRow]
     next: Cursor | None

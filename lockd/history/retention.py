@@ -8,7 +8,7 @@ from lockd.history.records import DAY_MS
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Retention:
-    """Holds the limits of a node's history. Sizes count the bytes of keys and values."""
+    """Contains the limits of a node's history. Sizes count the bytes of keys and values."""
 
     notable_ms: int = 30 * DAY_MS
     """How long notable rows, totals and outages are kept. Nothing is kept longer."""

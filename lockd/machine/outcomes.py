@@ -232,7 +232,7 @@ class SizeInfo(Struct, frozen=True, gc=False):
 
 
 class SizePage(Struct, frozen=True, gc=False):
-    """Holds one page of sizes. The next page starts after the name `next`, which is empty on the last page."""
+    """Contains one page of sizes. The next page starts after the name `next`, which is empty on the last page."""
 
     sizes: tuple[SizeInfo, ...]
     next: str = ""
@@ -316,7 +316,7 @@ class TokenState(Struct, frozen=True, gc=False):
 
 
 class Registered(Struct, frozen=True, gc=False):
-    """Holds one page of registry entries as (ID, name) pairs."""
+    """Contains one page of registry entries as (ID, name) pairs."""
 
     kind: RegistryKind
     entries: tuple[tuple[int, str], ...]
@@ -353,7 +353,7 @@ class CredentialInfo(Struct, frozen=True, gc=False, kw_only=True):
 
 
 class Credentials(Struct, frozen=True, gc=False):
-    """Holds one page of access tokens. The next page starts after the ID `next`, which is 0 on the last page."""
+    """Contains one page of access tokens. The next page starts after the ID `next`, which is 0 on the last page."""
 
     entries: tuple[CredentialInfo, ...]
     next: int = 0

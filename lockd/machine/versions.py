@@ -83,7 +83,7 @@ LIMIT_VARIABLE = "LOCKD_MAX_MACHINE_VERSION"
 
 
 class Version(NamedTuple):
-    """Holds what the code outside the state machine knows about one version."""
+    """Contains what the code outside the state machine knows about one version."""
 
     number: int
     feature: str = ""

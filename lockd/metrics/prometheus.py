@@ -65,7 +65,7 @@ _RAFT: tuple[tuple[str, str, Callable[[Replica], float]], ...] = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sources:
-    """Holds the objects from which a node's metrics are read."""
+    """Contains the objects from which a node's metrics are read."""
 
     replica: Replica
     calls: CallMetrics

@@ -41,7 +41,7 @@ _HANDSHAKE_STEPS = 4
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Material:
-    """Holds a node's CA certificates, certificate and private key in PEM, after they have been checked together."""
+    """Contains a node's CA certificates, certificate and private key in PEM, after they have been checked together."""
 
     ca: bytes
     cert: bytes

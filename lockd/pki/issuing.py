@@ -18,7 +18,7 @@ _CERT_MODE = 0o644
 
 @dataclass(frozen=True, slots=True)
 class PairPaths:
-    """Holds the paths of a certificate and its private key."""
+    """Contains the paths of a certificate and its private key."""
 
     cert: Path
     key: Path

@@ -27,7 +27,7 @@ _CLIENT_USES = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 
 @dataclass(frozen=True, slots=True)
 class Pair:
-    """Holds a certificate and its private key, in PEM."""
+    """Contains a certificate and its private key, in PEM."""
 
     cert: bytes
     key: bytes = field(repr=False)

@@ -51,7 +51,7 @@ DIGESTS: Mapping[str, RedisOperation] = {
 
 
 class Call(NamedTuple):
-    """Holds the arguments of one call of a script."""
+    """Contains the arguments of one call of a script."""
 
     target: Target
     key_count: int

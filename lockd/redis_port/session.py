@@ -12,7 +12,7 @@ from lockd.redis_port.resp import Reply
 
 @dataclass(slots=True, kw_only=True)
 class Session:
-    """Holds what a client has set up on its connection."""
+    """Contains what a client has set up on its connection."""
 
     id: int
     address: str

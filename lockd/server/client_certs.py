@@ -29,7 +29,7 @@ CONNECTIONS_MAX = 1000
 
 
 class CertStatus(NamedTuple):
-    """Holds the result of checking a client certificate. Intermediate certificates are ignored, as gRPC hides them."""
+    """Contains the result of checking a client certificate. It ignores intermediate ones, because gRPC hides them."""
 
     expires: float
     """The Unix time at which the certificate, or the CA that issued it, expires."""

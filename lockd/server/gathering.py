@@ -31,7 +31,7 @@ LATE_S = 2 * POLL_S
 
 @dataclass(slots=True)
 class _Group:
-    """Holds the calls that will go on together."""
+    """Contains the calls that will go on together."""
 
     timer: asyncio.TimerHandle
     calls: "list[asyncio.Future[None]]" = field(default_factory=list)

@@ -50,7 +50,7 @@ reader delays.
 
 @dataclass(frozen=True, slots=True)
 class FrontEnd:
-    """Holds the objects that all gRPC calls of a server share."""
+    """Contains the objects that all gRPC calls of a server share."""
 
     callers: Callers
     refusals: Refusals

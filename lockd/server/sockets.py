@@ -12,7 +12,7 @@ _OPEN_FILES = "/dev/fd"
 
 
 class Peer(NamedTuple):
-    """Holds the address of the remote end of a connection."""
+    """Contains the address of the remote end of a connection."""
 
     host: str
     port: int

@@ -21,7 +21,7 @@ from lockd_client.errors import InvalidArgument
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceCredentials:
-    """Holds the paths of the CA and token files. They are read for each request, so they can be rotated at any time."""
+    """Contains the paths of the CA and token files. They are read for each request, so they can be rotated."""
 
     lockd: LockdSettings = LockdSettings()
     cacert: str = ""

@@ -60,7 +60,7 @@ def is_generator_function(function: object) -> bool:
 
 
 def check_callback(callback: object, method: str, parameters: tuple[str, ...] = ()) -> None:
-    """Raises InvalidArgument if it is certain that `method` cannot call this callback, or would not run its body."""
+    """Checks that `method` can call this callback and run its body. Raises InvalidArgument if it certainly cannot."""
     if not callable(callback):
         if inspect.iscoroutine(callback):
             callback.close()

@@ -158,7 +158,7 @@ class _BaseLock(Generic[ClientT]):
         self.thread_local = bool(thread_local)
         self.raise_on_release_error = raise_on_release_error
         self.local: Any = threading.local() if self.thread_local else SimpleNamespace()
-        """Holds `token`, the bytes that identify the current hold, or None if nothing is held.
+        """Contains `token`, the bytes that identify the current hold, or None if nothing is held.
 
         The token is the fencing token in decimal, unless another was passed to `acquire()`. Any process that sets it
         here can release the lock.

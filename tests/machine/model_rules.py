@@ -66,7 +66,7 @@ def ends_with_call(waiter: t.Waiter) -> bool:
 
 @dataclass
 class World:
-    """Holds the rows that the rules look at. During a Convert, the last waiter is the request for the hold `own`."""
+    """Contains the rows that the rules look at. During a Convert, the last waiter is the request for the hold `own`."""
 
     holds: list[t.Hold]
     waiters: list[t.Waiter]

@@ -1,4 +1,4 @@
-"""Holds the state of the naive model and answers its reads, with linear searches and no indexes."""
+"""Contains the state of the naive model and answers its reads, with linear searches and no indexes."""
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -13,7 +13,7 @@ from tests.machine.model_rules import TREES, World, X, is_within, kind, slots_en
 
 @dataclass(frozen=True)
 class Limits:
-    """Holds the per-entry and per-answer limits, set low enough for tests to reach them."""
+    """Contains the per-entry and per-answer limits, set low enough for tests to reach them."""
 
     leases: int
     names: int

@@ -18,7 +18,7 @@ data = st.binary(max_size=8)
 
 
 class Kept:
-    """Holds a journal and the store that its batches are written to."""
+    """Contains a journal and the store that its batches are written to."""
 
     def __init__(self) -> None:
         self.store, self.batch = MemoryStore(), WriteBatch()

@@ -54,7 +54,7 @@ class Request(NamedTuple):
 
 
 class Night:
-    """Holds the requests of a night that lasts `hours` and ends now. The same arguments give the same requests.
+    """Contains the requests of a night that lasts `hours` and ends now. The same arguments give the same requests.
 
     There are exactly `holds` holds, on about `names` locks. `load` is the share of the time for which a lock is held,
     which is roughly the share of the requests that have to wait. No routine hold lasts longer than four minutes, so a

@@ -8,7 +8,7 @@ from lockd.access.limits.send_buffers import SendBuffers
 
 @dataclass(frozen=True, slots=True)
 class SharedLimits:
-    """Holds the send buffer accounting and the scheduler that all front ends of a process share."""
+    """Contains the send buffer accounting and the scheduler that all front ends of a process share."""
 
     send_buffers: SendBuffers
     scheduler: FairScheduler = field(default_factory=FairScheduler)

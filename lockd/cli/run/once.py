@@ -77,7 +77,7 @@ once_options = combined(
 
 
 def check_once_arguments(names: tuple[str, ...], values: dict[str, Any]) -> None:
-    """Raises a usage error if the values of `once_options` show a mistake in quoting, or do not suit the locks."""
+    """Checks that the values of `once_options` are quoted properly and suit the locks, or raises a usage error."""
     kind = next((option_name(name) for name in ("once", "every", "cron") if values[name] is not None), None)
     if kind is None:
         if values["no_retry"] and not is_given("ticket"):

@@ -29,7 +29,7 @@ EVENT = Service("event", 2190, "LOCKD_EVENT", "lockd.event.v1.EventService")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """Holds the connection options for a workflow service that were given on the command line."""
+    """Contains the connection options for a workflow service that were given on the command line."""
 
     service: Service
     address: str | None = None

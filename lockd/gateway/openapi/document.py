@@ -33,7 +33,7 @@ _COMMENTS: dict[str, str] = json.loads(Path(__file__).with_name("comments.json")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CompatApis:
-    """Holds the OpenAPI tags, paths and schemas of the compatibility APIs, which have no protobuf definition."""
+    """Contains the OpenAPI tags, paths and schemas of the compatibility APIs, which have no protobuf definition."""
 
     tags: Sequence[JsonObject]
     paths: JsonObject

@@ -179,7 +179,7 @@ class LockTable:
 
 
 class TreeTable(LockTable):
-    """Holds the tree locks, and also finds those above a name, with one look-up for each length of their prefixes."""
+    """Keeps the tree locks, and also finds those above a name, with one look-up for each length of their prefixes."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -123,7 +123,7 @@ class _Queue(Struct, gc=False, eq=False):
 
 
 class _Moments(Struct, gc=False):
-    """Holds either the starts or the ends of the waits for a plain lock, in ascending order."""
+    """Contains either the starts or the ends of the waits for a plain lock, in ascending order."""
 
     times: list[int]
     sums: list[int]

@@ -42,7 +42,7 @@ _ENDS = EVENT_KINDS | {None: pb.EVENT_UNSPECIFIED}
 
 
 class Source:
-    """Holds a consistent view of a node's past and present. Create it on the event loop, and use it in any thread."""
+    """Gives a consistent view of a node's past and present. Create it on the event loop, and use it in any thread."""
 
     def __init__(
         self, view: HistoryView, state: State, now_unix_ms: int, *, is_current: bool = True, has_leader: bool = True

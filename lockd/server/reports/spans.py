@@ -33,7 +33,7 @@ Claims = tuple[Claim, ...]
 
 
 class Labels(Struct, frozen=True, gc=False):
-    """Holds the texts of a row. Spans with equal texts share one instance."""
+    """Contains the texts of a row. Spans with equal texts share one instance."""
 
     owner: str
     identity: str

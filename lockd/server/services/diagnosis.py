@@ -33,7 +33,7 @@ CLOCK_UNCERTAINTY_S = 0.5
 
 @dataclass(slots=True)
 class _PeerReport:
-    """Holds the latest status of a peer, and recent measurements of its clock."""
+    """Contains the latest status of a peer, and recent measurements of its clock."""
 
     status: pb.StatusResponse = field(default_factory=pb.StatusResponse)
     received_at: float = 0.0

@@ -57,7 +57,7 @@ EVENT_KINDS = {
 
 
 class RequestContext(Struct, frozen=True):
-    """Holds the caller's identity and the current time, which are needed to turn a request into a command."""
+    """Contains the caller's identity and the current time, which are needed to turn a request into a command."""
 
     identity: str
     credential: str

@@ -172,7 +172,7 @@ def check_source(settings: Settings, source: Address, name: DatabaseName) -> Non
 
 
 def check_replacement(source: Address, target: Address, *, waits: bool = True) -> None:
-    """Raises Failed if the source lacks a schema_version or data, and would replace a database that has them.
+    """Keeps a source without a schema_version or data from replacing a database that has them, by raising Failed.
 
     A dump is loaded in alphabetical order, so one that was cut short usually lacks the table meta. Raises TryAgain if a
     database is unreachable or, without `waits`, if one of its tables is locked.

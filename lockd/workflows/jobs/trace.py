@@ -20,7 +20,7 @@ class StepTime(NamedTuple):
 
 
 class Trace(msgspec.Struct, frozen=True):
-    """Holds the times of the steps that have started, and the locks of the job's latest wait."""
+    """Contains the times of the steps that have started, and the locks of the job's latest wait."""
 
     steps: dict[str, StepTime] = {}
     locks: tuple[str, ...] = ()

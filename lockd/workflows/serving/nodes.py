@@ -25,7 +25,7 @@ DIAGNOSE_TIMEOUT_S = 2.0
 
 
 class LockdNodes:
-    """Holds a channel to each lockd node, and makes calls that any node can answer."""
+    """Keeps a channel to each lockd node, and makes calls that any node can answer."""
 
     def __init__(self, lockd: LockdSettings, *, forwards_tokens: bool) -> None:
         """Prepares the channels. Raises InvalidArgument if tokens would be sent to another host without TLS."""

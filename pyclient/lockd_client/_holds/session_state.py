@@ -196,7 +196,7 @@ class SessionState(LeaseOwner):
 
 
 class ManagedSessions:
-    """Holds the sessions that a client opens on demand for its re-entrant locks, one for each TTL."""
+    """Keeps the sessions that a client opens on demand for its re-entrant locks, one for each TTL."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver

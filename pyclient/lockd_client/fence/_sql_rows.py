@@ -40,11 +40,11 @@ class Rows:
         return max(own, self._read(self._name))
 
     def check_exclusive(self, token: int) -> int:
-        """Raises the name's mark, keeps all other writers out, and returns the highest mark of the name or any slot."""
+        """Advances the name's mark, keeps other writers out, and returns the highest mark of the name or any slot."""
         return max(self._raise(self._name, token), self._read_slots())
 
     def check_slot(self, slot: int, token: int) -> int:
-        """Raises a slot's mark, keeps conflicting writers out, and returns the higher of that mark and the name's."""
+        """Advances a slot's mark, keeps conflicting writers out, and returns the higher of that mark and the name's."""
         return max(self._raise(mark_key(self._name, slot), token), self._read(self._name))
 
     def _raise(self, key: str, token: int) -> int:

@@ -105,7 +105,7 @@ end
 
 
 class Site:
-    """Holds the addresses of a running cluster, with the node that will fail in first place."""
+    """Contains the addresses of a running cluster, with the node that will fail in first place."""
 
     def __init__(self, ports: Sequence[int], folder: Path, stack: contextlib.ExitStack) -> None:
         self.ports, self._folder, self._stack = ports, folder, stack

@@ -11,7 +11,7 @@ Job = dict[str, Any]
 
 
 class Ensembl:
-    """Holds the script and the recorded requests of a fake Ensembl service.
+    """Contains the script and the recorded requests of a fake Ensembl service.
 
     `states` lists the fields that a job has at each poll, besides the request's body; the last entry repeats. `errors`
     lists (status, text) responses that precede the normal ones, where status 0 closes the connection after the work is

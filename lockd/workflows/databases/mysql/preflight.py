@@ -47,7 +47,7 @@ _ROUTINE_PRIVILEGES = ("CREATE ROUTINE", "ALTER ROUTINE")
 
 @dataclass(frozen=True, slots=True)
 class Inspection:
-    """Holds the results of the checks. `objects` are the source's objects as they will be created on the target."""
+    """Contains the results of the checks. `objects` are the source's objects as they will be created on the target."""
 
     schema: Schema
     objects: Sequence[StoredObject]

@@ -173,7 +173,7 @@ def portable_name(name: str) -> str:
 
 
 class _Listing(NamedTuple):
-    """Holds what information_schema says about one table."""
+    """Contains what information_schema says about one table."""
 
     name: str
     kind: str

@@ -1,1 +1,1 @@
-"""Holds the management commands, where Django looks for them."""
+"""Contains the management commands, where Django looks for them."""

@@ -1,1 +1,1 @@
-"""Holds the management commands that replace those of Django."""
+"""Contains the management commands that replace those of Django."""
