@@ -2,27 +2,36 @@
 
 import fcntl
 from pathlib import Path
+from typing import NamedTuple
 
 NEXT = "next"
+
+
+class Entry(NamedTuple):
+    """Describes one line of the journal. `writer` is a process ID or NEXT, and `at` is 0 if the line has no time."""
+
+    writer: str
+    event: str
+    at: float = 0.0
 
 
 class Journal:
     """A file to which each attempt of the work and the next holder append lines, so that the kernel orders them.
 
-    A line has the writer, which is a process ID or NEXT, and an event. Each attempt also has a shared flock(2) on the
-    file for as long as it lives.
+    Each attempt also has a shared flock(2) on the file for as long as it lives.
     """
 
     def __init__(self, folder: Path) -> None:
         self._file = folder / "journal"
         self._file.touch()
 
-    def note_next_holder(self) -> None:
+    def note_next_holder(self, event: str = "started") -> None:
         with self._file.open("a") as file:
-            file.write(f"{NEXT} started\n")
+            file.write(f"{NEXT} {event}\n")
 
     def writers(self, event: str) -> list[str]:
-        return [writer for writer, each in self._lines() if each == event]
+        """Returns who noted this event, once for each time."""
+        return [entry.writer for entry in self._entries() if entry.event == event]
 
     def is_work_alive(self) -> bool:
         with self._file.open() as file:
@@ -35,7 +44,7 @@ class Journal:
     def overlap(self) -> str:
         """Describes the first sign of work after a later attempt or the next holder had started, if there is one."""
         latest = ""
-        for writer, event in self._lines():
+        for writer, event, _ in self._entries():
             if event == "started" and latest != NEXT:
                 latest = writer
             elif writer != latest:
@@ -43,5 +52,12 @@ class Journal:
                 return f"process {writer} worked after {other} had started"
         return ""
 
-    def _lines(self) -> list[list[str]]:
-        return [line.split() for line in self._file.read_text().split("\n")[:-1]]
+    def after_next_holder(self) -> list[Entry]:
+        """Returns what was noted after the next holder had got the lock. Use it if the work has parallel processes."""
+        entries = self._entries()
+        writers = [entry.writer for entry in entries]
+        return entries[writers.index(NEXT) + 1 :] if NEXT in writers else []
+
+    def _entries(self) -> list[Entry]:
+        lines = (line.split() for line in self._file.read_text().split("\n")[:-1])
+        return [Entry(writer, event, *map(float, time)) for writer, event, *time in lines]

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
+from tests.suites.holder_failures.journal import Journal
 from tests.suites.slurm.cells import PAGE, QUICK_EVENTS, RECIPES, matrix, mistakes
-from tests.suites.slurm.journal import Journal
 from tests.suites.slurm.scheduler import missing_programs
 from tests.support.cluster import ROOT
 from tests.support.examples import blocks
@@ -28,11 +28,11 @@ def test_each_deliberate_mistake_changes_its_recipe():
 def test_journal_reports_only_the_work_after_the_next_holders_grant(tmp_path):
     journal = Journal(tmp_path)
     (tmp_path / "journal").write_text("7 started 1.0\n7 working 1.1\n")
-    journal.note_next_holder()
-    assert journal.overlap() == []
+    journal.note_next_holder("granted")
+    assert journal.after_next_holder() == []
     with (tmp_path / "journal").open("a") as file:
         file.write("7 working 1.2\n")
-    assert journal.overlap() == [("7", "working", 1.2)]
+    assert journal.after_next_holder() == [("7", "working", 1.2)]
 
 
 @pytest.mark.slow

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from lockd_client import LockdClient
+from tests.suites.holder_failures.journal import Journal
 from tests.suites.slurm.cells import PAGE, Cell
-from tests.suites.slurm.journal import Journal
 from tests.suites.slurm.scheduler import PATH, PATIENCE_S, Slurm
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually, sleep_in_real_time
@@ -170,7 +170,7 @@ class Trial:
         self._slurm.run("scontrol", "suspend", self._job)
         assert self._granted.wait(PATIENCE_S), "the lock of the suspended job did not expire"
         sleep_in_real_time(CLEAN_UP_S)
-        assert not self._journal.overlap(), "overlap: the program works while its job is suspended"
+        assert not self._journal.after_next_holder(), "overlap: the program works while its job is suspended"
         self._slurm.run("scontrol", "resume", self._job)
         # The lock of a rule can expire before that of the workflow, and the exit code is then Snakemake's.
         self._expect_end("FAILED", *((LOST, 1) if self._recipe.name == "snakemake" else (LOST,)))
@@ -194,7 +194,7 @@ class Trial:
 
         def hold() -> None:
             with self._client.lock(self._recipe.lock, ttl=PATIENCE_S):
-                self._journal.note_next_holder()
+                self._journal.note_next_holder("granted")
                 self._granted.set()
                 is_over.wait()
 
@@ -208,7 +208,7 @@ class Trial:
     def _let_program_clean_up(self, *signals: str) -> None:
         def is_signalled_or_dead() -> bool:
             signalled = {writer for name in signals for writer in self._journal.writers(name)}
-            return len(signalled) == self._recipe.tasks or not self._journal.is_program_alive()
+            return len(signalled) == self._recipe.tasks or not self._journal.is_work_alive()
 
         self._wait(is_signalled_or_dead)
         sleep_in_real_time(CLEAN_UP_S)
@@ -262,10 +262,10 @@ class Trial:
     def _check_overlap(self) -> None:
         assert self._granted.wait(PATIENCE_S), "the next holder did not get the lock"
         try:
-            eventually(lambda: not self._journal.is_program_alive(), SURVIVAL_S, every_s=0.25)
+            eventually(lambda: not self._journal.is_work_alive(), SURVIVAL_S, every_s=0.25)
         except AssertionError:
             self._result.faults.append("overlap: the program has outlived its job and its lock")
-        if not (entries := self._journal.overlap()):
+        if not (entries := self._journal.after_next_holder()):
             return
         seconds = entries[-1].at - entries[0].at
         overlap = f"overlap of {seconds:.1f} s"
