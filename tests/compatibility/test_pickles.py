@@ -14,7 +14,7 @@ from tests.support.eventually import TIMEOUT_S
 pytestmark = pytest.mark.slow
 
 PROGRAM = """
-import pickle, sys
+import inspect, pickle, sys
 import lockd_client
 from lockd_client import AsyncLockdClient, LockdClient, LockTimeout, Tree
 
@@ -34,7 +34,7 @@ with client.lock("busy", owner="bob"), LockdClient(sys.argv[1]) as other:
         objects["error"] = error
 if hasattr(client, "run_lock"):
     objects["runs"] += [client.run_lock("keyed", "1"), client.run_lock("weekly", every=604_800, timezone="UTC")]
-    if "cron" in client.run_lock.__code__.co_varnames:
+    if "cron" in inspect.signature(client.run_lock).parameters:
         objects["runs"].append(client.run_lock("yearly", cron="@yearly", timezone="Europe/London"))
 for run in objects["runs"]:  # A failed attempt leaves state in the object.
     run.acquire()
