@@ -2,13 +2,14 @@
 
 import socket
 import time
+from collections.abc import Callable
 
 from lockd_client import LockdClient, LockLost, OutcomeUnknown, Unavailable
 
 PAUSE = 1  # seconds between steps
 
 
-def lead(client, address, step):
+def lead(client: LockdClient, address: str, step: Callable[[int], None]) -> None:
     """Call step() repeatedly, but only while this process is the leader."""
     while True:
         try:
@@ -25,7 +26,7 @@ def lead(client, address, step):
             time.sleep(PAUSE)
 
 
-def step(token):
+def step(token: int) -> None:
     print("leading with fencing token", token, flush=True)  # Do a short piece of work here.
 
 

@@ -56,8 +56,9 @@ def take_locks(reader: Reader) -> None:
 
 
 def hand_over(reader: Reader) -> None:
-    (block,) = blocks(README, "Hand over a database and react to events", "sh")
-    assert "greet" in reader.follow(block)
+    services, handover = blocks(README, "Hand over a database and react to events", "sh")
+    reader.follow(services)
+    assert "greet" in reader.follow(handover)
     assert (reader.home / "staging" / "homo_sapiens_core_100_38.db").exists()
     eventually(lambda: "greet has succeeded" in reader.type("lockd event list"))
 
