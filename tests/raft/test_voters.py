@@ -152,6 +152,7 @@ def test_node_that_lost_its_disk_counts_no_node_that_never_joined_if_its_peers_d
         member.kill()
     cluster.members[odd].disk.records[_MEMBERS] = b"1 2 3 4 5"
     lost.lose_disk()
+    cluster.hop_s = lambda source, _target: 0.02 if source == odd else 0.001
     start(cluster, 4, 5)
     for member in (cluster.members[odd], lost):
         member.boot()
