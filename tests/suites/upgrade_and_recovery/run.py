@@ -28,7 +28,7 @@ from tests.suites.upgrade_and_recovery.holders import TTL_S, Contest
 from tests.suites.upgrade_and_recovery.hosts import Hosts
 from tests.support.load import LoadProcesses
 
-LOAD = [name for name in WORKLOADS if name != "holders"]
+LOAD = [name for name, kind in WORKLOADS.items() if kind.is_default and name != "holders"]
 """The drill has holders of its own, which outlive the other workloads, and half of which run the old release."""
 
 STEPS = {
