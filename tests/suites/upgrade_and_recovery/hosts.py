@@ -6,12 +6,13 @@ import shutil
 import signal
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 from tests.compatibility.released import as_released
 from tests.suites.faults.cluster import FullCluster
 from tests.support.cluster import ROOT
-from tests.support.eventually import TIMEOUT_S
+from tests.support.eventually import TIMEOUT_S, eventually
 
 COMPACT_ENTRIES = 1_000_000
 """The nodes never compact their logs, because a snapshot would overwrite a diverged state before it is noticed."""
@@ -80,6 +81,20 @@ class Hosts(FullCluster):
     def wait(self, *, is_old: bool = False) -> str:
         """Runs `lockd status --wait`, and returns its output."""
         return self.lockd("status", "--wait", f"{TIMEOUT_S:.0f}", is_old=is_old)
+
+    def wait_for_replay(self, id: int) -> None:
+        """Waits until a node has applied all entries that are committed now, for as long as it makes progress.
+
+        The log is never compacted, so its length depends on how long the earlier steps have taken.
+        """
+
+        def applied_beyond(index: int) -> int:
+            status = self.status(id)
+            return status.applied_index if status and status.applied_index > index else 0
+
+        applied, goal = 0, max(status.commit_index for status in self.statuses().values())
+        while applied < goal:
+            applied = eventually(partial(applied_beyond, applied), every_s=0.5)
 
     def configure(self, **fields: object) -> None:
         """Edits the operator's cluster.yml. None removes a field."""

@@ -121,6 +121,7 @@ def repair_diverged_node(hosts: Hosts) -> None:
     hosts.stop(3)
     hosts.nodes[3].data.rename(hosts.folder / "diverged")
     hosts.start(3)
+    hosts.wait_for_replay(3)
     hosts.wait()
     hosts.lockd("doctor")
 
