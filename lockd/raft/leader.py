@@ -175,8 +175,8 @@ class Leader:
         if self.pipeline.entries:
             return True
         self._transfer_began_at = min(self._transfer_began_at, now)
-        is_patient = now - self._transfer_began_at < self._settings.timing.election_min
-        awaited = succession.first_choice(transferees) if is_patient else frozenset()
+        awaits_first_choice = now - self._transfer_began_at < self._settings.timing.election_min
+        awaited = succession.first_choice(transferees) if awaits_first_choice else frozenset()
         has_asked = self._engine.transfer_leadership(awaited or transferees, by_operator=self.is_operators_transfer)
         return has_asked or bool(awaited)
 

@@ -16,7 +16,7 @@ UNUSED_ENTRY_MS = 5_000
 
 @dataclass(slots=True)
 class LeaderTerm:
-    """Holds the state of a leader from its election until it steps down.
+    """Contains the state of a leader from its election until it steps down.
 
     The leader may append batches once it has applied its own BeginEpoch. Its clock reads the cluster's clock at that
     entry plus the monotonic time since. The clock advances by at most `max_step_s` between two readings, because a

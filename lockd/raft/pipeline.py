@@ -38,7 +38,7 @@ def is_barrier(entry: Entry) -> bool:
 
 
 class Pipeline:
-    """Holds the entries in flight during one term of leadership. It does no I/O and reads no clock."""
+    """Contains the entries in flight during one term of leadership. It does no I/O and reads no clock."""
 
     def __init__(self) -> None:
         self.entries: deque[InFlight] = deque()

@@ -41,7 +41,7 @@ def allow_all(_credential: str, _command: Command | None) -> None:
 
 
 class ProposalQueue:
-    """Holds the proposals that wait for a log entry, in one queue per caller.
+    """Contains the proposals that wait for a log entry, in one queue per caller.
 
     The queues are served round-robin. While several callers are active, none may fill an entry, because the others
     would have to wait for it. Renewals have a queue of their own that is served first, so that an overloaded cluster

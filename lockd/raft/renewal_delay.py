@@ -28,7 +28,7 @@ TTL_SHARE, TIMEOUT_SHARE = 0.01, 0.2
 
 @dataclass(frozen=True, slots=True)
 class RenewalDelay:
-    """Holds the limits on delaying renewals."""
+    """Contains the limits on delaying renewals."""
 
     max_s: float = 0.25
     """The longest delay. With 0, no renewal is delayed."""

@@ -10,7 +10,7 @@ from lockd.raft.renewal_delay import RenewalDelay
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Holds Raft's timeouts in seconds. They must satisfy 3 * heartbeat < election_min < election_max."""
+    """Contains Raft's timeouts in seconds. They must satisfy 3 * heartbeat < election_min < election_max."""
 
     election_min: float = 0.4
     election_max: float = 1.0
@@ -19,7 +19,7 @@ class Timing:
 
 @dataclass(frozen=True, slots=True)
 class Preferences:
-    """Holds the settings that decide which node should lead. They can change while the node runs."""
+    """Contains the settings that decide which node should lead. They can change while the node runs."""
 
     priorities: Mapping[int, int] = field(default_factory=dict)
     """The priority of each node in this node's cluster.yml. A node announces its own, and only displays the others."""
@@ -29,7 +29,7 @@ class Preferences:
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """Holds the timeouts and limits of a replica."""
+    """Contains the timeouts and limits of a replica."""
 
     timing: Timing = field(default_factory=Timing)
     renewal_delay: RenewalDelay = field(default_factory=RenewalDelay)

@@ -30,7 +30,7 @@ _LENGTHS = struct.Struct(">II")
 
 @dataclass(frozen=True, slots=True)
 class LoadedSnapshot:
-    """Holds a snapshot that has been fetched, verified and decoded, and is ready to install."""
+    """Contains a snapshot that has been fetched, verified and decoded, and is ready to install."""
 
     manifest: SnapshotManifest
     state: State

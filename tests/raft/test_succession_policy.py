@@ -3,7 +3,16 @@
 import pytest
 
 from lockd.raft.succession.disk_health import DiskHealth
-from lockd.raft.succession.policy import FORGIVEN_S, PINNED_S, RECOVERY_S, WAIT_S, Fitness, Policy, Reason, Transfer
+from lockd.raft.succession.policy import (
+    PINNED_S,
+    RECOVERY_S,
+    SETBACK_EXPIRY_S,
+    WAIT_S,
+    Fitness,
+    Policy,
+    Reason,
+    Transfer,
+)
 
 FAST, SLOW = Fitness(sync_s=0.001), Fitness(sync_s=0.2, is_slow=True)
 PREFERRED = FAST._replace(priority=5)
@@ -85,7 +94,7 @@ def test_operator_chosen_leader_ignores_priorities_for_a_time_but_steps_down_if_
 
 def test_preferred_node_waits_longer_each_time_that_it_loses_leadership():
     policy, now, waits = Policy(1), 0, []
-    for led_s in [1] * 6 + [FORGIVEN_S, 1]:
+    for led_s in [1] * 6 + [SETBACK_EXPIRY_S, 1]:
         waits.append(first_transfer(policy, [FAST, PREFERRED, FAST], now)[1])
         policy.observe(now + waits[-1], 2, 3, {})
         now += waits[-1] + led_s

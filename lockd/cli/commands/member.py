@@ -270,11 +270,12 @@ def _role(status: "Status", node: int) -> str:
 
 
 def _row(member: "Member", *, is_behind: bool) -> tuple[str, ...]:
+    progress = "behind" if is_behind else "ok"
     return (
         str(member.node_id),
         _ROLES.get(member.part, "?"),
         member.address or "?",
-        "down" if not member.connected else "behind" if is_behind else "ok",
+        progress if member.connected else "down",
     )
 
 

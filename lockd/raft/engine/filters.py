@@ -62,7 +62,7 @@ class RejectionFilter:
 
 
 class FilteredAppend(Struct, frozen=True):
-    """Holds an AppendEntries message that is safe to pass to PySyncObj."""
+    """Contains an AppendEntries message that is safe to pass to PySyncObj."""
 
     message: Message
     match_index: int | None

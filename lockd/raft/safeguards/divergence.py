@@ -50,7 +50,7 @@ class Resolution(Enum):
 
 
 class _Report(NamedTuple):
-    """Holds what a peer has last said about its state."""
+    """Contains what a peer has last said about its state."""
 
     digest: Digest = Digest()
     storage_id: int = 0

@@ -60,7 +60,7 @@ class PeerMonitor:
         self._receivers: dict[int, int] = {}
         """For each peer, the process that gets this node's messages. A clone at another address gets none."""
         self._status_at: dict[int, float] = {}
-        self._hurried = 0, 0
+        self._last_announced = 0, 0
         self._duplicates: dict[int, tuple[float, str]] = {}
         self._logged_at: dict[Problem, float] = {}
 
@@ -128,7 +128,7 @@ class PeerMonitor:
         if not self._incarnation:
             return due
         self.identity.step()
-        self._hurry(connected)
+        self._send_status_early(connected)
         has_id = bool(self._members.scalars.cluster_id)
         for peer in sorted(connected):
             # An earlier release would log each status message as an error.
@@ -142,11 +142,11 @@ class PeerMonitor:
         self._report(now)
         return due
 
-    def _hurry(self, connected: set[int]) -> None:
+    def _send_status_early(self, connected: set[int]) -> None:
         """Makes the status messages due at once if this node wants a checkpoint, or has a digest that a peer wants."""
         divergence = self._divergence
-        news = divergence.wanted_checkpoint, divergence.latest.log_index
-        (wanted, sent), self._hurried = self._hurried, news
+        current = divergence.wanted_checkpoint, divergence.latest.log_index
+        (wanted, sent), self._last_announced = self._last_announced, current
         is_awaited = any(sent < divergence.wanted_by(peer) <= divergence.latest.log_index for peer in connected)
         if is_awaited or wanted != divergence.wanted_checkpoint:
             self._status_at.clear()

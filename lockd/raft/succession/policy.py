@@ -21,7 +21,7 @@ WAIT_S, WAIT_FACTOR, WAIT_MAX_S = 5.0, 3, 600.0
 RECOVERY_S = 30.0
 """A node whose disk was slow does not take over for at least this long."""
 
-FORGIVEN_S = 3600.0
+SETBACK_EXPIRY_S = 3600.0
 """A node's setbacks are forgotten after this long without another."""
 
 
@@ -49,7 +49,7 @@ class Transfer(NamedTuple):
 
 @dataclass(slots=True)
 class _Record:
-    """Holds a voter's recent past. A setback is a loss of leadership, or a failure to take it over."""
+    """Contains a voter's recent past. A setback is a loss of leadership, or a failure to take it over."""
 
     healthy_since: float = math.inf
     failed_at: float = -math.inf
@@ -62,7 +62,7 @@ class _Record:
         self.healthy_since = math.inf
 
     def _wait_s(self, now: float) -> float:
-        return self.wait_s if now - self.setback_at < FORGIVEN_S else WAIT_S
+        return self.wait_s if now - self.setback_at < SETBACK_EXPIRY_S else WAIT_S
 
     def has_recovered(self, now: float) -> bool:
         return now - self.failed_at >= max(RECOVERY_S, self._wait_s(now))

@@ -1,4 +1,4 @@
-"""Holds what all connections of one node share: limits, settings and socket options."""
+"""Contains what all connections of one node share: limits, settings and socket options."""
 
 import asyncio
 import contextlib
@@ -56,7 +56,7 @@ class LinkLimits:
 
 @dataclass(kw_only=True)
 class LinkContext:
-    """Holds the settings and callbacks that all connections of a link share.
+    """Contains the settings and callbacks that all connections of a link share.
 
     When `security` or the secrets are replaced, only later connections use the new values.
     """

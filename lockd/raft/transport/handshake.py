@@ -42,7 +42,7 @@ class DuplicateError(LinkError):
 
 @dataclass(frozen=True, kw_only=True)
 class Claim:
-    """Holds what a dialler states about itself. Both HMACs of a handshake cover every field except `process`."""
+    """Contains what a dialler states about itself. Both HMACs of a handshake cover every field except `process`."""
 
     from_node: int
     to_node: int

@@ -17,7 +17,7 @@ Names = Callable[[int, frozenset[str], frozenset[str]], bool]
 
 @dataclass(frozen=True, kw_only=True)
 class Security:
-    """Holds a node's TLS contexts (see contexts()) and its rule for matching certificates to members.
+    """Contains a node's TLS contexts (see contexts()) and its rule for matching certificates to members.
 
     `names(node, uris, hosts)` returns whether a certificate with these subject alternative names belongs to that node.
     `hosts` are lower-case DNS names and normalised IP addresses.

@@ -65,7 +65,7 @@ class Sequences:
 
 @dataclass
 class Answer:
-    """Holds a response, and the real time at which the answered attempt was sent."""
+    """Contains a response, and the real time at which the answered attempt was sent."""
 
     message: Any
     sent: float
