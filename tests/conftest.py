@@ -7,8 +7,10 @@ import gc
 import logging
 import os
 import signal
+import sys
 import tempfile
 from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -17,12 +19,14 @@ from hypothesis import HealthCheck, settings
 
 from lockd_client._config import settings as client_settings
 from tests.compatibility.released import NoHistory, unpack_code
-from tests.support import client_time, tiers
+from tests.support import client_time, forking, tiers
 from tests.support.event_loops import GrpcTolerantLoop
 
 # Hypothesis's time limits would only measure the computer and its load.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("untimed")
+settings.register_profile("quick", settings.get_profile("untimed"), max_examples=20)  # `make test`, except in CI
+settings.register_profile("deep", settings.get_profile("untimed"), max_examples=2_000)
+settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "untimed"))
 
 signal.signal(signal.SIGINT, signal.default_int_handler)
 for number in (signal.SIGHUP, signal.SIGTERM, signal.SIGQUIT, signal.SIGCHLD):
@@ -103,6 +107,7 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(20_000)
         gc.enable()
 
 
@@ -111,6 +116,10 @@ def pytest_configure(config: pytest.Config) -> None:
     state = tempfile.TemporaryDirectory(prefix="lockd-state-")  # Commands store the cluster IDs that they have seen.
     config.add_cleanup(state.cleanup)
     os.environ["XDG_STATE_HOME"] = state.name
+    if sys.platform == "linux":
+        servers = ExitStack()
+        servers.enter_context(forking.enabled())
+        config.add_cleanup(servers.close)
     config.pluginmanager.register(client_time, "client-time")
     config.pluginmanager.register(tiers, "tiers")
     if "true" in (os.environ.get("CI"), os.environ.get("NIGHTLY")):

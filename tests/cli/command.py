@@ -19,6 +19,7 @@ from lockd.cli import main
 from lockd.supervision import child, kernel
 from tests.cli.stacks import MAIN, Stacks, who_has
 from tests.client.fake_node import FakeNode
+from tests.support import forking
 from tests.support.eventually import TIMEOUT_S, eventually
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -59,6 +60,15 @@ def run(node: FakeNode | str | None, *arguments: str, env: Mapping[str, str] | N
 FOLDERS = os.pathsep.join([str(ROOT), *(str(Path(package.__path__[0]).parent) for package in (lockd, lockd_client))])
 """The PYTHONPATH with which a subprocess finds these tests and the packages under test."""
 
+CLI_MODULES = (
+    "tests.cli.stacks",
+    "lockd_client.client",
+    "lockd.cli.commands.run",
+    "lockd.run.execution",
+    "grpc._channel",
+)
+"""The modules that are imported before `lockd` is forked."""
+
 
 class Started:
     """A context manager for a subprocess, which it kills on exit. If the test fails, it reports where the process
@@ -72,7 +82,7 @@ class Started:
         to_node |= self._stacks.environment
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE} | files
         all_of_it = {**os.environ, **to_node} if env is None else {**to_node, **env}
-        self.popen = subprocess.Popen(command, env=all_of_it, text=True, **pipes)
+        self.popen = forking.start(command, CLI_MODULES, env=all_of_it, text=True, **pipes)
 
     def __enter__(self) -> Self:
         return self

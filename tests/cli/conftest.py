@@ -34,9 +34,10 @@ def prompt_responses(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def sh(tmp_path: Path, lockd_server: InProcessLockd) -> Iterator[Shell]:
+def sh(request: pytest.FixtureRequest, tmp_path: Path, lockd_server: InProcessLockd) -> Iterator[Shell]:
     """Provides a shell whose `lockd` uses a real node in this process."""
-    with closing(Shell(tmp_path, lockd_server.endpoint)) as shell:
+    forks = request.node.get_closest_marker("forked_lockd") is not None
+    with closing(Shell(tmp_path, lockd_server.endpoint, forks=forks)) as shell:
         yield shell
 
 

@@ -1,13 +1,15 @@
 """Runs shell scripts that call `lockd`, as a user would."""
 
 import os
+import shlex
 import signal
 import subprocess
 import sys
 from pathlib import Path
 
-from tests.cli.command import FOLDERS
+from tests.cli.command import CLI_MODULES, FOLDERS
 from tests.cli.stacks import MAIN
+from tests.support import forking
 from tests.support.eventually import TIMEOUT_S
 
 _WAIT_FOR = '#!/bin/sh\nuntil [ -e "$1" ]; do sleep 0.05; done\n'
@@ -16,12 +18,10 @@ _WAIT_FOR = '#!/bin/sh\nuntil [ -e "$1" ]; do sleep 0.05; done\n'
 class Shell:
     """Starts scripts in `folder`, with `lockd` on the PATH. They can also call `await FILE` to wait for a file."""
 
-    def __init__(self, folder: Path, endpoints: str) -> None:
+    def __init__(self, folder: Path, endpoints: str, *, forks: bool = False) -> None:
+        """With `forks`, `lockd` starts faster, but is no child of the script and gets none of its signals."""
         self.folder, programs = folder, folder / "bin"
         programs.mkdir()
-        for name, text in {"lockd": f"#!{sys.executable}\n{MAIN}\n", "await": _WAIT_FOR}.items():
-            (programs / name).write_text(text)
-            (programs / name).chmod(0o755)
         self._environment = {
             **os.environ,
             "PATH": f"{programs}{os.pathsep}{os.environ['PATH']}",
@@ -30,6 +30,17 @@ class Shell:
             "TMPDIR": str(folder),
             "XDG_STATE_HOME": str(folder),
         }
+        lockd = f"#!{sys.executable}\n{MAIN}\n"
+        if forks:
+            command = [
+                *forking.python(CLI_MODULES, self._environment),
+                "-c",
+                f"import sys; sys.argv[0] = 'lockd'; {MAIN}",
+            ]
+            lockd = f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n'
+        for name, text in {"lockd": lockd, "await": _WAIT_FOR}.items():
+            (programs / name).write_text(text)
+            (programs / name).chmod(0o755)
         self._started: list[subprocess.Popen[str]] = []
 
     def start(self, script: str) -> "subprocess.Popen[str]":

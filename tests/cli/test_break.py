@@ -12,6 +12,8 @@ from tests.support.cluster import running
 from tests.support.eventually import eventually
 from tests.support.examples import DOCS
 
+pytestmark = pytest.mark.forked_lockd
+
 BREAK = "lockd break a --reason stuck --owner bob --yes"
 NEXT = "lockd run a -- sh -c 'kill -0 {pid} 2>&- && echo overlap || echo alone'"
 

@@ -1,20 +1,8 @@
-"""Provides the fixtures and Hypothesis profiles for the state machine's tests.
-
-HYPOTHESIS_PROFILE=deep runs twenty times as many examples, including long runs, and takes minutes instead of seconds:
-
-    HYPOTHESIS_PROFILE=deep make test-all ARGS='tests/machine/test_model.py -o faulthandler_timeout=0'
-"""
-
-import os
+"""Provides the fixtures for the state machine's tests."""
 
 import pytest
-from hypothesis import settings
 
 from tests.machine.driver import Machine
-
-settings.register_profile("machine", settings.get_profile("untimed"), max_examples=100)
-settings.register_profile("deep", settings.get_profile("untimed"), max_examples=2_000)
-settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "machine"))
 
 
 @pytest.fixture

@@ -184,7 +184,7 @@ few_keys = st.one_of(
 
 
 @given(few_keys, few_keys)
-@settings(max_examples=500)
+@settings(max_examples=5 * settings().max_examples)
 def test_distinct_state_machine_table_rows_have_distinct_storage_keys(one, other):
     keys = [codec.encode_change(t.Change(table, key, None))[0] for table, key in (one, other)]
     assert (keys[0] == keys[1]) == (one == other)
@@ -302,7 +302,7 @@ def test_undamaged_sample_store_restores_all_records():
 
 
 @given(st.data())
-@settings(max_examples=300)
+@settings(max_examples=3 * settings().max_examples)
 def test_damaged_stored_lock_state_is_either_rejected_or_restored_to_a_consistent_state(data):
     stored = dict(image())
     key = data.draw(st.sampled_from(sorted(stored)))

@@ -113,7 +113,7 @@ def test_follower_matches_the_model_from_the_raft_paper(pair: tuple[Model, list[
 
 
 @pytest.mark.slow
-@settings(max_examples=300)
+@settings(max_examples=3 * settings().max_examples)
 @given(followers_and_leaders(honest=False), st.data())
 def test_follower_stops_if_and_only_if_the_leaders_log_conflicts_with_its_committed_entries(
     pair: tuple[Model, list[LogEntry]], data: st.DataObject

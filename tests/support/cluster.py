@@ -22,11 +22,14 @@ from typing import Any, Self
 
 from lockd.private_files import NewFile, replace
 from lockd_client import LockdClient, LockdError, Status
+from tests.support import forking
 from tests.support.certificates import CertificateAuthority
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 
 ROOT = Path(__file__).resolve().parents[2]
+
+NODE_MODULES = ("lockd.cli.commands.serve", "lockd.daemon.node")
 
 GO_PEER_PORT_OFFSET = 10_000
 
@@ -244,8 +247,10 @@ class Cluster:
             node = self.nodes[id]
             assert not node.is_running, f"node {id} runs already"
             with node.log.open("ab") as log:
-                node.process = subprocess.Popen(
+                node.process = forking.start(
                     [*self._under(id), *self.command(id)],
+                    NODE_MODULES,
+                    family=id,  # Replicas must agree although their hash seeds differ.
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,

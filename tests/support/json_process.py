@@ -14,6 +14,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
+from tests.support import forking
+
 ROOT = Path(__file__).resolve().parents[2]
 
 
@@ -21,16 +23,22 @@ class JsonProcess:
     """A child process whose methods the test calls. Leaving the `with` block kills the process."""
 
     def __init__(
-        self, command: Sequence[str], *, environment: Mapping[str, str] | None = None, within: float | None = None
+        self,
+        command: Sequence[str],
+        *,
+        environment: Mapping[str, str] | None = None,
+        within: float | None = None,
+        preload: Sequence[str] = (),
     ) -> None:
         """Starts the command, by default in this process's environment.
 
         `within` is the timeout for each reply, in seconds. With a timeout, only one request may be outstanding at a
-        time.
+        time. With `preload`, the process is forked from a server that has imported those modules.
         """
         self._within = within
-        self._process = subprocess.Popen(
+        self._process = forking.start(
             command,
+            preload,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,

@@ -240,7 +240,9 @@ class LoadProcesses:
             self.processes = []
             for index, environment in enumerate(self._environments):
                 command = [*self._under(index), sys.executable, "-m", "tests.support.load"]
-                self.processes.append(stack.enter_context(JsonProcess(command, environment=environment)))
+                self.processes.append(
+                    stack.enter_context(JsonProcess(command, environment=environment, preload=[__name__]))
+                )
                 stack.callback(_kill_group, self.processes[-1].pid)
             if self._workload:
                 for index in range(len(self.processes)):

@@ -17,6 +17,8 @@ from tests.cli.completing import answered
 from tests.cli.stacks import MAIN
 from tests.support.cluster import Cluster
 
+pytestmark = pytest.mark.forked_lockd
+
 SHOW = ("--", "sh", "-c", 'echo "$LOCKD_RUN_KEY $LOCKD_ATTEMPT"')
 UNTIL_INPUT_ENDS = ("--", "sh", "-c", "echo; cat")
 

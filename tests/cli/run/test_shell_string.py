@@ -6,6 +6,8 @@ from lockd.run.scripts import main_program
 from tests.cli.command import run
 from tests.cli.shell import finish
 
+pytestmark = pytest.mark.forked_lockd
+
 
 @pytest.mark.slow
 def test_skipped_run_performs_no_redirection_and_no_second_command(sh):

@@ -22,6 +22,7 @@ from lockd_client.distributed_lock import (
 from tests.support.eventually import TIMEOUT_S
 from tests.support.json_process import JsonProcess, serve
 
+PRELOAD = ("lockd_client.client", "kazoo.client", "redis", "unittest.mock", "yaml")
 GETTERS = {"lock": get_lock, "read": get_read_lock, "write": get_write_lock}
 
 
@@ -33,7 +34,7 @@ class User(JsonProcess):
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         command = [sys.executable, "-m", "tests.client.adapters.distributed_lock_user"]
-        super().__init__(command, environment={**os.environ, **environment}, within=TIMEOUT_S)
+        super().__init__(command, environment={**os.environ, **environment}, within=TIMEOUT_S, preload=PRELOAD)
 
     def acquire(self, name: str, kind: str = "lock", timeout: float | None = None) -> Any:
         return self.call("acquire", name=name, kind=kind, timeout=timeout)

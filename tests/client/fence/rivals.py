@@ -19,6 +19,7 @@ from sqlalchemy.engine import Engine
 from lockd_client.fence import StaleToken
 from lockd_client.fence.file import FileFence
 from tests.client.fence.resources import FENCE, WRITTEN
+from tests.support import forking
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -54,7 +55,9 @@ def compete(resource: dict[str, Any], hands: Sequence[Sequence[int]]) -> list[in
         processes = []
         for hand in hands:
             command = [sys.executable, "-m", "tests.client.fence.rivals", json.dumps(resource), *map(str, hand)]
-            process = subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+            process = forking.start(
+                command, [__name__], cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+            )
             processes.append(stack.enter_context(process))
             stack.callback(process.kill)
         for process in processes:

@@ -11,6 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
+from tests.support import forking
 from tests.support.cluster import ROOT
 from tests.support.eventually import TIMEOUT_S
 
@@ -26,8 +27,9 @@ class Program:
     def start(self) -> None:
         kept = {name: value for name, value in os.environ.items() if not name.startswith("LOCKD_")}
         with self.log.open("ab") as log:
-            self._process = subprocess.Popen(
+            self._process = forking.start(
                 self._command,
+                ["tests.workflows.jobs.program"],
                 cwd=ROOT,
                 env={**kept, "LOCKD_CONFIG": os.devnull},
                 stdin=subprocess.DEVNULL,

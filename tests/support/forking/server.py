@@ -1,0 +1,116 @@
+"""Imports some modules, and then forks a program for each launcher that connects: `server.py LISTENER_FD MODULE...`.
+
+A program runs at the top of this module's stack, so it exits as any other does: with atexit handlers and finalizers.
+"""
+
+import gc
+import io
+import marshal
+import os
+import runpy
+import select
+import signal
+import socket
+import sys
+import time
+from contextlib import suppress
+from importlib import import_module
+
+
+def serve(listener: socket.socket) -> socket.socket:
+    """Forks for each launcher and reports how its program ends. Only the child returns, with the connection."""
+    launchers: dict[int, socket.socket] = {}
+    wakeup, signalled = socket.socketpair()
+    signalled.setblocking(False)
+    signal.set_wakeup_fd(signalled.fileno())
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    events = select.poll()
+    for file in (sys.stdin, listener, wakeup):
+        events.register(file, select.POLLIN)
+    reported: set[int] = set()
+    while True:
+        ready = dict(events.poll())
+        is_orphaned = sys.stdin.fileno() in ready
+        if wakeup.fileno() in ready:
+            wakeup.recv(4096)
+        for pid, launcher in list(launchers.items()):
+            if is_orphaned or launcher.fileno() in ready:  # A program keeps its ID until its launcher has ended.
+                os.kill(pid, signal.SIGKILL)
+                os.waitpid(pid, 0)
+                events.unregister(launcher)
+                launchers.pop(pid).close()
+                reported.discard(pid)
+            elif pid not in reported and (end := os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)):
+                reported.add(pid)
+                with suppress(ConnectionError):
+                    launcher.send(b"%d" % (end.si_status if end.si_code == os.CLD_EXITED else -end.si_status))
+        if is_orphaned:
+            sys.exit()
+        if listener.fileno() in ready:
+            launcher = listener.accept()[0]
+            pid = os.fork()
+            if pid == 0:
+                break
+            launchers[pid] = launcher
+            events.register(launcher, select.POLLHUP)
+    signal.set_wakeup_fd(-1)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    for inherited in (listener, wakeup, signalled, *launchers.values()):
+        inherited.close()
+    return launcher
+
+
+def take_over(launcher: socket.socket) -> list[str]:
+    """Gives this process the surroundings of a launcher, and returns the launcher's arguments."""
+    with launcher, launcher.makefile("rb") as request:
+        files = socket.recv_fds(launcher, 1, 4)[1]
+        arguments, environment, folder, umask, group = marshal.load(request)
+    if group is None:
+        os.setsid()
+    else:
+        os.setpgid(0, group)
+    os.chdir(folder)
+    os.umask(umask)
+    os.environ.update(environment)
+    time.tzset()
+    for number, name in enumerate(("stdin", "stdout", "stderr")):
+        os.dup2(files[number], number)
+        reopen(name)
+    for file in files[3:]:
+        os.write(file, b"%d\n" % os.getpid())
+    for file in files:
+        os.close(file)
+    return list(arguments)
+
+
+def reopen(name: str) -> None:
+    """Replaces a standard stream, whose buffering Python has chosen for the server's file."""
+    old = getattr(sys, name)
+    buffering = 0 if isinstance(old.buffer, io.FileIO) else -1
+    binary = open(old.fileno(), f"{old.mode}b", buffering, closefd=False)  # noqa: SIM115  # It stays open.
+    by_line = name == "stderr" or binary.isatty()
+    new = io.TextIOWrapper(binary, old.encoding, old.errors, "\n", by_line, old.write_through)
+    setattr(sys, name, new)
+    setattr(sys, f"__{name}__", new)
+
+
+def main(listener: str, *modules: str) -> None:
+    gc.disable()
+    for module in modules:
+        import_module(module)
+    gc.freeze()
+    gc.enable()
+    option, program, *arguments = take_over(serve(socket.socket(fileno=int(listener))))
+    sys.argv[:] = [option, *arguments]
+    if option == "-m":
+        sys.modules.pop(program, None)
+        runpy.run_module(program, run_name="__main__", alter_sys=True)
+    else:
+        sys.modules["__main__"].__package__ = None  # click takes the program's name from this.
+        exec(program, {"__name__": "__main__"})
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
