@@ -182,3 +182,18 @@ def test_event_backlog_benchmark_prints_its_table(tmp_path):
     table = rows(printed("event_backlog", *few, "--folder", str(tmp_path)))
     assert int(table["threads"][0]) > 2
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.long_bench
+def test_crontab_benchmark_prints_its_table():
+    assert len(rows(printed("crontab", "--jobs", "2", "--rounds", "1"))) > 2
+
+
+@pytest.mark.long_bench
+def test_profile_of_the_leader_is_printed_as_a_table():
+    assert len(rows(printed("shares", "--seconds", "0.2"))) > 2
+
+
+@pytest.mark.long_bench
+def test_budget_benchmark_prints_its_table():
+    assert len(rows(printed("budget"))) > 2
