@@ -3,6 +3,7 @@
 In CI (CI=true), a skipped test fails the run unless allowed_skips.txt names it.
 """
 
+import fcntl
 import gc
 import logging
 import os
@@ -142,15 +143,19 @@ def restored_logging() -> Iterator[None]:
 @pytest.fixture(scope="session")
 def code_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
     """Returns a function that unpacks a release's code by its commit. It skips the test if git lacks that commit."""
-    unpacked: dict[str, Path] = {}
+    base = tmp_path_factory.getbasetemp()
+    shared = base.parent if "PYTEST_XDIST_WORKER" in os.environ else base  # One of the parallel processes does the work.
 
     def code(commit: str) -> Path:
-        if commit not in unpacked:
-            try:
-                unpacked[commit] = unpack_code(commit, tmp_path_factory.mktemp("released"))
-            except NoHistory as error:
-                pytest.skip(str(error))
-        return unpacked[commit]
+        folder = shared / f"released-{commit}"
+        with (shared / f"released-{commit}.lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not folder.exists():
+                try:
+                    unpack_code(commit, folder)
+                except NoHistory as error:
+                    pytest.skip(str(error))
+        return folder
 
     return code
 
