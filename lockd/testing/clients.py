@@ -266,6 +266,11 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
 
 
 def _drivers() -> list[Driver]:
+    """Returns the clients that time can still affect. Those of earlier tests stay around until they are collected."""
+    return [driver for driver in _all_drivers() if not driver._engine.is_closed or driver._engine.leases]
+
+
+def _all_drivers() -> list[Driver]:
     while True:
         try:
             return [*aio_transport._OPEN, *transport._OPEN]

@@ -2,9 +2,11 @@
 
 import math
 import threading
+from unittest.mock import patch
 
 import pytest
 
+from lockd.testing.clients import Clients
 from lockd_client import LockdClient, State, now
 from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
 
@@ -209,3 +211,13 @@ def test_advancing_the_test_clock_times_out_if_a_lock_lost_callback_blocks(lockd
     with pytest.raises(TimeoutError, match="cannot advance the clock: .* an on_lost"):
         lockd_server.advance(60)
     may_return.set()
+
+
+def test_advancing_the_clock_does_no_work_for_closed_clients(lockd_server, lockd_client):
+    with lockd_server.client() as client, client.lock("a"):
+        pass
+    with patch.object(Clients, "_run_due", autospec=True, side_effect=Clients._run_due) as run_due:
+        lockd_server.advance(10)
+    driven = [call.args[1] for call in run_due.call_args_list]
+    assert lockd_client._transport in driven
+    assert client._transport not in driven
