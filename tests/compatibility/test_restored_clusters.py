@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.cli.command import run
-from tests.compatibility.released import as_released
+from tests.compatibility.released import NEWEST, as_released
 from tests.support.cluster import ROOT, Cluster, running
 from tests.support.eventually import TIMEOUT_S, eventually
 
@@ -75,3 +75,21 @@ def test_cluster_that_a_release_restored_grows_to_five_nodes_after_the_upgrade(
             cluster.kill(1, 2)
             assert [holder.token for holder in client.list("kept")] == [lock.token]
             lock.check()
+
+
+@pytest.mark.external
+def test_previous_release_runs_on_its_own_backup_after_this_release_has_restored_it(tmp_path, code_of):
+    """This is how the manual rolls back an upgrade that was finished."""
+    old, backup = as_released(code_of(NEWEST)), str(tmp_path / "lockd.backup")
+    with running(tmp_path / "first", 1, under=lambda _: old) as first, first.client(timeout=TIMEOUT_S) as client:
+        kept = client.try_lock("kept", ttl=0).token
+        lockd(first, "backup", backup)
+        highest = client.try_lock("later", ttl=0).token
+    with Cluster(tmp_path / "restored", under=lambda _: old) as cluster, cluster.client(timeout=TIMEOUT_S) as client:
+        where = ["--cluster", str(cluster.file), "--id", "1", "--data-dir", str(cluster.nodes[1].data)]
+        restore = [sys.executable, "-m", "lockd", "restore", backup, *where, "--grace", "0"]
+        subprocess.run(restore, cwd=ROOT, env=cluster.environment(), check=True, capture_output=True)
+        cluster.start()
+        cluster.wait_until_healthy()
+        assert [holder.token for holder in client.list()] == [kept]
+        assert client.try_lock("later", ttl=0).token > highest
