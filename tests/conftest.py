@@ -127,6 +127,13 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(SkipGuard(), "skip-guard")
 
 
+@pytest.fixture(scope="module", autouse=True)
+def collected_garbage() -> None:
+    """Frees what the previous file has left, and exempts the rest from later collections, so that they stay cheap."""
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture(autouse=True)
 def restored_logging() -> Iterator[None]:
     """Undoes a test's logging setup, such as that of `lockd serve`, which would change what later tests capture."""
@@ -144,7 +151,9 @@ def restored_logging() -> Iterator[None]:
 def code_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
     """Returns a function that unpacks a release's code by its commit. It skips the test if git lacks that commit."""
     base = tmp_path_factory.getbasetemp()
-    shared = base.parent if "PYTEST_XDIST_WORKER" in os.environ else base  # One of the parallel processes does the work.
+    shared = (
+        base.parent if "PYTEST_XDIST_WORKER" in os.environ else base
+    )  # One of the parallel processes does the work.
 
     def code(commit: str) -> Path:
         folder = shared / f"released-{commit}"

@@ -7,7 +7,9 @@ from tests.conventions.sources import ROOT
 
 
 def printed(program: str, *options: str) -> str:
-    run = subprocess.run([sys.executable, "-m", "bench", program.replace("_", "-"), *options], cwd=ROOT, capture_output=True, text=True)
+    run = subprocess.run(
+        [sys.executable, "-m", "bench", program.replace("_", "-"), *options], cwd=ROOT, capture_output=True, text=True
+    )
     assert run.returncode == 0, run.stdout + run.stderr
     return run.stdout
 
