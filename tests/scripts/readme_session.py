@@ -41,12 +41,12 @@ test.globs["lockd_client"].close()
 
 
 def start_node(reader: Reader) -> None:
-    reader.follow(blocks(README, "Run a node and take a lock", "sh")[0])
+    reader.follow(blocks(README, "Run a node and call it over gRPC", "sh")[0])
 
 
 def take_locks(reader: Reader) -> None:
     """Takes the README's locks from the command line, and with grpcurl if that is installed."""
-    for command in commands(blocks(README, "Run a node and take a lock", "sh")[1]):
+    for command in commands(blocks(README, "Run a node and call it over gRPC", "sh")[1]):
         if not command.startswith("grpcurl"):
             reader.type(command)
         elif reader.has("grpcurl"):
