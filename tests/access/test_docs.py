@@ -105,6 +105,7 @@ def test_role_table_covers_every_rpc() -> None:
     assert methods == {call for call in CALLS if call != BREAK} | OF_OTHERS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prefixes", [(), ("a/",)], ids=["for all names", "with prefixes"])
 def test_node_enforces_the_documented_role_table(prefixes: tuple[str, ...]) -> None:
     secrets = {role: role * 10 for role in ROLES}

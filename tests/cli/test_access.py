@@ -42,6 +42,8 @@ def guarded(authority: CertificateAuthority) -> Iterator[FakeNode]:
 # ---- the options
 
 
+@pytest.mark.slow_but_first
+@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -215,6 +217,8 @@ def test_invalid_cluster_file_exits_78(tmp_path: Path, text: str | None, message
 # ---- who
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_identity_column_is_shown_only_if_a_holder_has_an_identity(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     assert "IDENTITY" not in run(node, "list").stdout + run(node, "info", "a").stdout
@@ -281,6 +285,8 @@ def test_failed_token_create_leaves_no_file(node: FakeNode, tmp_path: Path) -> N
     assert not out.exists()
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.linux
 def test_token_create_suggests_revoking_if_the_secret_cannot_be_printed(node: FakeNode) -> None:
     with (
@@ -326,6 +332,8 @@ def test_token_list_command_shows_each_access_token_with_its_role_and_prefixes(n
     }
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_token_revoke_asks_for_confirmation(node: FakeNode) -> None:
     run(node, "token", "create", "ci", "--role", "lock")
     refused = run(node, "token", "revoke", "1")

@@ -88,6 +88,7 @@ def test_break_of_an_unreachable_holder_says_that_it_did_not_confirm(
     assert message in stderr
 
 
+@pytest.mark.slow
 def test_break_refuses_now_together_with_wait_for_expiry(sh):
     code, _, stderr = sh.run(f"{BREAK} --token 1 --now --wait-for-expiry")
     assert code == 64, stderr

@@ -32,6 +32,7 @@ def test_estimate_for_a_python_lock_matches_the_manual(lockd_server: InProcessLo
     assert each == pytest.approx(documented_bytes("the Python client", in_session), rel=0.1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_session", [True, False])
 def test_estimate_for_a_plain_grpc_lock_matches_the_manual(lockd_server: InProcessLockd, in_session: bool) -> None:
     client = lockd_server.client()

@@ -157,6 +157,8 @@ def test_exit_code_is_kept_if_stderr_is_unusable(
         assert process.end() == (code, "", "")
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.linux
 @pytest.mark.parametrize("arguments", [("--version",), ("--help",), ("lock", "--help"), ("list",)])
 def test_unwritable_stdout_exits_74(node: FakeNode, arguments: tuple[str, ...]) -> None:
@@ -165,6 +167,8 @@ def test_unwritable_stdout_exits_74(node: FakeNode, arguments: tuple[str, ...]) 
         assert process.end() == (74, "", "lockd: [Errno 28] No space left on device\n")
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_characters_outside_the_output_encoding_are_escaped(node: FakeNode) -> None:
     run(node, "lock", "café/東京", "--owner", "ann")
     code = "import sys; sys.stdout.reconfigure(encoding='latin-1'); from lockd.cli import main; main()"

@@ -52,6 +52,7 @@ def test_event_cli_can_show_and_delete_the_jobs_of_a_submitted_event(service: Se
     assert [each["process"] for each in left] == ["dump_peptide"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "code", "said"),
     [
@@ -71,6 +72,7 @@ def test_rejected_event_is_reported_with_the_reason(
     assert "s3cret" not in result.output
 
 
+@pytest.mark.slow
 def test_event_list_prints_one_line_per_job_at_80_columns(service: Service, monkeypatch: pytest.MonkeyPatch) -> None:
     submitted = run(service, "submit", "broken", "homo_sapiens").stdout.splitlines()
     submitted += run(service, "submit", "new_assembly", "mus_musculus").stdout.splitlines()
@@ -80,6 +82,7 @@ def test_event_list_prints_one_line_per_job_at_80_columns(service: Service, monk
     assert max(map(len, [heading, *rows])) <= 80
 
 
+@pytest.mark.slow
 def test_event_list_state_filter_accepts_the_state_names_of_database_handovers(service: Service) -> None:
     run(service, "submit", "broken", "homo_sapiens")
     for state in ("queued", "submitted"):
@@ -87,6 +90,7 @@ def test_event_list_state_filter_accepts_the_state_names_of_database_handovers(s
     assert run(service, "list", "--state", "succeeded").stdout == ""
 
 
+@pytest.mark.slow
 def test_duplicate_event_submit_fails_when_the_if_running_option_is_refuse(service: Service) -> None:
     assert run(service, "submit", "new_assembly", "homo_sapiens").exit_code == 0
     result = run(service, "submit", "new_assembly", "homo_sapiens", "--if-running", "refuse")
@@ -94,6 +98,7 @@ def test_duplicate_event_submit_fails_when_the_if_running_option_is_refuse(servi
     assert "nothing was changed" in result.stderr
 
 
+@pytest.mark.slow
 def test_event_follow_exits_when_the_last_job_ends(service: Service) -> None:
     arguments = ("event", "submit", "new_assembly", "homo_sapiens", "--follow")
     with FakeNode() as node, Process(node, *arguments, env=environment(service)) as follows:
@@ -106,6 +111,7 @@ def test_event_follow_exits_when_the_last_job_ends(service: Service) -> None:
     assert "2 of 2 jobs did not succeed" in error
 
 
+@pytest.mark.slow
 def test_event_list_shows_ehive_jobs_created_outside_lockd_only_if_given_a_process_name(
     service: Service,
     hive: Hive,  # noqa: F811
@@ -118,6 +124,7 @@ def test_event_list_shows_ehive_jobs_created_outside_lockd_only_if_given_a_proce
     assert "cannot be read" in run(service, "list", "away").stderr
 
 
+@pytest.mark.slow
 def test_failed_event_job_can_be_retried_from_the_cli_and_the_python_client(service: Service) -> None:
     def fail() -> None:
         with service.jobs.database.writing() as connection:
@@ -146,6 +153,7 @@ def failed(service: Service) -> list[str]:
     return ids
 
 
+@pytest.mark.slow
 def test_retry_of_an_older_job_needs_a_confirmation(service: Service, failed: list[str]) -> None:
     older, newer = failed
     asked = run(service, "retry", "fail", older)
@@ -154,6 +162,7 @@ def test_retry_of_an_older_job_needs_a_confirmation(service: Service, failed: li
     assert run(service, "retry", "fail", older, "--yes").stdout == f"fail {older}\n"
 
 
+@pytest.mark.slow
 def test_python_client_retries_an_older_job_only_out_of_order(service: Service, failed: list[str]) -> None:
     client = EventClient(f"http://127.0.0.1:{service.server.http_port}/")
     with pytest.raises(Conflict, match="set out_of_order"):
@@ -161,6 +170,7 @@ def test_python_client_retries_an_older_job_only_out_of_order(service: Service, 
     assert client.retry_job("fail", failed[0], out_of_order=True)["status"] == "submitted"
 
 
+@pytest.mark.slow
 def test_several_jobs_are_retried_oldest_first_or_not_at_all(service: Service, failed: list[str]) -> None:
     older, newer = failed
     queued = run(service, "submit", "broken", "toad").stdout.split()[1]
@@ -169,6 +179,7 @@ def test_several_jobs_are_retried_oldest_first_or_not_at_all(service: Service, f
     assert f"queued: Waiting for fail {older} to end" in run(service, "get", "fail", newer).stdout
 
 
+@pytest.mark.slow
 def test_job_cancelled_through_the_event_service_cli_is_shown_as_cancelled(service: Service) -> None:
     submitted = run(service, "submit", "new_assembly", "homo_sapiens")
     first, second = (line.split() for line in submitted.stdout.splitlines())

@@ -107,6 +107,7 @@ def test_explain_shows_when_a_lease_was_renewed(cluster: Cluster, client: LockdC
     client.unlock(held.token)
 
 
+@pytest.mark.slow
 def test_explain_follows_the_wait_chain_across_locks(cluster: Cluster, client: LockdClient) -> None:
     with chain(cluster):
         code, stdout, _ = explained(cluster, "db/a")

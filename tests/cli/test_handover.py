@@ -54,6 +54,8 @@ def test_rejected_handover_is_reported_with_the_reason(service: Service, tmp_pat
     assert "does not exist" in result.stderr
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_password_is_rejected_in_the_uri_and_read_from_a_prompt(service: Service) -> None:
     result = run(service, "submit", f"mysql://ann:s3cret@127.0.0.1:1/{MOUSE}", *WHO)
     assert result.exit_code == exits.DATA
@@ -91,6 +93,8 @@ def test_spreadsheet_given_as_a_bulk_file_is_named_as_such(service: Service, tmp
     assert "save the sheet as CSV" in result.stderr
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_repeating_a_bulk_submit_creates_no_duplicates(service: Service, tmp_path: Path) -> None:
     lines = [
         "# Friday",
@@ -109,6 +113,8 @@ def test_repeating_a_bulk_submit_creates_no_duplicates(service: Service, tmp_pat
     assert [each["comment"] for each in listed] == ["new assembly", "new genes and more"]
 
 
+@pytest.mark.slow_but_first
+@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize(
     ("line", "said"),
     [
@@ -128,6 +134,8 @@ def test_bulk_handover_submits_nothing_if_an_input_line_is_malformed(
     assert "no matching handovers" in run(service, "list").stderr
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_handover_summary_command_shows_only_the_latest_handover_of_each_database(
     service: Service, tmp_path: Path
 ) -> None:
@@ -138,6 +146,8 @@ def test_handover_summary_command_shows_only_the_latest_handover_of_each_databas
     assert [each["token"] for each in found] == [last, mouse]
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_follow_prints_each_report_and_exits_when_the_handover_ends(service: Service, tmp_path: Path) -> None:
     token = submit(service, tmp_path)
     service.report(token, Level.INFO, "Datachecks passed")

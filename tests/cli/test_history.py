@@ -109,6 +109,7 @@ def test_relative_and_absolute_times_are_parsed() -> None:
         assert [moment(text, now) for text in ("", "m", "25:00", "-1h", "soon")] == [None] * 5
 
 
+@pytest.mark.slow
 def test_sync_and_async_clients_return_the_same_history(endpoint: str) -> None:
     async def read() -> object:
         async with AsyncLockdClient(endpoints=[endpoint]) as client:

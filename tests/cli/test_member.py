@@ -57,5 +57,6 @@ def test_impossible_membership_change_is_refused_with_the_reason(
     assert (result.exit_code, result.stderr.strip()) == (1, f"lockd: {said}")
 
 
+@pytest.mark.slow
 def test_adding_an_existing_cluster_member_succeeds(endpoint: str) -> None:
     assert run(endpoint, "member", "add", "1").exit_code == 0

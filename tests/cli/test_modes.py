@@ -138,6 +138,7 @@ def test_consecutive_semaphore_slot_numbers_are_printed_as_ranges(numbers: list[
     assert describe_slots(numbers) == text
 
 
+@pytest.mark.slow
 def test_cli_shows_which_slots_of_a_semaphore_are_held_and_by_whom(cli: Cli, queue: Queue) -> None:
     assert cli.json("lock gpu --slots 8 --take 4 --owner ann")["held_slots"] == {"gpu": [0, 1, 2, 3]}
     assert cli.json("lock db --slot-of gpu=8 --owner bob")["held_slots"] == {"gpu": [4]}
@@ -164,6 +165,7 @@ def test_cli_shows_which_slots_of_a_semaphore_are_held_and_by_whom(cli: Cli, que
     assert [each["name"] for each in cli.json("list --mode shared")["holders"]] == ["plain"]
 
 
+@pytest.mark.slow
 def test_slots_command_sets_lists_and_removes_a_semaphore_size(cli: Cli) -> None:
     assert cli.json("slots set gpu 3") == {"name": "gpu", "size": 3, "previous_size": 0}
     assert cli("explain gpu")[2].endswith("(0 of 3 slots held)\n")
@@ -179,6 +181,7 @@ def test_slots_command_sets_lists_and_removes_a_semaphore_size(cli: Cli) -> None
     assert cli("slots list") == (0, "", "no semaphore has a size\n")
 
 
+@pytest.mark.slow
 def test_frozen_prefix_blocks_the_locks_beneath_it_until_it_is_thawed(cli: Cli) -> None:
     token = cli.ok("freeze db/ --reason 'disk swap' --owner ops")
     frozen = f"db/main is in the tree db/, which is frozen by ops for 0s: token {token}, no TTL, reason: disk swap"
@@ -194,6 +197,7 @@ def test_frozen_prefix_blocks_the_locks_beneath_it_until_it_is_thawed(cli: Cli) 
     cli.ok("lock db/main")
 
 
+@pytest.mark.slow
 def test_timed_out_freeze_command_lists_the_remaining_lock_holders(cli: Cli) -> None:
     cli.ok("lock db/a --owner ann")
     cli.ok("lock db/b --shared --owner bob")
@@ -212,6 +216,7 @@ def test_timed_out_freeze_command_lists_the_remaining_lock_holders(cli: Cli) -> 
     assert "db/a is held by ann" in cli("lock db/ --tree --shared")[2]
 
 
+@pytest.mark.slow
 def test_freeze_command_waits_one_minute_for_lock_holders_by_default(cli: Cli, lockd_server: InProcessLockd) -> None:
     cli.ok("lock db/a --owner ann")
     with ThreadPoolExecutor() as threads:
@@ -223,6 +228,7 @@ def test_freeze_command_waits_one_minute_for_lock_holders_by_default(cli: Cli, l
     assert stderr.startswith("lockd: db/ was not frozen within 1m00s. These holders are left:\n  db/a is held by ann")
 
 
+@pytest.mark.slow
 def test_explain_shows_who_blocks_a_waiting_tree_lock_and_who_overtakes_it(cli: Cli, queue: Queue) -> None:
     cli.ok("lock db/busy --owner bob")
     cli.ok("lock db/first --owner eve")
@@ -246,6 +252,7 @@ def test_explain_shows_who_blocks_a_waiting_tree_lock_and_who_overtakes_it(cli: 
     assert "ann goes ahead of ops, to avoid a deadlock" in cli.ok("explain db/busy")
 
 
+@pytest.mark.slow
 def test_first_release_request_is_shown_by_explain_info_list_and_history(cli: Cli) -> None:
     first, second = cli.ok("lock index --shared --owner ann"), cli.ok("lock index --shared --owner bob")
     asked = cli.ok(f"ask index --token {first} --reason deploy --owner ops")
@@ -257,6 +264,7 @@ def test_first_release_request_is_shown_by_explain_info_list_and_history(cli: Cl
         assert "ops (deploy)" in cli.ok(command), command
 
 
+@pytest.mark.slow
 def test_convert_command_replaces_the_fencing_token_only_if_it_succeeds(cli: Cli) -> None:
     mine, other = cli.ok("lock index --shared"), cli.ok("lock index --shared --owner bob")
     code, stdout, stderr = cli(f"convert index --token {mine}")
@@ -298,6 +306,7 @@ def test_watch_command_describes_tree_locks_slots_release_requests_and_conversio
     assert (shown["trees"], shown["held_slots"]) == (["db/"], {"copy": [0]})
 
 
+@pytest.mark.slow
 def test_shell_completion_offers_semaphores_frozen_prefixes_and_signal_names(cli: Cli) -> None:
     for line in ("slots set gpu 4", "lock copy --slots 2", "lock plain", "freeze db/ --reason swap"):
         cli.ok(line)

@@ -199,6 +199,8 @@ def test_wait_ends_when_the_lock_is_free(node: FakeNode) -> None:
         assert process.end() == (0, "", "")
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_wait_command_rechecks_the_lock_only_after_events_that_could_free_it(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "wait", "a") as process:
@@ -214,6 +216,8 @@ def test_wait_command_rechecks_the_lock_only_after_events_that_could_free_it(nod
     assert len(node.calls(lockd_pb2.GetRequest)) == asked + 1
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_wait_command_notices_a_free_lock_even_if_the_event_was_lost_to_compaction(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "wait", "a") as process:

@@ -34,6 +34,7 @@ def ok(endpoint: str, *arguments: str) -> str:
     return result.stdout
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("name", NAMES)
 def test_unusual_names_work_in_the_lock_commands(endpoint: str, name: str) -> None:
     token = ok(endpoint, "lock", "--owner", "ann", "--", name).strip()

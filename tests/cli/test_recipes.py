@@ -171,12 +171,14 @@ def runs_at(lockd: InProcessLockd, expression: str, *times: str) -> list[str]:
     return ran
 
 
+@pytest.mark.slow
 def test_monthly_recipe_runs_once_in_a_month_of_31_days(lockd_server: InProcessLockd) -> None:
     (command,) = [command for _, command, _ in cron_jobs("scheduled-jobs.md") if "invoices" in command]
     ran = runs_at(lockd_server, option(command, "--cron"), "01-01T06:01", "01-31T23:00", "02-01T06:01")
     assert ran == ["01-01T06:01", "02-01T06:01"]
 
 
+@pytest.mark.slow
 def test_timer_that_catches_up_at_boot_leaves_the_next_run_for_its_time(lockd_server: InProcessLockd) -> None:
     expression = option(unit(TIMER)["Service"]["ExecStart"], "--cron")
     ran = runs_at(lockd_server, expression, "01-05T04:01", "01-06T02:00", "01-06T04:01")
@@ -207,6 +209,7 @@ def test_minimum_hold_example_runs_the_job_on_one_host_and_skips_it_silently_on_
     assert hosts.log() == ["begins sync-mirror ", "ends"]
 
 
+@pytest.mark.slow
 def test_scheduled_function_examples_run_once_in_each_period(lockd_server: InProcessLockd) -> None:
     _, example = examples.examples("scheduled-jobs.md", "In Python")
     done: list[str] = []

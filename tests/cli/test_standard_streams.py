@@ -70,6 +70,7 @@ def test_process_runs_to_its_end_while_its_log_is_blocked(kind: str):
             os.close(reader)
 
 
+@pytest.mark.slow
 def test_line_that_cannot_be_formatted_is_replaced_without_showing_its_values():
     done = run("logging.getLogger('library').error('%d', 'private')")
     line = json.loads(done.stderr)
@@ -77,12 +78,14 @@ def test_line_that_cannot_be_formatted_is_replaced_without_showing_its_values():
     assert "private" not in done.stderr
 
 
+@pytest.mark.slow
 def test_process_without_standard_streams_can_log():
     assert (
         run(EVERY_WAY.replace("sys.stdout", "sys.stderr"), "sh", "-c", 'exec "$@" <&- >&- 2>&-', "sh").returncode == 0
     )
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 def test_crash_in_c_code_is_reported():
     done = run("os.abort()")
@@ -90,6 +93,7 @@ def test_crash_in_c_code_is_reported():
     assert "Fatal Python error: Aborted" in done.stderr
 
 
+@pytest.mark.slow
 def test_program_that_replaces_the_process_gets_the_original_streams():
     done = run("print('before'); release_streams(); os.execvp('echo', ['echo', 'after'])")
     assert (done.stderr, done.stdout) == ("before\n", "after\n")

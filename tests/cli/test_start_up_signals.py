@@ -34,6 +34,7 @@ def run(*command: str) -> int:
     return subprocess.run(command, timeout=TIMEOUT_S).returncode
 
 
+@pytest.mark.slow
 def test_starting_node_ignores_sighup_and_exits_cleanly_on_sigterm() -> None:
     assert run(sys.executable, "-c", SIGNAL_BEFORE_THE_DAEMON) == 0
 

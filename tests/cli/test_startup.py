@@ -4,6 +4,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 from lockd.cli import main
 from lockd.cli.root import COMMANDS
 from tests.cli.command import FOLDERS
@@ -65,6 +67,8 @@ def test_run_imports_only_what_it_needs(node: FakeNode) -> None:
     assert modules.isdisjoint(UNUSED_BY_RUN), modules.intersection(UNUSED_BY_RUN)
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_cli_help_does_not_import_grpc_or_server_dependencies(node: FakeNode) -> None:
     modules = imported_by(node, "--help")
     assert modules >= {f"lockd.cli.{module}" for module in COMMANDS.values()}

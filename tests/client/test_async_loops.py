@@ -161,6 +161,8 @@ def test_asyncio_lock_is_renewed_while_no_event_loop_is_running(
     assert not node.holds
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize("shares_object", [False, True])
 def test_event_loops_in_several_threads_sharing_a_client_hold_a_lock_one_at_a_time(
     node: FakeNode, client: AsyncLockdClient, shares_object: bool

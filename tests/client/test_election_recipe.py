@@ -58,6 +58,7 @@ def test_leader_is_elected_again_with_a_higher_token_after_its_lease_expires(
     assert tokens[0] < tokens[1] == tokens[2]
 
 
+@pytest.mark.slow
 def test_leader_that_is_cut_off_does_no_work_until_it_is_elected_again(
     lead: Any, lockd_server: InProcessLockd, lockd_client: LockdClient, capsys: pytest.CaptureFixture[str]
 ) -> None:

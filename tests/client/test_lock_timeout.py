@@ -34,6 +34,7 @@ def test_lock_timeout_names_the_holder_and_survives_pickling(lockd_server: InPro
         assert (each.holder.owner, each.holder.token, each.waiters) == ("ada@host1", held.token, 1)
 
 
+@pytest.mark.slow
 def test_a_wait_that_times_out_names_the_holder(lockd_server: InProcessLockd) -> None:
     client = lockd_server.client()
     client.try_lock("x", ttl=0, owner="ada")

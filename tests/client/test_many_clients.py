@@ -220,6 +220,7 @@ def test_idle_client_switches_nodes_at_most_once_and_keeps_one_connection() -> N
         assert client.channels == {client.node}
 
 
+@pytest.mark.slow
 def test_the_clients_of_a_failed_node_spread_over_the_others_and_return_later() -> None:
     clients = [client for client in idle_clients(60) if client.node == "b:1"]
     for client in clients:
@@ -355,6 +356,7 @@ def test_slow_lease_renewal_responses_do_not_make_the_client_fail_over(is_connec
     assert "a:1" not in client.replaced
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("has_settled", [True, False])
 @pytest.mark.parametrize("slow_part", ["nodes", "log"])
 @pytest.mark.parametrize(("ttl", "delay_s"), [(9, 2.7), (30, 3.5), (30, 4.5), (30, 8), (30, 12), (600, 19)])
@@ -435,6 +437,7 @@ def test_a_client_keeps_the_connection_to_its_only_node_while_that_answers_pings
     assert (len(client.opened), waiter.attempts, lease.is_lost) == (1, 1, False)
 
 
+@pytest.mark.slow
 def test_timed_out_calls_do_not_disrupt_renewals_on_their_connection() -> None:
     for seed in range(5):
         client = Client(seed)
@@ -567,6 +570,7 @@ def waiting_client(seed: int) -> tuple[Client, Operation]:
     return client, waiter
 
 
+@pytest.mark.slow
 def test_clients_waiting_for_a_lock_spread_across_nodes_without_changing_their_request_ids() -> None:
     nodes = Counter[str]()
     for client, waiter in map(waiting_client, range(80)):
@@ -585,6 +589,7 @@ def test_waiting_client_sends_few_pings() -> None:
     assert client.pings <= 20
 
 
+@pytest.mark.slow
 def test_lock_waiter_fails_over_from_an_unresponsive_node_before_the_cluster_dequeues_it() -> None:
     for client, waiter in map(waiting_client, range(45)):
         silent = client.node

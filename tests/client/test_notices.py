@@ -37,6 +37,7 @@ KINDS = {
 }
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("kind", KINDS)
 def test_holder_that_is_told_to_stop_keeps_others_out_until_it_releases(lockd_client, break_hold, kind):
     lock = KINDS[kind](lockd_client)
@@ -102,6 +103,7 @@ def test_reentering_a_lock_that_is_being_broken_raises_lock_lost(lockd_client, b
         lockd_client.lock("a", ttl=TTL_S, reentrant=True).acquire()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("within", "waited", "may_run_for"),
     [(10, 10, TTL_S - 10), pytest.param(math.inf, TTL_S, 0, marks=pytest.mark.slow)],
@@ -127,6 +129,7 @@ def test_ticket_is_broken_at_once_even_with_stop_within(lockd_client, break_hold
     assert (answer.released, answer.confirmed) == (True, None)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("kind", ["plain", "re-entrant"])
 @pytest.mark.parametrize("how", ["break_hold", "unlock"])
 def test_holder_notices_at_once_that_someone_else_has_ended_its_hold(lockd_server, lockd_client, kind, how):
@@ -136,6 +139,7 @@ def test_holder_notices_at_once_that_someone_else_has_ended_its_hold(lockd_serve
     assert lock.lost.wait(TIMEOUT_S)
 
 
+@pytest.mark.slow
 def test_session_that_misses_a_notice_learns_of_the_break_from_its_next_renewal(
     lockd_server, lockd_client, monkeypatch
 ):

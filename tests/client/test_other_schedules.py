@@ -72,6 +72,7 @@ def test_job_that_has_moved_west_is_skipped_with_a_warning_before_version_11(
     assert "'* * * * * UTC' is skipped, because it has succeeded with the schedule '* * * * * Etc/GMT-1'" in caplog.text
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("old", "new"),
     [
@@ -92,6 +93,7 @@ def test_late_start_after_an_edit_does_not_repeat_the_job(start, lockd_client, c
     assert (job.failed, job.last_attempt.key) == (False, key)
 
 
+@pytest.mark.slow
 def test_late_start_after_an_edit_runs_once_the_old_schedule_is_due_again(start):
     start("01T06:00", "0 6 * * *")
     assert [start("02T05:59", "0 3 * * *"), start("02T06:00", "0 3 * * *")] == [None, "2024-01-02T03:00"]
@@ -103,6 +105,7 @@ def test_start_within_15_minutes_of_its_time_counts_despite_an_edit(start, time,
     assert start(time, "0 7 1 * *") == key
 
 
+@pytest.mark.slow
 def test_failed_run_of_an_edited_schedule_is_retried_by_a_late_start(start):
     start("01T06:00", "0 6 1 * *")
     with pytest.raises(ZeroDivisionError):
@@ -110,6 +113,7 @@ def test_failed_run_of_an_edited_schedule_is_retried_by_a_late_start(start):
     assert start("02T05:00", "0 4 * * *") == "2024-01-02T04:00"
 
 
+@pytest.mark.slow
 def test_late_start_after_an_edit_runs_if_the_job_was_forgotten(start, lockd_client):
     start("01T06:00", "0 6 1 * *")
     assert lockd_client.forget_job("job")
@@ -128,17 +132,20 @@ def test_late_start_does_not_repeat_a_run_of_the_old_schedule_that_it_has_waited
         assert isinstance(start("01T06:00", "0 6 * * *", work).exception(TIMEOUT_S), AlreadyDone)
 
 
+@pytest.mark.slow
 def test_shorter_period_runs_in_the_first_period_that_has_no_success(start):
     start("01T04:00", 7 * DAY_S)
     assert start("02T04:00", DAY_S) == "2024-01-02/1d"
 
 
+@pytest.mark.slow
 def test_jobs_with_different_periods_that_have_run_before_can_share_a_name(start):
     ran = [start(f"0{day}T{time}", every) for day in (1, 2) for time, every in (("04:00", DAY_S), ("13:00", 43_200))]
     ran += [start("03T01:00", 43_200), start("03T04:00", DAY_S)]
     assert all(ran)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("options", "ttl"),
     [

@@ -49,6 +49,7 @@ def test_job_that_has_moved_west_runs_once_at_each_time(run_at, caplog):
     assert "in another time zone" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("offsets", [(0, -2), (-2, 0), (0, -1.5)])
 def test_hosts_in_two_zones_run_a_frequent_job_once_and_warn(run_at, caplog, offsets):
     keys = [run_at(hour + offset % 1, offset) for hour in range(5) for offset in offsets]
@@ -71,6 +72,7 @@ def test_host_whose_clock_is_behind_is_not_taken_for_one_in_another_zone(run_at,
     assert "time zone" not in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("offset", "hours"), [(-5, range(6, 11)), (6, range(15, 24))], ids=["west", "east"])
 def test_job_with_a_gap_in_its_schedule_runs_at_each_time_after_a_change_of_zone(run_at, offset, hours):
     assert all(run_at(hour, 0, "0 9-17 * * *") for hour in range(6))

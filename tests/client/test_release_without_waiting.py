@@ -192,6 +192,8 @@ def test_wait_that_is_not_a_bool_is_refused_and_the_lock_stays_held(client, wait
         assert lock.owned
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_forked_child_that_closes_its_client_before_os_exit_leaves_no_lock(node):
     node.before.extend([lambda _: None, Fail(grpc.StatusCode.UNAVAILABLE, "NO_LEADER")])
     script = """

@@ -64,6 +64,8 @@ def take(client: LockdClient) -> weakref.ref[Lock]:
     return weakref.ref(lock)
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.usefixtures("frequent_renewals")
 def test_a_lock_is_not_renewed_once_its_object_is_gone(node: FakeNode) -> None:
     with LockdClient(port=node.port) as client:
@@ -119,6 +121,8 @@ def test_implicit_lock_sessions_expire_once_the_client_and_its_locks_are_garbage
         transport.close()
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.usefixtures("frequent_renewals")
 def test_a_session_is_not_kept_alive_once_its_object_is_gone(node: FakeNode) -> None:
     async def use() -> None:

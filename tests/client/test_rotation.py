@@ -185,6 +185,8 @@ def test_waiting_lock_request_is_not_resent_when_the_access_token_is_replaced(
 # ---- a node that wants another connection
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_no_calls_fail_when_a_node_asks_a_busy_client_to_reconnect(authority: CertificateAuthority) -> None:
     state, guard = State(), Guard(tls=authority.node(1))
     with (
@@ -248,6 +250,8 @@ def test_token_is_not_sent_to_a_remote_leader_in_clear_text() -> None:
             client.status("192.0.2.1:2080")
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_tls_client_works_in_parent_and_child_after_a_fork(node: FakeNode, authority: CertificateAuthority) -> None:
     from tests.client.programs import run
 

@@ -161,6 +161,7 @@ async def test_asyncio_run_that_exits_warns_of_a_clean_exit(
         assert caplog.text.count(CLEAN_EXIT) == 2 * warnings
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("raises", [False, True])
 def test_name_function_that_blocks_for_three_ttls_or_raises_costs_no_lock(
     lockd_server: InProcessLockd, lockd_client: LockdClient, raises: bool

@@ -158,6 +158,7 @@ def release_during_partition(lockd_server, client, pool):
     return release
 
 
+@pytest.mark.slow
 def test_job_success_is_recorded_after_an_outage_longer_than_the_client_timeout(lockd_server, lockd_client, pool):
     release = release_during_partition(lockd_server, lockd_client, pool)
     lockd_server.heal(lockd_client)
@@ -166,6 +167,7 @@ def test_job_success_is_recorded_after_an_outage_longer_than_the_client_timeout(
     assert lockd_client.run_record("index", "v1").succeeded
 
 
+@pytest.mark.slow
 def test_recording_job_success_has_an_unknown_outcome_after_an_outage_longer_than_the_lease(
     lockd_server, lockd_client, pool
 ):
@@ -188,6 +190,7 @@ def test_run_once_success_is_recorded_under_the_owner_that_took_over_the_lock(lo
     assert (record.succeeded, record.attempts, record.owner) == (True, 1, "bob")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("monday")
 def test_periodic_job_waiting_for_its_lock_times_out_when_its_period_ends(lockd_server, lockd_client, pool):
     job = lockd_server.client().run_once("job", every=20)(lambda: current_run().key)
@@ -209,6 +212,7 @@ def test_weekly_job_gets_its_lock_even_if_its_default_wait_exceeds_the_servers_l
         assert lock.key == "2024-01-01/7d"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("monday")
 def test_periodic_job_keeps_waiting_for_its_lock_after_one_lock_request_times_out(
     lockd_server, lockd_client, pool, monkeypatch
@@ -231,6 +235,7 @@ def test_cron_job_runs_once_for_each_scheduled_time_of_the_test_clock(lockd_serv
     assert lockd_client.run_record("job", "2024-01-01T00:01").expires_in == pytest.approx(2 * DAY_S, abs=10)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("monday")
 async def test_asyncio_cron_job_runs_on_weekdays_of_the_test_clock_without_warnings(lockd_server, caplog):
     async with lockd_server.async_client() as client:
@@ -247,6 +252,7 @@ async def test_asyncio_cron_job_runs_on_weekdays_of_the_test_clock_without_warni
     assert "lockd runs forget" not in caplog.text
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.usefixtures("monday")
 @pytest.mark.parametrize(
     ("schedule", "hours"),
@@ -306,6 +312,7 @@ def test_scheduled_job_outlasts_an_outage_of_up_to_15_minutes(lockd_server, pool
         assert isinstance(job.exception(TIMEOUT_S), Unavailable)
 
 
+@pytest.mark.slow
 def test_documented_run_once_examples_run_once_per_key(lockd_server, capsys):
     page = {name: Mock() for name in ("remove_partial_index", "write_index", "migrate")}
     decorators, block = examples("once.md", "In Python")

@@ -47,6 +47,7 @@ def test_yaml_loader_supports_anchors_and_merge_keys() -> None:
     assert load("a: &a {x: 1, y: 2}\nb: {<<: *a, y: 3}")["b"] == {"x": "1", "y": "3"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "message"),
     [

@@ -40,6 +40,7 @@ ANNOUNCED = [
 """The events of the handovers that the release left unfinished. The one that had succeeded is not announced again."""
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("kind", JOB_DATABASES)
 @pytest.mark.parametrize("commit", COMMITS)
 def test_jobs_and_reports_stored_by_a_release_are_read_completely(commit: str, kind: str, tmp_path: Path):

@@ -165,6 +165,7 @@ def test_invalid_token_hash_is_not_echoed_in_the_error() -> None:
     assert SECRET not in said
 
 
+@pytest.mark.slow
 def test_config_with_too_many_access_tokens_is_refused() -> None:
     entries = [{"name": f"n{number}", "role": "read", "file": "f"} for number in range(DECLARED_MAX + 1)]
     assert f"has {DECLARED_MAX + 1} entries; the limit is {DECLARED_MAX}" in refusal(

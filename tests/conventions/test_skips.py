@@ -78,3 +78,19 @@ def test_allowlist_of_skipped_tests_names_only_existing_paths():
     lines = (ROOT / "tests" / "allowed_skips.txt").read_text().splitlines()
     rows = [line.split("|") for line in lines if line.strip() and not line.startswith("#")]
     assert all(len(row) == 3 and (ROOT / row[0].split("::")[0].strip()).exists() for row in rows)
+
+
+CASES = """
+import pytest
+from tests.support.tiers import is_quick
+
+@pytest.mark.slow_but_first
+@pytest.mark.parametrize("database", ["mariadb", "sqlite", "other"])
+def test_case(database, request):
+    assert is_quick(request.node) == (database == "sqlite")
+"""
+
+
+@pytest.mark.slow
+def test_slow_but_first_keeps_the_first_case_that_needs_no_other_program(tmp_path):
+    assert "3 passed" in run(tmp_path, "", "", CASES).stdout

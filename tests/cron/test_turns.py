@@ -14,6 +14,7 @@ slow = pytest.mark.slow
 NEXT_DAY = "2024-01-02T04:00"
 
 
+@pytest.mark.slow
 def test_failed_job_is_repeated_neither_by_another_host_nor_after_a_restart(hosts, lockd_server):
     hosts.write(a="echo sent >> mails; exit 3")
     first, _ = hosts.start(), hosts.start()

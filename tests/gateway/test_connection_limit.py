@@ -69,6 +69,7 @@ def open_descriptors() -> int:
     return len(os.listdir("/dev/fd"))  # only the number matters
 
 
+@pytest.mark.slow_but_first
 @on_each_loop
 @pytest.mark.parametrize("uses_tls", [False, True])
 def test_burst_of_idle_connections_uses_no_more_file_descriptors_than_the_connection_limit(

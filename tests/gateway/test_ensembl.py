@@ -55,6 +55,7 @@ async def test_ensembl_api_shares_read_locks_and_returns_424_for_a_conflicting_w
         assert [each["name"] for each in (await http.get("/clients")).json()] == [PIPELINE]  # and no "other"
 
 
+@pytest.mark.slow
 async def test_ensembl_api_lock_filters_are_combined_and_unknown_values_match_nothing() -> None:
     async with serving() as (http, _):
         await lock(http, "read", "ann", "a")
@@ -74,6 +75,7 @@ async def test_ensembl_api_lock_filters_are_combined_and_unknown_values_match_no
             assert (answer.status_code, [each["resource"]["uri"] for each in answer.json()]) == (200, found)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "query", "id", "name"),
     [("/clients", "client_name", "client_id", "name"), ("/resources", "resource_uri", "resource_id", "uri")],

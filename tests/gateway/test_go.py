@@ -38,6 +38,7 @@ async def test_go_lockd_api_accepts_the_lock_name_in_a_json_field(base: str) -> 
         assert await said(http, "POST", f"{base}/unlock", **body) == (409, {"error": "Not locked"})
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("path", "name"),
     [

@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from starlette.routing import Route
 
 from lockd.gateway import compat
@@ -45,6 +46,7 @@ def test_floating_point_fields_have_the_openapi_type_number() -> None:
     assert document(api(ROUTES))["components"]["schemas"]["ActivityBucket"]["properties"]["held"]["type"] == "number"
 
 
+@pytest.mark.slow
 async def test_apidocs_assets_are_served_by_the_node_itself() -> None:
     async with serving() as (http, _):
         page = await http.get("/apidocs")

@@ -2,6 +2,8 @@
 
 from unittest.mock import patch
 
+import pytest
+
 from lockd.metrics import runs
 from tests.server.modes import AUTH, OPS, TEAM
 from tests.support.metrics import metrics, until
@@ -23,6 +25,7 @@ async def test_job_run_can_be_recorded_listed_and_deleted_over_http():
         assert (await http.post("/v1/lock", json=lock)).json()["acquired"]
 
 
+@pytest.mark.slow
 async def test_job_metrics_over_the_series_limit_keep_the_most_overdue_jobs_the_caller_may_see():
     async with running_with_http(auth=AUTH) as (_, http):
         http.headers["Authorization"] = f"Bearer {OPS}"

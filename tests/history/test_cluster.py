@@ -120,6 +120,7 @@ def test_lock_history_includes_holds_not_yet_written_to_disk(locks, monkeypatch)
     assert [row.token for row in history(leader, "b")] == tokens[::-1]
 
 
+@pytest.mark.slow
 def test_history_reports_the_wait_time_of_current_and_ended_holds(locks):
     first = locks.take("a")
     request = locks.request()
@@ -171,6 +172,7 @@ def test_history_reports_that_a_hold_ended_with_its_session(locks):
     assert (row.end, row.why, row.session) == (EventKind.RELEASED, "session ended", opened.session)
 
 
+@pytest.mark.slow
 def test_history_pagination_returns_every_row_once(locks, monkeypatch):
     for name in ("a", "a/b", "b", "é"):
         locks.churn(name, 3)
@@ -228,6 +230,7 @@ def test_lock_history_survives_a_cluster_restart(locks):
     assert [row.token for row in before] == tokens[::-1]
 
 
+@pytest.mark.slow
 def test_a_node_that_got_a_snapshot_gets_the_history_from_a_peer():
     cluster = Cluster(compact_entries=10)
     locks = Locks(cluster)

@@ -1,5 +1,6 @@
 """Checks on generated traffic that sorting and pruning do not change waits and blame."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -75,6 +76,7 @@ def test_pruning_uncontended_locks_from_history_does_not_change_who_waited_for_w
     assert not any(block.has_rows for block in machine.node.blocks())
 
 
+@pytest.mark.slow
 @few_examples
 @given(stories)
 def test_history_pruning_marks_a_period_as_unknown_if_it_drops_lock_waits_from_that_period(story):

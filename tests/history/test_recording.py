@@ -176,6 +176,7 @@ def test_outage_in_history_written_by_an_older_lockd_is_reported_as_unconfirmed(
     assert [(each.duration_ms, each.is_certain) for each in outages(upgraded.view)] == [(20_000, False)]
 
 
+@pytest.mark.slow
 def test_recorded_outage_duration_excludes_the_idle_time_before_the_node_crashed():
     cluster = Cluster(1)
     member = cluster.leader

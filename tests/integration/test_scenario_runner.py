@@ -66,12 +66,14 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, str(PROGRAM), *arguments], capture_output=True, text=True)
 
 
+@pytest.mark.slow
 def test_integration_script_lists_every_scenario_with_a_description():
     listed = run("--list").stdout.splitlines()
     assert [line.partition(": ")[0] for line in listed] == list(SCENARIOS)
     assert all(line.endswith(".") for line in listed), "each has a docstring whose first line is a sentence"
 
 
+@pytest.mark.slow
 def test_integration_script_exits_with_a_usage_error_for_an_unknown_scenario():
     wrong = run("no-such-thing")
     assert (wrong.returncode, wrong.stdout) == (2, "")

@@ -119,6 +119,7 @@ def test_deadlock_with_one_of_many_waiting_readers_is_found():
     assert isinstance(farm.run(lock("b", agent="p", wait_ms=-1)), Deadlock)
 
 
+@pytest.mark.slow
 def test_deadlock_with_a_waiter_in_the_middle_of_a_long_queue_is_detected():
     farm = Farm()
     farm.hold("a", agent="p")
@@ -190,6 +191,7 @@ def test_semaphore_waiters_with_different_slot_limits_are_all_granted():
     assert [farm.slots_of(job) for job in jobs] == [(number,) for number in range(20)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wanted", [["b"], [slots("b", of=2)], [shared("b"), slots("gpu", of=8)], ["b", "out/{}"]])
 def test_deadlock_is_found_behind_a_wait_queue_longer_than_the_search_limit(wanted, monkeypatch):
     monkeypatch.setattr("lockd.machine.deadlock.CYCLE_SEARCH_MAX", 1_000)

@@ -70,6 +70,7 @@ class EndsAtTheDeadline(State):
         self.lease_deadlines = DueAtTheBound()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "mutant",
     [

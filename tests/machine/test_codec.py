@@ -183,6 +183,7 @@ few_keys = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(few_keys, few_keys)
 @settings(max_examples=5 * settings().max_examples)
 def test_distinct_state_machine_table_rows_have_distinct_storage_keys(one, other):
@@ -301,6 +302,7 @@ def test_undamaged_sample_store_restores_all_records():
     assert [change.value for change in restored(image()).all_records()] == list(SOUND)
 
 
+@pytest.mark.slow
 @given(st.data())
 @settings(max_examples=3 * settings().max_examples)
 def test_damaged_stored_lock_state_is_either_rejected_or_restored_to_a_consistent_state(data):

@@ -163,6 +163,7 @@ def test_querying_the_next_lease_expiry_time_does_not_change_the_lock_state(mach
 # -- the per-entry limits
 
 
+@pytest.mark.slow
 def test_overdue_leases_expire_in_batches_of_1000_per_log_entry_before_version_9():
     """The test uses 2,500 leases whose deadlines rise from 1,000."""
     machine = Machine(version=8)

@@ -182,6 +182,7 @@ def test_tree_above_all_lapsed_holds_does_not_delay_another_waiter():
     assert granted(farm.last_answer(above))
 
 
+@pytest.mark.slow
 def test_restarted_replica_continues_a_sweep_of_many_awaited_locks_at_the_same_name():
     farm, replica = crowded(), Farm()
     for wait_ms in 0, -1:

@@ -48,6 +48,7 @@ def test_state_machine_matches_the_reference_model_on_long_random_histories(seed
         comparison.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", mostly_slow(range(LONG_RUNS // 4), quick_every=5))
 def test_state_machine_matches_the_reference_model_with_waiters_that_have_no_request_id(seed):
     chance = random.Random(seed)
@@ -58,6 +59,7 @@ def test_state_machine_matches_the_reference_model_with_waiters_that_have_no_req
         comparison.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", mostly_slow(range(LONG_RUNS // 2), quick_every=5))
 def test_state_machine_matches_the_reference_model_with_failed_and_overlapping_runs(seed):
     chance = random.Random(seed)
@@ -78,6 +80,7 @@ def test_state_machine_matches_the_reference_model_during_mass_expiries(seed):
         comparison.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", mostly_slow(range(LONG_RUNS), quick_every=5))
 def test_state_machine_matches_the_reference_model_with_long_chains_of_waiters(seed):
     """Passing and deadlocks need many agents that hold one lock and wait for another."""

@@ -29,6 +29,7 @@ def test_command_round_trips_through_the_compact_binary_encoding(command):
     assert codec.unpack(codec.pack(command)) == command
 
 
+@pytest.mark.slow
 @given(st.lists(commands, min_size=1, max_size=5))
 def test_log_entry_decodes_to_the_same_commands_from_the_compact_and_the_protobuf_encoding(asked):
     packed = packed_entry(3, 4, [codec.pack(command) for command in asked], 5)

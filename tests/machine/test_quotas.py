@@ -226,6 +226,7 @@ def test_retry_of_an_over_quota_request_is_refused_after_the_quota_is_removed(ma
     assert ask.request.key not in machine.state.records
 
 
+@pytest.mark.slow
 def test_number_of_quotas_is_limited(machine):
     machine.entry(*[quota(f"{each}/", holds=1) for each in range(QUOTAS_MAX)])
     assert machine.run(quota("more/", holds=1)) is Refusal.TOO_MANY_QUOTAS

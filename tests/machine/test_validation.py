@@ -170,6 +170,7 @@ commands = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(entries=st.lists(st.tuples(numbers, st.lists(commands, max_size=6)), max_size=6))
 def test_any_valid_command_can_be_applied_and_stored(entries: list[tuple[int, list[c.Command]]]):

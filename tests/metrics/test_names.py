@@ -47,6 +47,7 @@ def test_lock_names_beyond_the_metric_cardinality_limit_are_labelled_other():
     ]
 
 
+@pytest.mark.slow
 async def test_wait_and_hold_time_metrics_are_labelled_by_lock_name_pattern():
     async with running_with_http() as (_, http):
         tokens = {}

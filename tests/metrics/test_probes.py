@@ -15,6 +15,7 @@ from tests.support.eventually import TIMEOUT_S, async_eventually
 from tests.support.node import HOST, running_with_http
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("host", ["lockd.default.svc.cluster.local:2081", "10.1.2.3", "evil.example", ""])
 @pytest.mark.parametrize("auth", [None, Auth()])
 async def test_health_probes_accept_any_host_header_and_need_no_access_token(host: str, auth: Auth | None):

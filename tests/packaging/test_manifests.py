@@ -104,6 +104,7 @@ def test_the_compose_instructions_leave_files_that_the_containers_can_use(tmp_pa
         assert "image" not in service, "services that build an image under the same name collide"
 
 
+@pytest.mark.slow
 def test_kubernetes_instructions_give_each_pod_its_tls_key_but_not_the_ca_key(tmp_path: Path) -> None:
     mine, pod = tmp_path / "mine", tmp_path / "pod"
     mine.mkdir()

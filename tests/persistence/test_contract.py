@@ -175,6 +175,7 @@ KEYS = st.binary(min_size=1, max_size=3).filter(lambda key: not key.startswith(b
 BATCHES = st.lists(st.dictionaries(KEYS, st.none() | st.binary(max_size=20), max_size=5), max_size=6)
 
 
+@pytest.mark.slow
 @settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(batches=BATCHES, prefix=st.binary(max_size=2).filter(lambda prefix: not prefix.startswith(b"\x00")))
 def test_leveldb_and_memory_scans_agree(tmp_path_factory: pytest.TempPathFactory, batches: list[Batch], prefix: bytes):

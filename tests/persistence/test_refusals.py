@@ -137,6 +137,7 @@ store.close()
 """
 
 
+@pytest.mark.slow
 def test_failed_write_loses_no_acknowledged_data(tmp_path: Path):
     """After a failed write the store writes nothing more, even with free space, since the log would be unreadable."""
     process = subprocess.run(

@@ -7,6 +7,7 @@ import struct
 from pathlib import Path
 
 import google_crc32c
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -84,6 +85,7 @@ def test_truncated_write_ahead_log_is_not_reported_as_corrupt(records: list[byte
         assert isinstance(finding, TornEnd)
 
 
+@pytest.mark.slow
 @given(records=RECORDS, data=st.data())
 def test_garbled_last_wal_record_is_not_reported_as_damage(records: list[bytes], data: st.DataObject):
     """The last record's pages reach the disk in any order, so each may be intact, zeroed or garbage."""
@@ -97,6 +99,7 @@ def test_garbled_last_wal_record_is_not_reported_as_damage(records: list[bytes],
     assert not isinstance(examine(bytes(torn)), Damage)
 
 
+@pytest.mark.slow
 @given(records=RECORDS.filter(lambda records: len(records) > 1), data=st.data())
 @example(records=[b"a" * 100, b"b" * 100, b"c" * 100], data=None)
 def test_flipped_byte_before_the_last_wal_record_is_reported_as_damage(

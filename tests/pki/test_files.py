@@ -164,6 +164,7 @@ def test_file_without_pem_content_is_refused(files: Files, content: bytes, place
     assert files.refusal() == message.format(path)
 
 
+@pytest.mark.slow
 def test_truncated_certificate_or_key_is_refused(files: Files) -> None:
     node = forge.node(ROOT)
     for place, pem in ((1, node.cert), (2, node.key)):
@@ -187,6 +188,7 @@ def saved_by_others(clean: bytes) -> dict[str, bytes]:
     }
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("way", saved_by_others(b""))
 def test_pem_files_saved_by_other_editors_load_identically(files: Files, way: str) -> None:
     node = forge.node(ROOT)
@@ -225,6 +227,7 @@ def test_damaged_certificate_is_refused(files: Files) -> None:
     assert files.write(ROOT.cert, damaged, forge.node(ROOT).key).refusal().endswith("a damaged certificate")
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("seed", range(3))
 def test_loading_randomly_corrupted_certificate_files_raises_only_certificate_error(tmp_path: Path, seed: int) -> None:
     """Parts of a certificate are decoded late, some of them by OpenSSL; no damage may come out as another error."""

@@ -81,6 +81,7 @@ def test_all_followers_get_the_commit_index_when_the_leader_is_idle(cluster: Clu
     assert len(seen) <= 2, "who has heard it is not told again"
 
 
+@pytest.mark.slow
 def test_follower_batches_small_committed_entries_but_applies_them_within_one_tick(cluster: Cluster):
     leader, follower = cluster.leader, cluster.followers[0].replica
     committed_at: dict[int, float] = {}

@@ -94,6 +94,7 @@ def test_waiter_leaves_the_queue_if_its_resent_request_is_denied(cluster: Cluste
     cluster.until(lambda: not cluster.leader.replica.state.waiters)
 
 
+@pytest.mark.slow
 def test_queued_wait_continues_after_its_credential_is_revoked(cluster: Cluster, court: FakeAuthorizer):
     """The front end closes the caller's connection, and that is what withdraws its earlier requests."""
     told = wait_in_line(cluster, cluster.followers[0])

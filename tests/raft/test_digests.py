@@ -38,6 +38,7 @@ def test_replicas_have_equal_state_digests_even_if_they_saved_state_at_different
     assert not any(map(problems, cluster.alive))
 
 
+@pytest.mark.slow
 def test_digest_that_a_peer_waits_for_is_computed_without_pauses(monkeypatch):
     cluster = started(locks=5)
     first = compared(cluster)
@@ -91,6 +92,7 @@ def test_leader_with_diverged_state_steps_down_and_refuses_requests_until_its_st
     assert not any(map(problems, cluster.alive))
 
 
+@pytest.mark.slow
 def test_two_node_cluster_with_diverged_states_reports_the_divergence_and_keeps_serving():
     cluster = started(2)
     one, two = cluster.members.values()

@@ -89,6 +89,7 @@ def test_outvoted_node_sends_no_snapshot_and_the_cluster_recovers_when_the_sound
     assert conditions(damaged, sound, stale) == ["outvoted", "trusted", "trusted"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 def test_damaged_node_and_its_copy_do_not_outvote_the_sound_node(restarts: bool):
     cluster, damaged, copy, sound = damaged_with_a_copy()
@@ -102,6 +103,7 @@ def test_damaged_node_and_its_copy_do_not_outvote_the_sound_node(restarts: bool)
     assert not is_damaged(sound)
 
 
+@pytest.mark.slow
 def test_operator_resolves_a_dispute_in_favour_of_the_sound_node():
     cluster, damaged, copy, sound = damaged_with_a_copy()
     sound.boot()
@@ -118,6 +120,7 @@ def test_operator_resolves_a_dispute_in_favour_of_the_sound_node():
     assert not any(is_damaged(member) or member.replica.monitor.problems for member in cluster.alive)
 
 
+@pytest.mark.slow
 def test_tie_is_not_decided_by_a_node_that_needs_a_snapshot():
     cluster = start()
     damaged, (stale, sound) = cluster.leader, cluster.followers
@@ -156,6 +159,7 @@ def test_leader_in_dispute_does_not_hand_over_to_a_rival_that_has_not_noticed():
     assert cluster.leader is sound
 
 
+@pytest.mark.slow
 def test_outvoted_node_stays_outvoted_when_its_state_matches_again():
     cluster = start()
     damaged = cluster.followers[0]
@@ -168,6 +172,7 @@ def test_outvoted_node_stays_outvoted_when_its_state_matches_again():
     assert conditions(damaged) == ["outvoted"]
 
 
+@pytest.mark.slow
 def test_copy_becomes_independent_once_an_unrelated_voter_has_confirmed_it():
     cluster = start()
     source, (copy, other) = cluster.leader, cluster.followers
@@ -199,6 +204,7 @@ def test_confirmed_copy_that_replays_its_log_gives_no_digest_from_before_its_con
     assert copy.replica.divergence.latest.log_index >= confirmed
 
 
+@pytest.mark.slow
 def test_choice_of_a_node_that_matched_only_before_the_damage_does_not_clear_an_outvoted_node():
     cluster = start(5)
     damaged, absent, *_ = cluster.followers
@@ -210,6 +216,7 @@ def test_choice_of_a_node_that_matched_only_before_the_damage_does_not_clear_an_
     assert conditions(damaged) == ["outvoted"]
 
 
+@pytest.mark.slow
 def test_node_that_diverges_while_joining_recovers_when_its_data_directory_is_emptied():
     cluster = start(5)
     damaged, joining = cluster.leader, cluster.followers[0]

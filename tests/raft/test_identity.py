@@ -46,6 +46,7 @@ def test_cluster_id_survives_restarts_and_is_transferred_in_a_snapshot():
     assert ids(cluster) == before
 
 
+@pytest.mark.slow
 def test_a_cluster_gets_its_id_when_its_last_node_is_upgraded():
     cluster = started(version=BEFORE)
     for member in cluster.members.values():
@@ -138,6 +139,7 @@ def test_node_partitioned_before_its_proposed_cluster_id_was_committed_can_rejoi
     cluster.do(range(3, 5), through=first[0])
 
 
+@pytest.mark.slow
 def test_upgraded_cluster_detects_a_node_with_data_from_another_cluster_too_old_to_have_an_id():
     """The foreign log ends before the entry with the ID, and its terms match, so Raft would take it for a prefix."""
     old, cluster = started(seed=7, version=BEFORE, locks=2), started(version=BEFORE, locks=20)
@@ -151,6 +153,7 @@ def test_upgraded_cluster_detects_a_node_with_data_from_another_cluster_too_old_
         attach(stranger, stranger.disk.records)
 
 
+@pytest.mark.slow
 def test_nodes_of_two_clusters_exchange_nothing_but_status_messages():
     old, cluster = older_cluster(), started()
     stranger = cluster.followers[0]
@@ -169,6 +172,7 @@ def test_nodes_of_two_clusters_exchange_nothing_but_status_messages():
     assert {(type(envelope.content), envelope.term) for envelope in crossed} == {(PeerStatus, 0)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [BEFORE, IDENTITY])
 def test_member_started_with_a_standalone_nodes_data_grants_no_locks_on_its_own(version: int):
     """Such a directory is left by a package that starts a node as soon as it is installed."""
@@ -196,6 +200,7 @@ def test_member_started_with_the_data_of_a_newly_created_standalone_node_is_quar
     assert stranger.replica.monitor.is_quarantined
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_emptied", [False, True])
 def test_node_that_had_another_clusters_data_rejoins_with_its_own_or_an_empty_directory(is_emptied: bool):
     old, cluster = older_cluster(version=BEFORE), started()
@@ -213,6 +218,7 @@ def test_node_that_had_another_clusters_data_rejoins_with_its_own_or_an_empty_di
     assert len(cluster.alive) == 3
 
 
+@pytest.mark.slow
 def test_an_empty_node_between_two_clusters_joins_neither():
     old, cluster = older_cluster(), started()
     one, two, three = cluster.members.values()

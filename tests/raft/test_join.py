@@ -74,6 +74,7 @@ def test_single_node_bootstraps_its_own_cluster():
 # -- a lost store
 
 
+@pytest.mark.slow
 def test_a_node_that_lost_its_store_joins_when_it_has_caught_up():
     cluster = Cluster(compact_entries=10)
     cluster.do(range(20))
@@ -95,6 +96,7 @@ def test_a_node_that_lost_its_store_joins_when_it_has_caught_up():
     cluster.do(range(40, 42))  # with its vote
 
 
+@pytest.mark.slow
 def test_blank_node_does_not_help_elect_a_leader_that_lacks_committed_entries():
     """An entry is on two disks. One of them is lost and the other node is down. The third node lacks the entry."""
     cluster = Cluster()
@@ -120,6 +122,7 @@ def test_blank_node_does_not_help_elect_a_leader_that_lacks_committed_entries():
     assert all(member.replica.state.lock("lock4").holders for member in cluster.members.values())
 
 
+@pytest.mark.slow
 def test_blank_node_accepts_no_entries_from_a_deposed_leader():
     """The leader was paused while it was deposed. A node that voted against it returns with an empty store."""
     cluster = Cluster()
@@ -146,6 +149,7 @@ def test_blank_node_accepts_no_entries_from_a_deposed_leader():
     assert all(member.replica.state.lock("lock3").holders for member in cluster.members.values())
 
 
+@pytest.mark.slow
 def test_no_leader_is_elected_after_two_of_three_stores_are_lost():
     cluster = Cluster()
     cluster.do(range(5))
@@ -164,6 +168,7 @@ def test_no_leader_is_elected_after_two_of_three_stores_are_lost():
     assert keeps.disk.journal.last >= 5
 
 
+@pytest.mark.slow
 def test_blank_node_waits_for_all_members_before_joining():
     """Four of five nodes are up and have a leader, but the empty one still waits for the fifth."""
     cluster = Cluster(5)
@@ -285,6 +290,7 @@ def test_joining_node_that_finds_no_leader_keeps_trying_if_enough_members_have_d
     reports.end_search()
 
 
+@pytest.mark.slow
 def test_nodes_that_lost_their_disks_stop_with_a_fatal_error_if_they_are_the_majority():
     cluster = Cluster()
     cluster.do(range(5))

@@ -10,6 +10,7 @@ TTL_S = 3
 LATE_S = 0.5
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("kill_after_s", [None, 0.39, 0.75, 1.5, 1.95, 2.25])
 def test_lease_expires_at_most_half_a_second_late_plus_the_time_without_a_leader(kill_after_s):
     cluster = Cluster()

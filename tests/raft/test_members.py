@@ -57,6 +57,7 @@ def test_first_node_is_the_only_voter_until_new_nodes_are_added():
     assert not cluster.members[2].replica.journal.joined
 
 
+@pytest.mark.slow
 def test_fourth_node_stays_a_learner_until_a_voter_is_removed():
     cluster = grown()
     start(cluster, 4)
@@ -127,6 +128,7 @@ def test_removed_node_stops_and_stops_again_after_a_restart():
     cluster.do(range(20, 23))
 
 
+@pytest.mark.slow
 def test_learner_that_was_removed_while_down_stops_after_a_restart():
     cluster = grown()
     standby = standing_by(cluster)
@@ -180,6 +182,7 @@ def test_dead_member_can_be_removed_and_replaced():
     cluster.do(range(20, 23))
 
 
+@pytest.mark.slow
 def test_a_lost_disk_is_replaced_while_another_member_is_down():
     cluster = grown(5)
     lost, down, *_ = cluster.followers
@@ -232,6 +235,7 @@ def test_node_id_of_a_removed_lost_leader_can_be_used_again():
     cluster.do(range(20, 23))
 
 
+@pytest.mark.slow
 def test_two_lost_hosts_of_five_can_be_removed_as_the_first_changes():
     cluster, down = without_first_leader(5, absent=1)
     for member in down:
@@ -243,6 +247,7 @@ def test_two_lost_hosts_of_five_can_be_removed_as_the_first_changes():
     cluster.do(range(20, 23))
 
 
+@pytest.mark.slow
 def test_voter_that_was_down_during_the_first_removal_rejoins_with_its_data():
     cluster, (lost, absent) = without_first_leader(5, absent=1)
     storage_id = absent.replica.members.storage_id
@@ -254,6 +259,7 @@ def test_voter_that_was_down_during_the_first_removal_rejoins_with_its_data():
     assert absent.failure is None
 
 
+@pytest.mark.slow
 def test_first_removal_lists_no_placeholder_for_a_voter_while_the_upgrade_can_be_rolled_back():
     cluster = Cluster(5, boot=False)
     for member in cluster.members.values():
@@ -286,6 +292,7 @@ def test_first_change_cannot_add_a_node_while_a_voter_is_missing():
     assert "remove it first" in refusal
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarted", [(1,), (1, 2), (1, 2, 3)])
 def test_restarts_with_a_longer_cluster_file_add_no_voters_until_they_are_added(restarted: tuple[int, ...]):
     cluster = Cluster(3)
@@ -316,6 +323,7 @@ def test_node_with_a_lost_disk_does_not_wait_for_nodes_that_only_its_cluster_fil
     assert list(lost.replica.members.config.voters) == [1, 2, 3]
 
 
+@pytest.mark.slow
 def test_node_with_a_lost_disk_rejoins_while_another_waits_to_be_added():
     """Node 4 is empty too, but it is not a member, so it does not count as a second lost store."""
     cluster = Cluster(3)
@@ -335,6 +343,7 @@ def test_node_with_a_lost_disk_rejoins_while_another_waits_to_be_added():
     cluster.until(lambda: lost.replica.journal.joined)
 
 
+@pytest.mark.slow
 def test_growing_a_single_node_store_of_an_older_release_fails_with_advice():
     cluster = Cluster(1)
     cluster.do(range(3))
@@ -350,6 +359,7 @@ def test_growing_a_single_node_store_of_an_older_release_fails_with_advice():
 # -- storage IDs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", ["a disk", "a number"])
 def test_new_disk_with_an_old_node_id_does_not_acknowledge_a_deposed_leader(rule: str):
     """If the node ID alone counted, the deposed leader would grant a lock that the others know nothing about."""

@@ -103,6 +103,7 @@ def test_follower_resends_pending_calls_in_limited_batches_but_keep_alives_at_on
     assert sent(2, 1002.2) == commands[REDIRECTED_MAX:]
 
 
+@pytest.mark.slow
 def test_partitioned_follower_keeps_only_one_pending_request_for_its_own_lease(cluster: Cluster):
     follower = cluster.followers[0]
     cluster.isolate(follower)

@@ -80,6 +80,7 @@ def test_pipelined_requests_commit_in_one_round_trip_while_others_are_in_flight(
     assert {type(proposal.outcome) for proposal in proposals} == {Granted}
 
 
+@pytest.mark.slow
 def test_isolated_leader_limits_its_uncommitted_entries_and_catches_up_quickly_on_reconnecting():
     cluster = distant_cluster()
     old = cluster.leader
@@ -154,6 +155,7 @@ def test_log_entries_after_a_lost_append_message_are_resent_only_once():
     assert max(map(sent.count, sent)) == 2
 
 
+@pytest.mark.slow
 def test_learner_slower_than_the_quorum_is_promoted_under_load():
     cluster = distant_cluster(Cluster(3))
     leader, removed = cluster.leader, cluster.followers[0]

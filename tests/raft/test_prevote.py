@@ -35,6 +35,7 @@ def test_fault_21_a_node_with_a_broken_link_causes_no_election(size: int, fault:
     assert (cluster.leader, terms(cluster)) == (leader, before)
 
 
+@pytest.mark.slow
 def test_leader_that_can_send_but_not_receive_is_replaced_in_a_single_election():
     cluster = started()
     deaf, (term,) = cluster.leader, terms(cluster)
@@ -44,6 +45,7 @@ def test_leader_that_can_send_but_not_receive_is_replaced_in_a_single_election()
     assert max(terms(cluster)) == term + 1
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("lag_s", [-0.005, 0.0, 0.005])
 def test_a_dead_leader_is_replaced_at_once_whichever_follower_notices_first(lag_s: float):
     cluster = started()

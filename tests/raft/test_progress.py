@@ -1,5 +1,7 @@
 """Tests that every node knows which members do not keep up with the leader."""
 
+import pytest
+
 from lockd.raft.membership.progress import LAG_S
 from tests.raft.cluster import Cluster
 
@@ -40,6 +42,7 @@ def test_member_that_responds_but_gets_no_entries_is_behind():
     assert cluster.leader.replica.progress.behind() == {deaf.id}
 
 
+@pytest.mark.slow
 def test_voter_with_an_empty_store_is_behind_until_it_has_rejoined():
     cluster = Cluster(5)
     cluster.do(range(3))

@@ -169,6 +169,7 @@ def test_fault_12_lockd_neither_sends_nor_accepts_pysyncobjs_command_forwarding_
     assert ours.end == end
 
 
+@pytest.mark.slow
 def test_fault_12_lockd_appends_each_entry_in_the_raft_term_in_which_it_was_built():
     """Commands keep coming through every node while leaders are cut off and killed; each is done once."""
     cluster = Cluster(seed=3)
@@ -349,6 +350,7 @@ def test_fault_16_pysyncobj_refuses_a_leadership_transfer_while_an_entry_is_in_f
     assert told == [FAIL_REASON.REQUEST_DENIED]
 
 
+@pytest.mark.slow
 def test_fault_16_lockd_transfers_leadership_under_load():
     cluster = Cluster()
     leader = cluster.leader
@@ -448,6 +450,7 @@ def test_fault_17_transfer_ends_when_the_leader_appends_again(clock: ManualClock
     assert (ours.engine.role, ours.engine.term, ours.engine.appointed_term) == ("follower", 1, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gives_up", [True, False])
 def test_fault_17_paused_target_takes_over_only_if_the_leader_still_asks(gives_up: bool):
     cluster = Cluster()
@@ -474,6 +477,7 @@ def test_fault_19_pysyncobj_starts_an_election_right_after_a_pause(clock: Manual
     assert "request_vote" in [message["type"] for _, message in plain.sends()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1, 6))
 def test_fault_19_lockd_does_not_depose_the_leader_after_a_pause(seed: int):
     cluster = Cluster(seed=seed)

@@ -157,6 +157,7 @@ def test_fault_05_pysyncobj_acknowledges_stale_entries_after_a_failed_snapshot_l
     assert plain.acknowledged() == 7  # entries of term 1, that the leader of term 2 never had
 
 
+@pytest.mark.slow
 def test_fault_05_lockd_acknowledges_only_committed_entries_on_a_snapshot_offer():
     cluster = Cluster()
     cluster.do(range(5))
@@ -253,6 +254,7 @@ def test_fault_07_lockd_refuses_a_compacted_log_without_its_applied_index(clock:
         Ours(clock, records=records)
 
 
+@pytest.mark.slow
 def test_fault_07_lockd_loses_no_grant_in_a_crash_between_any_two_writes():
     """A single node compacts all the time; it is restarted from the disk as it was after each write."""
     cluster = Cluster(1, compact_entries=10)

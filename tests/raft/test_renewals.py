@@ -67,6 +67,7 @@ def test_lease_renewals_through_all_nodes_are_batched_into_shared_log_entries():
     assert cluster.leader.replica.journal.last - before <= 12
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ttl_ms", "timeout_s", "delay_s"), [(TTL_MS, 5, DELAY_S), (9000, 5, 0.09), (TTL_MS, 0.5, 0.1)]
 )
@@ -77,6 +78,7 @@ def test_batching_delays_a_lease_renewal_by_only_a_fraction_of_its_ttl_and_reque
     assert delay_s <= took_s <= delay_s + 0.02 + AT_ONCE_S
 
 
+@pytest.mark.slow
 def test_non_urgent_session_keep_alive_is_delayed_for_batching():
     cluster = Cluster()
     opened, _ = timed(
@@ -113,6 +115,7 @@ def test_the_renewal_of_a_lock_that_is_not_held_is_answered_at_once():
     assert took_s < AT_ONCE_S
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_leader", [True, False], ids=["leader", "follower"])
 def test_lease_renewal_delayed_for_batching_is_committed_as_soon_as_another_request_arrives(is_leader):
     cluster, token = due_for_renewal()
@@ -125,6 +128,7 @@ def test_lease_renewal_delayed_for_batching_is_committed_as_soon_as_another_requ
     assert renewal.outcome == Renewed(TTL_MS)
 
 
+@pytest.mark.slow
 def test_full_batch_of_lease_renewals_is_committed_without_the_batching_delay():
     cluster, token = due_for_renewal()
     renewals = [cluster.followers[0].propose(renew(token)) for _ in range(RenewalDelay().count_max)]
@@ -132,6 +136,7 @@ def test_full_batch_of_lease_renewals_is_committed_without_the_batching_delay():
     assert {each.outcome for each in renewals} == {Renewed(TTL_MS)}
 
 
+@pytest.mark.slow
 def test_a_delayed_renewal_survives_a_change_of_leader_and_lasts_its_whole_ttl():
     cluster, token = due_for_renewal()
     leader, node = cluster.leader, cluster.followers[0]

@@ -61,6 +61,7 @@ def failures(cluster: Cluster) -> dict[int, str]:
     return {id: str(member.failure) for id, member in cluster.members.items() if member.failure}
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
 def test_backup_restored_on_one_node_reaches_all_nodes(backup: bytes, size: int):
     cluster = fresh(size)
@@ -85,6 +86,7 @@ def test_restored_node_creates_only_one_snapshot_for_its_peers(backup: bytes):
     assert [call.args[0] for call in create.call_args_list].count(cluster.members[1].replica.compaction.snapshots) == 1
 
 
+@pytest.mark.slow
 def test_restored_cluster_waits_for_all_nodes_before_serving(backup: bytes):
     cluster = fresh()
     first, second, third = cluster.members.values()
@@ -99,6 +101,7 @@ def test_restored_cluster_waits_for_all_nodes_before_serving(backup: bytes):
     assert not failures(cluster)
 
 
+@pytest.mark.slow
 def test_restored_cluster_waits_until_all_cluster_files_name_the_same_nodes(backup: bytes):
     cluster = fresh()
     restore(cluster.members[1], backup)
@@ -113,6 +116,7 @@ def test_restored_cluster_waits_until_all_cluster_files_name_the_same_nodes(back
     assert {tuple(member.replica.members.config.voters) for member in cluster.alive} == {(1, 2, 3)}
 
 
+@pytest.mark.slow
 def test_restore_completes_after_a_crash_during_the_fetch(backup: bytes):
     for after in (0.2, 0.21, 0.22, 0.25, 0.3, 0.42, 0.45):
         cluster = fresh()
@@ -127,6 +131,7 @@ def test_restore_completes_after_a_crash_during_the_fetch(backup: bytes):
         assert sorted(cluster.leader.replica.state.holds)[:5] == [1, 2, 3, 4, 5], after
 
 
+@pytest.mark.slow
 def test_restored_cluster_waits_for_old_leases_to_expire(backup: bytes):
     cluster = fresh()
     restore(cluster.members[1], backup, quiet_ms=20_000)
@@ -136,6 +141,7 @@ def test_restored_cluster_waits_for_old_leases_to_expire(backup: bytes):
     cluster.do(range(5, 6))
 
 
+@pytest.mark.slow
 def test_grace_period_does_not_run_while_a_member_may_still_be_serving_the_old_cluster(backup: bytes):
     cluster = fresh()
     restore(cluster.members[1], backup, quiet_ms=10_000)
@@ -158,6 +164,7 @@ def test_second_restored_node_without_a_grace_period_does_not_start_the_cluster(
     assert not cluster.members[3].replica.journal.joined
 
 
+@pytest.mark.slow
 def test_other_nodes_do_not_start_without_the_restored_node(backup: bytes):
     cluster = fresh()
     restore(cluster.members[1], backup, quiet_ms=5_000)
@@ -171,6 +178,7 @@ def test_other_nodes_do_not_start_without_the_restored_node(backup: bytes):
     assert not any(cluster.members[id].replica.journal.joined for id in (2, 3))
 
 
+@pytest.mark.slow
 def test_all_nodes_know_the_grace_period_until_it_is_shortened(backup: bytes):
     cluster = fresh()
     restore(cluster.members[2], backup, quiet_ms=DAY_MS)
@@ -190,6 +198,7 @@ def test_all_nodes_know_the_grace_period_until_it_is_shortened(backup: bytes):
     assert [member.replica.grace for member in cluster.members.values()] == [None] * 3
 
 
+@pytest.mark.slow
 def test_shortened_grace_period_begins_again_after_a_restart(backup: bytes):
     cluster = fresh()
     restored = cluster.members[1]
@@ -203,6 +212,7 @@ def test_shortened_grace_period_begins_again_after_a_restart(backup: bytes):
     assert restored.replica.grace.remaining_ms == pytest.approx(10_000, abs=100)
 
 
+@pytest.mark.slow
 def test_grace_period_is_not_repeated_after_a_crash_during_the_fetch(backup: bytes):
     cluster = fresh()
     restored = cluster.members[1]
@@ -215,6 +225,7 @@ def test_grace_period_is_not_repeated_after_a_crash_during_the_fetch(backup: byt
     cluster.do(range(5, 6))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("quiet_ms", [0, DAY_MS])
 def test_restored_node_refuses_to_join_a_cluster_that_has_data(backup: bytes, quiet_ms: int):
     cluster = Cluster(seed=3)
@@ -247,6 +258,7 @@ def test_separately_restored_nodes_refuse_each_other(backup: bytes):
     cluster.do(range(5, 6))
 
 
+@pytest.mark.slow
 def test_node_rolled_back_to_the_backup_that_its_cluster_started_from_rejoins_and_catches_up(backup: bytes):
     """The restored directory is put back a second time, so the node has forgotten what it acknowledged since."""
     cluster = fresh()
@@ -265,6 +277,7 @@ def test_node_rolled_back_to_the_backup_that_its_cluster_started_from_rejoins_an
     assert len(again.replica.state.holds) == 9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 def test_restored_cluster_adds_nodes_and_replaces_a_lost_disk(backup: bytes, size: int):
     cluster = fresh(size)
@@ -365,6 +378,7 @@ def test_each_backup_restore_gets_a_new_cluster_id_and_records_the_original_one(
     assert one.restored_from == other.restored_from == (old,)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("second_taken_s", [0, -86_400, 86_400], ids=["same backup", "older one", "newer one"])
 @pytest.mark.parametrize("was_restored_before", [False, True])
 def test_later_backup_restore_starts_with_higher_fencing_tokens_lease_ids_and_revisions(
@@ -382,6 +396,7 @@ def test_later_backup_restore_starts_with_higher_fencing_tokens_lease_ids_and_re
         assert getattr(second, number) < TOKEN_MAX // 10
 
 
+@pytest.mark.slow
 def test_node_with_a_disk_from_before_the_restore_is_excluded(backup: bytes):
     old = Cluster()
     old.do(range(9))

@@ -17,6 +17,7 @@ def is_told(member: Member) -> bool:
     return isinstance(member.failure, RolledBack)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("make", [started, grown])
 @pytest.mark.parametrize("locks", [1, 20])
 def test_rolled_back_node_is_detected_and_rejoins_with_an_empty_store(make, locks: int):
@@ -107,6 +108,7 @@ def test_disk_snapshot_from_before_an_upgrade_is_detected_as_a_rollback():
     cluster.until(lambda: is_told(member))
 
 
+@pytest.mark.slow
 def test_node_keeps_running_after_a_stale_clone_of_it_contacts_a_peer():
     cluster = started()
     original, peer = cluster.followers

@@ -190,6 +190,7 @@ def lagging() -> Cluster:
     return cluster
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("damage", ["deleted", "truncated", "changed"])
 def test_leader_replaces_a_snapshot_whose_file_is_damaged(damage: str):
     cluster = lagging()

@@ -56,6 +56,7 @@ def test_short_lived_hold_is_never_written_to_the_stored_state(node: Member):
     assert len(held) == len(set(held)) == len([key for key in node.disk.records if key.startswith(codec.STATE + b"h")])
 
 
+@pytest.mark.slow
 def test_lock_state_is_written_to_disk_when_unsaved_entries_or_changes_reach_their_limit(
     node: Member, monkeypatch: pytest.MonkeyPatch
 ):

@@ -116,6 +116,7 @@ def hold(member: Member, limit: int) -> None:
     change(member, apply.VERSION)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 def test_held_version_lets_all_nodes_be_upgraded_and_downgraded_again(size: int):
     before = apply.VERSION - 1
@@ -130,6 +131,7 @@ def test_held_version_lets_all_nodes_be_upgraded_and_downgraded_again(size: int)
         cluster.do(range(member.id, member.id + 1), through=member)
 
 
+@pytest.mark.slow
 def test_version_rises_only_when_the_last_node_lifts_its_limit():
     before = apply.VERSION - 1
     cluster = cluster_of(before, before, before)

@@ -28,6 +28,7 @@ def is_granted(member: Member, number: int) -> bool:
     return isinstance(proposal.outcome, Granted)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(("size", "file"), [(2, [1]), (3, [1]), (3, [1, 4, 5]), (4, [1, 2]), (5, [1, 2])])
 def test_cluster_file_without_a_majority_of_the_voters_is_refused(size: int, file: list[int]):
     cluster = started(size)
@@ -58,6 +59,7 @@ def test_shrunk_cluster_restarts_with_a_single_node_cluster_file():
     assert is_granted(last, 9)
 
 
+@pytest.mark.slow
 def test_two_of_five_nodes_cannot_form_a_quorum_with_a_three_node_cluster_file():
     cluster = started(5)
     one, two = cluster.members[1], cluster.members[2]
@@ -69,6 +71,7 @@ def test_two_of_five_nodes_cannot_form_a_quorum_with_a_three_node_cluster_file()
     assert "does not name nodes 4, 5" in one.replica.members.config_warning
 
 
+@pytest.mark.slow
 def test_stale_cluster_files_on_two_nodes_remove_no_voters():
     cluster = started(5)
     one, two = cluster.members[1], cluster.members[2]
@@ -79,6 +82,7 @@ def test_stale_cluster_files_on_two_nodes_remove_no_voters():
     assert list(one.replica.members.config.voters) == [1, 2, 3, 4, 5]
 
 
+@pytest.mark.slow
 def test_voter_that_every_cluster_file_omits_stays_a_voter_until_it_is_removed():
     cluster = started(5)
     cluster.members.pop(5).kill()
@@ -111,6 +115,7 @@ def started_at_version(size: int, version: int) -> Cluster:
     return cluster
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unaware", [(1, 2), (1, 2, 3)])
 def test_upgrade_right_after_a_growth_by_cluster_file_allows_only_one_quorum(unaware: tuple[int, ...]):
     cluster = started_at_version(5, FIXED_VOTERS - 1)
@@ -127,6 +132,7 @@ def test_upgrade_right_after_a_growth_by_cluster_file_allows_only_one_quorum(una
     assert is_granted(cluster.members[1], 10)
 
 
+@pytest.mark.slow
 def test_upgraded_cluster_tolerates_a_failure_if_the_added_nodes_never_started():
     cluster = started_at_version(3, FIXED_VOTERS - 1)
     for member in cluster.members.values():
@@ -136,6 +142,7 @@ def test_upgraded_cluster_tolerates_a_failure_if_the_added_nodes_never_started()
     assert is_granted(cluster.members[1], 9)
 
 
+@pytest.mark.slow
 def test_edited_cluster_file_does_not_enlarge_the_quorum_once_the_upgrade_is_finished():
     cluster = started_at_version(3, FIXED_VOTERS)
     cluster.members[3].kill()
@@ -168,6 +175,7 @@ def test_reported_voters_include_joined_nodes_that_one_peer_does_not_count(order
     assert reports.voters == {1, 2, 3, 4, 5}
 
 
+@pytest.mark.slow
 def test_member_add_makes_a_node_agree_that_an_earlier_release_left_with_voters_that_never_joined():
     cluster = started()
     odd = cluster.followers[0]
@@ -183,6 +191,7 @@ def test_member_add_makes_a_node_agree_that_an_earlier_release_left_with_voters_
     assert all(member.replica.members.config == odd.replica.members.config for member in cluster.alive)
 
 
+@pytest.mark.slow
 def test_new_cluster_waits_until_all_cluster_files_name_the_same_nodes():
     cluster = Cluster(3, boot=False)
     one, two, three = cluster.members.values()

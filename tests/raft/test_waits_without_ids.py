@@ -46,6 +46,7 @@ def test_waiter_gets_the_lock_through_a_healthy_node(cluster: Cluster, role: str
     cluster.until(lambda: isinstance(waiting.outcome, Granted), within=0.1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("fault", ["killed", "isolated"])
 def test_waiter_of_a_failed_node_is_never_granted(cluster: Cluster, role: str, fault: str):

@@ -129,6 +129,7 @@ async def test_holder_can_neither_extend_nor_end_a_lock_that_is_being_broken():
         assert not (await node.lock("k")).acquired
 
 
+@pytest.mark.slow
 async def test_long_pipeline_is_answered_in_order_shares_entries_and_leaves_few_records():
     count = 4 * PIPELINE_MAX
     async with serving() as (node, redis):
@@ -183,6 +184,7 @@ async def test_connection_that_does_not_authenticate_times_out():
         await assert_closed(redis)
 
 
+@pytest.mark.slow
 async def test_client_that_does_not_read_is_not_served_further_and_is_disconnected():
     async with serving() as (node, redis), connected(node.daemon.redis_port) as other:
         redis.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)

@@ -127,6 +127,7 @@ async def test_lock_lasts_for_its_ttl_and_a_late_holder_cannot_touch_its_success
         assert [await redis("GET", "k"), await redis("PTTL", "k")] == [b"new", -1]
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("ttl", "call", "result", "pttl"),
     [
@@ -200,6 +201,7 @@ async def test_owner_is_the_clients_name_or_else_its_address():
         assert [lockd.holders(name)[0].owner for name in "ab"] == [address, "reports"]
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("command", "message"),
     [
@@ -273,6 +275,7 @@ async def test_expire_gives_the_lock_of_a_setnx_its_ttl_even_if_it_is_delayed(mo
         assert [await redis.read(), await redis("TTL", "k")] == [1, 30]
 
 
+@pytest.mark.slow
 async def test_release_that_a_break_overtakes_leaves_the_lock_held(monkeypatch):
     async with stopped_clock() as (lockd, redis):
         await redis("SET", "k", "v", "NX", "EX", 60)
@@ -316,6 +319,7 @@ async def test_error_for_an_unknown_script_has_its_digest_which_can_be_mapped():
         ]
 
 
+@pytest.mark.slow
 async def test_slow_grant_is_renewed_so_that_its_ttl_counts_from_the_reply(monkeypatch):
     async with stopped_clock() as (lockd, redis):
         grant = HeldAnswers(monkeypatch, lockd, o.Granted)
@@ -364,6 +368,7 @@ async def test_resent_set_does_not_meet_the_lock_of_its_first_attempt(monkeypatc
         assert await again("GET", "k") == b"v"
 
 
+@pytest.mark.slow
 async def test_grant_whose_reply_waits_behind_another_is_withdrawn_when_its_client_disconnects(monkeypatch):
     async with stopped_clock() as (lockd, redis), connected(lockd.redis_port) as other:
         read = HeldAnswers(monkeypatch, lockd, o.LockState)

@@ -23,6 +23,7 @@ async def findings(http):
     return [each for each in found if each["about"] == "redis"]
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("command", "cause"),
     [

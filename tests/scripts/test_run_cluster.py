@@ -110,6 +110,7 @@ def test_killing_the_parent_of_the_cluster_script_stops_all_nodes(script):
     eventually(lambda: all(has_ended(node) for node in nodes))
 
 
+@pytest.mark.slow
 def test_cluster_script_prints_example_command_and_console_url(script):
     script.start()
     script.wait_until_ready()
@@ -117,6 +118,7 @@ def test_cluster_script_prints_example_command_and_console_url(script):
     assert f"    http://127.0.0.1:{script.ports[6]}/ui/\n" in script.output()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("place", "node"), [(1, 2), (3, 1), (8, 3)])
 def test_port_in_use_error_names_the_node_and_the_process(script, place, node):
     with socket.create_server(("127.0.0.1", script.ports[place])):
@@ -126,6 +128,7 @@ def test_port_in_use_error_names_the_node_and_the_process(script, place, node):
     assert list(script.state.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_cluster_script_stops_the_other_nodes_and_prints_the_log_of_a_node_that_fails(script):
     (script.state / "node2.fails").touch()
     script.start()
@@ -140,6 +143,7 @@ def test_cluster_script_stops_the_other_nodes_and_prints_the_log_of_a_node_that_
     assert not survivors
 
 
+@pytest.mark.slow
 def test_cluster_script_kills_a_node_that_does_not_stop(script):
     (script.state / "node3.stays").touch()
     script.start("--stop-within-s", "1")
@@ -151,6 +155,7 @@ def test_cluster_script_kills_a_node_that_does_not_stop(script):
     assert all(has_ended(node) for node in nodes)
 
 
+@pytest.mark.slow
 def test_cluster_script_keeps_the_node_log_of_its_previous_run(script):
     for _ in range(2):
         script.start()
@@ -160,6 +165,7 @@ def test_cluster_script_keeps_the_node_log_of_its_previous_run(script):
     assert "node 1 says hello" in (script.state / "node1.log.1").read_text()
 
 
+@pytest.mark.slow
 def test_invalid_cluster_file_is_refused(script):
     script.cluster.write_text("nodes: 3\n")
     script.start()
@@ -167,6 +173,7 @@ def test_invalid_cluster_file_is_refused(script):
     assert f"run_cluster: {script.cluster}: nodes: " in script.output()
 
 
+@pytest.mark.slow
 def test_cluster_script_parses_the_cluster_file_like_the_daemon(script):
     """The file has a byte-order mark, and a number that YAML 1.1 would read as octal."""
     port = f"port: {script.ports[0]}"

@@ -31,6 +31,7 @@ async def refused(node: Node, secret: str, method: str, **fields: Any) -> str:
     return refusal.value.reason
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     "metadata",
     [
@@ -229,6 +230,7 @@ async def test_prefix_restricted_admin_cannot_create_access_tokens():
         assert await refused(node, "n" * 40, "CreateToken", **fields) == "PERMISSION_DENIED"
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("fields", "said"),
     [

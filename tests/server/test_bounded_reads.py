@@ -69,6 +69,7 @@ async def test_largest_valid_request_is_accepted_and_listed():
         assert (await http.get("/v1/locks?limit=1")).json()["holders"][0]["metadata"] == metadata
 
 
+@pytest.mark.slow
 async def test_grpc_request_with_too_many_items_in_a_field_is_refused_before_it_is_processed(spy):
     digested = spy(translate, "digest")
     async with running() as node:
@@ -106,6 +107,7 @@ async def test_filtered_listing_continues_on_the_next_page_after_a_long_queue(mo
             assert (list(first.holders), [each.name for each in second.holders]) == ([], ["b"])
 
 
+@pytest.mark.slow
 async def test_explain_finds_holders_at_the_end_of_a_long_queue_without_listing_it(spy):
     async with running() as node, AsyncLockdClient(port=node.daemon.port) as client:
         await node.lock("licence")

@@ -105,6 +105,7 @@ def test_cancelled_call_does_not_keep_its_group_from_going_on(crowd):
     assert crowd.held == 1
 
 
+@pytest.mark.slow
 async def test_node_answers_concurrent_grpc_calls_of_which_some_are_gathered():
     async with running() as node:
         responses = await asyncio.gather(*(node.lock(f"name/{number}") for number in range(200)))

@@ -174,6 +174,7 @@ async def test_lock_history_keeps_takeover_and_release_request_details_when_a_se
         ]
 
 
+@pytest.mark.slow
 async def test_a_page_of_history_stays_small_when_its_holds_have_many_slots():
     async with running() as node:
         wants = [pb.Want(name=f"pool/{index}", mode=pb.SLOTS, take=4096, slots=4096) for index in range(8)]
@@ -263,6 +264,7 @@ async def test_invalid_semaphore_or_tree_lock_request_is_refused_and_enables_no_
         assert (status.version_in_force, status.revision) == (IDENTITY, 0)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(("method", "fields"), FIRST_USES)
 async def test_first_use_of_a_new_lock_mode_enables_its_state_machine_version(method: str, fields: dict[str, Any]):
     async with running(machine_version=MODES) as node:

@@ -83,6 +83,7 @@ async def test_lapsed_session_and_its_locks_are_not_shown(monkeypatch: pytest.Mo
         assert token in state.holds
 
 
+@pytest.mark.slow
 async def test_restricted_caller_sees_only_its_own_sessions_and_prefixes() -> None:
     async with serving(auth=Auth(tokens=(token("a", "a/"), token("b", "b/"), token("c")))) as (http, _):
         known = {name: {"Authorization": f"Bearer {secret_of(name)}"} for name in "abc"}

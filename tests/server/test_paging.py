@@ -54,6 +54,7 @@ async def test_list_of_large_holds_is_paginated_by_size():
         assert 6 <= len(found) <= 8
 
 
+@pytest.mark.slow
 async def test_large_waiter_list_is_truncated_but_fully_counted():
     async with running(metadata_bytes=65_536) as node:
         await node.lock("a", metadata=LARGE)

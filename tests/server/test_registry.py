@@ -67,6 +67,7 @@ async def test_listing_of_the_resource_name_registry_is_paginated_in_registratio
         assert ([entry.name for entry in last.entries], last.next) == (["b"], 0)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("method", "fields", "said"),
     [

@@ -64,6 +64,7 @@ async def test_hung_disk_ends_watch_streams_only_in_a_multi_node_cluster(monkeyp
         assert "disk" in ended.message
 
 
+@pytest.mark.slow
 async def test_http_watch_stream_on_a_leaderless_node_ends_with_a_no_leader_event():
     async with serving(leads=False) as (http, _):
         text = (await http.get("/v1/watch")).text

@@ -153,6 +153,7 @@ async def test_invalid_operation_on_a_grpc_stream_fails_without_affecting_the_ot
             assert results[5].WhichOneof("what") == "is_locked", "an id whose operation has ended may be used again"
 
 
+@pytest.mark.slow
 async def test_failure_to_encode_one_result_does_not_fail_other_operations_on_the_grpc_stream(monkeypatch):
     """After such a bug in lockd, the other operations of the message are answered, and the node keeps running."""
     broken = replace(BY_FIELD["is_locked"], encode=lambda _outcome, _clock_ms: {"is_locked": "no truth value"})
@@ -213,6 +214,7 @@ async def test_client_that_half_closes_its_stream_still_gets_all_results():
             assert await talk.call.code() is grpc.StatusCode.OK
 
 
+@pytest.mark.slow
 async def test_lost_stream_withdraws_its_waiters_unless_they_have_a_session_and_a_request_id():
     async with running() as node:
         await node.lock("a")

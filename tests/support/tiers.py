@@ -56,6 +56,13 @@ def pytest_sessionstart() -> None:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in filter(uses_external_fixture, items):
         item.add_marker("external")
+    seen: set[str] = set()
+    for item in items:
+        if item.get_closest_marker("slow_but_first") and is_quick(item):
+            test = item.nodeid.partition("[")[0]
+            if test in seen:
+                item.add_marker("slow")
+            seen.add(test)
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -23,6 +23,7 @@ def test_a_client_that_is_cut_off_loses_its_lock_before_anybody_else_gets_it(loc
     assert waits.result(TIMEOUT_S)
 
 
+@pytest.mark.slow
 def test_partitioned_call_blocks_until_the_clock_reaches_its_timeout(lockd_server, in_thread):
     client = lockd_server.client(timeout=10)
     client.is_locked("a")
@@ -36,6 +37,7 @@ def test_partitioned_call_blocks_until_the_clock_reaches_its_timeout(lockd_serve
         asks.result(TIMEOUT_S)
 
 
+@pytest.mark.slow
 def test_write_during_a_partition_raises_outcome_unknown(lockd_server, lockd_client, in_thread):
     lockd_client.is_locked("a")
     lockd_server.partition(lockd_client)
@@ -69,6 +71,7 @@ def test_a_lock_survives_a_partition_that_is_shorter_than_its_ttl(lockd_server, 
     assert lock.owned
 
 
+@pytest.mark.slow
 def test_client_recovers_after_a_long_partition(lockd_server, lockd_client):
     lockd_client.lock("a").acquire()
     lockd_server.partition(lockd_client)
@@ -77,6 +80,7 @@ def test_client_recovers_after_a_long_partition(lockd_server, lockd_client):
     assert not lockd_client.is_locked("a")
 
 
+@pytest.mark.slow
 def test_client_call_succeeds_immediately_after_a_simulated_partition_heals(lockd_server, lockd_client):
     """Lock() has no request ID, so its outcome would sometimes be unknown if heal() did not check the connection."""
     for seconds in (1, *[20] * 10):
@@ -95,6 +99,7 @@ def test_client_reconnects_without_advancing_the_clock(lockd_server, lockd_clien
         lockd_server._node.call(proxy.drop)
 
 
+@pytest.mark.slow
 def test_partition_does_not_affect_other_clients(lockd_server, lockd_client):
     other = lockd_server.client().lock("a")
     other.acquire()
@@ -103,6 +108,7 @@ def test_partition_does_not_affect_other_clients(lockd_server, lockd_client):
     assert other.owned
 
 
+@pytest.mark.slow
 def test_partitioned_client_leaves_the_lock_queue_after_the_keepalive_timeout(lockd_server, lockd_client, in_thread):
     """The waiter leaves after the 15 s keepalive timeout, plus 2 s in which it could reconnect."""
     lockd_server.client().lock("a").acquire()
@@ -117,6 +123,7 @@ def test_partitioned_client_leaves_the_lock_queue_after_the_keepalive_timeout(lo
     assert not waits.done()
 
 
+@pytest.mark.slow
 def test_waiter_keeps_its_place_through_a_short_partition(lockd_server, lockd_client, in_thread):
     holder = lockd_server.client().lock("a")
     holder.acquire()
@@ -171,6 +178,7 @@ def test_release_raises_lock_lost_after_a_simulated_lease_expiry(lockd_server, l
     assert lockd_client.try_lock("a", ttl=30).delayed_until_ms > 0
 
 
+@pytest.mark.slow
 def test_expiring_a_lock_in_a_session_ends_all_of_the_sessions_locks(lockd_server, lockd_client):
     session = lockd_client.open_session(ttl=30)
     for name in ("a", "b"):
@@ -204,6 +212,7 @@ def test_simulated_lock_loss_notifies_the_client_but_the_node_keeps_the_lock_unt
     assert lockd_server.holders("a") == ()
 
 
+@pytest.mark.slow
 def test_losing_a_session_loses_its_locks_and_leaves_them_to_expire(lockd_server, lockd_client):
     session = lockd_client.open_session()
     lock = lockd_client.lock("a", session=session)

@@ -22,6 +22,7 @@ def warnings_in(caplog):
     return [message for message in caplog.messages if WARNING in message]
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("kind", HOLDERS)
 def test_held_lock_without_a_reference_logs_a_warning_before_it_expires(lockd_server, lockd_client, caplog, kind):
     assert HOLDERS[kind](lockd_client).acquire()
@@ -42,6 +43,7 @@ async def test_held_asyncio_lock_without_a_reference_logs_a_warning_before_it_ex
         assert lockd_server.holders("import")
 
 
+@pytest.mark.slow
 def test_held_redis_py_lock_without_a_reference_stays_held(lockd_server, lockd_client):
     assert redis_lock.Lock(lockd_client, "import").acquire()
     gc.collect()
@@ -49,6 +51,7 @@ def test_held_redis_py_lock_without_a_reference_stays_held(lockd_server, lockd_c
     assert lockd_server.holders("import")
 
 
+@pytest.mark.slow
 def test_lock_whose_session_has_no_reference_logs_a_warning(lockd_server, lockd_client, caplog):
     assert lockd_client.lock("import", session=lockd_client.open_session(ttl=30)).acquire()
     gc.collect()
@@ -56,6 +59,7 @@ def test_lock_whose_session_has_no_reference_logs_a_warning(lockd_server, lockd_
     assert eventually(lambda: warnings_in(caplog))[0].startswith("a session")
 
 
+@pytest.mark.slow
 def test_only_the_first_unreferenced_hold_of_a_renewed_lock_logs_a_warning(lockd_server, lockd_client, caplog):
     assert lockd_client.lock("never renewed", ttl=30, auto_renew=False).acquire()
     with lockd_client.lock("released", ttl=30):
@@ -112,6 +116,7 @@ def suspended_in(block):
     return generator
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("kind", BLOCKS)
 def test_generator_that_is_closed_in_the_nodes_thread_releases_its_lock(lockd_server, lockd_client, kind):
     generator = suspended_in(BLOCKS[kind](lockd_client))
@@ -121,6 +126,7 @@ def test_generator_that_is_closed_in_the_nodes_thread_releases_its_lock(lockd_se
     eventually(lambda: not lockd_server.holders("export"))
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("kind", BLOCKS)
 def test_generator_that_is_closed_while_the_client_updates_its_state_releases_its_lock(
     lockd_server, lockd_client, kind

@@ -23,6 +23,7 @@ def test_only_one_in_process_server_can_run_at_a_time():
         assert lockd.holders("a") == ()
 
 
+@pytest.mark.slow
 def test_restarted_in_process_server_has_fresh_state():
     lockd = InProcessLockd()
     for _ in range(2):

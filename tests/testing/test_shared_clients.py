@@ -55,6 +55,7 @@ def test_existing_client_uses_an_in_process_server_only_while_that_server_runs(s
         assert lock.token == token + 1
 
 
+@pytest.mark.slow
 def test_client_partitioned_from_one_test_server_can_reach_the_next_test_server(shared):
     for _ in range(2):
         with InProcessLockd() as server:
@@ -104,6 +105,7 @@ def test_client_can_release_its_lock_on_a_real_cluster_after_temporarily_using_a
     assert shared.unlock(token)
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_asyncio_client_is_redirected_to_the_in_process_server_on_a_running_loop(real):
     async with AsyncLockdClient(endpoints=real.endpoints(), **real.secured.credentials()) as client:
@@ -115,6 +117,7 @@ async def test_asyncio_client_is_redirected_to_the_in_process_server_on_a_runnin
         assert (await client.status()).cluster_id == cluster_id
 
 
+@pytest.mark.slow
 def test_asyncio_client_is_redirected_to_the_in_process_server_with_a_new_loop_per_test():
     client = AsyncLockdClient("127.0.0.1", free_port())
     for _ in range(2):
@@ -124,6 +127,7 @@ def test_asyncio_client_is_redirected_to_the_in_process_server_with_a_new_loop_p
     asyncio.run(client.close())
 
 
+@pytest.mark.slow
 def test_copied_and_unpickled_clients_are_redirected_to_the_in_process_server(shared):
     pickled, copies = pickle.dumps(shared), [copy.copy(shared)]
     for _ in range(2):

@@ -44,6 +44,7 @@ def test_test_server_still_answers_after_its_clock_advances_by_a_year(lockd_serv
     assert not lockd_client.is_locked("a")
 
 
+@pytest.mark.slow
 def test_unrenewed_lock_passes_to_the_next_waiter_after_its_ttl(lockd_server, in_thread):
     lock = lockd_server.client().lock("a", ttl=30, auto_renew=False)
     lock.acquire()
@@ -86,6 +87,7 @@ def test_lock_wait_without_a_timeout_survives_a_long_advance_of_the_manual_clock
     assert waits.result(TIMEOUT_S)
 
 
+@pytest.mark.slow
 def test_wait_for_a_shared_lock_object_times_out_on_the_manual_clock(lockd_server, lockd_client, in_thread):
     lock = lockd_client.lock("a")
     lock.acquire()
@@ -122,6 +124,7 @@ def test_lock_granted_while_the_manual_clock_advances_is_renewed(lockd_server, i
     assert other.owned
 
 
+@pytest.mark.slow
 def test_advancing_the_clock_ends_a_lock_delay(lockd_server, lockd_client):
     lockd_client.lock("a", ttl=30, auto_renew=False, lock_delay=10).acquire()
     lockd_server.advance(31)
@@ -130,6 +133,7 @@ def test_advancing_the_clock_ends_a_lock_delay(lockd_server, lockd_client):
     assert lockd_client.try_lock("a", ttl=30)
 
 
+@pytest.mark.slow
 def test_leases_and_waits_on_the_in_process_server_do_not_expire_as_real_time_passes(
     lockd_server, lockd_client, in_thread
 ):
@@ -172,6 +176,7 @@ def test_nested_advance_of_the_manual_clock_is_rejected(lockd_server, lockd_clie
     assert refused == [True]
 
 
+@pytest.mark.slow
 def test_directly_created_client_follows_the_manual_clock(lockd_server):
     with LockdClient() as client:
         assert client.endpoints == (lockd_server.endpoint,)

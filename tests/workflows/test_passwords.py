@@ -66,6 +66,7 @@ def test_fields_named_like_a_password_are_masked() -> None:
     assert mask_passwords(event) == {"db": {"-pass": "***", "dbPassword": "***", "password": ""}, "qc_pass": "yes"}
 
 
+@pytest.mark.slow
 @given(st.text("aZ1 @:/?#&[]ü", min_size=1, max_size=12))
 def test_arbitrary_password_in_a_database_url_is_masked_and_survives_url_encoding(password: str) -> None:
     url = f"postgresql://ann@corp:{password}@db1:5432/jobs"

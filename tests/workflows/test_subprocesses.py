@@ -70,6 +70,7 @@ def test_stopping_a_job_terminates_its_subprocess(tmp_path):
     assert gone(tmp_path / "pid")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "end", [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=pytest.mark.slow)], ids=["killed", "paused"]
 )

@@ -68,6 +68,7 @@ def test_command_under_lockd_run_inherits_signal_state_resource_limits_and_file_
     assert sh.run(f"{after(setup)} lockd run a -- {probe}") == (0, expected, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "setup"),
     [

@@ -85,6 +85,8 @@ def test_ctrl_z_stops_the_command_in_a_pipeline(node: FakeNode, end: Path) -> No
     eventually(lambda: not node.holds)
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_ctrl_z_stops_a_command_that_was_started_in_the_background(node: FakeNode, end: Path) -> None:
     with in_background_then_foreground(node, quoted(lockd_run(until(end) + "; exit 3")), end) as terminal:
         command, _ = processes(end)
@@ -285,6 +287,8 @@ def test_pager_can_read_the_terminal_after_ctrl_z_and_fg(node: FakeNode, end: Pa
         terminal.sees("got hello")
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_command_that_opens_the_terminal_by_itself_can_read_from_it(node: FakeNode, end: Path) -> None:
     """A program that prompts for a password does this."""
     run = lockd_run(f"{until(end)}; read x </dev/tty; exit $x")

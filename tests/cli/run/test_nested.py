@@ -14,6 +14,7 @@ def wait_for_waiter(client: LockdClient, name: str) -> None:
     eventually(lambda: client.get(name).waiters)
 
 
+@pytest.mark.slow
 def test_a_nested_run_of_the_same_lock_is_refused(sh: Shell, lockd_client: LockdClient) -> None:
     code, stdout, stderr = sh.run("lockd run a -- lockd run a -q -E 9 -- echo ran")
     assert (code, stdout) == (9, "")

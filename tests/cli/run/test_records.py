@@ -29,6 +29,7 @@ def lockd(lockd_server):
     return partial(run, lockd_server.endpoint)
 
 
+@pytest.mark.slow
 def test_run_once_skips_the_command_only_after_a_successful_attempt(lockd, sh):
     once = "lockd run index --once v1 --owner ann"
     assert sh.run(f"{once} -- sh -c 'exit 3'")[0] == 3
@@ -42,6 +43,7 @@ def test_run_once_skips_the_command_only_after_a_successful_attempt(lockd, sh):
     assert record["expires_in"] == pytest.approx(30 * 86_400, abs=1)
 
 
+@pytest.mark.slow
 def test_run_once_with_no_attempts_left_exits_1_and_suggests_a_reset_command(lockd, sh):
     once = ("run", "index", "--once=-v 1", "--attempts", "1", "--quiet", "-E", "0", "--")
     sh.run(f"lockd {shlex.join(once)} false")
@@ -53,6 +55,7 @@ def test_run_once_with_no_attempts_left_exits_1_and_suggests_a_reset_command(loc
     assert sh.run(f"lockd {shlex.join(once)} true")[0] == 0
 
 
+@pytest.mark.slow
 def test_run_once_job_in_progress_is_not_treated_as_done_and_cannot_be_reset(lockd, lockd_server, lockd_client):
     with lockd_client.run_lock("index", "v1", owner="ann"):
         assert lockd("run", "index", "--once", "v1", "-n", "-E", "9", "--", "true").exit_code == 9
@@ -63,6 +66,7 @@ def test_run_once_job_in_progress_is_not_treated_as_done_and_cannot_be_reset(loc
     assert answered(lockd_server.endpoint, "runs", "forget", "index", "") == ["v1"]
 
 
+@pytest.mark.slow
 def test_info_and_explain_show_the_run_once_keys_of_holders_and_waiters(lockd, lockd_server, lockd_client):
     with ThreadPoolExecutor(1) as pool, lockd_client.run_lock("index", "v1", owner="ann"):
         pool.submit(lockd_client.run_once("index", key="v2", owner="bob")(lambda: None))
@@ -73,6 +77,7 @@ def test_info_and_explain_show_the_run_once_keys_of_holders_and_waiters(lockd, l
     assert "bob, exclusive, key v2, waiting" in explanation
 
 
+@pytest.mark.slow
 def test_periodic_job_is_listed_until_it_is_retired(lockd, sh):
     assert sh.run("lockd run backup --every 1w --timezone Asia/Tokyo -- true")[0] == 0
     assert re.search(r"^backup +7d +succeeded +1 +20", lockd("runs", "jobs").stdout, re.MULTILINE)
@@ -96,6 +101,7 @@ def test_quiet_scheduled_run_names_the_holder_and_exits_1_if_its_period_ends_dur
     assert f"the period {key} ended during the wait\njob is held by ann for 2m" in result.stderr
 
 
+@pytest.mark.slow
 def test_scheduled_run_obeys_an_explicit_timeout_if_the_cluster_is_down():
     with socket.socket() as refusing:
         refusing.bind(("127.0.0.1", 0))
@@ -103,6 +109,7 @@ def test_scheduled_run_obeys_an_explicit_timeout_if_the_cluster_is_down():
         assert run(endpoint, "run", "job", "--cron", "@yearly", "--timeout", "0.1", "--", "true").exit_code == 69
 
 
+@pytest.mark.slow
 def test_quiet_scheduled_run_names_a_holder_that_has_blocked_a_whole_period(
     lockd, lockd_server, lockd_client, monkeypatch
 ):
@@ -115,12 +122,14 @@ def test_quiet_scheduled_run_names_a_holder_that_has_blocked_a_whole_period(
         assert "the period 2024-01-01T00:01, which has ended\njob is held by ann for 2m" in lockd(*job).stderr
 
 
+@pytest.mark.slow
 def test_scheduled_run_warns_of_an_unknown_time_zone_even_if_quiet(sh):
     code, _, stderr = sh.run("TZ=Europe/Lundon lockd run job --cron @daily --quiet -- true")
     assert code == 0
     assert re.search(r"TZ is 'Europe/Lundon'.*: lockd runs forget job \S+T00:00$", stderr)
 
 
+@pytest.mark.slow
 def test_exhausted_run_once_quota_refuses_only_new_keys(lockd, sh):
     assert lockd("quota", "set", "--prefix", "ci/", "--runs", "1").exit_code == 0
     assert [sh.run(f"lockd run ci/a --once {key} -- true")[0] for key in "aba"] == [0, 69, 0]
@@ -211,6 +220,7 @@ def test_lockd_run_rejects_invalid_run_once_options_before_connecting(options, c
     assert message in result.stderr
 
 
+@pytest.mark.slow
 def test_runs_jobs_shows_the_schedule_the_state_and_the_next_run(lockd, sh):
     for name, command in ("fails", "false"), ("works", "true"):
         sh.run(f"lockd run {name} --cron '0 0 1 1 *' --timezone UTC -- {command}")
@@ -221,6 +231,7 @@ def test_runs_jobs_shows_the_schedule_the_state_and_the_next_run(lockd, sh):
     assert [(job["failed"], job["overdue_at"] - job["due_at"]) for job in jobs] == [(True, 43_200), (False, 43_200)]
 
 
+@pytest.mark.slow
 def test_runs_forget_with_a_prefix_removes_its_records_and_reports_those_that_are_running(lockd, lockd_client):
     for name in "file/1", "file/2", "other":
         with lockd_client.run_lock(name, "k"):
@@ -234,6 +245,7 @@ def test_runs_forget_with_a_prefix_removes_its_records_and_reports_those_that_ar
     assert [record.name for record in lockd_client.runs()] == ["other"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "redirection", "warned"),
     [
@@ -251,10 +263,12 @@ def test_run_that_can_be_skipped_warns_if_the_shell_empties_its_output_file(sh, 
     assert ["Put the redirection under the lock" in each for each in said] == warned
 
 
+@pytest.mark.slow
 def test_scheduled_run_whose_errors_go_to_its_output_file_adds_no_warning_to_it(sh):
     assert sh.run("lockd run job --cron @yearly -- echo rows > log 2>&1; cat log") == (0, "rows\n", "")
 
 
+@pytest.mark.slow
 def test_quiet_run_says_that_another_schedule_has_done_its_run(lockd, lockd_client, monkeypatch):
     monkeypatch.setattr(clock, "_unix_offset", 1_704_067_210 - clock.now())
     lockd_client.run_once("job", cron="@daily", timezone="UTC")(lambda: None)()
@@ -263,11 +277,13 @@ def test_quiet_run_says_that_another_schedule_has_done_its_run(lockd, lockd_clie
     assert re.search("warning: .*'0 0 . . mon UTC' is skipped.*'@daily UTC'", result.stderr)
 
 
+@pytest.mark.slow
 def test_scheduled_run_holds_its_lock_for_a_quarter_of_its_period_by_default(sh):
     holders = sh.run("lockd run job --every 10m --grace 1m -- lockd info job -o json")[1]
     assert re.search(r'"ttl": 150\b', holders)
 
 
+@pytest.mark.slow
 def test_doctor_mentions_failed_and_overdue_jobs_without_counting_them_as_problems(lockd, lockd_server, lockd_client):
     lockd_client.run_once("late", every=60)(lambda: None)()
     lockd_client.run_once("well", cron="@yearly")(lambda: None)()
@@ -301,6 +317,7 @@ def test_explicit_wait_outlasts_an_outage_that_began_before_the_command(tmp_path
         assert process.end()[0] == 0
 
 
+@pytest.mark.slow
 def test_run_without_retries_is_not_repeated_after_its_failure(sh):
     line = "lockd run a --once v1 --no-retry -c 'echo ran; exit 3'"
     code, stdout, stderr = sh.run(f"{line}; {line}")

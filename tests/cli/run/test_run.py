@@ -41,6 +41,8 @@ def starts(node: FakeNode, script: str, *options: str, trap: str = "") -> Proces
 # ---- how it ends
 
 
+@pytest.mark.slow_but_first
+@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize(
     ("script", "code"), [("exit 0", 0), ("exit 7", 7), ("kill -TERM $$", 143), ("kill -KILL $$", 137)]
 )
@@ -74,6 +76,8 @@ def test_invalid_arguments_are_reported_before_the_lock_is_requested(
     assert not node.calls(lockd_pb2.LockRequest)
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_invalid_executable_exits_126_and_releases_the_lock(node: FakeNode, tmp_path: Path) -> None:
     program = tmp_path / "program"
     program.write_bytes(b"\x7fELF nonsense")
@@ -83,6 +87,8 @@ def test_invalid_executable_exits_126_and_releases_the_lock(node: FakeNode, tmp_
     assert not node.holds
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_nonblocking_run_skips_the_command_if_the_lock_is_held(node: FakeNode) -> None:
     with LockdClient(port=node.port) as client:
         client.try_lock("a", ttl=0, owner="ann")
@@ -99,6 +105,8 @@ def test_run_skips_the_command_if_no_node_is_reachable(node: FakeNode) -> None:
     assert "no node answered" in stderr
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_run_waits_for_the_lock_by_default(node: FakeNode) -> None:
     with LockdClient(port=node.port) as client:
         held = client.try_lock("a", ttl=0)
@@ -112,11 +120,15 @@ def test_run_waits_for_the_lock_by_default(node: FakeNode) -> None:
 # ---- what the command gets
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_command_gets_the_lock_name_and_fencing_token_in_its_environment(node: FakeNode) -> None:
     script = 'echo "$LOCKD_NAME $LOCKD_FENCE $GRPC_VERBOSITY"; cat'
     assert ended(node, "a", "--", "sh", "-c", script, stdin="given") == (0, "a 1 \ngiven", "")
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_run_passes_its_options_to_the_lock_request(node: FakeNode) -> None:
     ended(node, "-s", "a", "b", "--ttl", "20", "--owner", "ann", "--lock-delay", "3", "--", "true")
     (request,) = node.calls(lockd_pb2.LockRequest)
@@ -124,10 +136,14 @@ def test_run_passes_its_options_to_the_lock_request(node: FakeNode) -> None:
     assert (request.ttl_ms, request.owner, request.reason, request.lock_delay_ms) == (20_000, "ann", "true", 3000)
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_lockd_run_passes_several_lock_names_in_one_environment_variable_with_one_per_line(node: FakeNode) -> None:
     assert ended(node, "a b", "c", "--", "sh", "-c", 'echo "$LOCKD_NAME"') == (0, "a b\nc\n", "")
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_command_under_lockd_run_inherits_no_extra_ignored_or_blocked_signals(node: FakeNode) -> None:
     """The command inherits only the signal settings that `lockd run` itself inherited."""
@@ -148,6 +164,8 @@ def test_signals_are_forwarded_to_the_command_and_its_children(node: FakeNode, n
         eventually(lambda: not node.holds)
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_command_that_handles_a_signal_keeps_its_exit_code(node: FakeNode) -> None:
     with starts(node, ENDLESS, trap="'exit 5' TERM") as process:
         process.popen.send_signal(signal.SIGTERM)
@@ -213,6 +231,8 @@ def test_children_of_the_command_do_not_outlive_the_lock(node: FakeNode) -> None
         eventually(lambda: not is_alive(below))
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_exit_code_is_passed_on_when_sigchld_is_ignored(node: FakeNode) -> None:
     ignoring = (
         "import os, signal, sys; signal.signal(signal.SIGCHLD, signal.SIG_IGN); os.execv(sys.argv[1], sys.argv[1:])"
@@ -222,6 +242,8 @@ def test_exit_code_is_passed_on_when_sigchld_is_ignored(node: FakeNode) -> None:
         assert process.end()[0] == 7
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_broken_lock_kills_the_command_at_once(node: FakeNode) -> None:
     with Started(node, *renewing_run(f"trap '' TERM; echo; {ENDLESS}")) as process:
         process.line()
@@ -260,6 +282,8 @@ def lockd_run(script: str) -> tuple[str, ...]:
     return (sys.executable, "-c", MAIN, "run", "a", "--", "sh", "-c", script)
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_command_under_lockd_run_can_read_from_the_terminal(node: FakeNode) -> None:
     with on_a_terminal(node, *lockd_run('echo ready; read x; echo "got $x"')) as terminal:
         terminal.sees("ready")
@@ -268,6 +292,8 @@ def test_command_under_lockd_run_can_read_from_the_terminal(node: FakeNode) -> N
         assert terminal.ends_with() == 0
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_ctrl_c_ends_the_command_under_lockd_run(node: FakeNode) -> None:
     with on_a_terminal(node, *lockd_run(f"echo ready; {ENDLESS}")) as terminal:
         terminal.sees("ready")
@@ -289,6 +315,8 @@ def test_ctrl_z_suspends_the_command_and_fg_resumes_it(node: FakeNode) -> None:
     eventually(lambda: not node.holds)
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_command_in_a_pipeline_can_read_from_the_terminal(node: FakeNode) -> None:
     with shell(node) as terminal:
         terminal.type(quoted(lockd_run('read x; echo "g"ot $x')) + ' | cat; echo do"ne"\n')

@@ -15,6 +15,7 @@ def test_skipped_run_performs_no_redirection_and_no_second_command(sh):
     assert sh.run(f"{line}; {line}; cat dump") == (0, "sent\na\n", "")
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("shell", "used"),
     [("", "/bin/sh"), ("/bin/false", "/bin/sh"), ("/sbin/nologin", "/bin/sh"), ("/bin/../bin/sh", "/bin/../bin/sh")],
@@ -23,6 +24,7 @@ def test_string_runs_in_the_shell_of_the_environment(sh, shell, used):
     assert sh.run(f"SHELL={shell} lockd run a -c 'echo $0; exit 3'") == (3, f"{used}\n", "")
 
 
+@pytest.mark.slow
 def test_default_reason_names_the_program_without_its_arguments(sh, lockd_client):
     process = sh.start("lockd run a -c 'cd . && SECRET=1 echo started; await end'")
     process.stdout.readline()
@@ -67,6 +69,7 @@ def test_ambiguous_use_of_a_string_is_a_usage_error(arguments, message):
     assert message in result.stderr
 
 
+@pytest.mark.slow
 def test_locks_may_be_named_like_programs_after_the_string(sh):
     assert sh.run("lockd run -c 'echo $LOCKD_NAME' a ls") == (0, "a ls\n", "")
 

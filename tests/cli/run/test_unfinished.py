@@ -173,6 +173,7 @@ def test_signal_after_the_start_counts_although_the_witness_lags(sh, lockd_clien
     assert not is_done(lockd_client)
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.parametrize(("end", "code"), [("exit 3", 3), pytest.param("kill -9 $$", 137, marks=pytest.mark.slow)])
 def test_run_whose_background_process_fails_is_not_recorded(sh, lockd_client, end, code):
@@ -258,6 +259,7 @@ def test_run_imports_nothing_after_its_wait_has_begun(sh, lockd_server, lockd_cl
 # ---- Ctrl-C
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "step",
     [

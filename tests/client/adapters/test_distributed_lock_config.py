@@ -483,6 +483,7 @@ def test_distributed_lock_does_not_try_the_next_backend_if_a_server_rejects_the_
             get_lock("/x")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["fasteners", "kazoo", "redis", "yaml"])
 def test_missing_dependency_error_names_the_extra(name: str) -> None:
     program = f"import sys; sys.modules[{name!r}] = None; import lockd_client; import lockd_client.distributed_lock"

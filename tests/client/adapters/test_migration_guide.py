@@ -64,6 +64,7 @@ def test_examples_for_migrating_from_go_lockd_hold_the_lock_while_their_work_run
     assert held == [True, True]
 
 
+@pytest.mark.slow
 def test_go_lockd_example_cluster_file_is_valid() -> None:
     (text,) = re.findall(r"```yaml\n(.*?)```", section(PAGE, "The Go lockd"), re.DOTALL)
     cluster = parse(dedent(text), "cluster.yml")

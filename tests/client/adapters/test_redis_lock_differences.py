@@ -256,6 +256,7 @@ def test_redis_adapter_raises_type_error_if_given_a_redis_client_instead_of_a_lo
         original.client.lock("a", lock_class=Lock)
 
 
+@pytest.mark.slow
 def test_missing_redis_error_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "redis", None)
     monkeypatch.delitem(sys.modules, redis_lock.__name__)

@@ -253,6 +253,7 @@ def test_killed_writer_releases_its_file_lock_and_its_fencing_token_stays_record
     FileFence(path).check(9, wait=0)
 
 
+@pytest.mark.slow
 def test_forked_child_neither_releases_nor_retains_its_parents_lock_on_a_fenced_file(path):
     program = """
         with fence.write(7):

@@ -189,6 +189,7 @@ def test_fence_errors_share_a_base_class_and_can_be_pickled(error):
     assert error.reason.isupper()
 
 
+@pytest.mark.slow
 def test_file_and_web_fencing_modules_do_not_import_grpc_protobuf_or_sqlalchemy():
     modules = ", ".join(f"lockd_client.fence.{name}" for name in ("asgi", "errors", "file", "marks", "web", "wsgi"))
     program = f"import sys, {modules}; print(*{{name.partition('.')[0] for name in sys.modules}})"

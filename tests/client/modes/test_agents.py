@@ -22,6 +22,7 @@ def new_lock(client, name, kind):
     )
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("first", KINDS)
 @pytest.mark.parametrize("second", KINDS)
 def test_deadlock_is_found_across_kinds_of_locks(lockd_server, client, other, in_thread, first, second):
@@ -84,6 +85,7 @@ async def test_thread_pool_job_that_waits_for_a_lock_it_already_holds_raises_dea
         await run(job)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.anyio
 @pytest.mark.parametrize("run", [asyncio.to_thread, anyio.to_thread.run_sync])
 @pytest.mark.parametrize("same_object", [False, True])

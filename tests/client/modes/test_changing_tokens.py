@@ -9,6 +9,7 @@ from tests.client.modes.faults import Faults, renew_now
 from tests.support.eventually import TIMEOUT_S, eventually
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     "options", [{}, {"ttl": 0}, {"reentrant": True}, {"at_least": 5}, {"independent": True}, {"auto_renew": False}]
 )

@@ -23,6 +23,7 @@ RENEWED = {
 }
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("kind", RENEWED)
 def test_closing_the_client_reports_its_lock_as_lost_and_leaves_it_to_expire(client, other, lockd_server, kind):
     lock, called, states = RENEWED[kind](client), threading.Event(), list[State]()
@@ -40,6 +41,7 @@ def test_closing_the_client_reports_its_lock_as_lost_and_leaves_it_to_expire(cli
     assert not other.is_locked("a")
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.anyio
 @pytest.mark.parametrize("has_moved", [False, True], ids=["on the loop", "in threads"])
 @pytest.mark.parametrize("kind", ["lock", "re-entrant", "semaphore"])

@@ -18,6 +18,7 @@ from lockd_client._holds.lock_items import common_items
 from tests.client.modes.faults import held
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("lease", ["own", "none", "session", "reentrant"])
 def test_lock_stays_held_with_a_higher_fencing_token_after_each_upgrade_or_downgrade(lockd_server, client, lease):
     options = {"none": {"ttl": 0}, "session": {"session": client.open_session()}, "reentrant": {"reentrant": True}}

@@ -24,6 +24,7 @@ def test_semaphore_examples_use_and_release_their_slots(client):
     assert (used, list(client.list())) == ([(0, 1), (0,), 0], [])
 
 
+@pytest.mark.slow
 def test_dispatcher_example_gives_each_task_a_slot_and_releases_it(client):
     (example,) = examples("semaphores.md", "Sharing one object")
     used: dict[int, tuple[int, ...]] = {}

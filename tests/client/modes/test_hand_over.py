@@ -48,6 +48,7 @@ def test_unused_lock_handover_ticket_expires_and_frees_the_lock(lockd_server, cl
         client.take_over(ticket).acquire()
 
 
+@pytest.mark.slow
 def test_taken_over_lock_expires_after_the_ttl_set_by_its_new_holder(lockd_server, client, other):
     lock = other.take_over(ticket_of(client), ttl=10)
     lock.acquire()
@@ -82,6 +83,7 @@ def test_lock_object_can_be_acquired_again_after_detach_and_release(client):
         assert lock.token > ticket
 
 
+@pytest.mark.slow
 def test_lock_stays_held_if_detaching_it_for_another_process_is_rejected(lockd_server, client):
     with client.lock("a", reentrant=True) as lock:
         for options in ({"ttl": 0}, {"ttl": 10**9}, {"ttl": 60, "heir": 1}):

@@ -39,6 +39,7 @@ def check_usable(lock, admin, **arguments) -> None:
     assert not admin.is_locked("a")
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("blocking", [True, False])
 def test_thread_that_skipped_the_release_of_a_lost_lock_acquires_it_again(client, other, form, blocking):
@@ -153,6 +154,7 @@ async def test_lost_lock_is_not_acquired_again_while_its_thread_works(lockd_serv
         assert await lock.acquire()
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("stop_within", [0, 600])
 def test_lock_lost_says_who_broke_the_lock_and_why(client, other, in_thread, form, stop_within):
@@ -167,6 +169,7 @@ def test_lock_lost_says_who_broke_the_lock_and_why(client, other, in_thread, for
         assert (lost.value.broken_by, lost.value.broken_because) == ("ada@host", "maintenance")
 
 
+@pytest.mark.slow
 def test_renewals_of_a_session_give_its_broken_lock_no_more_time_to_stop(client, other, in_thread, lockd_server):
     session = client.open_session(ttl=30)
     lock = client.lock("a", session=session)

@@ -61,6 +61,7 @@ async def check_held_despite_cancellations(client, coroutine, work):
     assert not await client.is_locked("a")
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("form", FORMS.values(), ids=FORMS)
 @pytest.mark.parametrize(
     "wrap",
@@ -208,6 +209,7 @@ AROUND = {
 }
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("form", AROUND)
 async def test_gathered_thread_keeps_the_lock_after_another_has_failed(client, work, form):
     failed = asyncio.Event()
@@ -231,6 +233,7 @@ async def test_gathered_thread_keeps_the_lock_after_another_has_failed(client, w
     assert not await client.is_locked("a")
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("form", AROUND)
 async def test_task_that_outlives_a_failed_block_starts_no_further_thread(client, form):
     may_go_on, tasks = asyncio.Event(), []

@@ -30,6 +30,7 @@ def test_threads_sharing_a_semaphore_object_each_see_their_own_slot(client, in_t
     assert (sorted(job.result(TIMEOUT_S) for job in jobs), held(client)) == ([0, 0, 1, 1, 2, 2], [])
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_tasks_sharing_a_semaphore_object_queue_a_limited_number_of_requests(lockd_server, other):
     async def job():
@@ -156,6 +157,7 @@ def test_semaphore_keeps_all_its_slots_while_it_cannot_tell_which_one_another_th
         assert held(client) == left
 
 
+@pytest.mark.slow
 def test_nesting_more_with_blocks_than_a_semaphore_has_slots_raises_deadlock_error(client):
     gpus = client.semaphore("gpu", slots=2)
     with gpus, gpus, pytest.raises(DeadlockError), gpus:

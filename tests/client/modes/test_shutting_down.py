@@ -22,6 +22,7 @@ WAITS = {
 }
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("kind", WAITS)
 def test_cancel_waits_ends_present_and_later_waits(client, other, lockd_server, in_thread, kind):
     with other.lock("a"):
@@ -35,6 +36,7 @@ def test_cancel_waits_ends_present_and_later_waits(client, other, lockd_server, 
     assert not other.is_locked("a")
 
 
+@pytest.mark.slow
 def test_cancel_waits_ends_a_wait_during_an_outage(other, lockd_server, in_thread):
     client = lockd_server.client()
     with other.lock("a"):
@@ -45,6 +47,7 @@ def test_cancel_waits_ends_a_wait_during_an_outage(other, lockd_server, in_threa
         assert isinstance(waiting.exception(TIMEOUT_S), WaitCancelled)
 
 
+@pytest.mark.slow
 def test_locks_are_still_renewed_and_free_ones_acquired_after_cancel_waits(client, other, lockd_server):
     with client.lock("a", ttl=10) as lock:
         client.cancel_waits()
@@ -54,6 +57,7 @@ def test_locks_are_still_renewed_and_free_ones_acquired_after_cancel_waits(clien
         lock.check()
 
 
+@pytest.mark.slow
 def test_running_function_can_still_wait_for_another_lock(client, other, lockd_server, in_thread):
     @client.synchronized("job")
     def job() -> str:
@@ -78,6 +82,7 @@ def test_cancel_waits_ends_the_wait_for_a_shared_lock_object(client, in_thread):
         assert isinstance(waiting.exception(TIMEOUT_S), WaitCancelled)
 
 
+@pytest.mark.slow
 def test_close_lets_a_running_job_record_its_success(other, lockd_server, in_thread):
     client, started, may_end = lockd_server.client(), threading.Event(), threading.Event()
 

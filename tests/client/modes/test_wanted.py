@@ -29,6 +29,7 @@ def test_lock_holder_does_not_poll_or_watch_for_waiters_by_default(lockd_server,
         assert (faults.responses("check_token"), watch_threads()) == ([], [])
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("held", "requested"),
     [
@@ -54,6 +55,7 @@ def test_lock_holder_is_notified_of_a_waiter_and_stops_watching_after_release(
     eventually(lambda: not watch_threads())
 
 
+@pytest.mark.slow
 def test_lock_wanted_event_is_set_when_a_waiter_queues_and_cleared_when_it_times_out(
     lockd_server, client, other, in_thread
 ):
@@ -80,6 +82,7 @@ def test_lock_wanted_event_is_cleared_when_a_downgrade_admits_the_waiter(lockd_s
         assert (lock.wanted.is_set(), lock.owned) == (False, True)
 
 
+@pytest.mark.slow
 def test_first_request_to_release_a_lock_reaches_its_holder_once_and_survives_a_handover(lockd_server, client, other):
     asks: list[Asked] = []
     lock = client.lock("a")
@@ -105,6 +108,7 @@ def test_first_request_to_release_a_lock_reaches_its_holder_once_and_survives_a_
         assert [ask.reason for ask in asks] == ["deploy", "again"]
 
 
+@pytest.mark.slow
 def test_request_to_release_a_lock_reaches_its_holder_after_a_partition_heals(lockd_server, client, other):
     with client.lock("a", ttl=300) as lock:
         assert not lock.wanted.is_set()

@@ -213,6 +213,7 @@ def test_ca_is_rotated_through_a_bundle_without_losing_frames(loop, authority, s
     run_on(loop, scenario())
 
 
+@pytest.mark.slow
 @on_each_loop
 def test_untrusted_peer_is_disconnected_after_the_grace_period(loop, authority, successor):
     async def scenario():
@@ -242,6 +243,7 @@ def test_untrusted_peer_is_disconnected_after_the_grace_period(loop, authority, 
     run_on(loop, scenario())
 
 
+@pytest.mark.slow
 @on_each_loop
 def test_peer_keeps_its_old_connection_until_it_trusts_the_renewed_certificate(loop, authority, successor):
     """Node 1 trusts both CAs and presents a certificate from the new one, which node 2 does not trust yet."""
@@ -429,6 +431,7 @@ def test_certificate_renewal_is_rejected_on_a_peer_link_without_tls(authority):
         link.renew(security_of(authority.ca, pair=authority.node(1)))
 
 
+@pytest.mark.slow
 @on_each_loop
 def test_stopping_the_raft_transport_during_certificate_renewal_leaks_no_asyncio_tasks(loop, authority):
     async def scenario():

@@ -101,6 +101,7 @@ STRANGERS = {
 }
 
 
+@pytest.mark.slow_but_first
 @on_each_loop
 @pytest.mark.parametrize("stranger", STRANGERS)
 def test_untrusted_peer_is_rejected_in_both_directions_and_the_reason_is_logged(

@@ -59,6 +59,7 @@ async def test_peer_transport_delivers_messages_between_three_nodes_in_order():
             assert events.data(me) == []
 
 
+@pytest.mark.slow
 async def test_large_and_empty_frames_arrive_whole():
     frames = [b"", b"a" * (16 * 1024 * 1024), b"b", b""]
     async with pair() as ((one, _), (_, seen)):
@@ -68,6 +69,7 @@ async def test_large_and_empty_frames_arrive_whole():
         assert seen.data(1) == frames
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=40), max_size=8), st.randoms(use_true_random=False))
 def test_frames_are_decoded_however_the_stream_is_split(frames, chance):
     stream = b"".join(map(framed, frames))
@@ -253,6 +255,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 async def test_raft_transport_reports_a_disconnect_and_then_connection_refused_when_a_peer_is_killed(pytestconfig):
     addresses = addresses_of(1, 2)
     process = await asyncio.create_subprocess_exec(

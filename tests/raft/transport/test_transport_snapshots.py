@@ -64,6 +64,7 @@ async def test_stalled_snapshot_fetch_times_out():
             await anext(fetch)
 
 
+@pytest.mark.slow
 async def test_peer_is_limited_to_two_concurrent_snapshot_fetches():
     async with pair(body=body_of(bytes(200 * CHUNK))) as ((one, _), (two, _)):
         first, second = one.fetch(2, b"sha", 0), one.fetch(2, b"sha", 0)
@@ -78,6 +79,7 @@ async def test_peer_is_limited_to_two_concurrent_snapshot_fetches():
         assert len(await exhaust(one.fetch(2, b"sha", 0))) == 200 * CHUNK
 
 
+@pytest.mark.slow
 def test_slow_snapshot_fetch_applies_backpressure_to_the_sender():
     async def scenario():
         served = 0

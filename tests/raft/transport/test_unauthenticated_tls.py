@@ -65,6 +65,7 @@ HELLOS = {
 }
 
 
+@pytest.mark.slow_but_first
 @on_each_loop
 @pytest.mark.parametrize("start", HELLOS)
 def test_stalled_tls_handshake_is_closed_after_the_timeout(loop, start, security):
@@ -259,6 +260,7 @@ def exchange(one, other, cut=1 << 20):
                 secured.data_received(data[start : start + cut])
 
 
+@pytest.mark.slow
 @settings(max_examples=30, deadline=None)
 @given(cut=st.integers(1, 3000), sizes=st.lists(st.integers(0, 2000), max_size=4))
 def test_tls_data_arrives_intact_however_the_stream_is_split(security, cut, sizes):
@@ -309,6 +311,7 @@ HARMLESS = {1, 2}
 """The offsets of the first record's version field, which TLS 1.3 ignores."""
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.binary(max_size=400))
 def test_unauthenticated_bytes_never_reach_the_application_protocol(security, data):

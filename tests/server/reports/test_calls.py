@@ -75,6 +75,7 @@ async def test_contention_report_matches_the_lock_requests_made_to_a_real_node()
         assert report.coverage.staleness.applied_index
 
 
+@pytest.mark.slow
 async def test_lock_timeline_supports_filtering_pagination_and_zooming() -> None:
     async with running(records=night().records()) as node:
 
@@ -113,6 +114,7 @@ async def test_lock_timeline_owner_filter_requires_an_exact_match() -> None:
         assert await labels(without_owner=True) == ["d"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bar_bytes", [timeline.BAR_BYTES, 20])
 async def test_lock_timeline_stays_within_its_size_limit_and_keeps_the_longest_interval(
     monkeypatch: pytest.MonkeyPatch, bar_bytes: int
@@ -128,6 +130,7 @@ async def test_lock_timeline_stays_within_its_size_limit_and_keeps_the_longest_i
         assert CULPRIT in [span.owner for span in rows[0].spans]
 
 
+@pytest.mark.slow
 async def test_lock_usage_report_excludes_cluster_downtime_from_hold_durations() -> None:
     made_up, records = night(), night().records()
     # The cluster was down for an hour in the middle of the culprit's hold.
@@ -225,6 +228,7 @@ async def test_reports_accept_extreme_but_valid_time_ranges() -> None:
             assert not (await node.call("Blockers", name="a", began_ms=began_ms)).HasField("wait")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("limit", "message"), [("source.MEMORY_MAX_BYTES", "MiB of memory"), ("steps.CPU_MAX_S", "s of CPU time")]
 )
@@ -239,6 +243,7 @@ async def test_contention_report_that_exceeds_its_memory_or_cpu_limit_is_refused
         assert (await node.call("Report")).totals.holds == 2_000
 
 
+@pytest.mark.slow
 async def test_too_many_concurrent_usage_reports_are_refused_without_blocking_lock_requests(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

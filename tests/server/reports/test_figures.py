@@ -78,6 +78,7 @@ def expected_of(seed: int, view: tuple[str, int, int]) -> Expected:
     return Expected(story_of(seed), *view)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("seed", SEEDS)
 def test_contention_report_matches_independently_computed_figures(seed: int) -> None:
     for view in views_of(seed):
@@ -265,6 +266,7 @@ def test_report_attributes_waiting_during_a_lock_delay_to_no_holder() -> None:
     assert (blame_of(story), report_of(story).totals.unattributed_ms) == ({"ann": 10}, 40)
 
 
+@pytest.mark.slow
 def test_contention_report_cost_grows_linearly_with_waiters_that_request_different_lock_sets() -> None:
     def pauses(size: int) -> int:
         story = Story()

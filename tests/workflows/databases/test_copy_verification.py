@@ -186,6 +186,7 @@ def write(path: Path, *statements: str) -> Address:
 SQLITE_VALUES = st.sampled_from(["NULL", "1", "1.0", "'1'", "X'31'", "''", "X''", "0.1", "CAST(X'FF' AS TEXT)"])
 
 
+@pytest.mark.slow
 @settings(max_examples=25, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(SQLITE_VALUES, min_size=2, unique=True))
 def test_changed_value_in_a_sqlite_copy_fails_verification(tmp_path_factory, values: list[str]) -> None:

@@ -101,6 +101,7 @@ def test_datacheck_reports_a_query_that_fails_or_times_out(database: Address, tm
         assert connection.scalar(text("SELECT COUNT(*) FROM gene")) == 4
 
 
+@pytest.mark.slow
 def test_datacheck_that_runs_an_external_program_fails_if_the_program_fails_or_times_out(
     database: Address, tmp_path: Path
 ) -> None:

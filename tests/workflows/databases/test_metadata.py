@@ -96,6 +96,7 @@ def test_metadata_load_accepts_a_database_copy_with_a_nonstandard_name(
     assert kinds(loaded) == [("new_genome", "zea_mays"), ("new_assembly", "zea_mays")]
 
 
+@pytest.mark.slow
 def test_database_of_a_new_genome_assembly_supersedes_the_previous_one_of_its_ensembl_release(
     store: Address, handed_over: Callable[..., Address]
 ) -> None:

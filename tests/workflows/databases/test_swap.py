@@ -166,6 +166,7 @@ def test_copy_refuses_an_invalid_source_or_target(source: Address, target: Addre
         copy(source, target, TOKEN)
 
 
+@pytest.mark.slow
 def test_database_copy_reports_monotonic_progress_up_to_completion(source: Address, target: Address) -> None:
     shares: list[float] = []
     checks: list[None] = []

@@ -88,6 +88,7 @@ def test_ehive_job_is_complete_once_all_its_descendants_are_done(either_hive):
     assert len(done.completed or "") == len("2017-07-17 12:51:49")
 
 
+@pytest.mark.slow
 def test_failed_nested_ehive_job_makes_its_ancestors_and_dependent_jobs_show_as_failed(either_hive):
     root = either_hive.job("dump_dna", "DONE")
     outer, (part, _) = either_hive.fan_out(root, ["DONE", "READY"])

@@ -70,6 +70,7 @@ def test_pipelines_on_one_silent_server_share_one_limit(silent, monkeypatch):
             ehive.check(pipeline_at(silent, "another"), [])
 
 
+@pytest.mark.slow
 def test_burst_of_calls_to_a_healthy_pipeline_waits_for_its_turn(hive, monkeypatch):
     monkeypatch.setattr(connections, "STALLED_AFTER_S", TIMEOUT_S)
     with ThreadPoolExecutor(4 * CALLS_MAX) as threads:

@@ -14,6 +14,7 @@ OLD = Origin("dump_dna", EVENT, None)
 """A job of an earlier release, which did not store the timestamp."""
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("action", [ehive.read_state, ehive.start, ehive.reset_failed, ehive.remove])
 @pytest.mark.parametrize("status", ["SEMAPHORED", "FAILED"])
 def test_ehive_job_of_another_event_counts_as_missing_and_is_not_changed(either_hive, action, status):
@@ -49,6 +50,7 @@ def test_origin_matches_its_job_after_conversion_to_perl_and_masking_of_password
     assert Origin("dump_dna", mask_passwords(event), None).matches("dump_dna", stored)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("action", ["cancel", "delete"])
 def test_ending_an_old_job_keeps_the_ehive_job_that_now_has_its_id(events, hive, action):
     (old,) = events.submit(EVENT)
@@ -58,6 +60,7 @@ def test_ending_an_old_job_keeps_the_ehive_job_that_now_has_its_id(events, hive,
     assert hive.jobs() == {1: "READY"}
 
 
+@pytest.mark.slow
 def test_new_job_does_not_get_the_id_of_an_old_job_of_its_process(events, hive):
     old = [job.id for _ in range(3) for job in events.submit(EVENT)]
     hive.create_anew()

@@ -39,6 +39,7 @@ def test_event_type_without_processes_is_accepted_and_starts_no_jobs(events):
     assert events.submit(EVENT | {"type": "nothing"}) == ()
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("given", "reason"),
     [
@@ -88,6 +89,7 @@ def test_ehive_jobs_are_removed_if_the_event_cannot_be_stored(events, jobs, hive
     assert hive.jobs() == {}
 
 
+@pytest.mark.slow
 def test_event_submission_succeeds_if_the_database_connection_drops_after_its_jobs_are_saved(
     events, jobs, hive, monkeypatch
 ):
@@ -110,6 +112,7 @@ def test_resubmitting_an_event_with_the_same_id_creates_no_new_jobs(events, hive
     assert len(hive.jobs()) == 2
 
 
+@pytest.mark.slow
 def test_concurrent_submissions_of_one_id_create_the_jobs_once(events, hive):
     found = []
     threads = [threading.Thread(target=lambda: found.append(events.submit(EVENT, id="friday"))) for _ in range(4)]
@@ -122,6 +125,7 @@ def test_concurrent_submissions_of_one_id_create_the_jobs_once(events, hive):
     assert len(hive.jobs()) == 2
 
 
+@pytest.mark.slow
 def test_event_id_deduplicates_submissions_until_a_job_is_deleted(events, hive):
     given = EVENT | {"event_id": 42}
     first = events.submit(given)
@@ -135,6 +139,7 @@ def test_event_id_deduplicates_submissions_until_a_job_is_deleted(events, hive):
     assert events.submit(EVENT) != events.submit(EVENT)
 
 
+@pytest.mark.slow
 def test_event_submission_can_opt_to_fail_if_a_job_is_already_running_for_its_genome(events, hive, lockd_server):
     events.submit(EVENT | {"type": "mixed"})
     with pytest.raises(event.AlreadyRunning, match="dump_dna is already running for homo_sapiens: job 1"):
@@ -150,6 +155,7 @@ def test_event_submission_can_opt_to_fail_if_a_job_is_already_running_for_its_ge
     assert len(hive.jobs()) == 3
 
 
+@pytest.mark.slow
 def test_ehive_jobs_created_outside_lockd_are_listed_newest_first(events, hive):
     first, second = hive.job("dump_dna", "RUN"), hive.job("dump_dna", "FAILED")
     hive.job("part", "RUN")
@@ -177,6 +183,7 @@ def test_ehive_job_created_outside_lockd_can_be_read_and_deleted(events, hive):
     assert hive.jobs() == {other: "RUN"}
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("process", "id"), [("dump_dna", "7"), ("dump_dna", "x"), ("list", "1"), ("no", "1"), ("", "")]
 )
@@ -186,6 +193,7 @@ def test_reading_or_deleting_an_unknown_event_job_raises_unknown_job(events, pro
             act(process, id)
 
 
+@pytest.mark.slow
 def test_deleting_one_job_of_an_event_keeps_its_other_jobs(events, hive, jobs):
     dna, peptide = events.submit(EVENT)
     hive.set(int(peptide.id), "RUN")
@@ -203,6 +211,7 @@ def test_uri_passwords_are_masked_in_the_job_returned_for_a_submitted_event(even
     assert job.event["l"] == ["a://b:***@d"]
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("fields", "field"),
     [
@@ -224,6 +233,7 @@ def test_event_containing_an_ehive_expression_is_refused_only_if_it_would_be_sen
     assert events.submit(EVENT | fields | {"type": "listed"})
 
 
+@pytest.mark.slow
 def test_hash_signs_that_ehive_does_not_evaluate_are_accepted(events):
     assert events.submit(EVENT | {"note": "fixes #12 and #13, see https://example.org/a#b ## done"})
 
@@ -240,6 +250,7 @@ def test_an_event_that_mariadb_cannot_store_is_refused(settings, lockd_client, m
             events.submit(EVENT | {"x": [deepest]})
 
 
+@pytest.mark.slow
 def test_repeated_event_is_recognised_after_its_passwords_were_erased(events, jobs):
     given = EVENT | {"type": "mixed", "event_id": "1", "database_uri": "mysql://ro:S3cret@build:3306/genes"}
     first = events.submit(given, id="friday")

@@ -20,6 +20,7 @@ def test_command_fails_at_its_time_limit_even_if_it_then_exits_with_0(events, se
     assert "hang was stopped at its time limit" in is_now(events, submit(events, "hang"), State.FAILED).message
 
 
+@pytest.mark.slow
 def test_running_and_cancelled_command_shows_its_latest_output(events, serve, monkeypatch):
     monkeypatch.setattr(subprocesses, "OUTPUT_INTERVAL_S", 0)
     define(events, "talk", "trap 'echo stopped >&2; exit' TERM; echo from ftp://ada:S3cret@x/; sleep 1000 & wait")
@@ -31,6 +32,7 @@ def test_running_and_cancelled_command_shows_its_latest_output(events, serve, mo
     assert is_now(events, job, State.CANCELLED).output == shown | {"stderr": "stopped\n"}
 
 
+@pytest.mark.slow
 def test_ehive_job_at_its_time_limit_starts_nothing_more_and_keeps_its_turn_while_workers_run(
     events, hive, serve, jobs
 ):
@@ -54,6 +56,7 @@ def test_ehive_job_at_its_time_limit_starts_nothing_more_and_keeps_its_turn_whil
     eventually(lambda: hive.jobs() == {1: "DONE", funnel: "SEMAPHORED", running: "DONE", ready: "READY"})
 
 
+@pytest.mark.slow
 def test_failed_ehive_job_leaves_no_ready_job_that_could_run_after_the_next_event(either_hive, events, serve, jobs):
     define(events, "dump_dna", hive=either_hive.address)
     job = submit(events, "assembled")
@@ -65,6 +68,7 @@ def test_failed_ehive_job_leaves_no_ready_job_that_could_run_after_the_next_even
     assert (either_hive.jobs()[ready], either_hive.jobs()[foreign]) == ("FAILED", "READY")
 
 
+@pytest.mark.slow
 def test_deleting_a_failed_job_leaves_no_ready_job_in_ehive(events, hive):
     job = submit(events, "assembled")
     _, (_, ready) = hive.fan_out(1, ["FAILED", "READY"])
@@ -73,6 +77,7 @@ def test_deleting_a_failed_job_leaves_no_ready_job_in_ehive(events, hive):
     assert hive.jobs()[ready] == "FAILED"
 
 
+@pytest.mark.slow
 def test_cancelled_ehive_job_is_created_again_under_its_id_with_its_passwords(either_hive, events, serve):
     define(events, "dump_dna", hive=either_hive.address)
     job = submit(events, "assembled", uri="ftp://ada:S3cret@x/")
@@ -86,6 +91,7 @@ def test_cancelled_ehive_job_is_created_again_under_its_id_with_its_passwords(ei
     is_now(events, job, State.COMPLETE)
 
 
+@pytest.mark.slow
 def test_job_whose_passwords_an_earlier_release_has_erased_cannot_be_retried(events, jobs, monkeypatch):
     job = submit(events, "listed", uri="ftp://ada:S3cret@x/")
     with monkeypatch.context() as patched:
@@ -95,6 +101,7 @@ def test_job_whose_passwords_an_earlier_release_has_erased_cannot_be_retried(eve
         events.retry(job.process, job.id)
 
 
+@pytest.mark.slow
 def test_job_of_a_command_that_has_become_an_analysis_says_why_it_cannot_run(events, hive, serve):
     cancelled, queued = (submit(events, "listed", genome) for genome in "ab")
     events.cancel(cancelled.process, cancelled.id)
@@ -106,6 +113,7 @@ def test_job_of_a_command_that_has_become_an_analysis_says_why_it_cannot_run(eve
     assert reason in is_now(events, queued, State.FAILED).message
 
 
+@pytest.mark.slow
 def test_job_of_an_analysis_that_has_become_a_command_says_why_it_cannot_run(events, serve):
     job = submit(events, "assembled")
     define(events, "dump_dna", "true")
@@ -113,6 +121,7 @@ def test_job_of_an_analysis_that_has_become_a_command_says_why_it_cannot_run(eve
     assert "dump_dna was an analysis in eHive, but is now a command" in is_now(events, job, State.FAILED).message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("time_limit", "outage_max", "reason"), [(None, 0.05, "tried for"), (0.01, 1000, "time limit")]
 )
@@ -137,6 +146,7 @@ def test_cancellation_needs_no_free_slot(events, hive, serve, jobs):
     is_now(events, claimed, State.CANCELLED)
 
 
+@pytest.mark.slow
 def test_each_job_is_listed_and_counted_under_the_state_that_it_shows(events, hive, serve, lockd_client):
     wanted = {
         "ready": State.SUBMITTED,

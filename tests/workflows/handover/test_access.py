@@ -91,6 +91,7 @@ def test_handover_refuses_its_own_job_database_as_target_under_another_host_name
         check(settings, request(source.uri, state.uri))
 
 
+@pytest.mark.slow
 def test_handover_fails_if_its_target_becomes_a_symlink_to_the_metadata_database(site):
     hand_over(site, OLD)
     run = site.run(site.source(2))
@@ -118,12 +119,14 @@ def test_database_handover_drops_no_older_version_if_either_version_has_a_custom
     assert len(site.left()) == 2
 
 
+@pytest.mark.slow
 def test_handover_does_not_drop_an_older_database_that_belongs_to_another_species(site):
     hand_over(site, OLD, species__production_name="mus_spretus")
     hand_over(site, NEW, species__production_name="mus_musculus")
     assert len(site.left()) == 2
 
 
+@pytest.mark.slow
 def test_superseded_database_is_not_dropped_if_it_was_replaced_since_its_handover(site):
     hand_over(site, OLD, assembly__default="GRCm38")
     samples.sqlite(site.folder / "staging" / f"{OLD}.db", assembly__default="private")
@@ -135,6 +138,7 @@ def test_superseded_database_is_not_dropped_if_it_was_replaced_since_its_handove
     assert len(site.left()) == 2
 
 
+@pytest.mark.slow
 def test_superseded_database_is_dropped_only_within_the_callers_prefixes(site):
     hand_over(site, OLD)
     run = hand_over(site, NEW, prefixes=(f"sqlite:///{site.folder}/from-1/", site.target(NEW).resource))

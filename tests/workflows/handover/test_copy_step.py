@@ -47,6 +47,7 @@ def test_a_source_that_changes_during_the_copy_is_checked_and_copied_again(site,
     assert genes(site.target()) == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ids", "reason"), [([-5], "datachecks found problems"), ([10, 11, 12], "during each of 3 copies")]
 )
@@ -59,6 +60,7 @@ def test_handover_never_copies_data_to_the_target_that_has_not_passed_the_datach
     assert site.left() == set()
 
 
+@pytest.mark.slow
 def test_a_copy_from_before_a_crash_is_discarded_if_the_source_has_changed(site):
     source = site.source(3)
     run = site.run(source)

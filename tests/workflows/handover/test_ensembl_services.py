@@ -156,6 +156,7 @@ def test_remote_job_submission_fails_after_four_responses_with_status_500(run, e
         ask(run, ensembl)
 
 
+@pytest.mark.slow
 def test_polling_a_remote_job_fails_only_after_five_not_found_responses(run, ensembl):
     run.remember(key={"id": ensembl.post(REQUEST)["job_id"], "since": 2**40})
     ensembl.errors = [(404, '{"error": "DB error for job: 1"}')]

@@ -133,6 +133,7 @@ def test_handovers_between_cloned_servers_do_not_deadlock(service, monkeypatch, 
         assert genes(target) == number + 1
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("clones")
 def test_target_stays_locked_after_a_source_with_the_same_identity_is_released(service, monkeypatch):
     gate = Gate(monkeypatch, "finalize")
@@ -144,6 +145,7 @@ def test_target_stays_locked_after_a_source_with_the_same_identity_is_released(s
     assert held == dict.fromkeys(expected, "EXCLUSIVE")
 
 
+@pytest.mark.slow
 def test_superseded_database_is_kept_if_it_was_handed_over_again_by_another_address(service, monkeypatch):
     old = service.target.with_name("homo_sapiens_core_100_36")
     source = samples.sqlite(service.folder / "from-old" / f"{old.name}.db")

@@ -29,6 +29,7 @@ def test_sqlite_handover_copies_the_database_and_reports_each_step(site):
     ]
 
 
+@pytest.mark.slow
 def test_handover_steps_hold_a_shared_lock_on_the_source_and_an_exclusive_lock_on_the_target(site):
     source, target, web = site.source(3), site.target(), site.target(place="web")
     site.values["dispatch_targets"] = f"core=sqlite:///{site.folder}/web/"
@@ -49,6 +50,7 @@ def test_handover_steps_hold_a_shared_lock_on_the_source_and_an_exclusive_lock_o
     assert genes(web) == genes(target) == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["staging", "web"])
 def test_schema_that_was_never_loaded_does_not_replace_a_target_that_was_loaded_after_its_submission(site, place):
     site.values["dispatch_targets"] = f"core=sqlite:///{site.folder}/web/"
@@ -60,6 +62,7 @@ def test_schema_that_was_never_loaded_does_not_replace_a_target_that_was_loaded_
     assert genes(target) == 2
 
 
+@pytest.mark.slow
 def test_schema_that_was_never_loaded_does_not_cause_a_loaded_database_to_be_dropped(site):
     site.work(site.run(site.source(3, "mus_musculus_core_100_38")))
     run = site.run(site.source(0, "mus_musculus_core_100_39"), "job-2")
@@ -109,6 +112,7 @@ def test_handover_resumes_after_a_kill_at_any_point(site, with_another):
     assert moment > 12
 
 
+@pytest.mark.slow
 def test_handover_restores_the_target_database_if_loading_metadata_fails(site, monkeypatch):
     samples.sqlite(Path(site.target().path), genes=1)
     run = site.run(site.source(3))
@@ -148,6 +152,7 @@ def test_metadata_store_matches_the_target_database_after_a_handover_is_aborted_
     assert seen == {(1, "new_genome"), (3, "other")}
 
 
+@pytest.mark.slow
 def test_lost_lock_stops_the_handover_before_the_target_changes(site, lockd_server):
     samples.sqlite(Path(site.target().path), genes=1)
     run = site.run(site.source(3))
@@ -163,6 +168,7 @@ def test_lost_lock_stops_the_handover_before_the_target_changes(site, lockd_serv
     lockd_server.heal(run.client)
 
 
+@pytest.mark.slow
 def test_resumed_handover_copies_again_if_another_replaced_its_target(site):
     first, second = site.run(site.source(3), "first"), site.run(site.source(5), "second")
 
@@ -181,6 +187,7 @@ def test_resumed_handover_copies_again_if_another_replaced_its_target(site):
     assert site.left() == {f"{CORE}.db"}
 
 
+@pytest.mark.slow
 def test_datachecks_from_a_file_pass_or_fail_the_handover(site):
     file = site.folder / "datachecks.yml"
     file.write_text(
@@ -201,6 +208,7 @@ def test_datachecks_from_a_file_pass_or_fail_the_handover(site):
     assert genes(site.target()) == 5
 
 
+@pytest.mark.slow
 def test_handover_fails_if_the_source_database_becomes_invalid_after_submission(site):
     source = site.source(3)
     run = site.run(source)
@@ -211,6 +219,7 @@ def test_handover_fails_if_the_source_database_becomes_invalid_after_submission(
     assert not databases.exists(site.target())
 
 
+@pytest.mark.slow
 def test_handover_resumed_after_a_crash_repeats_its_datachecks_if_the_source_database_changed(site):
     source = site.source(3)
     run = site.run(source)

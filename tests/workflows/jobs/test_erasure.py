@@ -48,6 +48,7 @@ def stored_bytes(jobs: Jobs) -> bytes:
         return content
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("kind", "state", "is_kept"),
     [

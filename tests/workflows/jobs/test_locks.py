@@ -169,6 +169,7 @@ def test_closing_a_jobs_locks_does_not_raise_while_lockd_is_down(tmp_path: Path)
             job_locks.check()
 
 
+@pytest.mark.slow
 def test_job_that_closes_its_own_locks_is_not_told_that_it_lost_them(cluster: Cluster) -> None:
     losses: list[str] = []
     with cluster.client() as client:

@@ -61,6 +61,7 @@ def test_workers_of_several_services_run_each_job_once(local_jobs: Jobs, serve: 
     assert sorted(did, key=int) == [f"{number}" for number in range(30)]
 
 
+@pytest.mark.slow
 def test_waiting_job_names_the_holder_of_the_lock_that_it_needs(
     local_jobs: Jobs, serve: Serve, client: LockdClient
 ) -> None:
@@ -83,6 +84,7 @@ def test_waiting_job_names_the_holder_of_the_lock_that_it_needs(
     assert ended(local_jobs, "second").waits_for == ()
 
 
+@pytest.mark.slow
 def test_worker_retries_a_job_step_after_a_transient_error(local_jobs: Jobs, serve: Serve) -> None:
     tries: list[int] = []
 
@@ -139,6 +141,7 @@ def undoing(act: Callable[[Run], None], client: LockdClient, undone: list[Any]) 
     return Workflow("handover", (Step("act", act),), rollback=undo)
 
 
+@pytest.mark.slow
 def test_failed_job_still_holds_its_locks_during_its_rollback(
     local_jobs: Jobs, serve: Serve, client: LockdClient
 ) -> None:
@@ -155,6 +158,7 @@ def test_failed_job_still_holds_its_locks_during_its_rollback(
     eventually(lambda: not list(client.list()))
 
 
+@pytest.mark.slow
 def test_a_deleted_running_job_is_rolled_back_and_removed(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
     def act(run: Run) -> None:
         run.lock(exclusive=["db/target"])
@@ -190,6 +194,7 @@ def test_deleting_a_job_that_waits_for_a_lock_removes_the_job_and_its_lock_reque
         assert not list(client.waiters())
 
 
+@pytest.mark.slow
 def test_job_step_is_stopped_and_run_again_after_losing_its_lock(
     local_jobs: Jobs, serve: Serve, client: LockdClient
 ) -> None:
@@ -215,6 +220,7 @@ def test_job_step_is_stopped_and_run_again_after_losing_its_lock(
     assert len(stopped) == 1
 
 
+@pytest.mark.slow
 def test_a_clean_stop_releases_the_locks_and_the_job_resumes(
     local_jobs: Jobs, serve: Serve, client: LockdClient
 ) -> None:

@@ -59,6 +59,7 @@ def password_file(folder: Path, password: str) -> str:
     return str(path)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("stage", ["RCPT", "DATA", "content"])
 @pytest.mark.parametrize("reply", ["450 try later", HANG_UP])
 def test_mail_is_retried_after_a_temporary_smtp_error_without_delaying_other_mail(database, mailbox, stage, reply):
@@ -72,6 +73,7 @@ def test_mail_is_retried_after_a_temporary_smtp_error_without_delaying_other_mai
     assert set_aside(database, "mail") == []
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("stage", ["RCPT", "DATA", "content"])
 def test_permanent_smtp_error_marks_the_mail_as_failed_with_the_reason(database, mailbox, stage):
     mailbox.refusals[stage, ADA] = "554 never"
@@ -111,6 +113,7 @@ def test_only_a_non_ascii_local_part_requires_smtputf8(database, mailbox, extens
     assert ["SMTPUTF8" in each["error"] for each in set_aside(database, "mail")] == [True] * (1 - len(first))
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     "contact", ["=?utf-8?q?eve=40example.org=2C?=@example.org", "team:eve@example.org", "a(b)@example.org", "a@b..c"]
 )
@@ -120,6 +123,7 @@ def test_mail_to_an_ambiguous_address_is_marked_as_failed_and_not_sent(database,
     assert (mailbox.mails, len(set_aside(database, "mail"))) == ([], 1)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("text", ["=?utf-8?q?x=0D=0ABcc:_eve@example.org?=", "größer " * 15 + "als", "x" * 120])
 def test_mail_subject_arrives_unchanged(database, mailbox, text):
     fail(database, ADA, text)
@@ -131,6 +135,7 @@ def test_mail_subject_arrives_unchanged(database, mailbox, text):
     assert received["Message-ID"].endswith("@example.org>")
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(("security", "password"), [("", "s3cret"), ("starttls", "sécret"), ("tls", "s3cret")])
 def test_mail_is_sent_with_tls_and_a_login(database, mailbox, tmp_path, security, password):
     cacert = offer_tls(mailbox, tmp_path)
@@ -141,6 +146,7 @@ def test_mail_is_sent_with_tls_and_a_login(database, mailbox, tmp_path, security
     assert mailbox.encrypted == [True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("security", "is_encrypted"), [("", True), ("none", False)])
 def test_starttls_is_used_when_it_is_offered(database, mailbox, tmp_path, security, is_encrypted):
     offer_tls(mailbox, tmp_path)
@@ -161,6 +167,7 @@ def test_smtp_password_is_not_sent_without_verified_tls(mailbox, tmp_path, fault
     assert "AUTH" not in mailbox.commands
 
 
+@pytest.mark.slow
 def test_mail_is_retried_until_the_smtp_credentials_are_correct(database, mailbox, tmp_path):
     cacert = offer_tls(mailbox, tmp_path)
     mailbox.login = ("lockd", "new")

@@ -62,6 +62,7 @@ def test_handover_service_enforces_access_token_roles_for_reading_submitting_and
     run(go())
 
 
+@pytest.mark.slow
 def test_workflow_service_queries_cluster_health_with_the_callers_access_token(tmp_path: Path) -> None:
     async def go() -> None:
         async with with_tokens(tmp_path, token("ann", "read"), token("eve", "read", "db/")) as service:
@@ -84,6 +85,7 @@ def test_openapi_document_describes_the_cluster_diagnosis_endpoint(api: Api) -> 
     assert "jobs" in schemas["StatusResponse"]["properties"]  # The service has its own message of that name.
 
 
+@pytest.mark.slow
 def test_workflow_service_without_auth_rereads_its_access_token_file_to_query_cluster_health(tmp_path: Path) -> None:
     async def go() -> None:
         own = tmp_path / "token"
@@ -100,6 +102,7 @@ def test_workflow_service_without_auth_rereads_its_access_token_file_to_query_cl
     run(go())
 
 
+@pytest.mark.slow
 def test_cluster_diagnosis_endpoint_prefers_a_node_that_has_a_leader(tmp_path: Path) -> None:
     async def leader_seen(*ports: int) -> int:
         lockd = LockdSettings(endpoints=tuple(f"127.0.0.1:{port}" for port in ports))
@@ -114,6 +117,7 @@ def test_cluster_diagnosis_endpoint_prefers_a_node_that_has_a_leader(tmp_path: P
     run(go())
 
 
+@pytest.mark.slow
 def test_cluster_diagnosis_endpoint_lists_no_nodes_for_an_older_lockd_or_missing_credentials(tmp_path: Path) -> None:
     async def go() -> None:
         older = grpc.aio.server()
@@ -185,6 +189,7 @@ def test_access_token_check_after_a_ca_change_does_not_wait_for_checks_on_the_ol
     run(go())
 
 
+@pytest.mark.slow
 def test_access_token_prefixes_limit_which_handovers_a_caller_can_submit_and_see(tmp_path: Path) -> None:
     ours, theirs = tmp_path / "ours", tmp_path / "theirs"
     samples.sqlite(ours / f"{samples.CORE}.db")
@@ -226,6 +231,7 @@ def test_access_token_prefixes_limit_which_handovers_a_caller_can_submit_and_see
     run(go())
 
 
+@pytest.mark.slow
 def test_workflow_service_requiring_access_tokens_returns_401_if_lockd_has_authentication_disabled(
     tmp_path: Path,
 ) -> None:
@@ -238,6 +244,7 @@ def test_workflow_service_requiring_access_tokens_returns_401_if_lockd_has_authe
     run(go())
 
 
+@pytest.mark.slow
 def test_workflow_service_accepts_only_cached_access_tokens_while_lockd_is_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -258,6 +265,7 @@ def test_workflow_service_accepts_only_cached_access_tokens_while_lockd_is_down(
     run(go())
 
 
+@pytest.mark.slow
 def test_authenticated_handover_watch_stream_asks_for_a_reconnect_at_its_time_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

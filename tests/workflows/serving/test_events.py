@@ -54,6 +54,7 @@ def test_posting_an_event_creates_a_job_for_each_configured_process(run: Callabl
     run(test)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("event", "said"),
     [
@@ -75,6 +76,7 @@ def test_rejected_event_gets_status_400_with_the_reason_and_is_reported(
     run(test)
 
 
+@pytest.mark.slow
 def test_invalid_requests_get_an_error_status_and_message(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         for path, status in (
@@ -94,6 +96,7 @@ def test_invalid_requests_get_an_error_status_and_message(run: Callable[..., Non
     run(test)
 
 
+@pytest.mark.slow
 def test_event_for_a_genome_with_an_unfinished_job_gets_409_if_the_caller_asks_not_to_queue(
     run: Callable[..., None],
 ) -> None:
@@ -106,6 +109,7 @@ def test_event_for_a_genome_with_an_unfinished_job_gets_409_if_the_caller_asks_n
     run(test)
 
 
+@pytest.mark.slow
 def test_event_service_serves_a_job_at_a_url_made_of_its_process_name_and_job_id(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         event = {"type": "new_assembly", "genome": "homo_sapiens"}
@@ -155,6 +159,7 @@ def test_ehive_jobs_created_outside_lockd_are_listed_after_lockds_own_jobs(
     run(test)
 
 
+@pytest.mark.slow
 def test_listing_event_jobs_succeeds_while_the_ehive_database_is_unreachable(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         assert (await service.http.get("/jobs/away")).json() == []
@@ -166,6 +171,7 @@ def test_listing_event_jobs_succeeds_while_the_ehive_database_is_unreachable(run
     run(test)
 
 
+@pytest.mark.slow
 def test_event_service_lists_its_event_types_and_the_processes_they_start(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         assert "new_assembly" in (await service.http.get("/events")).json()

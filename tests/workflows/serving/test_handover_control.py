@@ -69,6 +69,7 @@ def site(tmp_path: Path, lockd_client: LockdClient) -> Iterator[Site]:
         assert workers.stop()
 
 
+@pytest.mark.slow
 def test_a_dry_run_predicts_the_handover_and_changes_nothing(site: Site) -> None:
     site.reaches(site.client.submit_handover(site.spec(OLD)), State.SUCCEEDED)
     spec = site.spec()
@@ -115,6 +116,7 @@ def test_drop_unreadable_reaches_the_job_from_every_interface(site: Site) -> Non
     assert "drop_unreadable must be true or false" in refused.text
 
 
+@pytest.mark.slow
 def test_handover_without_enough_disk_space_fails_before_the_datachecks(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -126,6 +128,7 @@ def test_handover_without_enough_disk_space_fails_before_the_datachecks(
     assert "Datachecks passed" not in site.messages(token)
 
 
+@pytest.mark.slow
 def test_a_retry_never_skips_datachecks_that_have_not_passed(site: Site) -> None:
     token = site.client.submit_handover(site.spec(genes=0))
     site.reaches(token, State.FAILED)
@@ -191,6 +194,7 @@ def test_a_cancelled_handover_is_kept_and_can_be_restarted(site: Site, lockd_cli
     assert site.messages(token).count("Datachecks passed") == 2
 
 
+@pytest.mark.slow
 def test_handover_id_can_be_reused_only_for_the_same_handover(site: Site) -> None:
     spec = {**site.spec(), "token": "friday"}
     for target in ("", f"sqlite:///{site.folder}/staging/", site.target().uri):

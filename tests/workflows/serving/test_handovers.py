@@ -68,6 +68,7 @@ def test_handover_submit_is_idempotent_for_the_same_id_and_content(tmp_path: Pat
     run(go())
 
 
+@pytest.mark.slow
 def test_handover_update_stream_sends_each_report_once_and_ends_when_the_handover_is_deleted(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
@@ -87,6 +88,7 @@ def test_handover_update_stream_sends_each_report_once_and_ends_when_the_handove
     run(go())
 
 
+@pytest.mark.slow
 def test_oversized_handover_report_list_is_truncated_by_get_and_split_by_the_watch_rpc(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -108,6 +110,7 @@ def test_oversized_handover_report_list_is_truncated_by_get_and_split_by_the_wat
     run(go())
 
 
+@pytest.mark.slow
 def test_handover_updates_are_streamed_over_http_as_server_sent_events(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
@@ -126,6 +129,7 @@ def _deletes_it(service: Service, token: str, line: str) -> bool:
     return True
 
 
+@pytest.mark.slow
 def test_handover_list_pages_are_complete_and_do_not_overlap(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
@@ -155,6 +159,7 @@ def test_handover_list_pages_are_complete_and_do_not_overlap(tmp_path: Path) -> 
     run(go())
 
 
+@pytest.mark.slow
 def test_handover_api_responses_never_contain_database_passwords(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:

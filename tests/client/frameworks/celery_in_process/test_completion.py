@@ -106,6 +106,7 @@ def cases():
                 yield kind, step, error
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(("kind", "step", "error"), mostly_slow(cases(), quick_every=7))
 def test_redelivered_locked_task_completes_whatever_a_plain_task_completes(broker, monkeypatch, kind, step, error):
     steps, state = Experiment(broker, Task, monkeypatch).run(kind, step, error)
@@ -116,6 +117,7 @@ def test_redelivered_locked_task_completes_whatever_a_plain_task_completes(broke
         assert Experiment(broker, base, monkeypatch).run(kind, step, error) == (steps, state)
 
 
+@pytest.mark.slow
 def test_failures_to_store_a_result_do_not_count_towards_run_attempts(broker, monkeypatch):
     experiment = Experiment(broker, LockedTask, monkeypatch)
     result = experiment.send("task")

@@ -35,6 +35,7 @@ WAYS = {
 }
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("way", WAYS)
 def test_task_is_locked_and_runs_once_however_its_override_reaches_the_body(broker, other, way):
     class Branching(UniqueTask):
@@ -72,6 +73,7 @@ def test_call_method_that_is_replaced_after_binding_is_locked(broker):
     assert (broker.deliver_all(), result.result) == (["SUCCESS"], True)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("way", ["helper", "base class", "Celery's class"])
 def test_task_whose_lock_name_needs_the_overrides_context_is_postponed_despite_autoretry_and_except(broker, other, way):
     class ForTenant(LockedTask):
@@ -93,6 +95,7 @@ def test_task_whose_lock_name_needs_the_overrides_context_is_postponed_despite_a
     assert (broker.deliver_all(), result.result, retries) == (["SUCCESS"], True, [0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["helper", "base class"])
 @pytest.mark.parametrize("base", [LockedTask, UniqueTask])
 def test_task_waits_for_the_lock_of_an_argument_that_its_override_has_changed(broker, other, base, way):

@@ -14,6 +14,7 @@ from lockd_client.celery import LockedTask, UniqueTask
 from tests.client.frameworks.celery_in_process.broker import break_publishing, make_unreachable, refuse_records
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("base", [LockedTask, UniqueTask])
 @pytest.mark.parametrize("end", ["SUCCESS", "FAILURE", "RETRY"])
 def test_redelivery_of_a_handled_celery_message_neither_runs_the_task_nor_stores_a_result(
@@ -42,6 +43,7 @@ def test_redelivery_of_a_handled_celery_message_neither_runs_the_task_nor_stores
     assert (runs, stored, broker.take()) == (["STARTED"] * (2 if end == "RETRY" else 1), [], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sender", ["delay", "send_task"])
 def test_celery_message_redelivered_while_its_task_runs_is_dropped_afterwards(broker, sender):
     states = []
@@ -58,6 +60,7 @@ def test_celery_message_redelivered_while_its_task_runs_is_dropped_afterwards(br
     assert (broker.deliver_all(), broker.take(), states) == (["SUCCESS"], [], ["PROGRESS"])
 
 
+@pytest.mark.slow
 def test_task_fails_after_three_interrupted_runs_and_postponements_do_not_count(broker, other):
     @broker.task(UniqueTask, lock_name="a", autoretry_for=(Exception,))
     def job(self):
@@ -74,6 +77,7 @@ def test_task_fails_after_three_interrupted_runs_and_postponements_do_not_count(
     assert isinstance(result.result, AttemptsExhausted)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [Reject(requeue=True), KeyError()])
 def test_celery_task_that_requeues_its_message_runs_again_on_redelivery(broker, error):
     errors = [error, error]
@@ -101,6 +105,7 @@ def test_chain_continues_if_the_worker_dies_before_it_has_queued_the_next_task(b
     assert (broker.deliver_all(), last.result) == (["SUCCESS"], 2)
 
 
+@pytest.mark.slow
 def test_celery_chord_counts_a_redelivered_message_once(broker):
     job = broker.task(UniqueTask)(lambda self, value: value)
     result = chord([job.s(1), job.s(1)], job.s(), app=broker.app).delay()
@@ -111,6 +116,7 @@ def test_celery_chord_counts_a_redelivered_message_once(broker):
     assert (broker.deliver_all(), result.result) == (["SUCCESS"], [1, 1])
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("sender", ["apply_async", "send_task on Redis", "send_task on RabbitMQ"])
 def test_unique_celery_task_runs_again_when_submitted_with_the_id_of_a_finished_task(broker, sender):
     runs = []
@@ -125,6 +131,7 @@ def test_unique_celery_task_runs_again_when_submitted_with_the_id_of_a_finished_
     assert len(runs) == 3
 
 
+@pytest.mark.slow
 def test_unique_task_supports_celery_task_replace(broker):
     job = broker.task(UniqueTask)(lambda self, left: self.replace(self.s(left - 1)) if left else "end")
     result = job.delay(2)
@@ -143,6 +150,7 @@ def test_celery_broadcast_task_runs_once_on_each_worker(broker):
     assert hosts == ["a", "b"]
 
 
+@pytest.mark.slow
 def test_celery_run_record_expires_after_its_ttl_unless_the_message_was_redelivered(broker, server):
     runs = []
     broker.task(LockedTask, record_ttl=60)(lambda self: runs.append(1)).delay()

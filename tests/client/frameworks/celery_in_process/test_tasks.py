@@ -41,6 +41,7 @@ def test_a_task_is_postponed_without_using_up_its_retries(broker: Broker, other:
     assert (result.result, job.lock) == (["prices/acme/2000", 0], None)
 
 
+@pytest.mark.slow
 def test_lock_slots_limits_concurrent_celery_tasks_and_a_redelivered_message_waits(broker: Broker) -> None:
     @broker.task(LockedTask, lock_slots=2)
     def job(self: Any) -> object:
@@ -112,6 +113,7 @@ def test_invalid_lock_name_or_option_is_named_in_the_error(broker: Broker) -> No
 # ---- UniqueTask
 
 
+@pytest.mark.slow
 def test_unique_task_calls_with_equal_arguments_are_queued_once_until_the_task_ends(broker: Broker) -> None:
     @broker.task(UniqueTask)
     def job(self: Any, what: object, fast: bool = False) -> object:
@@ -126,6 +128,7 @@ def test_unique_task_calls_with_equal_arguments_are_queued_once_until_the_task_e
     broker.deliver_all()
 
 
+@pytest.mark.slow
 def test_queue_while_running_lets_one_duplicate_be_queued_while_a_unique_task_runs(broker: Broker) -> None:
     @broker.task(UniqueTask, queue_while_running=True, unique_name="reindex")
     def job(self: Any, again: bool) -> object:
@@ -137,6 +140,7 @@ def test_queue_while_running_lets_one_duplicate_be_queued_while_a_unique_task_ru
     assert broker.deliver_all() == ["SUCCESS"]
 
 
+@pytest.mark.slow
 def test_duplicates_are_not_queued_while_the_task_is_postponed_or_retried(broker: Broker, other: LockdClient) -> None:
     @broker.task(UniqueTask, unique_name="a", autoretry_for=(KeyError,))
     def job(self: Any) -> None:
@@ -151,6 +155,7 @@ def test_duplicates_are_not_queued_while_the_task_is_postponed_or_retried(broker
         assert broker.deliver_all() == [state]
 
 
+@pytest.mark.slow
 def test_unique_task_succeeds_even_if_its_deduplication_lock_has_expired_or_was_taken_over(
     broker: Broker, server: InProcessLockd
 ) -> None:
@@ -173,6 +178,7 @@ def test_unique_task_waits_for_a_running_duplicate_even_with_free_semaphore_slot
     assert broker.deliver_all() == ["SUCCESS"]
 
 
+@pytest.mark.slow
 def test_last_task_of_a_celery_chain_runs_even_if_a_duplicate_is_queued(broker: Broker) -> None:
     job = broker.task(UniqueTask)(lambda self, what: what)
     last = chain(job.si(1), job.si(2), app=broker.app).delay()
@@ -181,6 +187,7 @@ def test_last_task_of_a_celery_chain_runs_even_if_a_duplicate_is_queued(broker: 
     assert last.result == 2
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("state", [LockState, TicketState])
 @pytest.mark.parametrize("error", [Unavailable, SoftTimeLimitExceeded])
 def test_celery_task_is_retried_if_acquiring_its_lock_fails_with_an_outage_or_a_time_limit(
