@@ -82,7 +82,7 @@ class Started:
         to_node |= self._stacks.environment
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE} | files
         all_of_it = {**os.environ, **to_node} if env is None else {**to_node, **env}
-        self.popen = forking.start(command, CLI_MODULES, env=all_of_it, text=True, **pipes)
+        self.popen: subprocess.Popen[str] = forking.start(command, CLI_MODULES, env=all_of_it, text=True, **pipes)
 
     def __enter__(self) -> Self:
         return self

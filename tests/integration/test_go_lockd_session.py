@@ -20,8 +20,7 @@ True
 """
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.slow)])
 def test_go_lockd_python_example_runs_unchanged(tmp_path, size):
     """The cluster file has the Go lockd's format. The address comes from the environment, because port 2080 may be in
     use.
