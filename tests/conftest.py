@@ -10,6 +10,7 @@ import os
 import signal
 import sys
 import tempfile
+import zlib
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -33,11 +34,16 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 for number in (signal.SIGHUP, signal.SIGTERM, signal.SIGQUIT, signal.SIGCHLD):
     signal.signal(number, signal.SIG_DFL)
 
-WAITING = ("client/",)
-"""The tests that mostly wait for leases and timeouts. They run first, beside the background jobs of .ci/run."""
-
 LONGEST = (
     "bench/test_bench_runs",
+    "cli/run/test_job_control",
+    "client/adapters/test_distributed_lock_contract",
+    "client/test_interrupts",
+    "client/test_locks",
+    "client/test_silence",
+    "compatibility/test_programs",
+    "compatibility/test_rolling_upgrade",
+    "docs/runbooks/",
     "gateway/console/",
     "packaging/clients/",
     "suites/",
@@ -93,9 +99,11 @@ def clear_user_settings() -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    def rank(item: pytest.Item) -> int:
-        path = item.nodeid.removeprefix("tests/")
-        return 0 if path.startswith(WAITING) else 1 if path.startswith(LONGEST) else 2
+    """Mixes the files in a fixed order, so that tests that mostly wait run beside tests that compute."""
+
+    def rank(item: pytest.Item) -> tuple[bool, int]:
+        path = item.nodeid.removeprefix("tests/").partition("::")[0]
+        return not path.startswith(LONGEST), zlib.crc32(path.encode())
 
     items.sort(key=rank)
 

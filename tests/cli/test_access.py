@@ -126,6 +126,8 @@ def test_wrong_or_missing_ca_is_reported(guarded: FakeNode, tmp_path: Path) -> N
     assert f"cacert: {tmp_path}/nothing: No such file" in missing.stderr
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_sending_a_token_without_tls_requires_insecure() -> None:
     refused = run("db1:2080", "list", env={"LOCKD_TOKEN": TOKEN})
     assert (refused.exit_code, refused.stdout) == (65, "")
@@ -298,6 +300,7 @@ def test_token_create_suggests_revoking_if_the_secret_cannot_be_printed(node: Fa
     assert "token 1 was created, but its secret could not be written. To revoke it:\nlockd token revoke 1\n" in err
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
 def test_token_create_reports_an_unknown_outcome(node: FakeNode) -> None:
     node.guard.access.after += [Fail(grpc.StatusCode.UNAVAILABLE)] * 1000

@@ -33,6 +33,7 @@ def test_cli_maps_grpc_errors_to_exit_codes_and_messages(node: FakeNode, step: F
     assert result.stderr.startswith("lockd: ")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
 def test_unknown_outcome_exits_75(node: FakeNode) -> None:
     node.after.extend([Fail(grpc.StatusCode.UNKNOWN, "OUTCOME_UNKNOWN")] * 1000)
@@ -58,6 +59,8 @@ def test_unreachable_node_exits_69(arguments: tuple[str, ...]) -> None:
     assert NOWHERE in result.stderr
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_wait_exits_69_if_no_node_is_reachable() -> None:
     result = run(None, "wait", "a", "--timeout", "0.1")
     assert (result.exit_code, result.stdout) == (69, "")

@@ -174,6 +174,8 @@ def test_suggested_handover_command_keeps_the_connection_options(service: Servic
     assert f"see `lockd handover list {' '.join(options)}`" in run(service, "get", "nothing", *options).stderr
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_connecting_to_the_http_port_suggests_the_grpc_port(service: Service) -> None:
     result = run(service, "list", "--service", f"127.0.0.1:{service.server.http_port}", "--timeout", "2")
     assert result.exit_code == exits.UNAVAILABLE

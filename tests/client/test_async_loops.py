@@ -42,6 +42,8 @@ def renewals(node: FakeNode) -> int:
     return len(node.calls(lockd_pb2.RenewRequest))
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.usefixtures("frequent_renewals")
 def test_async_client_on_one_responsive_event_loop_never_falls_back_to_threads(
     node: FakeNode, client: AsyncLockdClient, monkeypatch: pytest.MonkeyPatch

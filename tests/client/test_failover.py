@@ -120,6 +120,7 @@ def test_client_keeps_using_the_node_that_it_failed_over_to(nodes: list[FakeNode
     assert len(nodes[1].calls(lockd_pb2.IsLockedRequest)) == 3
 
 
+@pytest.mark.slow
 def test_call_fails_over_from_a_hung_node_after_one_attempt(
     nodes: list[FakeNode], client: LockdClient, monkeypatch: pytest.MonkeyPatch, client_clock: ClientClock
 ) -> None:
@@ -147,6 +148,8 @@ def test_client_retries_a_request_refused_as_too_old_with_a_new_id_and_expiry_ti
     assert second.request.not_after_ms == 9_240_000
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_client_treats_a_host_that_never_responds_as_unavailable_and_tries_the_next(
     nodes: list[FakeNode], client: LockdClient
 ) -> None:

@@ -8,6 +8,7 @@ from lockd_client import AsyncLockdClient, Unavailable
 from tests.support.node import running
 
 
+@pytest.mark.slow
 def test_client_that_connects_to_the_http_port_is_told_to_use_the_grpc_port() -> None:
     async def main() -> None:
         async with running(http_port=0) as node, AsyncLockdClient(port=node.daemon.http_port) as client:

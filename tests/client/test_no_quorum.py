@@ -82,6 +82,7 @@ def test_election_is_not_reported_as_a_missing_quorum(node: FakeNode) -> None:
         client.is_locked("a")
 
 
+@pytest.mark.slow
 def test_unavailable_error_does_not_repeat_the_cluster_size_a_node_reported_before_it_stopped(node: FakeNode) -> None:
     with LockdClient(port=node.port, timeout=1) as client:
         with pytest.raises(Unavailable):

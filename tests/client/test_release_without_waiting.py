@@ -92,6 +92,8 @@ def test_release_of_a_lock_that_was_lost_unnoticed_is_logged(node, client, caplo
     eventually(lambda: "the lock 'a' was no longer held when its release arrived" in caplog.text)
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_release_waits_if_too_many_are_outstanding(node, monkeypatch, caplog):
     monkeypatch.setattr(releases, "RELEASES_MAX", 2)
     with LockdClient(node.endpoint) as client:

@@ -213,6 +213,7 @@ def test_unary_call_is_retried_after_a_reconnect_request() -> None:
         assert client.status(node.endpoint).node_id == 1
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
 def test_calls_time_out_if_a_node_always_asks_to_reconnect(authority: CertificateAuthority) -> None:
     """If a node always asks to reconnect, calls still time out after a limited number of attempts."""

@@ -121,6 +121,7 @@ def test_held_lock_keeps_its_unreferenced_session_alive(node: FakeNode, client: 
         lock.check()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
 def test_lost_reentrant_lock_blocks_other_threads_until_its_last_release(node: FakeNode, client: LockdClient) -> None:
     lock = client.lock("a", ttl=3, reentrant=True)

@@ -143,6 +143,7 @@ def test_client_with_a_short_timeout_recovers_from_a_silent_connection(proxy: Pr
         eventually(lambda: is_answered(lambda: client.is_locked("a")))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_system_clock")
 def test_non_retryable_call_raises_outcome_unknown_and_the_client_recovers(node: FakeNode, proxy: Proxy) -> None:
     node.holds["a"] = lockd_pb2.Holder(name="a")
@@ -156,6 +157,7 @@ def test_non_retryable_call_raises_outcome_unknown_and_the_client_recovers(node:
         assert answers == [True]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_system_clock")
 def test_status_requests_for_a_specific_node_succeed_again_after_its_connection_hangs(proxy: Proxy) -> None:
     with LockdClient(port=proxy.port, timeout=1) as client:

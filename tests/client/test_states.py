@@ -59,6 +59,7 @@ def test_lock_reports_a_connection_state_only_while_it_is_held(client: LockdClie
     assert state_of(lock) is None
 
 
+@pytest.mark.slow
 def test_failed_renewals_suspend_a_lock_until_one_succeeds(
     node: FakeNode, client: LockdClient, client_clock: ClientClock
 ) -> None:
@@ -71,6 +72,7 @@ def test_failed_renewals_suspend_a_lock_until_one_succeeds(
         assert (told, lock.state) == ([State.SUSPENDED, State.CONNECTED], State.CONNECTED)
 
 
+@pytest.mark.slow
 def test_lock_is_suspended_and_then_lost_when_its_node_stops(
     node: FakeNode, client: LockdClient, client_clock: ClientClock
 ) -> None:
@@ -87,6 +89,7 @@ def test_lock_is_suspended_and_then_lost_when_its_node_stops(
     assert lock.state is None
 
 
+@pytest.mark.slow
 def test_lock_is_reported_as_lost_when_its_client_session_is_lost(
     node: FakeNode, client: LockdClient, client_clock: ClientClock
 ) -> None:
@@ -101,6 +104,7 @@ def test_lock_is_reported_as_lost_when_its_client_session_is_lost(
     assert (session.state, lock.state) == (State.LOST, State.LOST)
 
 
+@pytest.mark.slow
 def test_lock_that_requires_progress_reports_is_lost_if_its_holder_makes_none(
     node: FakeNode, client: LockdClient, client_clock: ClientClock
 ) -> None:
@@ -112,6 +116,7 @@ def test_lock_that_requires_progress_reports_is_lost_if_its_holder_makes_none(
         lock.progress()
 
 
+@pytest.mark.slow
 def test_lock_is_renewed_while_progress_is_reported(
     node: FakeNode, client: LockdClient, client_clock: ClientClock
 ) -> None:

@@ -61,6 +61,7 @@ async def ends(connection: Connection) -> bool:
     return reader.at_eof()
 
 
+@pytest.mark.slow
 async def test_connections_close_when_the_trusted_cas_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     authority = CertificateAuthority(tmp_path)
 

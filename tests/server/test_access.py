@@ -16,6 +16,7 @@ from tests.support.eventually import async_eventually
 from tests.support.node import Node, Refusal, StreamClient, running
 
 
+@pytest.mark.slow
 async def test_unknown_access_token_gets_a_no_leader_error_on_a_leaderless_node():
     async with running(auth=AUTH, leads=False) as node:
         with pytest.raises(Refusal) as refusal:

@@ -186,6 +186,7 @@ async def test_operation_without_a_leader_fails_after_timeout_ms():
         assert talk.leader_address == ""
 
 
+@pytest.mark.slow
 async def test_timeout_ms_does_not_limit_a_lock_wait():
     async with running() as node:
         held = await node.lock("a")

@@ -6,9 +6,11 @@ It also skips the tests that are marked `linux` on other systems.
 """
 
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Generator, Iterable
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -31,6 +33,8 @@ EXTERNAL_FIXTURES = {
 BASIC_PROGRAMS = ("python", "lockd", "buf", "sh", "bash", "env", "grep")
 """The prefixes of the programs that a quick test may start. They come with Python's packages or with any Unix."""
 
+MARKED_AS_A_WHOLE = re.compile(r"^pytestmark = .*pytest\.mark\.(slow|external)\b", re.MULTILINE)
+
 
 def mostly_slow(cases: Iterable[Any], *, quick_every: int) -> list[Any]:
     """Returns cases for `parametrize`, of which `make test` runs one in `quick_every`. The others are marked `slow`."""
@@ -46,6 +50,12 @@ def uses_external_fixture(item: pytest.Item) -> bool:
 def is_quick(item: pytest.Item) -> bool:
     """Returns whether `make test` runs this test. The Makefile has the same condition."""
     return not any(marker.name in ("external", "slow") for marker in item.iter_markers())
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Keeps `make test` from importing the files that are slow or external as a whole."""
+    is_candidate = config.option.markexpr == "not (slow or external)" and collection_path.match("test_*.py")
+    return True if is_candidate and MARKED_AS_A_WHOLE.search(collection_path.read_text()) else None
 
 
 def pytest_sessionstart() -> None:

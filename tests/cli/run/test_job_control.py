@@ -98,6 +98,8 @@ def test_ctrl_z_stops_a_command_that_was_started_in_the_background(node: FakeNod
         terminal.sees("code 3")
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_ctrl_z_stops_a_command_that_ignores_sigtstp(node: FakeNode, end: Path) -> None:
     with shell(node) as terminal:
         terminal.type(quoted(lockd_run('trap "" TSTP; ' + until(end))) + " | cat\n")
@@ -120,6 +122,8 @@ def test_ctrl_z_on_lockd_run_stops_a_child_in_another_unix_session(node: FakeNod
         terminal.sees("done")
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_lockd_run_keeps_renewing_the_lock_while_its_child_process_is_suspended(node: FakeNode, end: Path) -> None:
     """A debugger stops and continues only the command, without involving `lockd run`."""
     with shell(node) as terminal:
@@ -134,6 +138,8 @@ def test_lockd_run_keeps_renewing_the_lock_while_its_child_process_is_suspended(
         terminal.sees("done")
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize("inside", ['exec "$@"', '"$@"; true'], ids=["the command", "in a script"])
 def test_ctrl_z_stops_the_command_of_a_nested_run(node: FakeNode, end: Path, inside: str) -> None:
     inner = run_of(("sh", "-c", until(end)))
@@ -200,6 +206,8 @@ def test_command_is_not_resumed_if_the_lock_was_broken_while_suspended(lockd_ser
         assert went_on.read_text() == before
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 @as_root
 def test_ctrl_z_suspends_nothing_if_the_command_belongs_to_another_user(node: FakeNode) -> None:
     """Otherwise the command would keep running while the lock is not renewed."""
@@ -217,6 +225,8 @@ def test_ctrl_z_suspends_nothing_if_the_command_belongs_to_another_user(node: Fa
         eventually(lambda: not node.holds)
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_ctrl_z_is_ignored_if_the_caller_ignored_sigtstp(node: FakeNode, end: Path) -> None:
     run = redirected(renewing_run(until(end)), "", 'trap "" TSTP; ')
     with shell(node) as terminal:

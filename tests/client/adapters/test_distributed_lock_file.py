@@ -77,6 +77,7 @@ def test_file_lock_creates_a_hidden_lock_file_next_to_the_locked_file_or_directo
     assert not path.is_dir() or files_in(path) == []
 
 
+@pytest.mark.slow
 def test_file_lock_stays_held_when_its_path_is_created_replaced_or_removed(folder: Path, other: User) -> None:
     path = folder / "results"
     with InterProcessLockNoWritePermission(path):

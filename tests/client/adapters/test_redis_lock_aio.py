@@ -118,6 +118,7 @@ def test_second_async_redis_lock_object_cannot_acquire_a_held_lock(run: Run) -> 
     run(body)
 
 
+@pytest.mark.slow
 def test_lock_expires_after_its_timeout(run: Run) -> None:
     async def body(make: Make) -> None:
         lock, other = make(timeout=SHORT_TTL_S), make(timeout=30)

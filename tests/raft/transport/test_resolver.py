@@ -15,6 +15,7 @@ from tests.support.eventually import async_eventually
 HOST = "db2.lockd.test"
 
 
+@pytest.mark.slow
 @on_each_loop
 def test_peer_dns_lookup_may_take_longer_than_the_handshake_timeout(loop):
     async def scenario():

@@ -102,6 +102,7 @@ def test_passwords_of_an_earlier_release_are_erased_when_the_service_starts(jobs
     assert "st1ll-needed" in jobs.get("handover", "failed").spec["src_uri"]
 
 
+@pytest.mark.slow
 def test_rewrite_that_a_reader_blocks_is_repeated_and_then_leaves_no_label(local_jobs, tmp_path):
     eraser = Eraser(local_jobs.database)
     eraser.rewrite()
