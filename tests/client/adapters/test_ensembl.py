@@ -43,8 +43,6 @@ def ids(locks: list[ResourceLock]) -> list[int]:
 # ---- locks
 
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_ensembl_lock_reports_its_type_client_and_resource(locker: ResourceLocker) -> None:
     before = datetime.now(UTC).replace(tzinfo=None)
     lock = locker.lock(ANN, DB, "write")
