@@ -7,7 +7,6 @@ import gc
 import io
 import marshal
 import os
-import runpy
 import select
 import signal
 import socket
@@ -15,6 +14,8 @@ import sys
 import time
 from contextlib import suppress
 from importlib import import_module
+from importlib.util import find_spec, module_from_spec
+from types import ModuleType
 
 
 def serve(listener: socket.socket) -> socket.socket:
@@ -96,20 +97,31 @@ def reopen(name: str) -> None:
     setattr(sys, f"__{name}__", new)
 
 
+def run(option: str, program: str, *arguments: str) -> None:
+    """Runs the program of -c or -m as `__main__`. runpy would undo that before the atexit handlers run."""
+    source: str | bytes = program
+    module = ModuleType("__main__")
+    if option == "-m":
+        spec = find_spec(program)
+        if spec and spec.submodule_search_locations:
+            spec = find_spec(f"{program}.__main__")
+        assert spec is not None
+        module = module_from_spec(spec)
+        module.__name__ = "__main__"
+        with open(str(spec.origin), "rb") as file:
+            source = file.read()
+    sys.modules["__main__"] = module
+    sys.argv[:] = [getattr(module, "__file__", option), *arguments]
+    exec(compile(source, getattr(module, "__file__", "<string>"), "exec"), vars(module))
+
+
 def main(listener: str, *modules: str) -> None:
     gc.disable()
     for module in modules:
         import_module(module)
     gc.freeze()
     gc.enable()
-    option, program, *arguments = take_over(serve(socket.socket(fileno=int(listener))))
-    sys.argv[:] = [option, *arguments]
-    if option == "-m":
-        sys.modules.pop(program, None)
-        runpy.run_module(program, run_name="__main__", alter_sys=True)
-    else:
-        sys.modules["__main__"].__package__ = None  # click takes the program's name from this.
-        exec(program, {"__name__": "__main__"})
+    run(*take_over(serve(socket.socket(fileno=int(listener)))))
 
 
 if __name__ == "__main__":

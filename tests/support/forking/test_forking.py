@@ -37,6 +37,7 @@ def result(process):
         "import signal; print([signal.getsignal(each) for each in signal.Signals])",
         "import time; print(time.tzname)",
         "raise KeyboardInterrupt",
+        "import __main__; name = 1; print(__main__.name, __package__)",
         "1 / 0",
     ],
 )
