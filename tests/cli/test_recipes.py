@@ -173,7 +173,11 @@ def runs_at(lockd: InProcessLockd, expression: str, *times: str) -> list[str]:
 
 @pytest.mark.slow
 def test_monthly_recipe_runs_once_in_a_month_of_31_days(lockd_server: InProcessLockd) -> None:
-    (command,) = [command for _, command, _ in cron_jobs("scheduled-jobs.md") if "invoices" in command]
+    (command,) = [
+        command
+        for _, command, _ in cron_jobs(*examples.blocks("scheduled-jobs.md", "", "crontab"))
+        if "invoices" in command
+    ]
     ran = runs_at(lockd_server, option(command, "--cron"), "01-01T06:01", "01-31T23:00", "02-01T06:01")
     assert ran == ["01-01T06:01", "02-01T06:01"]
 
