@@ -81,6 +81,8 @@ def test_lock_wait_without_a_timeout_survives_a_long_advance_of_the_manual_clock
     waits = in_thread(other.acquire)
     lockd_server.until_waiting("a")
     lockd_server.advance(7200)
+    assert lock.owned
+    assert not waits.done(), waits.result()
     (waiter,) = lockd_server.waiters("a")
     assert waiter.waited >= 7200
     lock.release()
