@@ -43,8 +43,8 @@ PYTEST = -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
 QUICK = -m 'not (slow or external)'
 
 .PHONY: test test-slow test-all coverage lint format integration
-# Tests wait for about half of their time. Four processes keep two cores busy with the quick ones, and six with the rest.
-test-slow test-all: JOBS = 6
+# Tests wait for about half of their time. Four processes keep two cores busy with the quick ones, and five with the rest.
+test-slow test-all: JOBS = 5
 test coverage: export HYPOTHESIS_PROFILE ?= $(if $(CI),untimed,quick)
 test: $(STAMP)  ## run the quick tests, which need only Python: make test ARGS='tests/raft -x'
 	@$(BIN)/python $(PYTEST) $(QUICK) $(ARGS)

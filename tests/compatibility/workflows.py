@@ -26,7 +26,7 @@ from lockd_client.event import EventClient
 from lockd_client.handover import HandoverClient
 from tests.compatibility.data import anonymous
 from tests.compatibility.released import RELEASES, as_released, extract
-from tests.support import databases
+from tests.support import databases, forking
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
@@ -147,7 +147,9 @@ def services(
             command = [*under, sys.executable, "-m", "lockd", kind, "serve", "--listen", f"127.0.0.1:{port}"]
             command += ["--data-dir", str(site.folder / kind), *(f"--set={each}" for each in settings.get(kind, ()))]
             log = stack.enter_context((site.folder / f"{kind}.log").open("ab"))
-            process = subprocess.Popen(command, cwd=site.folder, env=environment, stdout=log, stderr=log)
+            process = forking.start(
+                command, ["lockd.workflows.serving.main"], cwd=site.folder, env=environment, stdout=log, stderr=log
+            )
             started[kind] = stack.enter_context(process)
             stack.callback(process.kill)
         for kind, port in ports.items():

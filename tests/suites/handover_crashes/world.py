@@ -16,7 +16,7 @@ from sqlalchemy.pool import NullPool
 
 from lockd.workflows.jobs import Database, Jobs
 from tests.suites.handover_crashes.databases import Place
-from tests.support import databases
+from tests.support import databases, forking
 from tests.support.cluster import ROOT, Cluster, running
 from tests.support.eventually import TIMEOUT_S
 from tests.support.ports import free_port
@@ -35,8 +35,9 @@ class Program:
 
     def start(self) -> None:
         with self.log.open("ab") as log:
-            self._process = subprocess.Popen(
+            self._process = forking.start(
                 [sys.executable, "-m", "lockd", *self._words],
+                ["lockd.workflows.serving.main"],
                 cwd=ROOT,
                 env=self._environment,
                 stdin=subprocess.DEVNULL,
