@@ -1,11 +1,12 @@
 # `make help` shows the targets of everyday work, which are marked with ##. CONTRIBUTING.md describes the others.
-# Tests run in JOBS parallel processes. JOBS=0 runs them in pytest's own process, which --pdb needs.
+# Tests run in JOBS parallel processes. They often wait, so it takes five to keep two cores busy.
+# JOBS=0 runs them in pytest's own process, which --pdb needs.
 
 PYTHON ?= python3
 VENV ?= .venv
 STATE ?= .run
 CLUSTER ?= cluster.example.yml
-JOBS ?= 4
+JOBS ?= 5
 ARGS ?=
 # NAME comes only from the command line, because some systems have it in their environment.
 NAME =
@@ -43,8 +44,6 @@ PYTEST = -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
 QUICK = -m 'not (slow or external)'
 
 .PHONY: test test-slow test-all coverage lint format integration
-# Tests wait for about half of their time. Four processes keep two cores busy with the quick ones, and five with the rest.
-test-slow test-all: JOBS = 5
 test coverage: export HYPOTHESIS_PROFILE ?= $(if $(CI),untimed,quick)
 test: $(STAMP)  ## run the quick tests, which need only Python: make test ARGS='tests/raft -x'
 	@$(BIN)/python $(PYTEST) $(QUICK) $(ARGS)

@@ -289,6 +289,7 @@ def test_renew_replaces_only_the_nodes_certificate_and_key(folder: Path) -> None
 
 @pytest.mark.parametrize("source", [("--cluster", "cluster.yml"), ("--ca", "pki")])
 @pytest.mark.parametrize("out", ["pki", "elsewhere"])
+@pytest.mark.slow_but_first
 def test_renewed_certificate_keeps_the_names_of_the_old_one(folder: Path, source: tuple[str, str], out: str) -> None:
     init()
     ok("node", "--cluster", "cluster.yml", "--id", "2", "--renew", "--host", "lockd.internal", "--host", "10.0.0.2")

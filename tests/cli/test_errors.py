@@ -53,6 +53,7 @@ def test_unknown_outcome_exits_75(node: FakeNode) -> None:
         ("break", "a", "--token", "1", "--reason", "x", "--yes"),
     ],
 )
+@pytest.mark.slow_but_first
 def test_unreachable_node_exits_69(arguments: tuple[str, ...]) -> None:
     result = run(None, *arguments, "--timeout", "0.3")
     assert (result.exit_code, result.stdout) == (69, "")

@@ -70,6 +70,7 @@ def test_unusual_names_work_in_the_lock_commands(endpoint: str, name: str) -> No
         ("break", "--token", "1", "--reason", "x", "--yes"),
     ],
 )
+@pytest.mark.slow_but_first
 def test_cli_commands_reject_invalid_lock_names(endpoint: str, command: tuple[str, ...], name: str, text: str) -> None:
     check_refused(run(endpoint, *command, name), text)
 

@@ -162,6 +162,7 @@ def test_unrenewed_lock_is_lost_at_its_local_deadline(run: Callable[[Body], None
     run(body)
 
 
+@pytest.mark.slow_but_first
 def test_lock_is_renewed_in_the_background(run: Callable[[Body], None], client_clock: ClientClock) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async with client.lock("a", ttl=2) as lock:

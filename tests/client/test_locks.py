@@ -151,6 +151,7 @@ def test_lock_all_holds_every_name_under_one_token(node: FakeNode, client: Lockd
 
 
 @pytest.mark.usefixtures("stall_free_clock")
+@pytest.mark.slow_but_first
 def test_lock_is_renewed_in_the_background(node: FakeNode, client: LockdClient) -> None:
     with client.lock("a", ttl=2) as lock:
         eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) >= 3)
@@ -173,6 +174,7 @@ def test_unrenewed_lock_is_lost_at_its_local_deadline(
 
 
 @pytest.mark.usefixtures("stall_free_clock")
+@pytest.mark.slow
 def test_failing_callback_does_not_stop_renewals(
     node: FakeNode, client: LockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -211,6 +213,7 @@ def test_lock_lost_does_not_mask_an_exception_from_the_block(node: FakeNode, cli
     assert "LockLost" in raised.value.__notes__[0]
 
 
+@pytest.mark.slow_but_first
 def test_lost_lock_stays_lost_until_it_is_acquired_again(
     node: FakeNode, client: LockdClient, client_clock: ClientClock
 ) -> None:

@@ -464,6 +464,7 @@ def test_lease_is_renewed_through_another_node_if_the_connected_node_stops_respo
 @pytest.mark.parametrize("fault", ["paused", "cut off from its peers"])
 @pytest.mark.parametrize(("hung", "response_s"), [(VOTERS[:1], 0.7), (VOTERS[:2], 0.2)], ids=["one", "two"])
 @pytest.mark.parametrize("ttl", [10, 12, 15, 20, 30])
+@pytest.mark.slow_but_first
 def test_lease_is_renewed_past_hung_nodes_before_it_is_suspended(
     ttl: float, hung: tuple[str, ...], response_s: float, fault: str
 ) -> None:

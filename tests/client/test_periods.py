@@ -43,6 +43,7 @@ def test_scheduled_job_period_is_the_same_whether_its_time_zone_is_explicit_or_t
 
 @pytest.mark.parametrize("zone", ["America/Havana", "Australia/Lord_Howe", "Africa/Casablanca"])
 @pytest.mark.parametrize(("every", "count"), [(6 * HOUR_S, 4 * 364), (DAY_S, 364), (WEEK_S, 52)])
+@pytest.mark.slow_but_first
 def test_scheduled_job_periods_cover_a_year_without_gaps_or_repeats(zone, every, count):
     schedule = Schedule(every, ZoneInfo(zone))
     moment, keys = datetime(2024, 1, 1, tzinfo=schedule.zone).timestamp(), []

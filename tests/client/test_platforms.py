@@ -71,6 +71,7 @@ except ImportError as error:
 """
 
 
+@pytest.mark.slow
 def test_file_locks_work_on_windows_but_fenced_file_writes_report_that_they_need_flock(tmp_path):
     assert on_windows(tmp_path, USE_FILES).startswith("False\nFileFence needs flock(2)")
 

@@ -195,6 +195,7 @@ def test_revoked_token_raises_unauthenticated(
             client.is_locked("a")
 
 
+@pytest.mark.slow
 def test_access_token_revocation_fails_pending_reads_and_leaves_write_outcomes_unknown(
     node: FakeNode, authority: CertificateAuthority
 ) -> None:

@@ -198,6 +198,7 @@ def fill_one_more(path: Path) -> None:
 
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(place=st.floats(0, 1, exclude_max=True), mask=st.sampled_from([1, 0x80, 0xFF]), marked=st.booleans())
+@pytest.mark.slow
 def test_store_with_a_bit_flip_in_the_log_is_read_whole_or_refused(
     pristine: Path, tmp_path_factory: pytest.TempPathFactory, place: float, mask: int, marked: bool
 ):
@@ -210,6 +211,7 @@ def test_store_with_a_bit_flip_in_the_log_is_read_whole_or_refused(
 
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(which=st.integers(0, 10), place=st.floats(0, 1, exclude_max=True), mask=st.sampled_from([1, 0x80, 0xFF]))
+@pytest.mark.slow
 def test_store_with_a_bit_flip_in_any_file_is_read_whole_or_refused(
     in_tables: Path, tmp_path_factory: pytest.TempPathFactory, which: int, place: float, mask: int
 ):
@@ -392,6 +394,7 @@ def test_format_1_store_is_migrated_to_format_2(data: Path):
         held(data)
 
 
+@pytest.mark.slow
 def test_lost_write_detection_covers_at_least_two_full_leveldb_logs(tmp_path: Path):
     """Checks the calculation at WINDOW against LevelDB itself, with the smallest batches, unsynced to save time."""
     db = plyvel.DB(str(tmp_path), create_if_missing=True, write_buffer_size=leveldb.WRITE_BUFFER_BYTES)
@@ -421,6 +424,7 @@ asyncio.run(write(open_store(Path(sys.argv[1]), node_id=1)))
 """
 
 
+@pytest.mark.slow
 def test_a_killed_process_has_lost_nothing_that_it_acknowledged(tmp_path: Path):
     """The process runs through several log files. At most one unacknowledged batch may survive as well."""
     begun = 0

@@ -27,6 +27,7 @@ def change_a_hold(member: Member) -> None:
     state.put_hold(replace(state.holds[1], owner="somebody else"))
 
 
+@pytest.mark.slow
 def test_replicas_have_equal_state_digests_even_if_they_saved_state_at_different_log_indices(monkeypatch):
     monkeypatch.setattr(digests, "SLICE_RECORDS", 7)
     cluster = started(locks=30, compact_entries=8)

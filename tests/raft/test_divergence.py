@@ -69,6 +69,7 @@ def damaged_with_a_copy() -> tuple[Cluster, Member, Member, Member]:
     return cluster, damaged, copy, sound
 
 
+@pytest.mark.slow
 def test_outvoted_node_sends_no_snapshot_and_the_cluster_recovers_when_the_sound_node_returns():
     cluster = start()
     sound, (damaged, stale) = cluster.leader, cluster.followers

@@ -53,6 +53,7 @@ def due_for_renewal(ttl_ms: int = TTL_MS) -> tuple[Cluster, int]:
     return cluster, token
 
 
+@pytest.mark.slow
 def test_lease_renewals_through_all_nodes_are_batched_into_shared_log_entries():
     cluster = Cluster()
     grants = [cluster.leader.propose(leased(n)) for n in range(200)]

@@ -44,6 +44,7 @@ async def leave(waiting: list["asyncio.Task[Any]"]) -> None:
     await asyncio.gather(*waiting, return_exceptions=True)
 
 
+@pytest.mark.slow
 async def test_list_of_large_holds_is_paginated_by_size():
     async with running(metadata_bytes=65_536) as node:
         for number in range(100):

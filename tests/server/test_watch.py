@@ -162,6 +162,7 @@ async def test_a_node_that_stops_ends_its_watches():
         assert (raised.value.code, raised.value.reason) == (grpc.StatusCode.UNAVAILABLE, "STOPPING")
 
 
+@pytest.mark.slow
 async def test_watch_streams_that_replay_past_events_yield_to_the_event_loop(monkeypatch: pytest.MonkeyPatch):
     """The test counts the work done in one event-loop iteration, rather than timing it."""
     looked_at: list[int] = []

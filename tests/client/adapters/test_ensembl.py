@@ -191,6 +191,7 @@ def test_ensembl_locker_lists_all_locks_clients_and_resources_when_results_are_p
         (ANN, "\ud800", "read", "resource_uri must be valid UTF-8"),
     ],
 )
+@pytest.mark.slow_but_first
 def test_ensembl_lock_with_invalid_arguments_raises_value_error_and_creates_nothing(
     locker: ResourceLocker, client_name: Any, resource_uri: Any, lock_type: Any, said: str
 ) -> None:

@@ -92,6 +92,7 @@ def test_tooz_driver_passes_the_upstream_lock_tests(result_of: Callable[[str], u
 
 
 @pytest.mark.parametrize("name", ELECTIONS)
+@pytest.mark.slow_but_first
 def test_tooz_driver_passes_the_upstream_election_tests(
     result_of: Callable[[str], unittest.TestResult], monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
@@ -108,6 +109,7 @@ def done(*_: object) -> "coordination.CoordinatorResult[None]":
 
 
 @pytest.mark.parametrize("name", GROUPS)
+@pytest.mark.slow_but_first
 def test_upstream_tooz_group_tests_are_skipped_as_not_implemented(
     result_of: Callable[[str], unittest.TestResult], name: str
 ) -> None:

@@ -121,6 +121,7 @@ def compete(marks: SlotMarks, name: str, hands: list[list[int]]) -> list[tuple[i
 
 @settings(max_examples=10, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 @given(st.lists(st.lists(st.integers(1, 50), min_size=5, max_size=20), min_size=THREADS, max_size=THREADS))
+@pytest.mark.slow
 def test_concurrent_threads_never_get_a_lower_fencing_token_accepted_after_a_higher_one(
     tmp_path, threads_take_turns_often, hands
 ):

@@ -304,6 +304,7 @@ REQUESTS = [
 
 
 @pytest.mark.parametrize("first", REQUESTS, ids=str)
+@pytest.mark.slow_but_first
 def test_transaction_holds_both_of_two_overlapping_locks(other, first):
     for second in REQUESTS:
         with transaction.atomic():
@@ -365,6 +366,7 @@ IN_THREAD = {
 @pytest.mark.anyio
 @pytest.mark.parametrize("in_thread", IN_THREAD.values(), ids=IN_THREAD)
 @pytest.mark.parametrize("kind", ["lock", "reentrant", "semaphore"])
+@pytest.mark.slow_but_first
 async def test_cancelled_django_view_holds_its_lock_until_its_work_in_a_thread_ends(in_thread, kind):
     client, started, may_end = get_async_client(), threading.Event(), threading.Event()
     lock = client.semaphore("a", slots=1) if kind == "semaphore" else client.lock("a", reentrant=kind == "reentrant")

@@ -14,6 +14,7 @@ def ticket_of(client, ttl=600):
         return lock.detach(ttl)
 
 
+@pytest.mark.slow
 def test_lock_set_is_handed_over_to_one_receiver_ahead_of_any_waiter(lockd_server, client, other, in_thread):
     with client.lock_all(["a", Tree("b/", shared=True), Slots("gpu", slots=4, take=2)], reason="export") as giver:
         waiting = in_thread(other.lock("a").acquire)
@@ -138,6 +139,7 @@ def test_lock_takeover_with_an_unknown_outcome_leaves_the_receiver_without_the_l
 
 @pytest.mark.parametrize("has_response", [False, True])
 @pytest.mark.parametrize("call", ["detach", "take_over"])
+@pytest.mark.slow_but_first
 def test_asyncio_task_cancelled_during_a_lock_handover_leaves_the_lock_free(
     lockd_server, lockd_async_client, call, has_response
 ):

@@ -130,6 +130,7 @@ def losses(nodes):
 
 
 @on_each_loop
+@pytest.mark.slow
 def test_certificate_renewals_lose_no_frames(loop, authority):
     """All nodes reload three times, almost simultaneously and with the same CA."""
 

@@ -56,6 +56,7 @@ def reasons(lines, peer: int | None) -> set[str]:
 
 
 @on_each_loop
+@pytest.mark.slow_but_first
 def test_peers_exchange_frames_and_snapshots_over_tls(loop, security):
     async def scenario():
         data = random.Random(5).randbytes(5 * 1024 * 1024)

@@ -174,6 +174,7 @@ RECORDS = {
 
 @on_each_loop
 @pytest.mark.parametrize("record", RECORDS)
+@pytest.mark.slow_but_first
 def test_invalid_tls_handshake_is_closed_and_logged_once(loop, record, security):
     data, why = RECORDS[record]
 

@@ -121,6 +121,7 @@ def test_contention_report_matches_independently_computed_figures(seed: int) -> 
             )
 
 
+@pytest.mark.slow
 def test_random_test_data_for_reports_gives_each_hold_and_wait_statistic_a_nonzero_value() -> None:
     totals = [report_of(story_of(seed)).totals for seed in SEEDS]
     fields = {field.name for field in pb.ReportTotals.DESCRIPTOR.fields} - {
@@ -132,6 +133,7 @@ def test_random_test_data_for_reports_gives_each_hold_and_wait_statistic_a_nonze
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.slow_but_first
 def test_reported_blockers_of_a_lock_wait_match_the_reference_model(seed: int) -> None:
     story, expected = story_of(seed), expected_of(seed, views_of(seed)[0])
     for wait, caused in list(expected.caused.items())[::3]:
@@ -164,6 +166,7 @@ def test_lock_activity_histogram_matches_the_reference_model(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("by_owner", [False, True])
+@pytest.mark.slow_but_first
 def test_lock_timeline_shows_or_counts_every_hold_and_wait_once(seed: int, by_owner: bool) -> None:
     view = views_of(seed)[1]
     expected = expected_of(seed, view)

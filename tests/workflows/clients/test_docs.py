@@ -18,6 +18,7 @@ PAGE = DOCS / "ensembl-clients.md"
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.slow
 def test_workflow_client_examples_print_the_documented_output(tmp_path: Path, events: Events) -> None:  # noqa: F811
     handovers, others = tmp_path / "handovers", tmp_path / "events"
     handovers.mkdir()

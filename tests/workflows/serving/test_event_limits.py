@@ -114,6 +114,7 @@ def test_grpc_event_with_nan_or_an_id_too_large_for_a_double_is_refused(service,
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.slow_but_first
 def test_json_event_with_a_byte_order_mark_is_accepted(http, encoding):
     event = EVENT | {"by": "José", "avogadro": 6.02e23}
     for path, body in (("/jobs", event), ("/v1/jobs", {"event": event})):
@@ -123,6 +124,7 @@ def test_json_event_with_a_byte_order_mark_is_accepted(http, encoding):
 
 
 @pytest.mark.parametrize(("form", "depth_max"), [('{"a":%s}', 32), ("[%s]", 48)])
+@pytest.mark.slow_but_first
 def test_value_too_deep_for_protobuf_is_shown_as_json_text(service, stub, form, depth_max):
     store(service, "fits", x=json.loads(nested(depth_max, form)))
     store(service, "deep", output={"x": json.loads(nested(700, form))}, x=json.loads(nested(depth_max + 1, form)))
@@ -133,6 +135,7 @@ def test_value_too_deep_for_protobuf_is_shown_as_json_text(service, stub, form, 
     assert deep.HasField("output")
 
 
+@pytest.mark.slow
 def test_ehive_jobs_created_outside_lockd_are_listed_despite_unusual_data(http, stub, hive: Hive):  # noqa: F811
     outputs = ['{"p": NaN}', f'{{"p": {10**400}}}', '{"p": "\\ud800"}', nested(100_000, "[%s]"), nested(200)]
     for output in outputs:

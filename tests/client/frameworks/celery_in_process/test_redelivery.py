@@ -163,6 +163,7 @@ def test_celery_run_record_expires_after_its_ttl_unless_the_message_was_redelive
 
 
 @pytest.mark.parametrize("error", [Unsupported, LimitReached, PermissionDenied])
+@pytest.mark.slow_but_first
 def test_celery_task_runs_under_its_lock_if_the_cluster_refuses_run_records(broker, monkeypatch, caplog, error):
     refuse_records(monkeypatch, error)
     result = broker.task(UniqueTask)(lambda self: self.lock.owned).delay()
