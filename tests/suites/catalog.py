@@ -56,7 +56,7 @@ SUITES = [
     Suite(
         "simulated-operations",
         "500 simulated clusters survive restores, membership changes and lost disks.",
-        5,
+        9,
         (f"{SIMULATION}.sequences --seeds 500",),
         "--first",
     ),
