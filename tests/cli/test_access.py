@@ -335,7 +335,6 @@ def test_token_list_command_shows_each_access_token_with_its_role_and_prefixes(n
     }
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
 def test_token_revoke_asks_for_confirmation(node: FakeNode) -> None:
     run(node, "token", "create", "ci", "--role", "lock")

@@ -124,7 +124,6 @@ def test_event_list_shows_ehive_jobs_created_outside_lockd_only_if_given_a_proce
     assert "cannot be read" in run(service, "list", "away").stderr
 
 
-@pytest.mark.slow
 def test_failed_event_job_can_be_retried_from_the_cli_and_the_python_client(service: Service) -> None:
     def fail() -> None:
         with service.jobs.database.writing() as connection:

@@ -93,7 +93,6 @@ def test_spreadsheet_given_as_a_bulk_file_is_named_as_such(service: Service, tmp
     assert "save the sheet as CSV" in result.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
 def test_repeating_a_bulk_submit_creates_no_duplicates(service: Service, tmp_path: Path) -> None:
     lines = [

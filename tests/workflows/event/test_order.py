@@ -145,7 +145,6 @@ def test_retry_of_an_older_job_is_still_refused_after_the_newer_one_was_deleted(
         events.retry(older.process, older.id)
 
 
-@pytest.mark.slow
 def test_job_waits_for_one_that_has_failed_while_ehive_was_running_it(events, hive, serve, jobs):
     failed, following = (submit(events, "assembled") for _ in range(2))
     leave_as(jobs, failed, EngineState.FAILED, memory={"under_way": True}, ended_ms=1)

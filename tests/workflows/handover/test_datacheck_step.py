@@ -91,7 +91,6 @@ def test_datacheck_command_is_killed_when_the_lease_runs_out(site, monkeypatch):
     run.die()
 
 
-@pytest.mark.slow
 def test_datacheck_command_inherits_no_password_from_the_service(site, monkeypatch):
     secrets = {
         "STAGING_URI": "mysql://rw:S3cret@staging:3306/",

@@ -62,7 +62,6 @@ def test_schema_that_was_never_loaded_does_not_replace_a_target_that_was_loaded_
     assert genes(target) == 2
 
 
-@pytest.mark.slow
 def test_schema_that_was_never_loaded_does_not_cause_a_loaded_database_to_be_dropped(site):
     site.work(site.run(site.source(3, "mus_musculus_core_100_38")))
     run = site.run(site.source(0, "mus_musculus_core_100_39"), "job-2")

@@ -85,7 +85,6 @@ def test_openapi_document_describes_the_cluster_diagnosis_endpoint(api: Api) -> 
     assert "jobs" in schemas["StatusResponse"]["properties"]  # The service has its own message of that name.
 
 
-@pytest.mark.slow
 def test_workflow_service_without_auth_rereads_its_access_token_file_to_query_cluster_health(tmp_path: Path) -> None:
     async def go() -> None:
         own = tmp_path / "token"

@@ -116,7 +116,6 @@ def test_drop_unreadable_reaches_the_job_from_every_interface(site: Site) -> Non
     assert "drop_unreadable must be true or false" in refused.text
 
 
-@pytest.mark.slow
 def test_handover_without_enough_disk_space_fails_before_the_datachecks(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:

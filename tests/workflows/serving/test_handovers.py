@@ -159,7 +159,6 @@ def test_handover_list_pages_are_complete_and_do_not_overlap(tmp_path: Path) -> 
     run(go())
 
 
-@pytest.mark.slow
 def test_handover_api_responses_never_contain_database_passwords(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
