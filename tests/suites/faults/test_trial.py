@@ -17,7 +17,9 @@ def run_trial(*arguments: str, faults: str, workloads: str) -> str:
     if missing := missing_packages():
         pytest.skip(f"needs {', '.join(missing)}")
     options = [f"--fault={name}" for name in faults.split()] + [f"--workload={name}" for name in workloads.split()]
-    done = run_isolated("tests.suites.faults.run", [*arguments, *options, "--seed=1", "--isolated"], capture=True)
+    done = run_isolated(
+        "tests.suites.faults.run", [*arguments, *options, "--seed=1", "--pace=20", "--isolated"], capture=True
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -30,7 +32,7 @@ def test_clients_carry_on_through_every_task_and_mistake_of_an_operator(code_of)
     for commit in (RELEASE, PREVIOUS):
         code_of(commit)  # This skips the test in a shallow clone.
     faults, workloads = "pause tasks members hosts mistakes", "steady blocking semaphores redis"
-    output = run_trial("operations", "--minutes=0", "--rate=15", "--pace=4", faults=faults, workloads=workloads)
+    output = run_trial("operations", "--minutes=0", "--rate=30", faults=faults, workloads=workloads)
     assert "23 faults in" in output
     assert "8 of 81 ordered pairs of tasks occurred" in output
 
@@ -39,7 +41,7 @@ def test_clients_carry_on_through_every_task_and_mistake_of_an_operator(code_of)
 @pytest.mark.linux
 def test_clients_carry_on_when_the_kernel_drops_packets():
     workloads = "watches blocking asyncio http runs holders"
-    assert "2 faults in" in run_trial("--pace=20", faults="one-way-loss silent-reboot", workloads=workloads)
+    assert "2 faults in" in run_trial(faults="one-way-loss silent-reboot", workloads=workloads)
 
 
 def test_plan_expands_groups_and_adds_the_workloads_that_its_faults_need():
