@@ -30,7 +30,7 @@ from lockd.daemon.node import Node
 from lockd.machine.constants import VERSION
 from lockd.persistence.memory import MemorySnapshots
 from lockd.persistence.open_store import open_store
-from lockd.server.rpc import generic_handler
+from lockd.serving.grpc.rpc import generic_handler
 from lockd_client import AsyncLockdClient
 from lockd_client.proto import lockd_pb2 as pb
 

@@ -15,10 +15,9 @@ from msgspec import Struct
 
 from lockd.access import audit
 from lockd.access.authorization import AccessPolicy
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused, over_quota
 from lockd.access.idless_calls import IdlessCalls, has_generated_id, with_new_id
 from lockd.access.limits.per_caller import CallerLimits
+from lockd.access.limits.quotas import over_quota
 from lockd.access.prerequisites import catch_up, enable_version
 from lockd.access.revoked_waiters import RevokedWaiters
 from lockd.access.rules import rule_of
@@ -31,6 +30,8 @@ from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError,
 from lockd.raft.pending_calls import CallResult, Timeout
 from lockd.raft.proposals import weight
 from lockd.raft.replica import Replica
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
 
 REFUSALS = {
     o.Refusal.TOO_OLD: Reason.TOO_OLD,

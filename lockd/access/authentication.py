@@ -1,35 +1,14 @@
 """Identifies callers by their access token or by their connection's client certificate, for all front ends."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import NamedTuple, Protocol
 
-from lockd.access.authorization import AccessPolicy, Identity
-from lockd.access.errors import Reason, Refused
+from lockd.access.authorization import AccessPolicy
 from lockd.pki.names import CLIENT
-
-HEADER = "authorization"
-SCHEME = "bearer "
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.identity import Certificate, Identity, secret_of
 
 IsNode = Callable[[frozenset[str]], bool]
 CatchUp = Callable[[], Awaitable[bool]]
-
-
-class Certificate(NamedTuple):
-    """Contains the names in a verified client certificate."""
-
-    common_name: str = ""
-    names: frozenset[str] = frozenset()
-    """The subject alternative names: URIs, DNS names and IP addresses."""
-
-
-class Authenticator(Protocol):
-    """Describes the interface through which a front end authenticates its callers."""
-
-    async def identity(self, authorization: Sequence[str], certificate: Certificate | None) -> Identity:
-        """Returns the caller's identity, given all its `authorization` headers. Raises Refused if
-        authentication fails.
-        """
-        ...
 
 
 class Authentication:
@@ -81,16 +60,3 @@ class Authentication:
         if len(ours) > 1:
             raise Refused(Reason.UNAUTHENTICATED, "the client certificate names more than one client")
         return ours[0] if ours else certificate.common_name
-
-
-def secret_of(authorization: Sequence[str]) -> str:
-    """Returns the bearer token in the `authorization` headers, or an empty string if there is no such header.
-
-    Raises Refused if there are several headers, or if the header uses another scheme.
-    """
-    if not authorization:
-        return ""
-    text = authorization[0]
-    if len(authorization) > 1 or text[: len(SCHEME)].lower() != SCHEME:
-        raise Refused(Reason.UNAUTHENTICATED, "the call must have one authorization header: Bearer TOKEN")
-    return text[len(SCHEME) :].strip()

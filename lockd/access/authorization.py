@@ -12,12 +12,10 @@ command from that token takes effect.
 import hashlib
 import hmac
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any
 
 from msgspec.structs import replace
 
-from lockd.access.errors import Reason, Refused
 from lockd.access.rules import RULES, rule_of
 from lockd.config import NAME, NAME_RULE, Auth, DeclaredToken, RoleName
 from lockd.machine import commands as c
@@ -28,6 +26,8 @@ from lockd.machine.quotas import list_quotas
 from lockd.machine.state import State
 from lockd.machine.tables import Credential, CycleLink, Hold
 from lockd.machine.wants import TREE_MODES
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.identity import Grant, Identity
 
 _TOKEN, _FILE, _CERT = "token:", "file:", "cert:"
 _DIGITS = 16
@@ -45,34 +45,6 @@ PREFIXES_SHOWN = 8
 """An error message lists at most this many of the caller's prefixes."""
 
 _ROLES: Mapping[RoleName, Role] = {"read": Role.READ, "lock": Role.LOCK, "admin": Role.ADMIN}
-
-
-class Identity(NamedTuple):
-    """Names an authenticated caller and the credential that it presented."""
-
-    name: str = ""
-    """The caller's name. It is empty for an anonymous caller, when authentication is disabled."""
-    credential: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class Grant:
-    """Describes what a credential allows: a role, on the locks with the given prefixes, or on all if there are none."""
-
-    name: str
-    role: Role
-    prefixes: tuple[str, ...]
-
-    def covers(self, text: str) -> bool:
-        """Returns whether the grant's prefixes include this lock name, or every name that starts with it."""
-        return not self.prefixes or text.startswith(self.prefixes)
-
-    def reaches(self, hold: Hold) -> bool:
-        """Returns whether the hold covers any name within the grant's prefixes, as a tree lock above them does."""
-        return any(
-            self.covers(name) or (mode in TREE_MODES and any(prefix.startswith(name) for prefix in self.prefixes))
-            for name, mode in hold.wants
-        )
 
 
 _HIDDEN_LINK = CycleLink(owner="", session=0, agent="", name="")
@@ -299,11 +271,11 @@ class AccessPolicy:
         match command:
             case c.Release(force=True, token=token) if grant.role is Role.ADMIN:
                 hold = state.holds.get(token)
-                if hold and not grant.reaches(hold):
+                if hold and not _reaches(grant, hold):
                     return replace(command, force=False)
             case c.Ask(token=token):
                 hold = state.holds.get(token)
-                if hold and not grant.reaches(hold):
+                if hold and not _reaches(grant, hold):
                     return replace(command, token=0)
             case c.Unregister(kind=c.RegistryKind.RESOURCE, id=id):
                 entry = state.registry.get(id)
@@ -350,7 +322,11 @@ class AccessPolicy:
             self._check_is_issued(grant, command)
         for name in rule.names(command, self._state()):
             _check_covers(grant, name, _label(command, name))
-        if isinstance(command, c.Ask) and (hold := self._state().holds.get(command.token)) and not grant.reaches(hold):
+        if (
+            isinstance(command, c.Ask)
+            and (hold := self._state().holds.get(command.token))
+            and not _reaches(grant, hold)
+        ):
             raise Refused(Reason.PERMISSION_DENIED, f"hold {command.token} is outside the prefixes of {grant.name}")
 
     def _require_role(self, credential: str, role: Role) -> Grant:
@@ -442,3 +418,11 @@ def _label(command: c.Command, name: str | None) -> str:
         case c.Unregister():
             return f"resource {command.id}"
     return repr(name)
+
+
+def _reaches(grant: Grant, hold: Hold) -> bool:
+    """Returns whether the hold covers any name within the grant's prefixes, as a tree lock above them does."""
+    return any(
+        grant.covers(name) or (mode in TREE_MODES and any(prefix.startswith(name) for prefix in grant.prefixes))
+        for name, mode in hold.wants
+    )

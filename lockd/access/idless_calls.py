@@ -14,8 +14,8 @@ from contextlib import contextmanager
 
 from msgspec.structs import replace
 
-from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
+from lockd.serving.errors import Reason, Refused
 
 QUIET_S = 0.5
 """After this many seconds without a call that lacks a request ID, the node assumes that those callers have moved."""

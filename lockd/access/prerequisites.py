@@ -5,10 +5,10 @@ An on-demand version is enabled when the first command needs it, so that any nod
 
 import asyncio
 
-from lockd.access.errors import Reason, Refused
 from lockd.machine import versions
 from lockd.raft.errors import RaftError
 from lockd.raft.replica import Replica
+from lockd.serving.errors import Reason, Refused
 
 POLL_S = 0.02
 

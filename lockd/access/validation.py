@@ -3,11 +3,11 @@
 import unicodedata
 from collections.abc import Iterable
 
-from lockd.access.errors import Reason, Refused
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine.constants import TOKEN_MAX
 from lockd.machine.validation import SEQUENCE_MAX
+from lockd.serving.errors import Reason, Refused
 
 REQUEST_ID_BYTES_MAX = 64
 CLIENT_BYTES = 16

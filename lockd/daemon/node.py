@@ -29,10 +29,8 @@ from lockd.daemon.reload import Reloader, client_cert_status
 from lockd.daemon.services import Services
 from lockd.daemon.systemd import SystemdNotifier
 from lockd.fd_limit import connection_limits
-from lockd.gateway.listener import HttpListener
 from lockd.history.attached import AttachedHistory
 from lockd.history.retention import IN_MEMORY, Retention
-from lockd.listeners import CannotListen, Listeners
 from lockd.metrics.leaderless import LeaderlessWarning
 from lockd.persistence.errors import StoreCorrupt, StoreError
 from lockd.persistence.leveldb import LevelStore
@@ -49,8 +47,10 @@ from lockd.raft.settings import Preferences, Settings, Timing
 from lockd.raft.transport import TcpLink
 from lockd.raft.transport.tls import Security, contexts
 from lockd.redis_port.listener import RedisListener
-from lockd.server.listener import CONNECTIONS, ServerOptions
-from lockd.server.tls import ServerTls
+from lockd.serving.grpc.listener import CONNECTIONS, ServerOptions
+from lockd.serving.grpc.tls import ServerTls
+from lockd.serving.http.listener import HttpListener
+from lockd.serving.listeners import CannotListen, Listeners
 
 log = structlog.get_logger("lockd")
 

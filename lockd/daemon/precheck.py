@@ -1,9 +1,9 @@
 """Refuses HTTP requests for their caller's role or their size, before the costly conversion of their JSON."""
 
 from lockd.access.admission import Admission
-from lockd.access.caller import Caller
-from lockd.gateway import messages
 from lockd.server.api import ROLES
+from lockd.serving.caller import Caller
+from lockd.serving.http import messages
 
 
 def precheck(admission: Admission, call: str, caller: Caller, body: bytes) -> None:

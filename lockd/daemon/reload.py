@@ -13,7 +13,7 @@ import structlog
 from lockd.config import Auth, Config, ConfigError, read_peer_secrets, reread_tokens
 from lockd.pki.checks import CertificateError
 from lockd.pki.files import FileWatcher, Material, client_validity, read
-from lockd.server.client_certs import CertStatus
+from lockd.serving.grpc.client_certs import CertStatus
 
 log = structlog.get_logger("lockd")
 

@@ -9,21 +9,15 @@ from google.protobuf.descriptor import ServiceDescriptor
 
 from lockd import __version__
 from lockd.access.admission import Admission
-from lockd.access.audit import Refusals
 from lockd.access.authentication import Authentication
 from lockd.access.authorization import AccessPolicy
-from lockd.access.limits.send_buffers import SendBuffers
-from lockd.access.limits.shared import SharedLimits
 from lockd.access.read_barrier import ReadBarrier
 from lockd.clock import Clock
 from lockd.config import Config, NodeAddress, address
 from lockd.daemon.precheck import precheck
 from lockd.gateway.application import application
-from lockd.gateway.calls import HttpContext
 from lockd.history.recorder import History
 from lockd.machine.outcomes import Event
-from lockd.metrics import spans
-from lockd.metrics.calls import CallMetrics
 from lockd.metrics.disk import Disk
 from lockd.metrics.health import NodeHealth
 from lockd.metrics.locks import LockMetrics
@@ -33,10 +27,6 @@ from lockd.raft.event_buffer import Write
 from lockd.raft.replica import Replica
 from lockd.redis_port.commands import Commands
 from lockd.server.api import METHODS, ROUTES, LoggedRpcs
-from lockd.server.callers import Callers
-from lockd.server.client_certs import ClientCertTracker
-from lockd.server.gathering import Gathering
-from lockd.server.rpc import FrontEnd
 from lockd.server.services.backup import BackupService
 from lockd.server.services.diagnosis import DiagnosisService
 from lockd.server.services.grace import GraceService
@@ -51,6 +41,16 @@ from lockd.server.services.stream import Pace, Streams
 from lockd.server.services.transfer import TransferService
 from lockd.server.services.watch import Watches
 from lockd.server.services.watch_hub import WatchHub
+from lockd.serving.grpc.callers import Callers
+from lockd.serving.grpc.client_certs import ClientCertTracker
+from lockd.serving.grpc.gathering import Gathering
+from lockd.serving.grpc.rpc import FrontEnd
+from lockd.serving.http.calls import HttpContext
+from lockd.serving.limits.send_buffers import SendBuffers
+from lockd.serving.limits.shared import SharedLimits
+from lockd.serving.metrics import spans
+from lockd.serving.metrics.calls import CallMetrics
+from lockd.serving.refusals import Refusals
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 
 _LOCKD = lockd_pb2.DESCRIPTOR.services_by_name

@@ -9,7 +9,7 @@ import os
 import socket
 from collections.abc import Callable, Mapping
 
-from lockd.metrics.health import Checks, all_pass
+from lockd.serving.health import Checks, all_pass
 
 PINGS_PER_TIMEOUT = 3
 """The number of keep-alive pings that are sent within one watchdog timeout."""

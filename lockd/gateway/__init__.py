@@ -1,1 +1,1 @@
-"""The HTTP front end. It serves the JSON API, the web console, the metrics and the health probes."""
+"""Defines what a node offers over HTTP: its JSON API, its web console and the APIs of other lock services."""

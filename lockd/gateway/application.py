@@ -2,13 +2,14 @@
 
 from collections.abc import Iterable
 
-from lockd.gateway import compat, console, monitoring
-from lockd.gateway.app_factory import api_routes, create_app
-from lockd.gateway.browser_guard import BrowserGuard
-from lockd.gateway.calls import HttpContext
-from lockd.gateway.openapi import lockd_v1
-from lockd.gateway.openapi import routes as openapi
-from lockd.gateway.routes import Route
+from lockd.gateway import compat, lockd_v1
+from lockd.gateway.console import LOCKD
+from lockd.serving.http import console, monitoring
+from lockd.serving.http.app_factory import api_routes, create_app
+from lockd.serving.http.browser_guard import BrowserGuard
+from lockd.serving.http.calls import HttpContext
+from lockd.serving.http.openapi import routes as openapi
+from lockd.serving.http.routes import Route
 
 
 def application(
@@ -17,7 +18,7 @@ def application(
     """Returns the node's HTTP application with the routes `api`. See BrowserGuard for the last three arguments."""
     routes = [
         *api_routes(api, context),
-        *console.routes(console.LOCKD),
+        *console.routes(LOCKD),
         *compat.routes(context),
         *openapi.routes(lockd_v1.api(api)),
         *monitoring.routes(context),

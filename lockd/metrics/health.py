@@ -1,12 +1,10 @@
 """Implements the liveness and readiness checks of a node."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from datetime import UTC, datetime
 
 from lockd.access.admission import Admission
-
-Checks = Mapping[str, str]
-"""Maps the name of each health check to its failure message, which is empty if the check passes."""
+from lockd.serving.health import Checks
 
 SLOW_S, STUCK_S = 2.0, 60.0
 """A disk write that lasts longer than SLOW_S makes the node unready, because the node does nothing until it finishes.
@@ -71,7 +69,3 @@ class NodeHealth:
         if replica.is_leader and 2 * reached <= members:
             return f"this node is the leader but reaches only {reached} of {members} nodes, which is not a quorum"
         return ""
-
-
-def all_pass(checks: Checks) -> bool:
-    return not any(checks.values())

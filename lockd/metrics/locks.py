@@ -8,8 +8,8 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from lockd.machine.outcomes import Event, EventKind
-from lockd.metrics.histogram import Histogram
 from lockd.metrics.labels import NameTemplates
+from lockd.serving.metrics.histogram import Histogram
 
 SECONDS = (0.001, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0, 36_000.0)
 

@@ -1,35 +1,34 @@
 """Defines the names, units and help texts of a node's Prometheus metrics, and renders them."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 
 from prometheus_client import GCCollector, ProcessCollector
-from prometheus_client.core import CounterMetricFamily as Counter
 from prometheus_client.core import GaugeMetricFamily as Gauge
-from prometheus_client.core import HistogramMetricFamily, Metric
 from prometheus_client.core import InfoMetricFamily as Info
+from prometheus_client.core import Metric
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector, CollectorRegistry
 
 from lockd import __version__
-from lockd.access.audit import Refusals
 from lockd.access.authorization import AccessPolicy
 from lockd.access.redis_refusals import Cause
-from lockd.logs.setup import dropped_lines
 from lockd.machine.apply import VERSION
 from lockd.machine.state import State
 from lockd.metrics import modes, runs
-from lockd.metrics.calls import CallMetrics
 from lockd.metrics.disk import Disk
-from lockd.metrics.health import NodeHealth, all_pass
-from lockd.metrics.histogram import Histogram
+from lockd.metrics.health import NodeHealth
 from lockd.metrics.labels import fixed_prefix
 from lockd.metrics.locks import LockMetrics
 from lockd.metrics.writes import WriteMetrics
 from lockd.raft.replica import Replica
 from lockd.raft.safeguards.problems import ProblemKind
 from lockd.raft.succession import policy as succession
+from lockd.serving.health import all_pass
+from lockd.serving.metrics.calls import CallMetrics
+from lockd.serving.metrics.families import counter, dropped_log_lines, histogram
+from lockd.serving.refusals import Refusals
 
 ROLES = ("follower", "candidate", "leader", "joining")
 
@@ -274,26 +273,3 @@ class NodeCollector(Collector):
                 lag.add_metric([str(peer)], replica.lag(peer))
         yield connected
         yield lag
-
-
-def counter(name: str, help: str, labels: tuple[str, ...], counts: Iterable[tuple[tuple[str, ...], int]]) -> Counter:
-    family = Counter(name, help, labels=labels)
-    for values, count in counts:
-        family.add_metric(values, count)
-    return family
-
-
-def dropped_log_lines() -> Metric:
-    return counter(
-        "lockd_log_lines_dropped",
-        "Log lines that were dropped because the log was blocked, by kind: audit or other.",
-        ("kind",),
-        (((kind,), count) for kind, count in dropped_lines().items()),
-    )
-
-
-def histogram(name: str, help: str, label: str, distributions: Mapping[str, Histogram]) -> HistogramMetricFamily:
-    family = HistogramMetricFamily(name, help, labels=[label] if label else [])
-    for value, distribution in distributions.items():
-        family.add_metric([value] if label else [], distribution.buckets(), distribution.sum)
-    return family

@@ -5,9 +5,9 @@ from collections.abc import Iterable
 from statistics import median
 from time import monotonic
 
-from lockd.metrics.histogram import Histogram
 from lockd.raft.event_buffer import Write
 from lockd.raft.journal import LOG
+from lockd.serving.metrics.histogram import Histogram
 
 SECONDS = (0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0)
 BYTES = (64, 256, 1024, 4096, 16_384, 65_536, 262_144, 1_048_576)

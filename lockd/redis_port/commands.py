@@ -9,15 +9,10 @@ from typing import NamedTuple
 import structlog
 
 from lockd.access.admission import Admission
-from lockd.access.audit import Refusals
-from lockd.access.authentication import Authenticator
-from lockd.access.errors import LIMIT_PAUSE_S, THROTTLED, Reason, Refused
-from lockd.access.limits.shared import SharedLimits
 from lockd.access.redis_refusals import Cause
 from lockd.clock import Clock
 from lockd.config import Config, NodeAddress, RedisSettings
 from lockd.logs.rate_limit import RateLimitedLog
-from lockd.metrics.calls import LEFT, NOT_DONE, OK, CallMetrics
 from lockd.redis_port import session_commands, subscriptions
 from lockd.redis_port.arrivals import ArrivalClock
 from lockd.redis_port.availability import Availability
@@ -39,6 +34,11 @@ from lockd.redis_port.resp import ARGUMENTS_MAX, NO_REPLY, Reply
 from lockd.redis_port.scans import Scans
 from lockd.redis_port.sentinel import Sentinel
 from lockd.redis_port.session import Deferred, Session
+from lockd.serving.errors import LIMIT_PAUSE_S, THROTTLED, Reason, Refused
+from lockd.serving.identity import Authenticator
+from lockd.serving.limits.shared import SharedLimits
+from lockd.serving.metrics.calls import LEFT, NOT_DONE, OK, CallMetrics
+from lockd.serving.refusals import Refusals
 
 log = structlog.get_logger("lockd.redis")
 

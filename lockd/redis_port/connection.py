@@ -12,13 +12,13 @@ from functools import partial
 from itertools import takewhile
 from typing import cast
 
-from lockd.access.limits.scheduler import RENEWALS
 from lockd.config import address
-from lockd.gateway.web_server import certificate_of
 from lockd.redis_port.commands import Commands
 from lockd.redis_port.errors import DISCONNECTED, ProtocolError, RedisError
 from lockd.redis_port.resp import COMMAND_BYTES_MAX, Parser, Reply, encode
 from lockd.redis_port.session import Deferred, Session
+from lockd.serving.http.web_server import certificate_of
+from lockd.serving.limits.scheduler import RENEWALS
 
 PIPELINE_MAX = 128
 """A connection may have this many unanswered commands. The node reads no further until some are answered."""

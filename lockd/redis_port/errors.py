@@ -1,7 +1,7 @@
 """Defines the errors that Redis clients receive."""
 
-from lockd.access.errors import Reason, Refused
 from lockd.access.redis_refusals import Cause
+from lockd.serving.errors import Reason, Refused
 
 SHOWN_BYTES = 64
 

@@ -7,11 +7,11 @@ from collections import deque
 from collections.abc import Callable
 
 from lockd.config import address
-from lockd.gateway.acceptor import Acceptor
-from lockd.gateway.listener import Pem, ReloadableTls, bind
 from lockd.redis_port import availability
 from lockd.redis_port.commands import Commands
 from lockd.redis_port.connection import STALL_S, Connection
+from lockd.serving.http.acceptor import Acceptor
+from lockd.serving.http.listener import Pem, ReloadableTls, bind
 
 CHECK_S = 1.0
 

@@ -12,8 +12,6 @@ from typing import NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
 from lockd.access.admission import Admission
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
 from lockd.clock import Clock
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
@@ -24,6 +22,8 @@ from lockd.redis_port.errors import DISCONNECTED, NODE_FAILURES, RedisError
 from lockd.redis_port.freshness import Freshness
 from lockd.redis_port.proposer import Proposer
 from lockd.redis_port.session import Session
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
 
 ATTEMPTS_MAX = 8
 """An operation gives up after its hold has been replaced this many times."""

@@ -7,8 +7,6 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 
 from lockd.access.admission import Admission, Answer, Pending
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
 from lockd.access.idless_calls import NOT_AFTER_MS, generate_request
 from lockd.access.validation import CLIENT_BYTES
 from lockd.machine import commands as c
@@ -16,6 +14,8 @@ from lockd.machine import outcomes as o
 from lockd.machine.commands import GENERATED_DIGEST
 from lockd.raft.errors import OutcomeUnknown, RaftError
 from lockd.raft.proposals import weight
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
 
 WITHDRAWN_MAX = 10_000
 """A node remembers the latest withdrawn acquisition of this many locks."""

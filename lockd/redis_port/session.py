@@ -4,10 +4,10 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from lockd.access.authentication import Certificate
-from lockd.access.caller import Caller
 from lockd.redis_port.arrivals import Arrival
 from lockd.redis_port.resp import Reply
+from lockd.serving.caller import Caller
+from lockd.serving.identity import Certificate
 
 
 @dataclass(slots=True, kw_only=True)

@@ -5,15 +5,15 @@ from contextlib import suppress
 from functools import partial
 
 from lockd import __version__
-from lockd.access.authentication import SCHEME, Authenticator
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
 from lockd.access.redis_refusals import Cause
 from lockd.config import Limits, address
 from lockd.redis_port.errors import RedisError, shown, unsupported
 from lockd.redis_port.mapping import with_room_for_drift
 from lockd.redis_port.resp import OK, Reply, Status, integer
 from lockd.redis_port.session import Deferred, Session
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.identity import SCHEME, Authenticator
 
 REDIS_VERSION = "7.0.0"
 """Clients choose their commands by this version. It has RESP3, and none of the newer conditional commands."""

@@ -1,1 +1,1 @@
-"""Implements the gRPC front end: the listener, TLS, error handling and, in `services`, the calls themselves."""
+"""Implements the RPCs of a node. api.py lists them, and lockd.serving offers them over gRPC and HTTP."""

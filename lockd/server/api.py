@@ -14,12 +14,12 @@ from typing import Any
 from google.protobuf.message_factory import GetMessageClass
 
 from lockd.access.admission import Admission
-from lockd.access.caller import Caller
-from lockd.gateway.routes import DIAGNOSIS, Route
 from lockd.machine import commands as c
 from lockd.machine.commands import Role
 from lockd.server.services import members, quotas, registry, runs, sizes, tokens, translate
 from lockd.server.services.unary import Decode, Encode, Method, Serve, answer, answer_if_in_force
+from lockd.serving.caller import Caller
+from lockd.serving.http.routes import DIAGNOSIS, Route
 from lockd_client.proto import lockd_pb2 as pb
 
 _DESCRIPTORS = {each.name: each for service in pb.DESCRIPTOR.services_by_name.values() for each in service.methods}

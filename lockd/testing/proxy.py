@@ -7,7 +7,7 @@ manual clock.
 
 import asyncio
 
-from lockd.server.listener import KEEPALIVE
+from lockd.serving.grpc.listener import KEEPALIVE
 from lockd.testing.manual_clock import ManualClockLoop
 
 HOST = "127.0.0.1"

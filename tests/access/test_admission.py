@@ -10,14 +10,14 @@ from structlog.testing import capture_logs
 
 from lockd.access.admission import ERROR_OUTCOMES, REFUSALS, Admission, Answer, Pending
 from lockd.access.authorization import AccessPolicy
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
 from lockd.access.idless_calls import generate_request
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.state import State
 from lockd.raft.pending_calls import Timeout
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
 from tests.raft.cluster import Cluster
 
 CALLER = Caller("peer", 1.0)

@@ -5,11 +5,12 @@ from typing import get_args
 
 import pytest
 
-from lockd.access.authorization import AccessPolicy, Identity
-from lockd.access.errors import Reason, Refused
+from lockd.access.authorization import AccessPolicy
 from lockd.config import Auth, CertificateGrant, DeclaredToken
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Refusal, Registered, Released
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.identity import Identity
 from tests.machine.driver import Machine, call, free_key, lock, request
 
 SECRET = "lockd_" + "s" * 43  # it looks like a secret, but opens nothing

@@ -3,10 +3,10 @@
 import pytest
 from structlog.testing import capture_logs
 
-from lockd.access.errors import Reason, Refused
 from lockd.access.limits.memory import MemoryLimit
 from lockd.machine import commands as c
 from lockd.machine.tables import Size
+from lockd.serving.errors import Reason, Refused
 from tests.machine.driver import (
     Machine,
     break_lock,

@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 from lockd.access import validation
-from lockd.access.errors import Reason, Refused
 from lockd.access.rules import RULES, rule_of
 from lockd.config import Limits
 from lockd.machine import commands as c
+from lockd.serving.errors import Reason, Refused
 
 LIMITS = Limits()
 CALL = c.CallId(1, 7, 1)

@@ -8,7 +8,8 @@ import pytest
 
 from tests.conventions.sources import ROOT
 
-SHARED = ROOT / "lockd/gateway/console/files"
+SHARED = ROOT / "lockd/serving/http/console/files"
+NODE = ROOT / "lockd/gateway/console/files"
 WORKFLOWS = ROOT / "lockd/workflows/serving/console/files"
 PICTURES = ROOT / "docs/pictures"
 
@@ -21,7 +22,7 @@ def modules(*folders: Path) -> dict[str, str]:
     return {path.name: path.read_text() for folder in folders for path in folder.glob("*.js")}
 
 
-@pytest.mark.parametrize("folders", [(SHARED,), (SHARED, WORKFLOWS)], ids=["lockd", "workflows"])
+@pytest.mark.parametrize("folders", [(SHARED, NODE), (SHARED, WORKFLOWS)], ids=["lockd", "workflows"])
 def test_console_modules_have_no_import_cycles(folders):
     imports = {name: set(IMPORT.findall(source)) for name, source in modules(*folders).items()}
     assert "home.js" in imports["frame.js"]
@@ -29,7 +30,7 @@ def test_console_modules_have_no_import_cycles(folders):
     graphlib.TopologicalSorter(imports).prepare()  # This raises CycleError, which lists the modules.
 
 
-@pytest.mark.parametrize("folder", [SHARED, WORKFLOWS], ids=["lockd", "workflows"])
+@pytest.mark.parametrize("folder", [SHARED, NODE, WORKFLOWS], ids=["shared", "lockd", "workflows"])
 def test_only_one_console_module_chooses_the_colours_of_badges(folder):
     assert {name for name, source in modules(folder).items() if re.search('class: ["`]badge', source)} <= {"badges.js"}
 

@@ -69,6 +69,17 @@ def test_importing_the_cli_loads_no_third_party_package_but_click():
     assert loaded_by("import lockd.cli") & THIRD_PARTIES == {"click"}
 
 
+@pytest.mark.slow
+def test_workflow_services_load_neither_raft_nor_storage():
+    modules = grimp.build_graph("lockd", cache_dir=None).find_descendants("lockd.workflows")
+    program = f"import sys, {', '.join(sorted(modules))}; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True, cwd=ROOT).split()
+    assert "lockd.serving.listeners" in loaded
+    assert [
+        name for name in loaded if name.startswith(("lockd.raft", "lockd.persistence", "pysyncobj", "plyvel"))
+    ] == []
+
+
 def test_state_machine_imports_only_allowed_modules():
     strangers = []
     for path in python_files("lockd/machine"):

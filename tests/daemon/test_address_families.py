@@ -7,7 +7,7 @@ import httpx
 import pytest
 from starlette.responses import Response
 
-from lockd.gateway.listener import HttpListener
+from lockd.serving.http.listener import HttpListener
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S
 from tests.support.ports import free_port

@@ -8,7 +8,7 @@ from dataclasses import replace
 from lockd.config import Flags, load
 from lockd.daemon.node import Node
 from lockd.persistence.memory import MemorySnapshots, MemoryStore
-from lockd.server.listener import KEEPALIVE
+from lockd.serving.grpc.listener import KEEPALIVE
 from tests.support.eventually import async_eventually
 
 FASTER = 20

@@ -8,9 +8,9 @@ from typing import Any
 import httpx
 import pytest
 
-from lockd.access.errors import Reason
-from lockd.gateway.problems import STATUS
 from lockd.server.api import ROUTES
+from lockd.serving.errors import Reason
+from lockd.serving.http.problems import STATUS
 from lockd_client.proto import lockd_pb2 as pb
 from tests.gateway.web import serving
 from tests.support.eventually import async_eventually

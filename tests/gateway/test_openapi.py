@@ -6,9 +6,9 @@ import pytest
 from starlette.routing import Route
 
 from lockd.gateway import compat
-from lockd.gateway.openapi.document import document
-from lockd.gateway.openapi.lockd_v1 import api
+from lockd.gateway.lockd_v1 import api
 from lockd.server.api import ROUTES
+from lockd.serving.http.openapi.document import document
 from tests.gateway.openapi import references
 from tests.gateway.web import serving
 

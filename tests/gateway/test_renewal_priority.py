@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from lockd.access.limits.scheduler import RENEWALS, FairScheduler
+from lockd.serving.limits.scheduler import RENEWALS, FairScheduler
 from lockd_client.proto import lockd_pb2 as pb
 from tests.gateway.web import serving
 

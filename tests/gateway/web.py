@@ -8,9 +8,9 @@ import httpx
 
 from lockd.config import Auth
 from lockd.gateway.application import application
-from lockd.gateway.calls import HttpContext
-from lockd.gateway.web_server import WebServer
 from lockd.server.api import ROUTES
+from lockd.serving.http.calls import HttpContext
+from lockd.serving.http.web_server import WebServer
 from tests.support.eventually import TIMEOUT_S
 from tests.support.node import Node, running
 

@@ -21,9 +21,9 @@ import grpc
 import psutil
 
 from lockd.config import RedisSettings
-from lockd.gateway import acceptor
 from lockd.raft.errors import LinkError
 from lockd.raft.transport import Security
+from lockd.serving.http import acceptor
 from lockd_client import AsyncLockdClient
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode

@@ -9,9 +9,10 @@ import pytest
 import structlog
 
 from lockd.access import audit
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
 from lockd.logs.setup import LEVELS, Format, Level, configure_logging
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.refusals import Refusals
 
 
 class Terminal(io.StringIO):
@@ -99,5 +100,5 @@ def test_audit_log_is_written_at_every_level(level: Level) -> None:
     stream = io.StringIO()
     configure_logging(level, "json", stream)
     audit.log_action("backup taken", "done", Caller("ann"))
-    audit.Refusals().record(Refused(Reason.PERMISSION_DENIED), "ipv4:127.0.0.1:4711")
+    Refusals().record(Refused(Reason.PERMISSION_DENIED), "ipv4:127.0.0.1:4711")
     assert [line["event"] for line in json_lines(stream)] == ["backup taken", "access denied"]

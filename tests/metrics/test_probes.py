@@ -9,8 +9,8 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from lockd.config import Auth
 from lockd.machine.members import Configuration
-from lockd.metrics.health import all_pass
 from lockd.raft.succession.policy import Fitness
+from lockd.serving.health import all_pass
 from tests.support.eventually import TIMEOUT_S, async_eventually
 from tests.support.node import HOST, running_with_http
 

@@ -7,8 +7,8 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd.access.caller import Caller
 from lockd.config import Auth, DeclaredToken
+from lockd.serving.caller import Caller
 from lockd_client.proto import lockapi_pb2
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.credentials import ADMIN, AUTH, CI, READER, ask, bearer, create, hashed

@@ -7,10 +7,10 @@ from unittest.mock import Mock
 import pytest
 
 from lockd.config import Auth, DeclaredToken
-from lockd.gateway import messages
 from lockd.machine import queries
 from lockd.server.api import ROUTES
 from lockd.server.services import overview, search, translate
+from lockd.serving.http import messages
 from lockd_client import AsyncLockdClient
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.node import Refusal, running, running_with_http

@@ -5,12 +5,12 @@ import asyncio
 import grpc
 import pytest
 
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
 from lockd.machine.versions import CLAIMS
 from lockd.raft.replica import Replica
 from lockd.server.api import METHODS
 from lockd.server.services import unary
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.calls import waiting
 from tests.support.event_loops import on_stall_free_loop

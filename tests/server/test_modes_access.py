@@ -7,10 +7,10 @@ from typing import Any
 from structlog.testing import capture_logs
 
 from lockd.access.admission import Answer, Pending
-from lockd.access.caller import Caller
 from lockd.access.idless_calls import generate_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
+from lockd.serving.caller import Caller
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.calls import ask, refused
 from tests.server.credentials import bearer

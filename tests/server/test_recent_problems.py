@@ -10,13 +10,13 @@ from tests.support.node import Refusal, running
 
 
 async def test_cluster_diagnosis_reports_an_exceeded_limit_only_after_repeated_recent_refusals(monkeypatch):
-    monkeypatch.setattr("lockd.access.audit.monotonic", lambda: 1000)
+    monkeypatch.setattr("lockd.serving.refusals.monotonic", lambda: 1000)
     async with running() as node:
         for problems in (0, 0, 1):
             with pytest.raises(Refusal):
                 await node.lock("x" * 513)
             assert len(list(limits([status_of(await node.cluster.Status(pb.StatusRequest()))]))) == problems
-        monkeypatch.setattr("lockd.access.audit.monotonic", lambda: 1300)
+        monkeypatch.setattr("lockd.serving.refusals.monotonic", lambda: 1300)
         status = status_of(await node.cluster.Status(pb.StatusRequest()))
         assert (list(limits([status])), status.refused) == ([], {"name_bytes": 3})
 

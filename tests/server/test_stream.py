@@ -8,12 +8,7 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd.access.audit import Refusals
 from lockd.access.authorization import AccessPolicy
-from lockd.access.caller import Caller
-from lockd.access.limits.scheduler import STARTS_PER_ITERATION
-from lockd.access.limits.send_buffers import SendBuffers
-from lockd.access.limits.shared import SharedLimits
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine.apply import apply
@@ -22,6 +17,11 @@ from lockd.machine.state import State
 from lockd.raft.succession.disk_health import DiskHealth
 from lockd.server.api import BY_FIELD
 from lockd.server.services import stream as module
+from lockd.serving.caller import Caller
+from lockd.serving.limits.scheduler import STARTS_PER_ITERATION
+from lockd.serving.limits.send_buffers import SendBuffers
+from lockd.serving.limits.shared import SharedLimits
+from lockd.serving.refusals import Refusals
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import TIMEOUT_S, async_eventually
 from tests.support.node import Refusal, StreamClient, running

@@ -6,14 +6,14 @@ import grpc
 import pytest
 
 from lockd.access.admission import ERROR_OUTCOMES
-from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.tables import Asked, CycleLink, Job, Run
 from lockd.server.api import BY_FIELD, METHODS, NAMES, RPCS
 from lockd.server.services import translate, unary
 from lockd.server.services.unary import Method
-from lockd.server.status_codes import CODES
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.grpc.status_codes import CODES
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.node import running
 

@@ -6,9 +6,9 @@ from unittest.mock import Mock
 import pytest
 from structlog.testing import capture_logs
 
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
 from lockd.server.services import transfer
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import TIMEOUT_S
 

@@ -7,8 +7,8 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd.access.limits.scheduler import STARTS_PER_ITERATION
 from lockd.server.services import watch as module
+from lockd.serving.limits.scheduler import STARTS_PER_ITERATION
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import async_eventually
 from tests.support.node import Refusal, StreamClient, running

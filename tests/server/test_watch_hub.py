@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from lockd.access.errors import Reason, Refused
 from lockd.machine.commands import Mode, Want
 from lockd.machine.outcomes import Event, EventKind
 from lockd.server.services.watch_hub import Watcher, WatchHub
+from lockd.serving.errors import Reason, Refused
 
 
 def event(revision: int, *names: str) -> Event:

@@ -1,1 +1,1 @@
-"""Limits the CPU time, memory and concurrent calls that callers may use on a node."""
+"""Limits the memory and the concurrent calls that callers may use on a node."""

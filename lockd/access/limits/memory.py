@@ -7,11 +7,11 @@ from time import monotonic
 
 import structlog
 
-from lockd.access.errors import Reason, Refused
 from lockd.access.rules import rule_of
 from lockd.logs.rate_limit import RateLimitedLog
 from lockd.machine import commands as c
 from lockd.machine.state import State
+from lockd.serving.errors import Reason, Refused
 
 log = structlog.get_logger("lockd")
 

@@ -8,15 +8,15 @@ from collections.abc import Container
 from time import monotonic
 from typing import Any, Protocol
 
-from lockd.access.caller import Caller
-from lockd.access.errors import Refused
 from lockd.access.limits.memory import MemoryLimit, runs_full
-from lockd.access.limits.slots import check_limit, check_share, limit_reached
 from lockd.access.rules import RULES, Rule
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine.constants import DAY_MS, MARK_RANGES_MAX, RECORD_KEEP_MS
 from lockd.machine.state import State
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Refused
+from lockd.serving.limits.slots import check_limit, check_share, limit_reached
 
 BUCKET_S = 10.0
 """The requests of an anonymous connection are counted in time buckets of this many seconds."""

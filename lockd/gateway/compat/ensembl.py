@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
 
-from lockd.access.errors import Reason, Refused
-from lockd.gateway.calls import HttpContext
-from lockd.gateway.compat.base import CompatEndpoint, CompatRequest, check_unicode
-from lockd.gateway.problems import Problem
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.http.calls import HttpContext
+from lockd.serving.http.compat import CompatEndpoint, CompatRequest, check_unicode
+from lockd.serving.http.problems import Problem
 from lockd_client._ensembl import resources
 from lockd_client._ensembl.resources import Client, LockException, Missing, Resource, ResourceLock
 from lockd_client._rpc import calls

@@ -11,9 +11,9 @@ from google.protobuf import json_format
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
 
-from lockd.gateway.calls import HttpContext
-from lockd.gateway.compat.base import CompatEndpoint, CompatRequest, describe_holder, invalid
-from lockd.gateway.requests import REST
+from lockd.serving.http.calls import HttpContext
+from lockd.serving.http.compat import CompatEndpoint, CompatRequest, describe_holder, invalid
+from lockd.serving.http.requests import REST
 from lockd_client.proto.lockapi_pb2 import LockName
 from lockd_client.proto.lockd_pb2 import UnlockResponse
 

@@ -1,6 +1,6 @@
 """Describes the compatibility APIs for the OpenAPI document."""
 
-from lockd.gateway.openapi.schemas import (
+from lockd.serving.http.openapi.schemas import (
     COMPAT_PREFIX,
     JsonObject,
     compat_operation,

@@ -11,9 +11,9 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, TypeAlias, TypeVar, cast
 
-from lockd.access.errors import Refused
 from lockd.access.validation import invalid
 from lockd.raft.ports import Offload
+from lockd.serving.errors import Refused
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]

@@ -8,14 +8,14 @@ from typing import TypeVar, cast
 
 from lockd.access import audit
 from lockd.access.authorization import AccessPolicy
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
-from lockd.access.limits.slots import FairSlots
 from lockd.backup.format import BackupHeader, encode_backup, header_fields
 from lockd.raft.errors import RaftError
 from lockd.raft.replica import Replica
 from lockd.raft.safeguards.state_check import StateCheck
-from lockd.server.rpc import Send
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.grpc.rpc import Send
+from lockd.serving.limits.slots import FairSlots
 from lockd_client.proto import lockd_pb2 as pb
 
 BACKUPS_MAX = 2

@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 
 from google.protobuf.message import DecodeError
 
-from lockd.access.caller import Caller
 from lockd.diagnosis.findings import NO_CONTACT, diagnose
 from lockd.diagnosis.health import StatusResult, health, why_no_leader
 from lockd.server.services.status import TOTALS, ClusterService
+from lockd.serving.caller import Caller
 from lockd_client._rpc.translate import status_of
 from lockd_client.proto import lockd_pb2 as pb
 

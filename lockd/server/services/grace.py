@@ -2,9 +2,9 @@
 
 from lockd.access import audit
 from lockd.access.authorization import AccessPolicy
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
 from lockd.raft.replica import Replica
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
 
 

@@ -4,13 +4,13 @@ from collections.abc import Callable
 
 from lockd.access import validation
 from lockd.access.admission import Admission
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
-from lockd.access.limits.slots import FairSlots
 from lockd.history.query import HistoryQuery, HistoryRow, read
 from lockd.history.recorder import History
 from lockd.history.records import Cursor
 from lockd.server.services import paging, translate
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.limits.slots import FairSlots
 from lockd_client.proto import lockd_pb2 as pb
 
 READERS_MAX = 16

@@ -10,11 +10,11 @@ retry counts as a new call.
 import structlog
 
 from lockd.access.admission import Admission
-from lockd.access.caller import Caller
 from lockd.access.idless_calls import generate_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.server.services import translate
+from lockd.serving.caller import Caller
 from lockd_client.proto import lockapi_pb2 as pb
 from lockd_client.proto.lockd_pb2 import UnlockResponse
 

@@ -4,8 +4,6 @@ from collections.abc import Mapping
 from typing import Any
 
 from lockd.access.admission import Admission
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.apply import is_in_force
@@ -13,6 +11,8 @@ from lockd.machine.tables import LEARNER, REMOVED
 from lockd.raft.replica import Replica
 from lockd.server.services.translate import Fields, RequestContext
 from lockd.server.services.unary import Method, answer
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
 
 NOT_SUPPORTED = "some members run an older lockd that does not support this: upgrade all nodes first"

@@ -12,7 +12,6 @@ from typing import TypeVar
 
 from lockd.access import validation
 from lockd.access.admission import Admission
-from lockd.access.caller import Caller
 from lockd.machine.commands import Want
 from lockd.machine.constants import HOLDERS_REPORTED_MAX
 from lockd.machine.index.locks import Lock
@@ -24,6 +23,7 @@ from lockd.machine.transaction import holder
 from lockd.machine.wants import TREE_MODES
 from lockd.owners import owner_matches
 from lockd.server.services import paging, translate
+from lockd.serving.caller import Caller
 from lockd_client.proto import lockd_pb2 as pb
 
 ROWS_PER_CHUNK = 5_000

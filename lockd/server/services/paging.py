@@ -6,9 +6,9 @@ Sizes are estimated from the lengths of the strings, plus an allowance for the r
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
-from lockd.access.errors import Reason, Refused
 from lockd.machine import outcomes as o
 from lockd.machine.tables import CycleLink, Run
+from lockd.serving.errors import Reason, Refused
 
 LIMIT, LIMIT_MAX = 100, 1000
 """These are the default and the largest page size of History, ListAwaited and ListSessions."""

@@ -6,12 +6,12 @@ from typing import Any, Literal
 
 from lockd.access.admission import Admission
 from lockd.access.authorization import AccessPolicy
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.server.services.translate import Fields, RequestContext, request
 from lockd.server.services.unary import Method, answer
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
 
 WARNING_FRACTION = 0.8

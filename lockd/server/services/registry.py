@@ -1,10 +1,10 @@
 """Translates between the messages of RegistryService and the state machine's commands and outcomes."""
 
-from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.server.services import paging
 from lockd.server.services.translate import LIST_PAGE, Fields, RequestContext
+from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
 
 _KINDS: dict[int, c.RegistryKind] = {pb.CLIENT: c.RegistryKind.CLIENT, pb.RESOURCE: c.RegistryKind.RESOURCE}

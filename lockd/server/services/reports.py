@@ -5,8 +5,6 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from lockd.access.admission import Admission
-from lockd.access.caller import Caller
-from lockd.access.limits.slots import SHARE, FairSlots
 from lockd.access.validation import check_name, check_text, invalid
 from lockd.history.recorder import History
 from lockd.history.view import HistoryView
@@ -20,6 +18,8 @@ from lockd.server.reports.source import Selection, Source
 from lockd.server.reports.spans import Claim, Period, Scope
 from lockd.server.reports.steps import Steps
 from lockd.server.reports.timeline import Layout, timeline
+from lockd.serving.caller import Caller
+from lockd.serving.limits.slots import SHARE, FairSlots
 from lockd_client.proto import lockd_pb2 as pb
 
 CALLS_MAX = SHARE + 1

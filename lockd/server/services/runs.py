@@ -8,8 +8,6 @@ from functools import partial
 from typing import Any
 
 from lockd.access.admission import Admission
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
 from lockd.access.validation import invalid
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
@@ -17,6 +15,8 @@ from lockd.machine.tables import Run
 from lockd.server.services import paging, translate
 from lockd.server.services.translate import LIST_PAGE, Fields, RequestContext
 from lockd.server.services.unary import Method, answer_if_in_force
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
 
 _CURSOR = re.compile(r"([0-9]{1,16}):(.+)")

@@ -16,9 +16,6 @@ from msgspec import Struct
 
 from lockd.access import validation
 from lockd.access.admission import Admission
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
-from lockd.access.limits.slots import FairSlots
 from lockd.machine.commands import Want
 from lockd.machine.queries import awaited_locks, has_lapsed, holders, slots_held
 from lockd.machine.state import State
@@ -27,6 +24,9 @@ from lockd.machine.transaction import holder
 from lockd.machine.wants import TREE_MODES
 from lockd.owners import owner_matches
 from lockd.server.services import paging, translate
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.limits.slots import FairSlots
 from lockd_client.proto import lockd_pb2 as pb
 
 ROWS_PER_CHUNK = 2_000

@@ -3,13 +3,13 @@
 from typing import Any
 
 from lockd.access.admission import Admission
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.server.services import paging
 from lockd.server.services.translate import LIST_PAGE, Fields, RequestContext, request
 from lockd.server.services.unary import Method, answer, answer_if_in_force
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
 
 

@@ -1,7 +1,7 @@
 """Decides when a node has stalled, so that the clients that wait for its news should turn to another node."""
 
-from lockd.access.errors import Reason, Refused
 from lockd.raft.replica import Replica
+from lockd.serving.errors import Reason, Refused
 
 STALLED_S = 2.0
 """A node has stalled when a write has taken this long, or when it has been without a leader for this long."""

@@ -6,9 +6,7 @@ from time import time
 from typing import Any, Final
 
 from lockd import build_info
-from lockd.access.audit import Refusals
 from lockd.access.authorization import AccessPolicy
-from lockd.access.caller import Caller
 from lockd.machine.apply import VERSION
 from lockd.metrics.disk import Disk
 from lockd.metrics.writes import WriteMetrics
@@ -16,6 +14,8 @@ from lockd.raft.replica import Replica
 from lockd.raft.safeguards.identity import format_id
 from lockd.server.services.members import list_members
 from lockd.server.services.quotas import nearly_used
+from lockd.serving.caller import Caller
+from lockd.serving.refusals import Refusals
 from lockd_client.proto import lockd_pb2 as pb
 
 TOTALS: Final = ("held_locks", "request_records", "waiters", "sessions", "state_bytes", "refused", "recently_refused")

@@ -13,23 +13,23 @@ from typing import Any
 import structlog
 
 from lockd.access.admission import Admission, Answer, Pending
-from lockd.access.audit import Refusals
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
-from lockd.access.limits.scheduler import RENEWALS
-from lockd.access.limits.shared import SharedLimits
-from lockd.access.limits.slots import FairSlots, check_limit
 from lockd.machine.outcomes import Queued
-from lockd.metrics.calls import LEFT, OK, Answered, CallMetrics
 from lockd.raft.proposals import weight
 from lockd.server.api import BY_FIELD, METHODS, NAMES
-from lockd.server.rpc import Receive, Send
 from lockd.server.services import translate, unary
 from lockd.server.services.notices import Notices
 from lockd.server.services.status import ClusterService
 from lockd.server.services.translate import Fields, RequestContext
 from lockd.server.services.unary import Method
-from lockd.server.status_codes import CODES, number
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.grpc.rpc import Receive, Send
+from lockd.serving.grpc.status_codes import CODES, number
+from lockd.serving.limits.scheduler import RENEWALS
+from lockd.serving.limits.shared import SharedLimits
+from lockd.serving.limits.slots import FairSlots, check_limit
+from lockd.serving.metrics.calls import LEFT, OK, Answered, CallMetrics
+from lockd.serving.refusals import Refusals
 from lockd_client.proto import lockd_pb2 as pb
 
 log = structlog.get_logger("lockd.server.stream")

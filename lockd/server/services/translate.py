@@ -10,11 +10,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache
 from typing import Any, TypeVar
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 from msgspec import Struct
 
 from lockd.access import validation
-from lockd.access.errors import Reason, Refused
 from lockd.access.idless_calls import generate_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
@@ -22,6 +21,7 @@ from lockd.machine.constants import DAY_MS, NAMES_PER_REQUEST_MAX, RUN_KEEP_MAX_
 from lockd.machine.tables import Asked, CycleLink, Run, Stop
 from lockd.machine.wants import EXCLUSIVE_MODES, TREE_MODES, slots_of
 from lockd.server.services import paging
+from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
 
 LIST_PAGE = 100
@@ -63,21 +63,6 @@ class RequestContext(Struct, frozen=True):
     credential: str
     clock_ms: int
     """The cluster clock according to this node's applied state."""
-
-
-def decoded(kind: type[Message], bytes_max: int, data: bytes) -> Message | Refused:
-    """Decodes a request, and returns a Refused instead if it is too large or malformed.
-
-    The error is returned rather than raised, because gRPC answers an exception in a deserializer with UNKNOWN.
-    """
-    if len(data) > bytes_max:
-        problem = f"message_bytes: the request has {len(data)} bytes; the limit is {bytes_max}"
-        return Refused(Reason.INVALID_ARGUMENT, problem, limit="message_bytes")
-    try:
-        return kind.FromString(data)
-    except (DecodeError, UnicodeDecodeError):
-        problem = "does not decode: it is malformed, or a string field is not valid UTF-8"
-        return Refused(Reason.INVALID_ARGUMENT, f"{kind.DESCRIPTOR.name} {problem}")
 
 
 # -- request ids

@@ -8,7 +8,6 @@ from typing import Any
 from google.protobuf.message import Message
 
 from lockd.access.admission import Admission
-from lockd.access.caller import Caller
 from lockd.access.prerequisites import catch_up
 from lockd.access.rules import RULES, Rule
 from lockd.machine.apply import is_in_force
@@ -16,6 +15,7 @@ from lockd.machine.commands import CallId, Command
 from lockd.machine.outcomes import Outcome
 from lockd.server.services import translate
 from lockd.server.services.translate import Fields, RequestContext
+from lockd.serving.caller import Caller
 
 Decode = Callable[[Any, CallId, RequestContext], Command]
 Encode = Callable[[Outcome, int], Fields]

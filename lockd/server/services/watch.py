@@ -11,17 +11,17 @@ from contextlib import suppress
 
 from lockd.access import validation
 from lockd.access.admission import Admission
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
-from lockd.access.limits.scheduler import BYTES_PER_START, FairScheduler
-from lockd.access.limits.slots import FairSlots
 from lockd.machine.outcomes import Event
 from lockd.machine.wants import TREE_MODES
-from lockd.server.rpc import Send
 from lockd.server.services import translate
 from lockd.server.services.stall import stall_of
 from lockd.server.services.stream import Pace
 from lockd.server.services.watch_hub import Watcher, WatchHub
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.grpc.rpc import Send
+from lockd.serving.limits.scheduler import BYTES_PER_START, FairScheduler
+from lockd.serving.limits.slots import FairSlots
 from lockd_client.proto import lockd_pb2 as pb
 
 MESSAGE_BYTES_MAX = 1024 * 1024

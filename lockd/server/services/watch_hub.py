@@ -10,10 +10,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 
-from lockd.access.errors import Reason, Refused
-from lockd.access.limits.slots import check_limit
 from lockd.machine.outcomes import Event
 from lockd.machine.wants import TREE_MODES
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.limits.slots import check_limit
 
 
 class Watcher:

@@ -10,11 +10,10 @@ from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from lockd.access.authentication import Certificate, secret_of
-from lockd.access.authorization import Grant, Identity
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
 from lockd.machine.commands import Role
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.identity import Certificate, Grant, Identity, secret_of
 from lockd.workflows.serving.nodes import LockdNodes
 from lockd.workflows.settings import LockdSettings
 from lockd_client.proto import lockd_pb2 as pb

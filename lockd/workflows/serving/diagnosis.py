@@ -7,11 +7,11 @@ from starlette.datastructures import Headers
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from lockd.access.authentication import HEADER, secret_of
-from lockd.access.caller import Caller
-from lockd.gateway import messages, requests
-from lockd.gateway.calls import HttpContext
-from lockd.gateway.routes import DIAGNOSIS
+from lockd.serving.caller import Caller
+from lockd.serving.http import messages, requests
+from lockd.serving.http.calls import HttpContext
+from lockd.serving.http.routes import DIAGNOSIS
+from lockd.serving.identity import HEADER, secret_of
 from lockd.workflows.serving.nodes import LockdNodes
 from lockd.workflows.settings import LockdSettings
 from lockd_client.errors import InvalidArgument

@@ -10,11 +10,11 @@ from typing import Any, TypeVar
 import structlog
 
 from lockd import __version__
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
 from lockd.logs.setup import AUDIT_LOGGER
 from lockd.machine.commands import Role
-from lockd.server.rpc import Send
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.grpc.rpc import Send
 from lockd.workflows import event
 from lockd.workflows.event import checks
 from lockd.workflows.event.portable import portable

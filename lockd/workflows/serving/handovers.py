@@ -9,12 +9,12 @@ from typing import Any
 import structlog
 
 from lockd import __version__
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
-from lockd.access.limits.slots import FairSlots
 from lockd.logs.setup import AUDIT_LOGGER
 from lockd.machine.commands import Role
-from lockd.server.rpc import Send
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.grpc.rpc import Send
+from lockd.serving.limits.slots import FairSlots
 from lockd.workflows import handover
 from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.handover.workflow import KIND, STEP_NAMES, place_of

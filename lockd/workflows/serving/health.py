@@ -17,10 +17,10 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector, CollectorRegistry
 
 from lockd import __version__
-from lockd.access.caller import Caller
-from lockd.metrics.calls import CallMetrics
-from lockd.metrics.health import Checks
-from lockd.metrics.prometheus import counter, dropped_log_lines, histogram
+from lockd.serving.caller import Caller
+from lockd.serving.health import Checks
+from lockd.serving.metrics.calls import CallMetrics
+from lockd.serving.metrics.families import counter, dropped_log_lines, histogram
 from lockd.workflows.jobs import DatabaseDown, Jobs, State
 from lockd.workflows.serving.callers import Callers
 
@@ -90,7 +90,7 @@ class ServiceHealth:
     def shown_counts(self) -> Mapping[str, int]:
         return self._status.shown_counts
 
-    # ---- the interface that gateway.monitoring uses
+    # ---- the interface that lockd.serving.http.monitoring uses
 
     @property
     def health(self) -> "ServiceHealth":

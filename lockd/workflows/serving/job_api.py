@@ -8,9 +8,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
-from lockd.access.limits.slots import FairSlots
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.limits.slots import FairSlots
 from lockd.workflows.jobs import DatabaseDown, IdConflict, Job, Jobs, JobUpdate, Report, State, UnknownJob, WrongState
 from lockd.workflows.jobs.store import PAGE_MAX, REPORTS_MAX
 from lockd.workflows.steps import Failed, TryAgain

@@ -16,11 +16,11 @@ from typing import Any, Literal, NamedTuple
 
 import structlog
 
-from lockd.access.caller import Caller
 from lockd.config.values import address
-from lockd.listeners import CannotListen
 from lockd.machine.commands import Role
-from lockd.metrics.calls import CallMetrics
+from lockd.serving.caller import Caller
+from lockd.serving.listeners import CannotListen
+from lockd.serving.metrics.calls import CallMetrics
 from lockd.workflows import event, handover, settings
 from lockd.workflows.databases import BadAddress
 from lockd.workflows.event.lookups import secret_warnings

@@ -7,7 +7,7 @@ import asyncio
 import os
 from typing import Any
 
-from lockd.access.errors import Reason, Refused
+from lockd.serving.errors import Reason, Refused
 from lockd.wording import shorten_grpc_error
 from lockd.workflows.settings import LockdSettings
 from lockd_client._config.endpoints import is_loopback

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from lockd.gateway.console import Console, Page
+from lockd.serving.http.console import Console, Page
 
 _OWN = Path(__file__).with_name("console")
 

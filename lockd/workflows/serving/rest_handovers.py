@@ -16,14 +16,13 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
 from starlette.types import Receive, Scope, Send
 
-from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
-from lockd.gateway import messages, requests
-from lockd.gateway.calls import HttpContext
-from lockd.gateway.compat import root
-from lockd.gateway.compat.base import CompatEndpoint, CompatRequest, check_unicode, invalid
-from lockd.gateway.openapi.document import Api, CompatApis
-from lockd.gateway.openapi.schemas import (
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.http import messages, requests
+from lockd.serving.http.calls import HttpContext
+from lockd.serving.http.compat import CompatEndpoint, CompatRequest, check_unicode, invalid, root
+from lockd.serving.http.openapi.document import Api, CompatApis
+from lockd.serving.http.openapi.schemas import (
     COMPAT_PREFIX,
     JsonObject,
     compat_operation,
@@ -32,7 +31,7 @@ from lockd.gateway.openapi.schemas import (
     parameter,
     schema,
 )
-from lockd.gateway.routes import Route as ApiRoute
+from lockd.serving.http.routes import Route as ApiRoute
 from lockd.workflows.jobs.store import RETRY_REQUESTED
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.serving.diagnosis import DIAGNOSIS_ROUTE

@@ -11,23 +11,23 @@ from google.protobuf.descriptor import ServiceDescriptor
 from starlette.routing import BaseRoute, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from lockd.access.audit import Refusals
-from lockd.access.limits.send_buffers import SendBuffers
-from lockd.access.limits.shared import SharedLimits
 from lockd.fd_limit import connection_limits
-from lockd.gateway import console, monitoring
-from lockd.gateway.app_factory import api_routes, create_app
-from lockd.gateway.calls import HttpContext
-from lockd.gateway.listener import HttpListener
-from lockd.gateway.openapi import routes as openapi_routes
-from lockd.gateway.openapi.document import Api
-from lockd.gateway.routes import DIAGNOSIS
-from lockd.listeners import Listeners
 from lockd.pki.files import FileWatcher
-from lockd.server.callers import Callers as GrpcCallers
-from lockd.server.client_certs import CertStatus
-from lockd.server.rpc import FrontEnd
-from lockd.server.tls import ServerTls
+from lockd.serving.grpc.callers import Callers as GrpcCallers
+from lockd.serving.grpc.client_certs import CertStatus
+from lockd.serving.grpc.rpc import FrontEnd
+from lockd.serving.grpc.tls import ServerTls
+from lockd.serving.http import console, monitoring
+from lockd.serving.http.app_factory import api_routes, create_app
+from lockd.serving.http.calls import HttpContext
+from lockd.serving.http.listener import HttpListener
+from lockd.serving.http.openapi import routes as openapi_routes
+from lockd.serving.http.openapi.document import Api
+from lockd.serving.http.routes import DIAGNOSIS
+from lockd.serving.limits.send_buffers import SendBuffers
+from lockd.serving.limits.shared import SharedLimits
+from lockd.serving.listeners import Listeners
+from lockd.serving.refusals import Refusals
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.diagnosis import Diagnosis
 from lockd.workflows.serving.health import ServiceHealth

@@ -11,8 +11,8 @@ from typing import Any
 import grpc
 from google.protobuf import json_format
 
-from lockd.access.errors import Reason
-from lockd.gateway import messages, problems
+from lockd.serving.errors import Reason
+from lockd.serving.http import messages, problems
 from lockd_client.proto import lockd_pb2
 from tests.client import fake_node
 from tests.support.cluster import GO_PEER_PORT_OFFSET, Cluster

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from lockd.gateway.messages import to_json, to_json_in_steps
 from lockd.history import records as stored
 from lockd.server.reports import steps, timeline
 from lockd.server.services.reports import CALLS_MAX, DAY_MS
+from lockd.serving.http.messages import to_json, to_json_in_steps
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.credentials import ADMIN, AUTH, CI, READER, ask
 from tests.support.eventually import async_eventually

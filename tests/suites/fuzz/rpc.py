@@ -21,8 +21,8 @@ from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2
 from hypothesis import strategies as st
 
-from lockd.access.errors import Reason
-from lockd.server.status_codes import CODES
+from lockd.serving.errors import Reason
+from lockd.serving.grpc.status_codes import CODES
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 from tests.suites.fuzz import frames
 from tests.suites.fuzz.driving import drive, weighted

@@ -9,7 +9,7 @@ These count as findings:
 
 - a wrong response to the well-behaved client, or none within 10 s, and any call that is unanswered after 25 s. During
   a flood of calls, that client uses a stream that is already open. An overload is checked only once it is over;
-- an INTERNAL error, an error that lockd/server/status_codes.py does not list, or an INVALID_ARGUMENT without a field;
+- an INTERNAL error, an error that status_codes.py does not list, or an INVALID_ARGUMENT without a field;
 - an error or traceback in the log, unless it reports the member that the fuzzer plays;
 - more than 200 log lines from libraries;
 - memory growth above 48 MiB after warm-up, or for `connections`, total use above 1 GiB;

@@ -13,8 +13,8 @@ from typing import Any
 
 import grpc
 
-from lockd.access.errors import Reason, Refused
-from lockd.server.status_codes import CLUSTER_HEADER, CODES, REASON_TRAILER
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.grpc.status_codes import CLUSTER_HEADER, CODES, REASON_TRAILER
 from tests.suites.simulation.network import Network
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.world import Process, World

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from lockd.access.errors import Reason, Refused
+from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
 from tests.suites.simulation.cells import cells_of
 from tests.suites.simulation.network import Network

@@ -10,12 +10,7 @@ from typing import Any
 
 from lockd import __version__
 from lockd.access.admission import Admission
-from lockd.access.audit import Refusals
 from lockd.access.authorization import AccessPolicy
-from lockd.access.caller import Caller
-from lockd.access.errors import Refused
-from lockd.access.limits.send_buffers import SendBuffers
-from lockd.access.limits.shared import SharedLimits
 from lockd.config import Limits
 from lockd.history.attached import AttachedHistory
 from lockd.history.retention import Retention
@@ -31,9 +26,14 @@ from lockd.raft.replica import Replica
 from lockd.raft.settings import Preferences, Settings, Timing
 from lockd.raft.snapshot import LoadedSnapshot
 from lockd.server.api import LoggedRpcs
-from lockd.server.rpc import Receive
 from lockd.server.services.status import ClusterService
 from lockd.server.services.stream import Streams
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Refused
+from lockd.serving.grpc.rpc import Receive
+from lockd.serving.limits.send_buffers import SendBuffers
+from lockd.serving.limits.shared import SharedLimits
+from lockd.serving.refusals import Refusals
 from lockd_client.proto import lockd_pb2 as pb
 from tests.suites.simulation import disk
 from tests.suites.simulation.network import Network, SimLink

@@ -14,7 +14,6 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple, TypeVar
 from unittest.mock import patch
 
-from lockd.access.caller import Caller
 from lockd.backup.format import BackupHeader, encode_backup, header_fields, read
 from lockd.backup.rebase import rebase_state, seed_records
 from lockd.cli.commands.member import _are_voters, _is_member
@@ -23,6 +22,7 @@ from lockd.machine.commands import ChangeMember
 from lockd.machine.tables import LEARNER, REMOVED
 from lockd.persistence.memory import MemoryStore
 from lockd.raft.errors import RaftError
+from lockd.serving.caller import Caller
 from lockd_client import Status
 from lockd_client._rpc.translate import status_of
 from lockd_client.proto import lockd_pb2 as pb

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from sqlalchemy import Connection, Engine, event, update
 
-from lockd.access.caller import Caller
-from lockd.access.errors import Refused
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Refused
 from lockd.workflows.jobs import (
     Database,
     DatabaseDown,

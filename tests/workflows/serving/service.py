@@ -12,7 +12,7 @@ import httpx
 import structlog
 from sqlalchemy import insert, update
 
-from lockd.metrics.calls import CallMetrics
+from lockd.serving.metrics.calls import CallMetrics
 from lockd.workflows import handover
 from lockd.workflows.jobs import Database, Jobs, Level, tables
 from lockd.workflows.serving.callers import Callers, NoAuth

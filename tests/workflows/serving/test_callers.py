@@ -10,8 +10,8 @@ import grpc
 import pytest
 
 from lockd.config import Auth, DeclaredToken
-from lockd.gateway.openapi.document import Api, document
-from lockd.gateway.openapi.schemas import schema
+from lockd.serving.http.openapi.document import Api, document
+from lockd.serving.http.openapi.schemas import schema
 from lockd.workflows.serving import rest_events, rest_handovers
 from lockd.workflows.serving.callers import TokenAuth
 from lockd.workflows.serving.nodes import LockdNodes

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from lockd.gateway.openapi.document import document
+from lockd.serving.http.openapi.document import document
 from lockd.workflows.event import Events
 from lockd.workflows.serving.main import event_service
 from lockd.workflows.serving.rest_events import API

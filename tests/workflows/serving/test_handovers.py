@@ -9,7 +9,7 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd.gateway.openapi.document import document
+from lockd.serving.http.openapi.document import document
 from lockd.workflows.jobs import Level
 from lockd.workflows.serving import paging
 from lockd.workflows.serving.rest_handovers import API

@@ -1,0 +1,244 @@
+"""Wraps each gRPC method with request decoding, authentication, deadlines, limits and error reporting."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, NoReturn
+
+import grpc
+import structlog
+from google.protobuf import message_factory
+from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
+from google.protobuf.message import DecodeError, Message
+from google.rpc import error_details_pb2, status_pb2
+
+from lockd.serving.caller import Caller
+from lockd.serving.errors import LIMIT_PAUSE_S, THROTTLED, Reason, Refused
+from lockd.serving.grpc.callers import Callers, Context
+from lockd.serving.grpc.gathering import Gathering
+from lockd.serving.grpc.status_codes import CLUSTER_HEADER, CODES, LEADER_TRAILER, REASON_TRAILER, number
+from lockd.serving.limits.scheduler import RENEWAL_METHODS, RENEWALS
+from lockd.serving.limits.send_buffers import SendBuffers
+from lockd.serving.limits.shared import SharedLimits
+from lockd.serving.metrics.calls import CallMetrics, label
+from lockd.serving.refusals import Refusals
+
+log = structlog.get_logger("lockd.server.rpc")  # Users filter their logs by this name.
+
+ANSWER_MARGIN_S = 0.05
+"""A call is answered this long before its deadline, so that the answer still arrives in time."""
+
+
+_STATUS_TRAILER = "grpc-status-details-bin"
+
+REFUSAL_BYTES_MAX = 1024
+"""Error messages are truncated to this many bytes. A message is sent twice in the trailers, where encoding expands it,
+and gRPC replaces trailers above 8 KiB with a different error.
+"""
+
+Receive = Callable[[], Awaitable[Any]]
+"""This function returns the next request of a stream. It returns a Refused for an undecodable one, and a false value at
+the end.
+"""
+
+Send = Callable[[bytes], Awaitable[None]]
+"""This function sends one encoded message. It returns once gRPC has accepted the message, which a slow
+reader delays.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class FrontEnd:
+    """Contains the objects that all gRPC calls of a server share."""
+
+    callers: Callers
+    refusals: Refusals
+    leader_address: Callable[[], str]
+    message_bytes: int
+    """The size in bytes of the largest request that is accepted."""
+    shared_limits: SharedLimits
+    calls: CallMetrics = field(default_factory=CallMetrics)
+    cluster_id: Callable[[], str] = str
+    """This function returns the node's cluster ID, which is empty while it has none."""
+    gathering: Gathering = field(default_factory=Gathering)
+
+
+def generic_handler(
+    service: ServiceDescriptor, implementations: tuple[object, ...], front_end: FrontEnd
+) -> grpc.GenericRpcHandler:
+    """Builds the gRPC handler of a service. Each RPC goes to the first implementation that has a method of that name.
+
+    A unary method takes the request and its Caller, and returns the response. A method with a response stream takes the
+    request (or a Receive, if the requests are a stream too), its Caller and a Send. Any method may raise Refused.
+    gRPC answers UNIMPLEMENTED for a method that none of the objects has.
+    """
+    handlers = {
+        f"/{service.full_name}/{method.name}": _method_handler(
+            method, _implementation(method, implementations), front_end
+        )
+        for method in service.methods
+        if any(hasattr(each, method.name) for each in implementations)
+    }
+    return _ServiceHandler(handlers, front_end.gathering)
+
+
+class _ServiceHandler(grpc.GenericRpcHandler):
+    """Finds the handler of each new call of a service by its path, and reports the calls that may be gathered."""
+
+    def __init__(self, handlers: "dict[str, grpc.RpcMethodHandler[Any, Any]]", gathering: Gathering) -> None:
+        self._handlers, self._gathering = handlers, gathering
+        self._gathered = {path for path in handlers if path.rpartition("/")[2] in gathering.methods}
+
+    def service(self, handler_call_details: grpc.HandlerCallDetails) -> "grpc.RpcMethodHandler[Any, Any] | None":
+        if handler_call_details.method in self._gathered:
+            self._gathering.note_arrival()
+        return self._handlers.get(handler_call_details.method)
+
+
+def _implementation(method: MethodDescriptor, implementations: tuple[object, ...]) -> Any:
+    return next(getattr(each, method.name) for each in implementations if hasattr(each, method.name))
+
+
+def _method_handler(
+    method: MethodDescriptor, implementation: Any, front_end: FrontEnd
+) -> "grpc.RpcMethodHandler[Any, Any]":
+    decode = partial(_deserialize, message_factory.GetMessageClass(method.input_type), front_end.message_bytes)
+    # Without a response serializer, gRPC sends the bytes as they are.
+    if not method.server_streaming:
+        return grpc.unary_unary_rpc_method_handler(
+            _unary(implementation, method, front_end), request_deserializer=decode, response_serializer=None
+        )
+    make = grpc.stream_stream_rpc_method_handler if method.client_streaming else grpc.unary_stream_rpc_method_handler
+    return make(_streaming(implementation, method, front_end), request_deserializer=decode, response_serializer=None)
+
+
+def _deserialize(kind: type[Message], bytes_max: int, data: bytes) -> Message | Refused:
+    """Decodes a request, and returns a Refused instead if it is too large or malformed.
+
+    The error is returned rather than raised, because gRPC answers an exception in a deserializer with UNKNOWN.
+    """
+    if len(data) > bytes_max:
+        problem = f"message_bytes: the request has {len(data)} bytes; the limit is {bytes_max}"
+        return Refused(Reason.INVALID_ARGUMENT, problem, limit="message_bytes")
+    try:
+        return kind.FromString(data)
+    except (DecodeError, UnicodeDecodeError):
+        problem = "does not decode: it is malformed, or a string field is not valid UTF-8"
+        return Refused(Reason.INVALID_ARGUMENT, f"{kind.DESCRIPTOR.name} {problem}")
+
+
+def _decoded(request: Any) -> Any:
+    """Returns the decoded request, or raises the error that the deserializer returned in its place."""
+    if isinstance(request, Refused):
+        raise request
+    return request
+
+
+def _check_cluster(context: Context, front_end: FrontEnd) -> None:
+    """Raises Refused if the call's metadata says that it is meant for another cluster."""
+    for key, value in context.invocation_metadata() or ():
+        if key == CLUSTER_HEADER and value != front_end.cluster_id():
+            raise Refused(Reason.CLUSTER_MISMATCH)
+
+
+def _unary(implementation: Any, method: MethodDescriptor, front_end: FrontEnd) -> Any:
+    name = label(method.containing_service, method.name)
+    is_renewal = method.name in RENEWAL_METHODS
+    is_gathered = method.name in front_end.gathering.methods
+
+    async def answer(request: Any, context: Context) -> Any:
+        caller = None
+        try:
+            with front_end.calls.trace_context(context.invocation_metadata), front_end.calls.measure(name) as call:
+                if is_gathered and (released := front_end.gathering.join(context.add_done_callback)):
+                    await released
+                caller = await front_end.callers.caller(context, _timeout_s(context))
+                _check_cluster(context, front_end)
+                front_end.shared_limits.send_buffers.check(caller.key)
+                await front_end.shared_limits.scheduler.take(RENEWALS if is_renewal else caller.key)
+                found = call.record_response(await implementation(_decoded(request), caller))
+            response = found.SerializeToString()
+        except Refused as refused:
+            await _refuse(context, refused, caller, front_end)
+        except Exception as error:  # the caller gets INTERNAL, and the log gets the traceback
+            log.exception("a call failed", method=method.full_name)
+            await _fail(context, error)
+        if leader := front_end.leader_address():
+            context.set_trailing_metadata(((LEADER_TRAILER, leader),))
+        front_end.shared_limits.scheduler.charge(len(response))
+        _count_until_sent(context, front_end.shared_limits.send_buffers, caller.key, len(response))
+        return response
+
+    return answer
+
+
+def _count_until_sent(context: Context, send_buffers: SendBuffers, key: str, size: int) -> None:
+    send_buffers.add(key, size)
+    context.add_done_callback(lambda *_: send_buffers.drop(key, size))  # type: ignore[arg-type]  # the stub names its argument
+
+
+def _streaming(implementation: Any, method: MethodDescriptor, front_end: FrontEnd) -> Any:
+    name = label(method.containing_service, method.name)
+
+    async def stream(request: Any, context: Context) -> None:
+        caller = None
+        try:
+            with front_end.calls.measure(name, grpc.aio.InternalError):
+                caller = await front_end.callers.caller(context)
+                _check_cluster(context, front_end)
+                message = context.read if method.client_streaming else _decoded(request)
+                await implementation(message, caller, context.write)
+        except Refused as refused:
+            await _refuse(context, refused, caller, front_end)
+        except grpc.aio.InternalError:
+            raise  # the connection is closed, and gRPC handles that itself
+        except Exception as error:  # the caller gets INTERNAL, and the log gets the traceback
+            log.exception("a stream failed", method=method.full_name)
+            await _fail(context, error)
+
+    return stream
+
+
+async def _refuse(context: Context, refused: Refused, caller: Caller | None, front_end: FrontEnd) -> NoReturn:
+    front_end.refusals.record(refused, context.peer(), caller.identity if caller else "")
+    if refused.reason in THROTTLED:
+        await asyncio.sleep(LIMIT_PAUSE_S)
+    await _abort(context, refused.reason, str(refused), front_end.leader_address())
+
+
+async def _fail(context: Context, error: Exception) -> NoReturn:
+    await _abort(context, Reason.INTERNAL, f"{Reason.INTERNAL.value}: {type(error).__name__}", "")
+
+
+async def _abort(context: Context, reason: Reason, message: str, leader: str) -> NoReturn:
+    code, message = CODES[reason], _shortened(message)
+    trailers: tuple[tuple[str, str | bytes], ...] = (
+        (REASON_TRAILER, reason.name),
+        (_STATUS_TRAILER, _details(code, reason, message)),
+    )
+    if leader:
+        trailers += ((LEADER_TRAILER, leader),)
+    await context.abort(code, message, trailing_metadata=trailers)
+
+
+def _shortened(text: str) -> str:
+    data = text.encode("utf-8", "replace")
+    return text if len(data) <= REFUSAL_BYTES_MAX else data[:REFUSAL_BYTES_MAX].decode("utf-8", "ignore") + "…"
+
+
+def _timeout_s(context: Context) -> float | None:
+    """Returns the time left until the call's deadline, less a margin for sending the answer, or None without a
+    deadline.
+    """
+    remaining: float | None = context.time_remaining()
+    if remaining is None:
+        return None
+    return max(0.0, float(remaining) - min(ANSWER_MARGIN_S, 0.1 * float(remaining)))
+
+
+def _details(code: grpc.StatusCode, reason: Reason, message: str) -> bytes:
+    """Encodes an error as a google.rpc.Status with an ErrorInfo, which tools such as grpcurl display."""
+    status = status_pb2.Status(code=number(code), message=message)
+    status.details.add().Pack(error_details_pb2.ErrorInfo(reason=reason.name, domain="lockd"))
+    return bytes(status.SerializeToString())

@@ -1,0 +1,143 @@
+"""Provides the request handling that the compatibility APIs share.
+
+Their requests are authenticated and limited like those of lockd.v1, but their errors have the form {"error": TEXT}.
+"""
+
+import json
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any
+
+from google.protobuf.message import Message
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import BaseRoute, Route
+from starlette.types import Receive, Scope, Send
+
+from lockd.serving.caller import Caller
+from lockd.serving.errors import Reason, Refused
+from lockd.serving.http import console, problems, requests
+from lockd.serving.http.calls import HttpContext, query
+from lockd.serving.http.problems import Problem
+from lockd_client._config import files
+from lockd_client.proto import lockd_pb2 as pb
+
+
+@dataclass(frozen=True, slots=True)
+class CompatRequest:
+    """An authenticated request to a compatibility API, whose body has been read."""
+
+    context: HttpContext
+    caller: Caller
+    scope: Scope
+    body: bytes
+
+    async def invoke(self, service: str, call: str, message: Message) -> Any:
+        """Calls an RPC on behalf of this request's caller, and returns the response. May raise Refused."""
+        return await self.context.invoke(service, call, message, self.caller)
+
+    def rest_of_path(self, before: str) -> str:
+        """Returns the decoded part of the path that follows `before`. Raises Refused if it is not valid UTF-8."""
+        return requests.parts_of_path(self.scope, before, "", 1)[0]
+
+    def json(self) -> dict[str, Any]:
+        """Parses the body as a JSON object. Raises Refused if it is anything else."""
+        try:
+            value = json.loads(self.body.decode())
+        except UnicodeDecodeError:
+            raise invalid("the body is not valid UTF-8") from None
+        except json.JSONDecodeError as error:
+            hint = files.json_hint(error.doc, error.pos) if error.doc.strip() else "; it is empty"
+            raise invalid(f"the body is not valid JSON: {error}{hint}") from None
+        except (ValueError, RecursionError) as error:
+            raise invalid(f"the body is not valid JSON: {error}") from None
+        if not isinstance(value, dict):
+            raise invalid("the body must be a JSON object")
+        return value
+
+    def text(self, name: str) -> str:
+        """Returns a string field of the JSON body. Raises Refused if it is missing or not a string."""
+        value = self.json().get(name)
+        if not isinstance(value, str):
+            raise invalid(f"{name} is missing" if value is None else f"{name} must be a string")
+        return check_unicode(name, value)
+
+    def query(self, *known: str) -> dict[str, str]:
+        """Returns the query parameters. Raises Refused if one is repeated or is not among `known`."""
+        parameters: dict[str, str] = {}
+        for name, value in query(self.scope):
+            if name not in known:
+                raise invalid(
+                    f"{name[:100]!r} is not a query parameter here; the valid ones are: {', '.join(known) or 'none'}"
+                )
+            if name in parameters:
+                raise invalid(f"{name} is given twice")
+            parameters[name] = value
+        return parameters
+
+
+class CompatEndpoint:
+    """An ASGI application that serves one path of a compatibility API, with a handler for each HTTP method."""
+
+    def __init__(self, context: HttpContext, **handlers: Callable[[CompatRequest], Awaitable[Response]]) -> None:
+        """Registers the handlers, each under the name of its HTTP method. A handler may raise Refused or Problem."""
+        self._context, self._handlers = context, handlers
+        self.methods = list(handlers)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        verb = "GET" if scope["method"] == "HEAD" else scope["method"]
+        bytes_max = 0 if verb == "GET" else self._context.message_bytes
+
+        async def handler(caller: Caller) -> Response:
+            body = await self._context.json_body(scope, receive, bytes_max)
+            return await requests.cancel_on_disconnect(
+                self._handlers[verb](CompatRequest(self._context, caller, scope, body)), receive
+            )
+
+        await self._context.serve(handler, scope, receive, send, error_response)
+
+
+def error_response(error: Refused | Problem) -> Response:
+    """Renders an error as {"error": TEXT}, with the status and headers that lockd.v1 gives the same error."""
+    problem = problems.to_response(error)
+    body = {"error": str(error)[: problems.DETAIL_CHARACTERS_MAX]}
+    if isinstance(error, Refused):
+        body["reason"] = error.reason.name
+    headers = {key: value for key, value in problem.headers.items() if key not in ("content-type", "content-length")}
+    return JSONResponse(body, problem.status_code, headers)
+
+
+def describe_holder(holder: pb.Holder) -> str:
+    """Says who holds a lock, for an error message. These APIs have no fields for tree locks or slots."""
+    text = f"{holder.owner or 'someone'} with fencing token {holder.token}"
+    if holder.tree:
+        return f"{text}, as part of everything under {holder.tree}" + (f" ({holder.reason})" if holder.reason else "")
+    return f"{text}, as a semaphore" if holder.held_slots else text
+
+
+def check_unicode(name: str, text: str) -> str:
+    """Returns `text`, or raises Refused if it cannot be encoded as UTF-8. JSON strings can contain lone surrogates."""
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        raise invalid(f"{name} is not valid Unicode") from None
+    return text
+
+
+def invalid(detail: str) -> Refused:
+    return Refused(Reason.INVALID_ARGUMENT, detail)
+
+
+def root(info: Callable[[], Response]) -> BaseRoute:
+    """Returns the route for `/`.
+
+    It redirects browsers to the console, and sends other clients the response of `info`.
+    """
+
+    async def endpoint(request: Request) -> Response:
+        is_browser = "text/html" in request.headers.get("accept", "")
+        response = await console.landing(request) if is_browser else info()
+        response.headers["vary"] = "Accept"
+        return response
+
+    return Route("/", endpoint)

@@ -1,0 +1,1 @@
+"""Shares a process's CPU time, send buffers and open streams fairly among its callers."""

@@ -1,0 +1,1 @@
+"""Counts, times and traces the calls that a process serves."""
