@@ -1,8 +1,12 @@
-// Works under a lock with stock gRPC. Usage: node lock.js IP:PORT,IP:PORT,IP:PORT NAME STEPS
+// Works under a lock with stock gRPC.
+//
+// For TLS, set LOCKD_CACERT. Then identify yourself with LOCKD_TOKEN_FILE or LOCKD_TOKEN, or LOCKD_CERT and LOCKD_KEY.
 
 import { randomBytes } from 'node:crypto'
 import { readFileSync } from 'node:fs'
+import { isIP } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { checkServerIdentity } from 'node:tls'
 import { fileURLToPath } from 'node:url'
 import grpc from '@grpc/grpc-js'
 import { loadSync } from '@grpc/proto-loader'
@@ -11,7 +15,6 @@ const TTL_MS = 15_000
 const WAIT_MS = 60_000
 const TRANSIENT = new Set(['UNAVAILABLE', 'UNKNOWN', 'CANCELLED', 'DEADLINE_EXCEEDED', 'ABORTED'])
 const OPTIONS = {
-  'grpc.service_config': readFileSync(new URL('../service_config.json', import.meta.url), 'utf8'),
   'grpc.keepalive_time_ms': 2000,
   'grpc.keepalive_timeout_ms': 1000,
   'grpc.keepalive_permit_without_calls': 1,
@@ -19,16 +22,52 @@ const OPTIONS = {
 }
 
 const [addresses, name, steps] = process.argv.slice(2)
+if (!/^\d+$/.test(steps)) fail('Usage: node lock.js HOST:PORT,HOST:PORT,HOST:PORT NAME STEPS')
 const proto = fileURLToPath(new URL('../../lockd/proto/lockd.proto', import.meta.url))
 const { lockd } = grpc.loadPackageDefinition(loadSync(proto, { longs: Number, enums: String, defaults: true }))
-const locks = new lockd.v1.LockService(`ipv4:${addresses}`, grpc.credentials.createInsecure(), OPTIONS)
 
-/** Makes one call, which gRPC may retry until the deadline. */
+/** Returns the contents of the file that an environment variable names, or null if the variable is not set. */
+function readFile(variable) {
+  return process.env[variable] ? readFileSync(process.env[variable]) : null
+}
+
+/** Returns a client for one node. */
+function connect(address) {
+  const ca = readFile('LOCKD_CACERT')
+  if (!ca) return new lockd.v1.LockService(address, grpc.credentials.createInsecure(), OPTIONS)
+  // Node does not allow an IP address as a TLS server name. Send a placeholder, and verify the real host.
+  const host = new URL(`https://${address}`).hostname.replace(/^\[|\]$/g, '')
+  const options = { ...OPTIONS, 'grpc.ssl_target_name_override': isIP(host) ? 'lockd' : host }
+  const verify = { checkServerIdentity: (_, certificate) => checkServerIdentity(host, certificate) }
+  const credentials = grpc.credentials.createSsl(ca, readFile('LOCKD_KEY'), readFile('LOCKD_CERT'), verify)
+  return new lockd.v1.LockService(address, credentials, options)
+}
+
+// The access token is sent only over TLS.
+const metadata = new grpc.Metadata()
+const accessToken = readFile('LOCKD_TOKEN_FILE')?.toString() ?? process.env.LOCKD_TOKEN
+if (accessToken && process.env.LOCKD_CACERT) metadata.set('authorization', `Bearer ${accessToken.trim()}`)
+
+// Each node has a channel of its own, because a channel checks all certificates against a single host name.
+const nodes = addresses.split(',').map((address) => ({ address, client: connect(address), isFailing: false }))
+let current = 0
+
+function isTransient(error) {
+  return TRANSIENT.has(grpc.status[error.code])
+}
+
+/** Makes one attempt at a call. If it fails, the next attempt goes to the next node. */
 function send(method, request, timeoutMs) {
-  const metadata = new grpc.Metadata({ waitForReady: true })
+  const node = nodes[current]
   return new Promise((resolve, reject) => {
-    const done = (error, response) => (error ? reject(error) : resolve(response))
-    locks[method](request, metadata, { deadline: Date.now() + timeoutMs }, done)
+    node.client[method](request, metadata, { deadline: Date.now() + timeoutMs }, (error, response) => {
+      const wasFailing = node.isFailing
+      node.isFailing = Boolean(error)
+      if (!error) return resolve(response)
+      if (isTransient(error) && !wasFailing) console.error(`${node.address} failed, retrying: ${error.details}`)
+      current = (nodes.indexOf(node) + 1) % nodes.length
+      reject(error)
+    })
   })
 }
 
@@ -39,7 +78,7 @@ async function call(method, request) {
     try {
       return await send(method, request, 2000)
     } catch (error) {
-      if (!TRANSIENT.has(grpc.status[error.code]) || performance.now() > giveUpAt) throw error
+      if (!isTransient(error) || performance.now() > giveUpAt) throw error
     }
     await sleep(100)
   }
@@ -51,16 +90,24 @@ async function newRequestId() {
   return { id: randomBytes(16), notAfterMs: clockMs + 240_000 }
 }
 
-/** Waits for the lock, and returns the response. If gRPC's retries fail, it cancels the request and starts over. */
+/** Waits for the lock, and returns the response. Resending the request to another node keeps its place. */
 async function acquire() {
+  let request = await newRequestId()
   for (;;) {
-    const request = await newRequestId()
     try {
       return await send('Lock', { name, ttlMs: TTL_MS, waitMs: WAIT_MS, inUse: true, request }, WAIT_MS + 10_000)
     } catch (error) {
-      await call('Cancel', { request })
-      if (!TRANSIENT.has(grpc.status[error.code])) throw error
+      if (!isTransient(error)) {
+        await call('Cancel', { request }).catch(() => {}) // An earlier attempt may still be queued.
+        throw error
+      }
+      if (error.code === grpc.status.ABORTED) {
+        await call('Cancel', { request })
+        request = await newRequestId()
+      }
     }
+    await sleep(100)
+    await call('IsLocked', { name }) // A short call finds a node that is working.
   }
 }
 
@@ -91,18 +138,26 @@ function fail(message) {
   process.exit(1)
 }
 
-const { acquired, outcome, token } = await acquire()
-if (!acquired) fail(`${name} was not acquired: ${outcome}`)
-const isHeld = await keep(token)
-let lost, unlocked
-try {
-  for (let step = 1; step <= Number(steps) && isHeld(); step++) {
-    console.log(`token ${token}: step ${step}`) // Do your work here, and pass the token on for fencing.
-    await sleep(100)
+async function main() {
+  const { acquired, outcome, token } = await acquire()
+  if (!acquired) fail(`${name} was not acquired: ${outcome}`)
+  const isHeld = await keep(token)
+  let lost, unlocked
+  try {
+    for (let step = 1; step <= Number(steps) && isHeld(); step++) {
+      console.log(`token ${token}: step ${step}`) // Do your work here, and pass the token on for fencing.
+      await sleep(100)
+    }
+  } finally {
+    lost = !isHeld()
+    unlocked = await call('Unlock', { token, lost, request: await newRequestId() })
   }
-} finally {
-  lost = !isHeld()
-  unlocked = await call('Unlock', { token, lost, request: await newRequestId() })
+  if (lost || !unlocked.released) fail(`${name} was lost`) // It may have been broken since the last renewal.
 }
-if (lost || !unlocked.released) fail(`${name} was lost`) // It may have been broken since the last renewal.
+
+try {
+  await main()
+} catch (error) {
+  fail(error.details ? `${grpc.status[error.code]}: ${error.details}` : error)
+}
 process.exit(0)

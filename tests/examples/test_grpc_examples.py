@@ -50,13 +50,16 @@ class Workers:
     """Starts the examples. All that take one lock append to one file, which therefore has their steps in order."""
 
     def __init__(self, cluster: Cluster, stack: ExitStack) -> None:
-        self._cluster, self._stack = cluster, stack
+        self._cluster = cluster
+        self._stack = stack
+        self.addresses = ",".join(cluster.endpoints())
+        (self.environment,) = cluster.client_environments(1)
         self.processes: list[subprocess.Popen[str]] = []
 
     def start(self, language: str, name: str, steps: int) -> "subprocess.Popen[str]":
-        command = [*PROGRAMS[language], ",".join(self._cluster.endpoints()), name, str(steps)]
+        command = [*PROGRAMS[language], self.addresses, name, str(steps)]
         with (self._cluster.folder / f"{name}.steps").open("a") as output:
-            process = subprocess.Popen(command, stdout=output, stderr=subprocess.PIPE, text=True)
+            process = subprocess.Popen(command, stdout=output, stderr=subprocess.PIPE, text=True, env=self.environment)
         self._stack.enter_context(process)
         self._stack.callback(process.kill)
         self.processes.append(process)
@@ -146,6 +149,81 @@ def test_examples_keep_their_locks_and_take_turns_while_nodes_fail(tmp_path: Pat
             assert {entry.end for entry in ask(cluster, "History", name=name).entries} == {pb.EVENT_RELEASED}
 
 
+@contextmanager
+def running_on_three_hosts(folder: Path, *shared_names: str) -> Iterator[Cluster]:
+    """Starts a cluster with TLS in which each certificate names its own host, as those of `lockd certs init` do."""
+    cluster = Cluster(folder, tls="none", host="127.0.0.1{id}")
+    for node in cluster.nodes.values():
+        cluster.secured.authority.node(node.id, node.host, *shared_names)
+    with cluster:
+        cluster.start()
+        cluster.wait_until_healthy()
+        yield cluster
+
+
+@pytest.mark.linux
+def test_examples_keep_their_locks_and_places_with_tls_when_the_first_node_stops(tmp_path: Path):
+    with running_on_three_hosts(tmp_path) as cluster, workers_of(cluster) as workers, cluster.client() as client:
+        for name in PROGRAMS:
+            workers.start(name, name, 1_000_000)
+        eventually(lambda: all(map(workers.tokens, PROGRAMS)))
+        for name in PROGRAMS:
+            workers.start(name, name, WAITER_STEPS)
+        eventually(lambda: all(client.get(name).waiters for name in PROGRAMS))
+        cluster.stop(1)
+        goal = max(len(workers.tokens(name)) for name in PROGRAMS) + HOLDER_STEPS
+        eventually(lambda: all(len(workers.tokens(name)) >= goal for name in PROGRAMS))
+        for name in PROGRAMS:
+            state = client.get(name)
+            assert {holder.token for holder in state.holders} == set(workers.tokens(name))
+            assert state.waiters_count == 1
+            assert not any(entry.end for entry in client.history(name).entries)
+
+
+@pytest.mark.linux
+def test_one_channel_with_the_service_config_outlives_a_node_if_the_certificates_share_a_name(tmp_path: Path):
+    options = [
+        ("grpc.service_config", (EXAMPLES / "service_config.json").read_text()),
+        ("grpc.ssl_target_name_override", "lockd.internal"),
+    ]
+    with running_on_three_hosts(tmp_path, "lockd.internal") as cluster:
+        credentials = grpc.ssl_channel_credentials(cluster.secured.authority.ca.read_bytes())
+        call = {"metadata": [("authorization", f"Bearer {cluster.secured.secret('admin')}")], "timeout": TIMEOUT_S}
+        with grpc.secure_channel(f"ipv4:{','.join(cluster.endpoints())}", credentials, options) as channel:
+            locks = lockd_pb2_grpc.LockServiceStub(channel)
+            token = locks.Lock(pb.LockRequest(name="import", ttl_ms=3_600_000), **call).token
+            cluster.stop(1)
+            cluster.wait_for_leader()
+            for _ in cluster.nodes:
+                assert locks.Renew(pb.RenewRequest(token=token, ttl_ms=3_600_000), **call).outcome == pb.RENEWED
+
+
+@pytest.mark.parametrize("language", PROGRAMS)
+def test_example_passes_over_an_address_that_is_not_in_the_certificate(tmp_path: Path, language: str):
+    """The second address is a host name, and the node also requires a client certificate."""
+    with Cluster(tmp_path, 1, host="localhost", tls="required") as cluster, workers_of(cluster) as workers:
+        cluster.secured.authority.node(1, "localhost")
+        cluster.start()
+        cluster.wait_until_healthy()
+        by_address = f"127.0.0.1:{cluster.nodes[1].port}"
+        workers.addresses = f"{by_address},{workers.addresses}"
+        process = workers.start(language, "import", 1)
+        _, errors = process.communicate(timeout=TIMEOUT_S)
+        assert process.returncode == 0, errors
+        assert f"{by_address} failed, retrying: " in errors
+        assert "Warning" not in errors
+
+
+def test_examples_report_a_missing_access_token_without_a_traceback(tmp_path: Path):
+    with running(tmp_path, 1, tls="none") as cluster, workers_of(cluster) as workers:
+        del workers.environment["LOCKD_TOKEN_FILE"]
+        for language in PROGRAMS:
+            process = workers.start(language, "import", 1)
+            _, errors = process.communicate(timeout=TIMEOUT_S)
+            assert process.returncode == 1
+            assert errors.splitlines()[-1].startswith("UNAUTHENTICATED: ")
+
+
 def test_examples_stop_working_when_their_locks_are_broken(tmp_path: Path):
     with running(tmp_path, 1) as cluster, workers_of(cluster) as workers:
         processes = {name: workers.start(name, name, 1_000_000) for name in PROGRAMS}
@@ -189,10 +267,10 @@ def test_example_fails_if_its_lock_was_broken_after_the_last_renewal(language: s
     assert result.stderr.endswith("import was lost\n")
 
 
-def test_guide_prints_the_examples_and_their_service_config_as_they_are():
+def test_python_code_in_the_guide_is_part_of_the_example():
     guide = (ROOT / "docs" / "grpc.md").read_text()
-    for file in ("service_config.json", "python/lock.py", "node/lock.js"):
-        assert (EXAMPLES / file).read_text() in guide, file
+    (excerpt,) = re.findall(r"^```python\n(.*?)^```$", guide, re.M | re.S)
+    assert excerpt in (EXAMPLES / "python" / "lock.py").read_text()
 
 
 def test_node_example_passes_eslint():

@@ -152,7 +152,7 @@ class Cluster:
     """Configures `size` nodes with IDs from 1, and controls their processes. No node runs until `start()` is called.
 
     `form` is "yaml" for cluster.yml, or "go" for the Go lockd's JSON file. `settings` are further fields of
-    cluster.yml, and `options` are passed to each `lockd serve`.
+    cluster.yml, and `options` are passed to each `lockd serve`. In `host`, `{id}` stands for the node's ID.
 
     `under` returns the wrapper command for a node ID. The wrapper must turn into the node's process, as `env` and
     `strace -D` do.
@@ -181,7 +181,9 @@ class Cluster:
         for id in range(1, size + 1):
             port = free_port(beside=GO_PEER_PORT_OFFSET)
             peer_port = port + GO_PEER_PORT_OFFSET if form == "go" else free_port()
-            self.nodes[id] = Node(id, host, port, peer_port, folder / f"data{id}", folder / f"node{id}.log")
+            self.nodes[id] = Node(
+                id, host.format(id=id), port, peer_port, folder / f"data{id}", folder / f"node{id}.log"
+            )
         self.file = folder / ("cluster.json" if form == "go" else "cluster.yml")
         self.settings = {**(self._secured.sections() if self._secured else {}), **(settings or {})}
         self.write_file(self.file, form)
