@@ -286,7 +286,7 @@ class Admission:
         """Abandons a command whose caller has disconnected, at whatever stage the command is.
 
         A wait or an undelivered grant without a session is withdrawn, unless the client retries the request in time.
-        So is a wait in a session, if it has no request ID.
+        So is one in a session, if it has no request ID.
         If `withdraws` is False, the command is no longer sent, but whatever it has done stays.
         """
         if task := self._deferred.pop(pending, None):

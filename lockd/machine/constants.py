@@ -13,6 +13,9 @@ message.
 NODE_LEASE_MS = 10_000
 """The length of a node's lease. If it expires, the node's waiters that have no session are withdrawn."""
 
+CLAIM_WITHIN_MS = 2_000
+"""From version 12 on, a wait lasts at least this long after an offer, which lets its node resend a lost claim twice."""
+
 LEASES_PER_ENTRY = 1_000
 NAMES_PER_ENTRY = 1_000
 WAITERS_PER_ENTRY = 1_000

@@ -110,7 +110,7 @@ def _expire_waits(txn: Transaction, *, is_behind: bool) -> None:
     while txn.waiters_left and (due := state.wait_deadlines.due(txn.now)) is not None:
         txn.waiters_left -= 1
         waiter = state.waiters[due[1]]
-        if not (is_behind and txn.grant_if_unblocked(waiter)):  # unfinished work must not cause a timeout
+        if not (is_behind and txn.serve_if_unblocked(waiter)):  # unfinished work must not cause a timeout
             txn.time_out(waiter)
 
 

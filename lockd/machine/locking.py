@@ -12,6 +12,7 @@ from lockd.machine.commands import (
     Acquire,
     Agent,
     Ask,
+    CallId,
     Cancel,
     Key,
     Mode,
@@ -65,7 +66,17 @@ from lockd.machine.validation import (
     check_ttl,
     check_wants,
 )
-from lockd.machine.versions import CLAIMS, FAILURES, LATE_RELEASES, LOST_HOLDS, OVERLAPS, RESENT_ATTEMPTS, SCHEDULES
+from lockd.machine.versions import (
+    BUSY_LOCKS,
+    CLAIMS,
+    FAILURES,
+    LATE_RELEASES,
+    LOST_HOLDS,
+    OVERLAPS,
+    RESENT_ATTEMPTS,
+    SCHEDULES,
+    SESSION_WITHDRAWALS,
+)
 from lockd.machine.wants import PLAIN_MODES, contains, covers
 
 # -- Acquire
@@ -297,6 +308,8 @@ def _release_once(
     is_taken = stopping.is_from_another_client(key, hold)
     if hold.count > 1 and not (hold.stop and is_taken):
         is_lost = hold.is_lost or (is_lost and txn.state.scalars.version >= LOST_HOLDS)
+        if txn.state.scalars.version >= SESSION_WITHDRAWALS:
+            hold = replace(hold, call=None)  # This may undo a failed call, which a withdrawal must not undo again.
         txn.state.put_hold(replace(hold, count=hold.count - 1, is_lost=is_lost))
         return hold.count - 1
     is_confirmed = hold.stop is not None and stopping.is_from_holder(key, hold)
@@ -388,16 +401,30 @@ def withdraw(txn: Transaction, command: Withdraw) -> Outcome:
     """Removes the waiter or releases the hold of a call that has ended, unless a retry has taken over the request."""
     state = txn.state
     record = state.records.get(command.key)
+    unless_served = command.unless_served and state.scalars.version >= BUSY_LOCKS
     if record and record.outcome == "Queued":
         waiter = state.waiters[command.key]
-        if waiter.call == command.ended and waiter.ends_with_call:
+        if waiter.call == command.ended and waiter.ends_with_call and not (unless_served and waiter.is_offered):
             txn.end_wait(waiter, Withdrawn(), "withdrawn")
-    elif record and record.outcome == "Granted":
+    elif record and record.outcome == "Granted" and not unless_served:
         hold = state.holds.get(record.token)
-        if hold and hold.call == command.ended and not hold.session:
+        if hold and _is_undelivered(state, hold, record, command.ended):
             txn.expire_record(replace(record, outcome="Withdrawn"))
-            txn.end_hold(hold, EventKind.RELEASED, reason="withdrawn", is_confirmed=True, is_unused=True)
+            if hold.count > 1:
+                state.put_hold(replace(hold, count=hold.count - 1))
+            else:
+                txn.end_hold(hold, EventKind.RELEASED, reason="withdrawn", is_confirmed=True, is_unused=True)
     return Passed()
+
+
+def _is_undelivered(state: State, hold: Hold, record: Record, ended: CallId) -> bool:
+    """Returns whether the caller has no way to learn of a grant, now that this call has ended.
+
+    A request without an ID has only one call, which is not the hold's own if it was a re-entrant acquisition.
+    """
+    if not hold.session:
+        return hold.call == ended
+    return record.asked == GENERATED_DIGEST and hold.call is not None and state.scalars.version >= SESSION_WITHDRAWALS
 
 
 def renew(txn: Transaction, command: Renew) -> Outcome:

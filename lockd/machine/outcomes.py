@@ -63,6 +63,8 @@ class WaiterInfo(Struct, frozen=True, gc=False, kw_only=True):
     arrival: int = 0
     passes: int = 0
     run_key: str = ""
+    offered_to_node: int = 0
+    """The node that has been offered the lock for this waiter and has yet to claim it, or 0."""
 
 
 class Conflict(Struct, frozen=True, gc=False):

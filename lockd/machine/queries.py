@@ -209,4 +209,5 @@ def _waiter_info(waiter: Waiter, lock: Lock, name: str, position: int) -> Waiter
         arrival=waiter.arrival,
         passes=waiter.passes,
         run_key=waiter.once.key if waiter.once else "",
+        offered_to_node=waiter.call.node if waiter.is_offered else 0,
     )

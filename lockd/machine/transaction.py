@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from lockd.machine import attempts, blocking, gates
 from lockd.machine.commands import Acquire, CallId, Key, Mode, Release, Slots, Want
 from lockd.machine.constants import (
+    CLAIM_WITHIN_MS,
     FULL_SEARCH_STEPS,
     HOLDERS_REPORTED_MAX,
     NAMES_PER_ENTRY,
@@ -49,7 +50,7 @@ from lockd.machine.outcomes import (
 )
 from lockd.machine.state import State
 from lockd.machine.tables import LATEST, Asked, Delay, Gate, GateKind, Hold, Lease, Mark, Record, Waiter
-from lockd.machine.versions import FINISHED_HOLDS, STOPS
+from lockd.machine.versions import BUSY_LOCKS, FINISHED_HOLDS, STOPS
 from lockd.machine.wants import TREE_MODES, slots_of
 
 
@@ -383,10 +384,19 @@ class Transaction:
         if gate := self._closed_gate(waiter):
             self.state.put_waiter(replace(waiter, gate=gate))
         elif waiter.must_claim:
-            self.state.put_waiter(replace(waiter, gate=Gate(GateKind.OFFERED)))
-            self.answer(waiter.call, Queued(0, is_offered=True), waiter.key)
+            self._offer(waiter)
         else:
             self._grant_waiter(waiter)
+
+    def _offer(self, waiter: Waiter) -> None:
+        """Asks a waiter's node to claim the lock, and extends the wait if the claim might come too late.
+
+        The first waiter of an overloaded lock is always about to time out, so otherwise no claim would ever succeed.
+        """
+        if waiter.until_ms and self.state.scalars.version >= BUSY_LOCKS:
+            waiter = replace(waiter, until_ms=max(waiter.until_ms, self.now + CLAIM_WITHIN_MS))
+        self.state.put_waiter(replace(waiter, gate=Gate(GateKind.OFFERED)))
+        self.answer(waiter.call, Queued(0, is_offered=True), waiter.key)
 
     def claim(self, waiter: Waiter) -> bool:
         """Grants a waiter that was offered the lock, unless it is blocked again. Returns whether its wait has ended."""
@@ -413,13 +423,18 @@ class Transaction:
         if key := next(filter(None, map(head, self.dirty)), None):
             waiter = self.state.waiters[key]
             if all(head(want) == key for want in waiter.wants):
-                self.grant_if_unblocked(waiter)
+                self.serve_if_unblocked(waiter)
 
-    def grant_if_unblocked(self, waiter: Waiter) -> bool:
-        """Grants one waiter ahead of the backlog, unless something blocks it. Returns whether its wait has ended."""
-        if waiter.must_claim or self._closed_gate(waiter):
+    def serve_if_unblocked(self, waiter: Waiter) -> bool:
+        """Grants or offers a waiter its lock ahead of the backlog. Returns False if the waiter is left as it was."""
+        if waiter.must_claim and self.state.scalars.version < BUSY_LOCKS:
             return False
-        self._grant_waiter(waiter)
+        if waiter.is_offered or self._closed_gate(waiter):
+            return False
+        if not waiter.must_claim:
+            self._grant_waiter(waiter)
+        elif not (waiter.once and self._dismiss(waiter)):
+            self._offer(waiter)
         return True
 
     def _is_alive(self, waiter: Waiter) -> bool:

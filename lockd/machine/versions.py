@@ -78,6 +78,14 @@ CLAIMS = 11
 LOST_HOLDS = 11
 """From this version on, a re-entrant hold ends as expired if any of its releases says that it was lost (locking.py)."""
 
+BUSY_LOCKS = 12
+"""From this version on, a waiter that is offered a lock has time to claim it, even during a backlog (transaction.py).
+A node can also end a wait whose call is about to reach its deadline, without undoing a grant (locking.py).
+"""
+
+SESSION_WITHDRAWALS = 12
+"""From this version on, an undelivered grant without a request ID is withdrawn in a session too (locking.py)."""
+
 LIMIT_VARIABLE = "LOCKD_MAX_MACHINE_VERSION"
 """This environment variable holds the version back. Unlike a field of cluster.yml, it is ignored by older releases."""
 
@@ -128,6 +136,7 @@ VERSIONS = {
             "recording why a run failed",
             risk="a wait without a request ID can be granted after its node has failed",
         ),
+        Version(BUSY_LOCKS, risk="waits without a request ID can all time out on a busy lock"),
     )
 }
 

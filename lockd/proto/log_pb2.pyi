@@ -361,14 +361,16 @@ class Cancel(_message.Message):
     def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., key: _Optional[_Union[Key, _Mapping]] = ...) -> None: ...
 
 class Withdraw(_message.Message):
-    __slots__ = ("call", "key", "ended")
+    __slots__ = ("call", "key", "ended", "unless_served")
     CALL_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     ENDED_FIELD_NUMBER: _ClassVar[int]
+    UNLESS_SERVED_FIELD_NUMBER: _ClassVar[int]
     call: Call
     key: Key
     ended: Call
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., ended: _Optional[_Union[Call, _Mapping]] = ...) -> None: ...
+    unless_served: bool
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., ended: _Optional[_Union[Call, _Mapping]] = ..., unless_served: bool = ...) -> None: ...
 
 class Renew(_message.Message):
     __slots__ = ("call", "token", "ttl_ms", "caller", "finished", "failure", "failure_code", "is_final")

@@ -12,8 +12,9 @@ from msgspec.structs import replace
 from lockd.clock import Clock
 from lockd.machine.commands import Acquire, Barrier, CallId, Command, KeepAlive, Key, OpenNode, Renew, Withdraw
 from lockd.machine.constants import NODE_LEASE_MS
-from lockd.machine.outcomes import Answer, Granted, Outcome, Queued, Refusal
+from lockd.machine.outcomes import Answer, Granted, Outcome, Queued, Refusal, Withdrawn
 from lockd.machine.state import State
+from lockd.machine.versions import BUSY_LOCKS
 from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError, WaitExpired, WaitWithdrawn
 from lockd.raft.proposals import Proposal, split_into_proposals
 from lockd.raft.renewal_delay import RenewalDelay
@@ -35,6 +36,11 @@ of the lease to notice that and resume their waits elsewhere.
 
 TIMER_SLACK_S, TIMER_SLACK_RATIO = 0.02, 0.01
 """A timeout may fire late by this time or by this fraction, whichever is less, so that calls can share a timer."""
+
+LEAVE_ROUNDS, LEAVE_MAX_S = 3, 1.0
+"""A waiter leaves its queue this many replication rounds before its call's deadline, but at most this many seconds.
+An offer and its claim take two rounds.
+"""
 
 
 OnResult = Callable[[Outcome | RaftError], None]
@@ -92,6 +98,9 @@ class PendingBatch(Struct, eq=False):
     sent_at: float = 0.0
     send_by: float = float("-inf")
     """Until this time the batch is sent only together with others. It is set for routine renewals."""
+    leave_timer: asyncio.TimerHandle | None = None
+    is_leaving: bool = False
+    """Whether this node has asked to end the wait, because the call is about to reach its deadline."""
 
 
 @dataclass(slots=True)
@@ -263,6 +272,8 @@ class PendingCalls:
     def _end(self, batch: PendingBatch) -> None:
         self._unsent.pop(batch, None)
         self._waiting.pop(batch, None)
+        if batch.leave_timer:
+            batch.leave_timer.cancel()
         self._stop_timer(batch)
 
     def _split_off(self, batch: PendingBatch, number: int) -> PendingBatch:
@@ -311,6 +322,29 @@ class PendingCalls:
             if results:
                 batch.on_results(results)
 
+    def _plan_to_leave(self, batch: PendingBatch, command: Acquire) -> None:
+        """Arranges for a wait that would outlast its call to end while a grant can still reach the caller.
+
+        The first waiter of an overloaded lock is always close to its deadline. If it stayed to the end, every grant
+        would arrive too late and be withdrawn. The time that the call took to be queued counts as one round.
+        """
+        timer, timeout = batch.shared_timer, batch.timeout
+        if timer is None or timeout.work_s is None or timeout.adds_wait or 0 < command.wait_ms < 1000 * timeout.work_s:
+            return
+        loop = asyncio.get_running_loop()
+        round_s = self.clock.monotonic() - batch.sent_at
+        early_s = min(LEAVE_ROUNDS * round_s, LEAVE_MAX_S)
+        batch.leave_timer = loop.call_at(timer.at - early_s, self._leave, batch, command)
+
+    def _leave(self, batch: PendingBatch, command: Acquire) -> None:
+        """Ends a wait unless its turn has come. The newest waiter holds up nobody, so it stays until its deadline."""
+        state = self.state()
+        waiter = state.waiters.get(command.request.key)
+        if waiter and waiter.arrival < state.scalars.last_arrival and state.scalars.version >= BUSY_LOCKS:
+            batch.is_leaving = True
+            withdrawal = Withdraw(call=self.new_call(), key=waiter.key, ended=command.call, unless_served=True)
+            self.submit(withdrawal, lambda _: None, LEAVE_MAX_S)
+
     # -- answers
 
     def answer_all(self, answers: Sequence[Answer]) -> None:
@@ -332,6 +366,9 @@ class PendingCalls:
             if batch is None:
                 if isinstance(outcome, Queued | Granted):
                     self.withdrawals.on_late_answer(answer)
+            elif batch.is_leaving and type(outcome) is Withdrawn:
+                self._drop(batch, number)
+                results.append((number, WaitExpired("the lock did not become free in time")))
             elif type(outcome) is not Queued and type(outcome) is not Refusal:
                 self._drop(batch, number)
                 results.append((number, outcome))
@@ -375,6 +412,7 @@ class PendingCalls:
         batch.is_queued = True
         if withdrawal_key(command):
             self._waiting[batch] = None
+            self._plan_to_leave(batch, command)
         if batch.timeout.adds_wait and batch.timeout.work_s is not None:
             self._stop_timer(batch)
             if command.wait_ms >= 0:

@@ -207,6 +207,8 @@ class Waiter:
         arrival: Its place in the order of arrival of all waiters.
         passes: If not 0, it goes ahead of the waiter with this `arrival` and of all later ones, to avoid a deadlock.
         key: The run key, or an empty string if the request has none.
+        offered_to_node: If not 0, it is the turn of this request, and the node with this id has yet to claim the lock
+            for it. This happens only to gRPC and HTTP calls without a request id.
     """
 
     name: str
@@ -226,6 +228,7 @@ class Waiter:
     arrival: int = 0
     passes: int = 0
     key: str = ""
+    offered_to_node: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -19,6 +19,7 @@ from lockd.machine.blocking import is_wanted
 from lockd.machine.gates import is_due
 from lockd.machine.state import State
 from lockd.machine.versions import (
+    BUSY_LOCKS,
     CLAIMS,
     FAILURES,
     FINISHED_HOLDS,
@@ -773,8 +774,8 @@ class ComparisonWithClaims(Comparison):
 
     def __init__(self, pick: Pick) -> None:
         super().__init__(pick)
-        self.version = CLAIMS
-        self.kinds += ["claim"] * 6
+        self.version = pick([CLAIMS, BUSY_LOCKS, BUSY_LOCKS])
+        self.kinds += ["claim"] * 6 + ["withdraw"] * 3
         self.crowd_kinds += ["claim"] * 3
 
     def new_lock(self, call: c.CallId) -> c.Acquire:
@@ -783,6 +784,9 @@ class ComparisonWithClaims(Comparison):
             ask = replace(ask, request=c.Request(free_key(b"generated %d" % self.calls), c.GENERATED_DIGEST, FOREVER))
             self.locks[ask.request.key] = ask
         return ask
+
+    def new_withdraw(self, call: c.CallId) -> c.Command:
+        return replace(super().new_withdraw(call), unless_served=self.pick([False, False, True]))
 
     def new_claim(self, call: c.CallId) -> c.Command:
         offered = [each for each in self.model.waiters if each.arrival in self.model.offered and each.key in self.locks]

@@ -15,7 +15,7 @@ from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine import tables as t
 from lockd.machine.tables import CycleLink
-from tests.machine.model_leases import ModelLeases
+from tests.machine.model_calls import ModelCalls
 from tests.machine.model_rules import (
     OFFER,
     TREES,
@@ -33,15 +33,13 @@ from tests.machine.model_rules import (
 from tests.machine.model_state import Limits, names_and_trees, names_of, on, outermost_first, run_of, same_lock
 
 
-class Model(ModelLeases):
+class Model(ModelCalls):
     def __init__(self, limits: Limits) -> None:
         super().__init__(limits)
         self.names_left = self.waiters_left = 0
         self.cut_short: tuple[o.Answer, ...] | None = None
         self.edges: dict[c.Key, set[tuple[CycleLink, c.Agent | None]]] = {}
         """The wait-for edges at the time each request was refused as a deadlock, including the request's own."""
-        self.offered: set[int] = set()
-        """The arrival numbers of the waiters that have been offered their locks, and have not claimed them."""
 
     # -- entries
 
@@ -106,6 +104,8 @@ class Model(ModelLeases):
                 self.dismiss(waiter)
             elif is_behind and self.is_grantable(waiter) and not waiter.must_claim:
                 self.admit(waiter)
+            elif is_behind and self.is_grantable(waiter) and self.is_v12 and waiter.arrival not in self.offered:
+                self.offer(waiter)
             else:
                 self.leave(waiter, o.TimedOut, "timed out")
         over = [delay for delay in self.delays.values() if self.now > delay.until_ms]
@@ -187,8 +187,7 @@ class Model(ModelLeases):
             if not allowed:
                 return
             if allowed[0].must_claim:
-                self.offered.add(allowed[0].arrival)
-                self.answer(allowed[0].call, OFFER, allowed[0].key)
+                self.offer(allowed[0])
             else:
                 self.admit(allowed[0])
             may_skip = False
@@ -311,7 +310,8 @@ class Model(ModelLeases):
             self.free(hold, what, reason, is_idle=is_holder, is_unused=is_unused)
             return 0
         is_lost = hold.is_lost or (is_lost and self.scalars.version >= 11)
-        self.holds[hold.token] = replace(hold, count=hold.count - 1, is_lost=is_lost)
+        call = None if self.is_v12 else hold.call
+        self.holds[hold.token] = replace(hold, count=hold.count - 1, is_lost=is_lost, call=call)
         return hold.count - 1
 
     def leave(self, waiter: t.Waiter, outcome: type, why: str, **fields: object) -> None:
@@ -581,18 +581,6 @@ class Model(ModelLeases):
         for waiter in [waiter for waiter in self.waiters if waiter.key == ask.key]:
             self.leave(waiter, o.Cancelled, "cancelled")
         return self.answer(ask.call, o.Cancelled())
-
-    def Withdraw(self, ask: c.Withdraw) -> None:
-        for waiter in list(self.waiters):
-            if waiter.key == ask.key and waiter.call == ask.ended and ends_with_call(waiter):
-                self.leave(waiter, o.Withdrawn, "withdrawn")
-        record = self.records.get(ask.key)
-        for hold in list(self.holds.values()):
-            is_its = record and record.outcome == "Granted" and record.token == hold.token
-            if is_its and hold.call == ask.ended and not hold.session:
-                self.note(ask.key, "Withdrawn")
-                self.free(hold, o.EventKind.RELEASED, "withdrawn", is_idle=True, is_unused=True)
-        self.answer(ask.call, o.Passed())
 
     def Renew(self, ask: c.Renew) -> None:
         hold = self.holds.get(ask.token)

@@ -97,6 +97,8 @@ class ModelState:
         self.holds: dict[int, t.Hold] = {}
         self.waiters: list[t.Waiter] = []
         """The waiters, in arrival order."""
+        self.offered: set[int] = set()
+        """The arrival numbers of the waiters that have been offered their locks, and have not claimed them."""
         self.delays: dict[t.DelayKey, t.Delay] = {}
         self.records: dict[c.Key, t.Record] = {}
         self.marks: dict[t.MarkKey, t.Mark] = {}
@@ -321,6 +323,7 @@ class ModelState:
                 tree=want.name if want.mode in TREES else "",
                 slots=slots_entry(waiter, want.name),
                 run_key=run_of(waiter)[1],
+                offered_to_node=waiter.call.node if waiter.arrival in self.offered else 0,
                 **{field: getattr(waiter, field) for field in WAITING_AS_WAITER},
             )
             for position, (waiter, want) in enumerate([place for place in places if matches(place[1])])

@@ -3,11 +3,12 @@
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from lockd.machine.commands import GENERATED_DIGEST, Acquire
-from lockd.machine.constants import NODE_LEASE_MS
+from lockd.machine.constants import CLAIM_WITHIN_MS, NODE_LEASE_MS
 from lockd.machine.outcomes import Granted, HeldByOther, Queued, TimedOut, Withdrawn
-from lockd.machine.versions import CLAIMS
+from lockd.machine.versions import BUSY_LOCKS, CLAIMS, SESSION_WITHDRAWALS
 from tests.machine.driver import (
     FOREVER,
     SHARED,
@@ -18,7 +19,9 @@ from tests.machine.driver import (
     lock,
     open_node,
     request,
+    shared,
     slots,
+    tree,
     unlock,
     withdraw,
 )
@@ -68,19 +71,93 @@ def test_waiter_in_a_session_is_withdrawn_with_its_call(machine):
     assert machine.last_answer(ask) == Withdrawn()
 
 
-def test_hold_in_a_session_is_not_withdrawn_with_its_call(machine):
-    """Its program may have found the hold among those of its session, and may be working under it."""
+@pytest.mark.parametrize(("version", "holds"), [(CLAIMS, 1), (SESSION_WITHDRAWALS, 0)])
+def test_undelivered_grant_in_a_session_is_withdrawn_from_version_12(version, holds):
+    machine = Machine(version=version)
     token = machine.hold("jobs")
     ask = wait_without_id(machine, session=machine.session())
     machine.entry(unlock(token), ask, withdraw(ask))
+    assert len(machine.tokens("jobs")) == holds
+
+
+def enter_twice(machine: Machine) -> list[Acquire]:
+    how: dict[str, Any] = {"session": machine.session(), "agent": "main", "reentrant": True}
+    asks = [lock("jobs", req=request(asked=GENERATED_DIGEST), **how) for _ in range(2)]
+    machine.entry(*asks)
+    return asks
+
+
+@pytest.mark.parametrize("failed", [0, 1])
+def test_withdrawal_undoes_only_its_own_acquisition_of_a_reentrant_lock(machine, failed):
+    asks = enter_twice(machine)
+    machine.entry(withdraw(asks[failed]), asks[failed], withdraw(asks[failed]))
+    assert [holder.count for holder in machine.holders("jobs")] == [1]
+    machine.run(withdraw(asks[1 - failed]))
+    assert machine.tokens("jobs") == []
+
+
+@pytest.mark.parametrize("failed", [0, 1])
+def test_withdrawal_leaves_a_reentrant_lock_whose_holder_may_have_undone_the_failed_call(machine, failed):
+    asks = enter_twice(machine)
+    machine.entry(unlock(1), withdraw(asks[failed]))
+    assert machine.tokens("jobs") == [1]
+
+
+@pytest.mark.parametrize("wanted", ["db/a", shared("db/a"), slots("db/a", of=1), tree("db/")])
+@pytest.mark.parametrize(("version", "outcome"), [(CLAIMS, TimedOut), (BUSY_LOCKS, Granted)])
+def test_offer_at_the_end_of_a_wait_can_be_claimed_from_version_12(wanted, version, outcome):
+    machine = Machine(version=version)
+    token = machine.hold("db/a")
+    ask = wait_without_id(machine, wanted, wait_ms=1_000)
+    machine.run(unlock(token), at=1_000)
+    machine.entry(at=1_001)
+    machine.restart()
+    assert isinstance(machine.run(ask, at=1_000 + CLAIM_WITHIN_MS), outcome)
+
+
+@pytest.mark.parametrize(("wait_ms", "ends_ms"), [(1_000, CLAIM_WITHIN_MS), (5_000, 5_000)])
+def test_unclaimed_offer_times_out_and_the_lock_passes_on(machine, wait_ms, ends_ms):
+    token = machine.hold("jobs")
+    ask = wait_without_id(machine, wait_ms=wait_ms)
+    behind = machine.wait("jobs")
+    machine.run(unlock(token))
+    machine.entry(at=ends_ms)
+    assert machine.waits(ask)
+    machine.entry(at=ends_ms + 1)
+    assert isinstance(machine.last_answer(ask), TimedOut)
+    assert granted(machine.last_answer(behind))
+
+
+@pytest.mark.parametrize(("version", "outcome"), [(CLAIMS, TimedOut), (BUSY_LOCKS, Granted)])
+def test_backlog_does_not_make_an_unblocked_waiter_time_out_from_version_12(monkeypatch, version, outcome):
+    monkeypatch.setattr("lockd.machine.transaction.STEPS_PER_ENTRY", 1)
+    machine = Machine(version=version)
+    token = machine.hold("jobs")
+    readers = [wait_without_id(machine, mode=SHARED, wait_ms=1_000) for _ in range(5)]
+    machine.run(unlock(token), at=1_000)
+    machine.entry(at=1_001)
+    machine.entry(*readers)
+    assert {type(machine.last_answer(reader)) for reader in readers} == {outcome}
+
+
+def test_call_near_its_deadline_leaves_the_queue_but_keeps_an_offer_or_a_grant(machine):
+    token = machine.hold("jobs")
+    first = wait_without_id(machine)
+    second = wait_without_id(machine)
+    withdrawals = [replace(withdraw(ask), unless_served=True) for ask in (first, second)]
+    machine.entry(unlock(token), *withdrawals, first, *withdrawals)
+    assert granted(machine.last_answer(first))
+    assert machine.last_answer(second) == Withdrawn()
     assert machine.tokens("jobs") == [token + 1]
 
 
-def test_unclaimed_offer_ends_with_the_wait(machine):
+def test_lock_state_names_the_node_that_has_an_offer(machine):
+    machine.run(open_node(4, 40))
     token = machine.hold("jobs")
-    ask = wait_without_id(machine, wait_ms=1_000)
+    wait_without_id(machine, call=call(4, 40))
+    wait_without_id(machine)
     machine.run(unlock(token))
-    assert isinstance(machine.run(ask, at=1_001), TimedOut)
+    assert [waiter.offered_to_node for waiter in machine.lock_state("jobs").waiters] == [4, 0]
 
 
 def test_unclaimed_offer_does_not_hold_up_another_reader(machine):

@@ -27,10 +27,11 @@ from lockd.cli.output.terminal import print_stderr, print_wrapped
 from lockd.cli.output.text import duration
 from lockd.cli.params import NAME
 from lockd.escape import escaped
+from lockd.machine.constants import NODE_LEASE_MS
 from lockd.run.descriptions import describe_attempt
 
 if TYPE_CHECKING:
-    from lockd_client import Explanation, Holder, LockInfo, WaitingHolder
+    from lockd_client import Explanation, Holder, LockInfo, Waiter, WaitingHolder
 
 WAITERS_SHOWN = 5
 
@@ -96,7 +97,19 @@ def _describe_lock(lock: "LockInfo") -> list[str]:
         key = f", key {escaped(waiter.key)}" if waiter.key else ""
         position = f"  position {waiter.position + 1}: {escaped(waiter.owner)}, {mode}{key}"
         lines.append(f"{position}, waiting for {duration(waiter.waited)}{why}")
+    for waiter in _offers(lock):
+        offer = f"{escaped(lock.name)} has been offered to {_describe_waiter(waiter)}"
+        lines.append(f"{offer}, but node {waiter.offered_to_node}, which has its call, has not claimed it yet")
     return lines
+
+
+def _offers(lock: "LockInfo") -> "list[Waiter]":
+    """Returns the first few waiters whose turn has come, and whose nodes have yet to claim the lock."""
+    return [waiter for waiter in lock.waiters if waiter.offered_to_node][:WAITERS_SHOWN]
+
+
+def _describe_waiter(waiter: "Waiter") -> str:
+    return escaped(waiter.owner) or f"the waiter at position {waiter.position + 1}"
 
 
 def _describe_beneath(found: "Explanation") -> list[str]:
@@ -124,6 +137,10 @@ def _remedies(found: "Explanation") -> list[str]:
         for holder in holders[:HOLDERS_SHOWN]:
             pending_waits = [each for each in found.chain if _is_same(each.holder, holder)]
             lines += _remedy(holder, pending_waits)
+    for lock in (found.lock, *(each.lock for each in found.chain)):
+        for waiter in _offers(lock):
+            silence = f"node {waiter.offered_to_node} stays silent for {duration(NODE_LEASE_MS / 1000)}"
+            lines.append(f"{escaped(lock.name)}: the offer ends when its wait times out, or if {silence}")
     if found.lock.size and any(waiter.take for waiter in found.lock.waiters) and found.slots == found.lock.size:
         larger = f"{command_line('slots set', found.lock.name)} SIZE"
         lines.append(f"{escaped(found.lock.name)}: an admin raises its size: {larger}")

@@ -563,6 +563,7 @@ def _waiter(waiter: o.WaiterInfo) -> Fields:
         "arrival": waiter.arrival,
         "passes": waiter.passes,
         "key": waiter.run_key,
+        "offered_to_node": waiter.offered_to_node,
     }
 
 

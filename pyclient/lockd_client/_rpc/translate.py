@@ -120,6 +120,7 @@ def waiters_of(messages: Iterable[lockd_pb2.Waiter], clock_ms: int) -> tuple[Wai
             arrival=message.arrival,
             passes=message.passes,
             key=message.key,
+            offered_to_node=message.offered_to_node,
         )
         for message in messages
     )

@@ -312,7 +312,7 @@ class Holder(_message.Message):
     def __init__(self, name: _Optional[str] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., acquired_ms: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., lease_remaining_ms: _Optional[int] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., mode: _Optional[_Union[Mode, str]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., count: _Optional[int] = ..., names: _Optional[int] = ..., identity: _Optional[str] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., slots: _Optional[int] = ..., key: _Optional[str] = ..., run_attempt: _Optional[int] = ..., in_use: bool = ..., stopping: _Optional[_Union[Asked, _Mapping]] = ...) -> None: ...
 
 class Waiter(_message.Message):
-    __slots__ = ("name", "mode", "position", "owner", "session_id", "agent", "since_ms", "until_ms", "reason", "metadata", "identity", "tree", "take", "slots", "arrival", "passes", "key")
+    __slots__ = ("name", "mode", "position", "owner", "session_id", "agent", "since_ms", "until_ms", "reason", "metadata", "identity", "tree", "take", "slots", "arrival", "passes", "key", "offered_to_node")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -337,6 +337,7 @@ class Waiter(_message.Message):
     ARRIVAL_FIELD_NUMBER: _ClassVar[int]
     PASSES_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
+    OFFERED_TO_NODE_FIELD_NUMBER: _ClassVar[int]
     name: str
     mode: Mode
     position: int
@@ -354,7 +355,8 @@ class Waiter(_message.Message):
     arrival: int
     passes: int
     key: str
-    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., position: _Optional[int] = ..., owner: _Optional[str] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., since_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., identity: _Optional[str] = ..., tree: _Optional[str] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., arrival: _Optional[int] = ..., passes: _Optional[int] = ..., key: _Optional[str] = ...) -> None: ...
+    offered_to_node: int
+    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., position: _Optional[int] = ..., owner: _Optional[str] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., since_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., identity: _Optional[str] = ..., tree: _Optional[str] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., arrival: _Optional[int] = ..., passes: _Optional[int] = ..., key: _Optional[str] = ..., offered_to_node: _Optional[int] = ...) -> None: ...
 
 class CycleLink(_message.Message):
     __slots__ = ("owner", "session_id", "agent", "name")
