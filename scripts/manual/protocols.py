@@ -22,7 +22,7 @@ PAGES: Mapping[str, list[FileDescriptor]] = {
 }
 # These packages share a page and have messages of the same name, so their headings are qualified.
 QUALIFIERS = {handover_pb2.DESCRIPTOR.package: "handover", event_pb2.DESCRIPTOR.package: "event"}
-COMMENTS: Mapping[str, str] = json.loads((ROOT / "lockd" / "gateway" / "openapi" / "comments.json").read_text())
+COMMENTS: Mapping[str, str] = json.loads((ROOT / "lockd/serving/http/openapi/comments.json").read_text())
 
 KINDS = {
     value: name.removeprefix("TYPE_").lower() for name, value in vars(FieldDescriptor).items() if name[:5] == "TYPE_"
