@@ -43,7 +43,7 @@ def test_a_source_that_changes_during_the_copy_is_checked_and_copied_again(site,
     add_genes_before_copies(monkeypatch, 10)
     run = site.run(site.source(3))
     site.work(run)
-    assert run.messages.count("Datachecks passed, starting copy") == 2
+    assert run.messages.count(f"Datachecks passed, starting copy of {run.spec['src_uri']}") == 2
     assert genes(site.target()) == 4
 
 

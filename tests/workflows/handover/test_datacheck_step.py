@@ -52,7 +52,7 @@ def test_no_pass_is_reported_if_no_datacheck_applies(site):
     require_positive_ids(site, groups=["variation"])
     run = site.run(site.source(1))
     site.work(run)
-    assert run.messages[0] == "No datacheck applies to databases of type core, starting copy"
+    assert run.messages[0] == f"No datacheck applies to databases of type core, starting copy of {run.spec['src_uri']}"
 
 
 @pytest.mark.slow

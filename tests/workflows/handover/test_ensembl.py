@@ -157,8 +157,7 @@ def test_handover_calls_each_ensembl_service_in_the_format_of_that_services_own_
     assert databases.exists(former)
     assert f"Kept {former}: this service's records do not show that {TARGET} supersedes it" in run.messages
     assert run.messages[-1] == (
-        f"Handover successful: {services.target} has the new content; 1 event sent; "
-        "no process is configured for new_variation"
+        f"Handover successful: {services.target} has the new content; 1 event sent (new_genebuild)"
     )
     assert not any(services.server.password in message for message in run.messages)
 
@@ -285,6 +284,15 @@ def test_a_datacheck_job_without_a_result_fails_the_handover(services, job, reas
     services.datachecks.states = [job]
     services.datachecks.others["/jobs?job_id=1"] = [{"id": 1, "status": "failed"}]
     assert reason in services.fails(services.run())
+
+
+def test_dead_datacheck_fails_the_handover_although_its_funnels_count_as_in_progress(services):
+    job = {"id": 1, "status": "incomplete", "progress": {"completed": 4, "failed": 1, "inprogress": 2}}
+    services.datachecks.states = [job]
+    services.datachecks.others["/jobs?job_id=1"] = [job]
+    run = services.run()
+    run.at = lambda: run.pauses and pytest.fail("the handover keeps polling")
+    assert "their pipeline has failed" in services.fails(run)
 
 
 def test_handover_cancelled_during_a_successful_metadata_load_keeps_the_new_target_database(services):

@@ -22,7 +22,7 @@ def test_sqlite_handover_copies_the_database_and_reports_each_step(site):
     assert site.left() == {f"{CORE}.db"}
     assert run.progressed == [(1, 3), (2, 3), (3, 3)]
     assert run.reports == [
-        ("INFO", "No datachecks are set up (dc_uri), starting copy"),
+        ("INFO", f"No datachecks are set up (dc_uri), starting copy of {run.spec['src_uri']}"),
         ("INFO", f"Copying complete: {site.target()}"),
         ("INFO", "Metadata load complete"),
         ("INFO", f"Handover successful: {site.target()} has the new content; {NO_EVENTS}"),
@@ -195,7 +195,7 @@ def test_datachecks_from_a_file_pass_or_fail_the_handover(site):
     site.values["dc_uri"] = str(file)
     run = site.run(site.source(5))
     site.work(run)
-    assert run.messages[0] == "Datachecks passed, starting copy"
+    assert run.messages[0] == f"Datachecks passed, starting copy of {run.spec['src_uri']}"
     run = site.run(source := site.source(3), "job-2")
     with pytest.raises(Failed) as failure:
         site.work(run)

@@ -46,9 +46,9 @@ def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Event]) -
         announcements.mark_sent(settings.metadata_store, plan.target, event)
     sent = [event for event in events if event.is_sent or event.type not in skipped]
     if not sent:
-        return f"no process is configured for its events ({', '.join(skipped)})"
-    note = f"; no process is configured for {', '.join(skipped)}" if skipped else ""
-    return f"{len(sent)} event{'s' * (len(sent) > 1)} sent{note}"
+        return f"no events were sent, since no process subscribes to {' or '.join(skipped)}"
+    types = f" ({', '.join(sorted({event.type for event in sent}))})" if skipped else ""
+    return f"{len(sent)} event{'s' * (len(sent) > 1)} sent{types}"
 
 
 def _known_types(settings: Settings, service: Service) -> Collection[str] | None:

@@ -34,7 +34,7 @@ def check_data(settings: Settings, run: Run) -> None:
     plan = Plan.of(settings, run.spec)
     outcome = check_content(settings, run, plan)
     run.progress(1, plan.total)
-    run.report(f"{outcome}, starting copy")
+    run.report(f"{outcome}, starting copy of {plan.source}")
 
 
 def check_content(settings: Settings, run: Run, plan: Plan) -> str:
@@ -137,10 +137,9 @@ def _has_ended(service: Service, job: Mapping[str, Any]) -> bool:
     if job.get("status") not in IN_PROGRESS:
         return True
     progress = part_of(job, "progress")
-    failed, running = _count(progress, "failed"), _count(progress, "inprogress")
-    if failed and running == 0:
+    if _count(progress, "failed"):  # The funnels that wait for a failed check count as in progress forever.
         return True
-    if not failed and running != 0:
+    if _count(progress, "inprogress") != 0:
         return False
     try:
         listed = call(service, "GET", f"{service.jobs}?{urlencode({'job_id': job.get('id')})}")
