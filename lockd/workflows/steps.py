@@ -163,8 +163,6 @@ class Place(NamedTuple):
     """Jobs that one cause may hold up share a group. At most SUSPENDED_MAX of them are claimed without a slot."""
     is_under_way: bool = False
     """True if the job's work goes on without a worker, so that it must end before even an older job starts."""
-    ttl: float | None = None
-    """The TTL of the job's locks in seconds, if it is not the engine's usual one."""
     stage: str = ""
     """The workflow's own word for the job's progress, by which its API can count jobs."""
 

@@ -15,8 +15,6 @@ OVERTAKEN_BY: Final = "overtaken_by"
 """The key in a job's memory for the id of a newer job that has run, and has then been deleted."""
 COMMANDS: Final = "commands"
 """The lane of all commands. Each eHive pipeline has a lane of its own."""
-EHIVE_TTL_S: Final = 30.0
-"""The TTL of an eHive job's locks. It is long, because a worker renews many, and eHive goes on without a worker."""
 _FOLLOW_UPS: Final = "follow-ups"  # the lane of the jobs whose process has succeeded
 FOLLOW_UP_SEED: Final = "follow_up_seed"
 """The key in a job's memory for the random value from which the ids of its follow-up events are derived."""
@@ -32,7 +30,6 @@ def place_of(id: str, spec: Mapping[str, Any], memory: Mapping[str, Any]) -> Pla
         lane=_FOLLOW_UPS if FOLLOW_UP_SEED in memory else str(hive or COMMANDS),
         group=process,
         is_under_way=bool(hive and memory.get(UNDER_WAY)),  # A command ends with its worker, but eHive goes on.
-        ttl=EHIVE_TTL_S if hive else None,
         stage=str(memory.get("state", "")),
     )
 

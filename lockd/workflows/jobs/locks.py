@@ -17,7 +17,8 @@ from lockd_client.errors import DeadlockError, LockdError, LockLost, NotOwned, S
 from lockd_client.locks import Lock, Session
 from lockd_client.values import Mode, State
 
-TTL_S = 8.0
+TTL_S = 30.0
+"""This is also the default of `lockd run`, so a copy or a command survives the same outages of lockd."""
 CHECK_INTERVAL_S = 2.0  # how often check() asks lockd whether the locks are still held
 HOLDERS_MAX = 10  # the most owners that a waiting job lists
 SEARCHED_MAX = 1000  # the most holders and waiters of one lock that are searched for this session
@@ -53,9 +54,7 @@ class JobLocks:
     except close(), check() and lease_remaining() raise LockdError if lockd is unreachable.
     """
 
-    def __init__(
-        self, client: LockdClient, owner: str, on_lost: Callable[[], object], ttl: float | None = None
-    ) -> None:
+    def __init__(self, client: LockdClient, owner: str, on_lost: Callable[[], object]) -> None:
         """Opens a session in which `owner` is shown as the owner of every lock. Raises LockdError.
 
         `on_lost` is called as soon as a lock may have been lost, and must return quickly.
@@ -63,7 +62,7 @@ class JobLocks:
         self._client, self._owner, self._on_lost = client, owner, on_lost
         self._holds: list[_Held] = []
         self._doubtful: set[str] = set()  # names whose last acquire or release had an unknown outcome
-        self._session: Session = client.open_session(ttl=ttl or TTL_S, owner=owner)
+        self._session: Session = client.open_session(ttl=TTL_S, owner=owner)
         self._session.on_lost(on_lost)
         self._closing = threading.Lock()
         self._is_closed = False

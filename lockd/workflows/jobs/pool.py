@@ -83,7 +83,7 @@ class WorkerPool:
         """Stops each running step at its next check(), releases its locks, and queues its job again.
 
         Returns False if some steps did not stop within the timeout. The process must then exit, and their locks expire
-        a few seconds later.
+        one TTL later.
         """
         deadline = time.monotonic() + timeout
         with self._changed:
@@ -199,7 +199,7 @@ class WorkerPool:
         ref = entry.ref
         try:
             is_unchanged = claims.revision_of(self._database, ref.number) == entry.revision
-            if is_unchanged and not self._worker.work_on(ref, slot, entry.place.ttl):
+            if is_unchanged and not self._worker.work_on(ref, slot):
                 self._skip(ref, SKIP_TAKEN_S)
             self._tries, self.problem = 0, ""
         except (DatabaseDown, LockdError) as error:

@@ -43,13 +43,13 @@ class Worker:
         self._mutex = threading.Lock()
         self._stopping = False
 
-    def work_on(self, ref: JobRef, slot: Slot, ttl: float | None = None) -> bool:
+    def work_on(self, ref: JobRef, slot: Slot) -> bool:
         """Runs a job until it ends or stop() is called. Returns False if another worker has it or it has ended.
 
-        `ttl` replaces the usual TTL of the job's locks. Raises DatabaseDown or LockdError if the job cannot be started.
+        Raises DatabaseDown or LockdError if the job cannot be started.
         """
         job_lock = job_lock_prefix(ref.kind) + ref.id
-        locks = JobLocks(self._client, self._workflow.owner(ref.id), lambda: self._halt(ref.number, Halt.LOST), ttl)
+        locks = JobLocks(self._client, self._workflow.owner(ref.id), lambda: self._halt(ref.number, Halt.LOST))
         try:
             token = locks.acquire_job_lock(job_lock)
             if not token:

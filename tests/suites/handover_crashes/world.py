@@ -36,7 +36,7 @@ class Program:
     def start(self) -> None:
         with self.log.open("ab") as log:
             self._process = forking.start(
-                [sys.executable, "-m", "lockd", *self._words],
+                [sys.executable, "-m", "tests.workflows.short_ttl", *self._words],
                 ["lockd.workflows.serving.main"],
                 cwd=ROOT,
                 env=self._environment,

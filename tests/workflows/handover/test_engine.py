@@ -173,3 +173,16 @@ def test_only_the_last_handover_message_contains_success_or_failure_keywords(ser
     *before, last = service.messages("a")
     assert "successful" in last
     assert not any(word in message for message in before for word in ("successful", "failed", "problems"))
+
+
+def test_copy_keeps_its_locks_through_fifteen_seconds_without_a_renewal(service, lockd_server, monkeypatch):
+    gate = Gate(monkeypatch, "copy")
+    service.submit(service.source(3), "long")
+    eventually(lambda: gate.came)
+    held = {holder.token for holder in service.client.list()}
+    lockd_server.advance(15)
+    still_held = {holder.token for holder in service.client.list()}
+    gate.opens.set()
+    assert still_held == held
+    assert service.ended("long").state is State.SUCCEEDED
+    assert len(gate.came) == 1

@@ -12,11 +12,12 @@ import threading
 from pathlib import Path
 
 from lockd.logs.setup import configure_logging
-from lockd.workflows.jobs import Database, Jobs, broker
+from lockd.workflows.jobs import Database, Jobs, broker, locks
 from lockd.workflows.reports import Reports
 from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Run, Step, Workflow
 from lockd.workflows.worker_main import run_worker, workers_of_service
+from tests.workflows import short_ttl
 
 
 def workflow(notes: Path) -> Workflow:
@@ -48,6 +49,7 @@ def main(role: str, settings: str) -> None:
     given = json.loads(settings)
     flow = workflow(Path(given.pop("notes")))
     broker.SEARCH_INTERVAL_S = given.pop("search_interval", broker.SEARCH_INTERVAL_S)
+    locks.TTL_S = short_ttl.TTL_S
     common = CommonSettings.of(given, Path())
     jobs = Jobs(Database(common.jobs_uri))
     if role == "worker":
