@@ -165,6 +165,11 @@ class Place(NamedTuple):
     """True if the job's work goes on without a worker, so that it must end before even an older job starts."""
     stage: str = ""
     """The workflow's own word for the job's progress, by which its API can count jobs."""
+    obstacle: str = ""
+    """The reason why this process's settings cannot run the job, if any. The job's next step must fail with it.
+
+    A separate worker may be out of date, so it leaves such a job to the others. A service takes it, and so fails it.
+    """
 
     def rank(self, number: int) -> tuple[bool, int]:
         """Returns the key by which the job with this number is ordered within its queue."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import structlog
 
 from lockd.workflows.jobs import Jobs, WorkerPool
+from lockd.workflows.jobs.backlog import Entry
 from lockd.workflows.reports import Reports
 from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Workflow
@@ -27,7 +28,7 @@ def workers_of_service(
     if common.broker_uri:
         from lockd.workflows.jobs.broker import BrokerNotifier
 
-        return BrokerNotifier(jobs, [workflow], common)
+        return BrokerNotifier(jobs, workflow, common, prepare_report=reports.prepare)
     return WorkerPool(jobs, workflow, common, prepare_report=reports.prepare)
 
 
@@ -44,7 +45,8 @@ def run_worker(jobs: Jobs, workflow: Workflow, common: CommonSettings) -> None:
 
             has_ended = run_with_broker(jobs, workflow, common, prepare_report=reports.prepare)
         else:
-            has_ended = _run_until_signal(WorkerPool(jobs, workflow, common, prepare_report=reports.prepare))
+            workers = WorkerPool(jobs, workflow, common, prepare_report=reports.prepare, takes=Entry.is_runnable)
+            has_ended = _run_until_signal(workers)
         if not has_ended:
             log.warning("a step did not stop in time; another worker will resume its job")
     finally:

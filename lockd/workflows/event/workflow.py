@@ -9,6 +9,8 @@ import json
 import math
 import os
 import uuid
+from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -25,7 +27,7 @@ from lockd.workflows.event.values import KIND, STEP_NAMES, State, label_of, lock
 from lockd.workflows.jobs import IdConflict, Job, UnknownJob
 from lockd.workflows.jobs.values import Rejected
 from lockd.workflows.passwords import mask_passwords, secret_variables
-from lockd.workflows.steps import Failed, Run, Step, Stopped, TryAgain, Workflow, duration
+from lockd.workflows.steps import Failed, Place, Run, Step, Stopped, TryAgain, Workflow, duration
 
 AT_ONCE: Final = 1000  # jobs per process; nearly all of them only wait for eHive
 _ACCEPTED: Final = "accepted"  # the key in a job's memory for the types of the follow-up events that were accepted
@@ -40,7 +42,19 @@ def build_workflow(events: Events) -> Workflow:
     )
     pipelines = {each.hive.resource for each in events.settings.lookups.processes.values() if each.hive}
     lanes = {**dict.fromkeys(pipelines, math.inf), COMMANDS: events.settings.commands_at_once}
-    return Workflow(KIND, steps, at_once=AT_ONCE, lanes=lanes, place_of=order.place_of)
+    return Workflow(KIND, steps, at_once=AT_ONCE, lanes=lanes, place_of=partial(_place_of, events))
+
+
+def _place_of(events: Events, id: str, spec: Mapping[str, Any], memory: Mapping[str, Any]) -> Place:
+    """Returns a job's place, with an obstacle if this process's lookup files cannot run it."""
+    place = order.place_of(id, spec, memory)
+    check = process_of if FOLLOW_UP_SEED in memory else check_runnable
+    try:
+        with suppress(KeyError, TypeError):  # A job with an incomplete spec fails in whichever process takes it.
+            check(spec, events.settings.lookups)
+    except Failed as error:
+        return place._replace(obstacle=str(error))
+    return place
 
 
 def _process(events: Events, pollers: Pollers, run: Run) -> None:

@@ -40,6 +40,10 @@ class Entry(NamedTuple):
     is_ending: bool
     """True if the job has failed or was cancelled, and only remains to be rolled back."""
 
+    def is_runnable(self) -> bool:
+        """Returns whether this process has the settings for what remains of the job. See Place.obstacle."""
+        return self.is_ending or not self.place.obstacle
+
 
 class Snapshot:
     """The unfinished jobs of one kind at one moment."""

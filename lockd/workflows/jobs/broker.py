@@ -24,6 +24,7 @@ from kombu.exceptions import KombuError
 from kombu.exceptions import OperationalError as BrokerDown
 
 from lockd.logs.setup import release_streams
+from lockd.workflows.jobs.backlog import Entry
 from lockd.workflows.jobs.claims import PrepareReport
 from lockd.workflows.jobs.pool import STOP_S, WorkerPool
 from lockd.workflows.jobs.retry import backoff_delay, describe_error
@@ -64,7 +65,14 @@ def run_with_broker(jobs: Jobs, workflow: Workflow, common: CommonSettings, *, p
 
     Returns False if some steps did not stop in time, like WorkerPool.stop().
     """
-    workers = WorkerPool(jobs, workflow, common, prepare_report=prepare_report, search_interval=SEARCH_INTERVAL_S)
+    workers = WorkerPool(
+        jobs,
+        workflow,
+        common,
+        prepare_report=prepare_report,
+        search_interval=SEARCH_INTERVAL_S,
+        takes=Entry.is_runnable,
+    )
     app = application(common.broker_uri, [workflow.kind])
 
     is_stopping = False
@@ -98,10 +106,23 @@ def _leave_logs_alone(**_: object) -> None:
 
 
 class BrokerNotifier:
-    """Sends a message to the broker for each new job. It replaces the WorkerPool in a service with remote workers."""
+    """Sends a message to the broker for each new job. It replaces the WorkerPool in a service with remote workers.
 
-    def __init__(self, jobs: Jobs, workflows: Sequence[Workflow], common: CommonSettings) -> None:
-        self._app = application(common.broker_uri, [workflow.kind for workflow in workflows])
+    It also fails the jobs that the service's settings can no longer run, which every worker would leave to the others.
+    """
+
+    def __init__(
+        self, jobs: Jobs, workflow: Workflow, common: CommonSettings, *, prepare_report: PrepareReport
+    ) -> None:
+        self._app = application(common.broker_uri, [workflow.kind])
+        self._pool = WorkerPool(
+            jobs,
+            workflow,
+            common,
+            prepare_report=prepare_report,
+            search_interval=SEARCH_INTERVAL_S,
+            takes=lambda entry: not entry.is_runnable(),
+        )
         self._new: Counter[str] = Counter()
         self._changed = threading.Condition()
         self._stopping = False
@@ -112,15 +133,17 @@ class BrokerNotifier:
 
     def start(self) -> None:
         self._thread.start()
+        self._pool.start()
 
     def stop(self, timeout: float = STOP_S) -> bool:
         with self._changed:
             self._stopping = True
             self._changed.notify_all()
+        has_ended = self._pool.stop(timeout)
         if self._thread.is_alive():
             self._thread.join(timeout)
         self._app.close()
-        return not self._thread.is_alive()
+        return has_ended and not self._thread.is_alive()
 
     def _on_submit(self, job: Job) -> None:
         with self._changed:

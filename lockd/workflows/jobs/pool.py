@@ -6,7 +6,7 @@ process may take.
 
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 import structlog
@@ -47,11 +47,15 @@ class WorkerPool:
         *,
         prepare_report: PrepareReport,
         search_interval: float = POLL_S,
+        takes: Callable[[Entry], bool] = lambda _entry: True,
     ) -> None:
         """Creates a pool that start() starts. Raises InvalidArgument if the lockd settings are invalid.
 
-        The pool searches for new jobs every `search_interval` seconds, and whenever wake() is called.
+        The pool searches for new jobs every `search_interval` seconds, and whenever wake() is called. It leaves those
+        for which `takes` is false to other processes.
         """
+        self._takes = takes
+        self._obstacles: set[str] = set()  # the reasons for which the last search left jobs to others
         self._search_interval = search_interval
         self._database, self._kind = jobs.database, workflow.kind
         self._has_rollback = workflow.rollback is not None
@@ -149,11 +153,19 @@ class WorkerPool:
         with self._changed:
             self._skipped = {number: until for number, until in self._skipped.items() if until > now}
             busy = {*self._threads, *self._skipped}
-        self._candidates = [each for each in snapshot.due if each.ref.number not in busy]
+        self._candidates = [each for each in snapshot.due if each.ref.number not in busy and self._takes(each)]
+        self._log_obstacles(snapshot.due)
         if now >= self._next_orphan_search:
             self._next_orphan_search = now + ORPHAN_SEARCH_S
             started = (each for each in snapshot.entries.values() if each.state is not State.QUEUED)
-            self._find_orphans([each for each in started if each.ref.number not in busy])
+            self._find_orphans([each for each in started if each.ref.number not in busy and self._takes(each)])
+
+    def _log_obstacles(self, due: Sequence[Entry]) -> None:
+        """Logs why this pool leaves jobs to others, once for as long as there are such jobs."""
+        obstacles = {each.place.obstacle for each in due if not each.is_runnable() and not self._takes(each)}
+        for reason in sorted(obstacles - self._obstacles):
+            log.warning("leaving jobs to others; restart this worker with the service's settings", reason=reason)
+        self._obstacles = obstacles
 
     def _find_orphans(self, started: Sequence[Entry]) -> None:
         """Finds the started jobs whose lock is free, which means that their worker has died."""

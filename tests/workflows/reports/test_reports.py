@@ -154,7 +154,8 @@ def test_announcing_jobs_to_workers_recovers_after_rabbitmq_rejects_a_message(
 
     monkeypatch.setattr(Celery, "send_task", send_task)
     jobs = Jobs(database)
-    announcer = BrokerNotifier(jobs, [Workflow("handover", ())], CommonSettings(jobs_uri="", broker_uri=broker.url))
+    common = CommonSettings(jobs_uri="", broker_uri=broker.url)
+    announcer = BrokerNotifier(jobs, Workflow("handover", ()), common, prepare_report=lambda _job, report: report)
     announcer.start()
     jobs.submit("handover", Submission(SPEC))
     eventually(lambda: "MessageNacked" in announcer.problem)
