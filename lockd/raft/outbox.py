@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Callable
 
 from lockd.machine.versions import IDENTITY
+from lockd.raft.engine.messages import AppendEntries
 from lockd.raft.journal import Journal
 from lockd.raft.peer_messages import Content, Envelope, Origin, PeerStatus, encode
 from lockd.raft.ports import PeerLink
@@ -35,8 +36,8 @@ class Outbox:
 
     def put(self, peer: int, term: int, content: Content) -> None:
         """Buffers a message. `term` is this node's term at the time when the content was produced."""
-        is_append = type(content) is dict and content["type"] == "append_entries"
-        (self.appends if is_append else self.held).append((peer, term, content))
+        buffer = self.appends if type(content) is AppendEntries else self.held
+        buffer.append((peer, term, content))
 
     def send_appends(self) -> None:
         """Sends the AppendEntries messages, so that followers write in parallel with the leader.

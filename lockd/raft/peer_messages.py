@@ -6,10 +6,18 @@ from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError
 from msgspec import Struct
-from msgspec.structs import astuple
 
 from lockd.proto import peers_pb2 as pb
-from lockd.raft.engine.filters import Message
+from lockd.raft.engine.messages import (
+    AppendEntries,
+    AppendResponse,
+    PreVoteGrant,
+    RaftMessage,
+    RequestPreVote,
+    RequestVote,
+    TimeoutNow,
+    VoteGrant,
+)
 from lockd.raft.errors import CodecError
 from lockd.raft.journal import NO_OP
 from lockd.raft.succession.policy import Fitness
@@ -118,7 +126,7 @@ class PeerStatus:
     """The members that keep up with the sender, if it is the leader."""
 
 
-Content = Message | Propose | LogQuery | LogReport | RemovalNotice | SnapshotManifest | PeerStatus
+Content = RaftMessage | Propose | LogQuery | LogReport | RemovalNotice | SnapshotManifest | PeerStatus
 
 
 class Origin(Struct, frozen=True, gc=False):
@@ -152,13 +160,52 @@ class Envelope(Struct, frozen=True):
 
 def encode(envelope: Envelope) -> bytes:
     message = pb.Envelope()
-    message.term, message.sequence, message.disk = envelope.term, envelope.sequence, envelope.storage_id
-    message.machine_version, message.wanted_version = envelope.machine_version, envelope.wanted_version
-    origin = astuple(envelope.origin)
-    message.cluster_id, message.cluster_since, message.life, message.writes, message.writes_at_start = origin
-    match envelope.content:
-        case dict() as raft:
-            _encode_raft(message, raft)
+    message.term = envelope.term
+    message.sequence = envelope.sequence
+    message.disk = envelope.storage_id
+    message.machine_version = envelope.machine_version
+    message.wanted_version = envelope.wanted_version
+    origin = envelope.origin
+    message.cluster_id = origin.cluster_id
+    message.cluster_since = origin.cluster_since
+    message.life = origin.incarnation
+    message.writes = origin.writes
+    message.writes_at_start = origin.writes_at_start
+    if isinstance(envelope.content, RaftMessage):
+        _encode_raft(message, envelope.content)
+    else:
+        _encode_other(message, envelope.content)
+    return message.SerializeToString()
+
+
+def _encode_raft(message: pb.Envelope, content: RaftMessage) -> None:
+    match content:
+        case AppendEntries():
+            append = message.append_entries
+            append.commit_index = content.commit_index
+            append.prev_index = content.prev_index
+            append.prev_term = content.prev_term
+            for data, index, term in content.entries:
+                append.entries.add(index=index, term=term, data=data)
+        case AppendResponse():
+            response = message.next_node_idx
+            response.next_index = content.next_index
+            response.reset = content.reset
+            response.success = content.success
+        case RequestVote(last_index, last_term):
+            message.request_vote.CopyFrom(pb.RequestVote(last_index=last_index, last_term=last_term))
+        case VoteGrant():
+            message.response_vote.SetInParent()
+        case TimeoutNow(is_automatic):
+            message.timeout_now.CopyFrom(pb.TimeoutNow(automatic=is_automatic))
+        case RequestPreVote(number, last_index, last_term):
+            message.pre_vote.CopyFrom(pb.PreVote(round=number, last_index=last_index, last_term=last_term))
+        case PreVoteGrant(number):
+            message.pre_vote_grant.CopyFrom(pb.PreVoteGrant(round=number))
+
+
+def _encode_other(message: pb.Envelope, content: Content) -> None:
+    match content:
         case Propose(commands):
             for command, credential in commands:
                 message.propose.proposals.add(command=command, credential=credential)
@@ -176,7 +223,7 @@ def encode(envelope: Envelope) -> bytes:
         case RemovalNotice(storage_id):
             message.gone.CopyFrom(pb.Gone(disk=storage_id))
         case SnapshotManifest():
-            message.manifest.CopyFrom(_encode_manifest(envelope.content))
+            message.manifest.CopyFrom(_encode_manifest(content))
         case PeerStatus() as status:
             message.status.CopyFrom(
                 pb.PeerStatus(
@@ -194,7 +241,6 @@ def encode(envelope: Envelope) -> bytes:
                     testimony=_encode_testimony(status.testimony) if status.testimony else None,
                 )
             )
-    return message.SerializeToString()
 
 
 def _encode_fitness(fitness: Fitness) -> pb.Fitness:
@@ -223,34 +269,6 @@ def _encode_manifest(manifest: SnapshotManifest) -> pb.Manifest:
     )
 
 
-def _encode_raft(message: pb.Envelope, raft: Message) -> None:
-    match raft["type"]:
-        case "append_entries":
-            append = message.append_entries
-            append.commit_index = raft["commit_index"]
-            append.prev_index = raft["prevLogIdx"]
-            append.prev_term = raft["prevLogTerm"]
-            for data, index, term in raft["entries"]:
-                append.entries.add(index=index, term=term, data=data)
-        case "next_node_idx":
-            ack = message.next_node_idx
-            ack.next_index, ack.reset, ack.success = raft["next_node_idx"], raft["reset"], raft["success"]
-        case "request_vote":
-            message.request_vote.CopyFrom(
-                pb.RequestVote(last_index=raft["last_log_index"], last_term=raft["last_log_term"])
-            )
-        case "response_vote":
-            message.response_vote.SetInParent()
-        case "timeout_now":
-            message.timeout_now.CopyFrom(pb.TimeoutNow(automatic=raft.get("automatic", False)))
-        case "pre_vote":
-            message.pre_vote.CopyFrom(
-                pb.PreVote(round=raft["round"], last_index=raft["last_log_index"], last_term=raft["last_log_term"])
-            )
-        case "pre_vote_grant":
-            message.pre_vote_grant.CopyFrom(pb.PreVoteGrant(round=raft["round"]))
-
-
 def decode(data: bytes) -> Envelope:
     """Decodes an envelope. Raises CodecError for anything that a lockd node would not send."""
     try:
@@ -260,7 +278,9 @@ def decode(data: bytes) -> Envelope:
     kind = message.WhichOneof("what")
     if kind is None:
         raise CodecError("an envelope without content")
-    term, sequence, body = message.term, message.sequence, getattr(message, kind)
+    term = message.term
+    sequence = message.sequence
+    body = getattr(message, kind)
     _check_numbers(term, sequence)
     content = _decode_content(kind, term, body)
     origin = Origin(message.cluster_id, message.cluster_since, message.life, message.writes, message.writes_at_start)
@@ -279,7 +299,7 @@ def _decode_content(kind: str, term: int, body: Any) -> Content:
             return _decode_append(term, body)
         case "next_node_idx":
             _check_numbers(body.next_index)
-            return {"type": kind, "next_node_idx": body.next_index, "reset": body.reset, "success": body.success}
+            return AppendResponse(body.next_index, success=body.success, reset=body.reset)
         case "propose":
             return Propose([(each.command, each.credential) for each in body.proposals])
         case "ask":
@@ -308,21 +328,17 @@ def _decode_content(kind: str, term: int, body: Any) -> Content:
                 in_sync=frozenset(body.in_sync),
             )
         case "pre_vote":
-            return {
-                "type": kind,
-                "round": body.round,
-                "last_log_index": body.last_index,
-                "last_log_term": body.last_term,
-            }
+            return RequestPreVote(body.round, body.last_index, body.last_term)
         case "pre_vote_grant":
-            return {"type": kind, "round": body.round}
+            return PreVoteGrant(body.round)
         case "request_vote":
             _check_numbers(body.last_index, body.last_term)
-            return {"type": kind, "term": term, "last_log_index": body.last_index, "last_log_term": body.last_term}
-        case "timeout_now" if body.automatic:
-            return {"type": kind, "term": term, "automatic": True}
-        case _:
-            return {"type": kind, "term": term}
+            return RequestVote(body.last_index, body.last_term)
+        case "response_vote":
+            return VoteGrant()
+        case "timeout_now":
+            return TimeoutNow(body.automatic)
+    raise CodecError(f"an envelope has content of the unknown kind {kind}")
 
 
 def _decode_fitness(body: pb.Fitness) -> Fitness:
@@ -353,10 +369,12 @@ def _decode_restored(term: int, body: pb.Manifest) -> SnapshotManifest:
     return SnapshotManifest(body.index, body.term)
 
 
-def _decode_append(term: int, body: pb.AppendEntries) -> Message:
+def _decode_append(term: int, body: pb.AppendEntries) -> AppendEntries:
     entries = []
     for expected, entry in enumerate(body.entries, body.prev_index + 1):
-        data, index, entry_term = entry.data, entry.index, entry.term
+        data = entry.data
+        index = entry.index
+        entry_term = entry.term
         entries.append((data, index, entry_term))
         if index != expected or entry_term > term:
             raise CodecError(
@@ -364,11 +382,4 @@ def _decode_append(term: int, body: pb.AppendEntries) -> Message:
             )
         if data != NO_OP and data[:1] != b"\x00":
             raise CodecError(f"entry {index} is of a kind that lockd never writes: {data[:1]!r}")
-    return {
-        "type": "append_entries",
-        "term": term,
-        "commit_index": body.commit_index,
-        "prevLogIdx": body.prev_index,
-        "prevLogTerm": body.prev_term,
-        "entries": entries,
-    }
+    return AppendEntries(body.prev_index, body.prev_term, entries, body.commit_index)

@@ -16,7 +16,8 @@ from pysyncobj.transport import Transport
 
 from lockd.persistence.memory import MemoryStore
 from lockd.raft.engine.adapter import Engine
-from lockd.raft.engine.filters import Message
+from lockd.raft.engine.library import LibraryMessage, from_library, to_library
+from lockd.raft.engine.messages import AppendEntries, Message, SnapshotHeartbeat
 from lockd.raft.journal import Journal, LogEntry, WriteBatch
 from lockd.raft.settings import Timing
 
@@ -48,7 +49,7 @@ def entries(first: int, last: int, term: int) -> list[LogEntry]:
     return [entry(index, term, b"%d.%d" % (index, term)) for index in range(first, last + 1)]
 
 
-def append(term: int, prev: int, prev_term: int, new: list[LogEntry], commit: int = 1) -> Message:
+def append(term: int, prev: int, prev_term: int, new: list[LogEntry], commit: int = 1) -> LibraryMessage:
     return {
         "type": "append_entries",
         "term": term,
@@ -59,15 +60,15 @@ def append(term: int, prev: int, prev_term: int, new: list[LogEntry], commit: in
     }
 
 
-def snapshot_chunk(term: int, commit: int, chunk: object) -> Message:
+def snapshot_chunk(term: int, commit: int, chunk: object) -> LibraryMessage:
     return {"type": "append_entries", "term": term, "commit_index": commit, "serialized": chunk}
 
 
-def acknowledgement(index: int) -> Message:
+def acknowledgement(index: int) -> LibraryMessage:
     return {"type": "next_node_idx", "next_node_idx": index + 1, "reset": False, "success": True}
 
 
-def vote(term: int) -> Message:
+def vote(term: int) -> LibraryMessage:
     return {"type": "response_vote", "term": term}
 
 
@@ -77,9 +78,9 @@ def vote(term: int) -> Message:
 class _PlainTransport(Transport):  # type: ignore[misc]  # pysyncobj has no types
     def __init__(self) -> None:
         super().__init__(None, None, [])
-        self.sent: list[tuple[int, Message]] = []
+        self.sent: list[tuple[int, LibraryMessage]] = []
 
-    def send(self, node: Node, message: Message) -> bool:
+    def send(self, node: Node, message: LibraryMessage) -> bool:
         self.sent.append((node.id, message))
         return True
 
@@ -116,7 +117,7 @@ class Plain(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
     def private(self, name: str) -> Any:
         return getattr(self, f"_SyncObj__{name}")
 
-    def receives(self, peer: int, message: Message) -> None:
+    def receives(self, peer: int, message: LibraryMessage) -> None:
         self.mail._onMessageReceived(Node(peer), message)
 
     def ticks(self, clock: ManualClock, times: int = 1) -> None:
@@ -130,7 +131,7 @@ class Plain(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         for voter in voters:
             self.receives(voter, vote(self.raftCurrentTerm))
 
-    def sends(self) -> list[tuple[int, Message]]:
+    def sends(self) -> list[tuple[int, LibraryMessage]]:
         sent, self.mail.sent = self.mail.sent, []
         return sent
 
@@ -182,9 +183,9 @@ class Ours:
             raise ZeroDivisionError(f"entry {index}")
         self.applied.append((index, term, data))
 
-    def receives(self, peer: int, message: Message, *, term: int | None = None) -> None:
+    def receives(self, peer: int, message: LibraryMessage, *, term: int | None = None) -> None:
         """Delivers a message. The sender's `term` defaults to the message's term, or else to this node's."""
-        self.engine.deliver(peer, message.get("term", self.engine.term) if term is None else term, message)
+        self.engine.deliver(peer, message.get("term", self.engine.term) if term is None else term, _typed(message))
 
     def ticks(self, times: int = 1) -> None:
         for _ in range(times):
@@ -198,9 +199,9 @@ class Ours:
         for voter in voters:
             self.receives(voter, vote(self.engine.term))
 
-    def sends(self) -> list[tuple[int, Message]]:
+    def sends(self) -> list[tuple[int, LibraryMessage]]:
         sent, self.engine.outbox = self.engine.outbox, []
-        return [(peer, message) for peer, _, message in sent]
+        return [(peer, to_library(message, term)) for peer, term, message in sent]
 
     def writes(self) -> None:
         self.journal.note_state(is_stored=True)
@@ -225,7 +226,17 @@ class Ours:
         return _last_acknowledged(message for _, message in self.sends())
 
 
-def _last_acknowledged(messages: Iterator[Message]) -> int:
+def _typed(message: LibraryMessage) -> Message:
+    if "prevLogIdx" in message:
+        return AppendEntries(message["prevLogIdx"], message["prevLogTerm"], message["entries"], message["commit_index"])
+    if message["type"] == "append_entries":
+        return SnapshotHeartbeat(message["commit_index"])
+    typed = from_library(message)
+    assert typed is not None, message
+    return typed
+
+
+def _last_acknowledged(messages: Iterator[LibraryMessage]) -> int:
     """Returns the last index that these messages acknowledge, or 0 if none does."""
     told = [m["next_node_idx"] - 1 for m in messages if m["type"] == "next_node_idx" and m["success"]]
     return told[-1] if told else 0

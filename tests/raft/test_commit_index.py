@@ -1,9 +1,8 @@
 """Tests that followers learn the commit index from the next entry, or immediately if a caller is waiting."""
 
-from typing import Any
-
 import pytest
 
+from lockd.raft.engine.messages import AppendEntries, AppendResponse
 from lockd.raft.peer_messages import Content, Envelope
 from lockd.raft.ticker import TICK_S
 from tests.raft.cluster import HOP_S, WRITE_S, Cluster
@@ -25,10 +24,10 @@ def appends(cluster: Cluster) -> list[tuple[int, int]]:
     seen: list[tuple[int, int]] = []
 
     def note(source: int, target: int, envelope: Envelope) -> Content:
-        message: Any = envelope.content
-        if isinstance(message, dict) and message["type"] == "append_entries":
-            seen.append((target, len(message["entries"])))
-        return message  # type: ignore[no-any-return]
+        message = envelope.content
+        if isinstance(message, AppendEntries):
+            seen.append((target, len(message.entries)))
+        return message
 
     cluster.taps.append(note)
     return seen
@@ -102,10 +101,10 @@ def test_follower_acknowledges_log_entries_before_applying_them(cluster: Cluster
     seen: list[tuple[int, int]] = []
 
     def note(source: int, target: int, envelope: Envelope) -> Content:
-        message: Any = envelope.content
-        if source == follower.id and isinstance(message, dict) and message["type"] == "next_node_idx":
-            seen.append((message["next_node_idx"] - 1, max(follower.states)))
-        return message  # type: ignore[no-any-return]
+        message = envelope.content
+        if source == follower.id and isinstance(message, AppendResponse):
+            seen.append((message.next_index - 1, max(follower.states)))
+        return message
 
     cluster.taps.append(note)
     first = leader.replica.journal.last + 1

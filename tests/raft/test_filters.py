@@ -9,7 +9,7 @@ import pytest
 from hypothesis import event, given, settings
 from hypothesis import strategies as st
 
-from lockd.raft.engine.filters import Message
+from lockd.raft.engine.library import LibraryMessage
 from lockd.raft.errors import Diverged
 from lockd.raft.journal import LogEntry
 from tests.raft.rig import ManualClock, Ours, append
@@ -32,7 +32,7 @@ class Model:
     first: int
     acknowledged: list[int] = field(default_factory=list)
 
-    def receives(self, message: Message) -> None:
+    def receives(self, message: LibraryMessage) -> None:
         prev, prev_term, new = message["prevLogIdx"], message["prevLogTerm"], message["entries"]
         if prev > len(self.log) or (prev >= self.first and self.log[prev - 1][2] != prev_term):
             return
@@ -50,14 +50,14 @@ class Model:
         self.commit = max(self.commit, min(message["commit_index"], end))
         self.acknowledged.append(end)
 
-    def contradicts(self, message: Message) -> bool:
+    def contradicts(self, message: LibraryMessage) -> bool:
         """Whether the message shows that something committed here is not in the leader's log."""
         shown = [(message["prevLogIdx"], message["prevLogTerm"])]
         if shown[0][0] <= len(self.log) and not self.refuses(message):
             shown += [(index, term) for _, index, term in message["entries"]]
         return any(self.first <= i <= self.commit and self.log[i - 1][2] != term for i, term in shown)
 
-    def refuses(self, message: Message) -> bool:
+    def refuses(self, message: LibraryMessage) -> bool:
         prev: int = message["prevLogIdx"]
         return prev >= self.first and bool(self.log[prev - 1][2] != message["prevLogTerm"])
 
@@ -76,7 +76,7 @@ def followers_and_leaders(draw: st.DrawFn, *, honest: bool = True) -> tuple[Mode
 
 
 @st.composite
-def messages(draw: st.DrawFn, leader: list[LogEntry]) -> Message:
+def messages(draw: st.DrawFn, leader: list[LogEntry]) -> LibraryMessage:
     prev = draw(st.integers(1, len(leader)))
     end = draw(st.integers(prev, len(leader)))
     commit = draw(st.integers(1, len(leader)))

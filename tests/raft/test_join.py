@@ -2,6 +2,7 @@
 
 import pytest
 
+from lockd.raft.engine.messages import RequestVote, VoteGrant
 from lockd.raft.errors import Fatal
 from lockd.raft.membership.peer_reports import PeerReports
 from lockd.raft.peer_messages import Content, Envelope, LogReport
@@ -23,9 +24,8 @@ class Watch:
 
     def _see(self, source: int, target: int, envelope: Envelope) -> Content:
         message = envelope.content
-        what = message["type"] if isinstance(message, dict) else ""
-        if what in ("request_vote", "response_vote") and not self._cluster.members[source].disk.journal.joined:
-            self.early.append((source, what))
+        if isinstance(message, RequestVote | VoteGrant) and not self._cluster.members[source].disk.journal.joined:
+            self.early.append((source, type(message).__name__))
         return message
 
 

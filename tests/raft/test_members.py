@@ -8,6 +8,7 @@ import pytest
 from lockd.machine.outcomes import Granted
 from lockd.machine.tables import LEARNER, REMOVED
 from lockd.machine.versions import PLACEHOLDERS
+from lockd.raft.engine.messages import VoteGrant
 from lockd.raft.errors import Fatal, Removed
 from lockd.raft.journal import _JOINED, _MEMBERS
 from lockd.raft.membership.members import REPLACED_AFTER_S
@@ -15,7 +16,7 @@ from lockd.raft.peer_messages import Content, Envelope
 from lockd.raft.settings import Timing
 from tests.raft.cluster import Cluster, Member
 from tests.raft.membership import ask, grown, restart, start, voters, waiting
-from tests.raft.rig import ManualClock, Ours, vote
+from tests.raft.rig import ManualClock, Ours
 from tests.suites.simulation.mutants_of_members import storage_ids_are_ignored
 
 
@@ -449,8 +450,8 @@ def test_candidate_does_not_count_the_vote_of_a_member_removed_during_the_electi
     assert ask(cluster, REMOVED, removed.id) == ""
     cluster.until(lambda: engine.role == "candidate")
     assert removed.id in candidate.replica.members.config.voters
-    engine.deliver(first.id, engine.term, vote(engine.term))
+    engine.deliver(first.id, engine.term, VoteGrant())
     engine.observe_commit(journal.last, journal.term_of(journal.last))
     cluster.until(lambda: removed.id not in candidate.replica.members.config.voters)
-    engine.deliver(second.id, engine.term, vote(engine.term))
+    engine.deliver(second.id, engine.term, VoteGrant())
     assert not engine.is_leader, "it has the votes of two of the four that remain"

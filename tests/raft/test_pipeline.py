@@ -9,6 +9,7 @@ from lockd.machine.constants import VERSION
 from lockd.machine.outcomes import Granted
 from lockd.machine.tables import LEARNER, REMOVED
 from lockd.raft import codec
+from lockd.raft.engine.messages import AppendEntries
 from lockd.raft.pipeline import IN_FLIGHT_MAX, Pipeline
 from tests.raft.cluster import Cluster, Member
 
@@ -144,8 +145,8 @@ def test_log_entries_after_a_lost_append_message_are_resent_only_once():
 
     def lose_the_first_entry(_source, target, envelope):
         content = envelope.content
-        if target == follower.id and isinstance(content, dict) and content.get("entries"):
-            sent.extend(index for _, index, _ in content["entries"])
+        if target == follower.id and isinstance(content, AppendEntries) and content.entries:
+            sent.extend(index for _, index, _ in content.entries)
             return content if len(sent) > 1 else None
         return content
 

@@ -1,7 +1,9 @@
 """Tests that every node knows which members do not keep up with the leader."""
 
 import pytest
+from msgspec.structs import replace
 
+from lockd.raft.engine.messages import AppendEntries
 from lockd.raft.membership.progress import LAG_S
 from tests.raft.cluster import Cluster
 
@@ -31,8 +33,8 @@ def test_member_that_responds_but_gets_no_entries_is_behind():
     deaf = cluster.followers[0]
     cluster.taps.append(
         lambda _source, target, envelope: (
-            {**envelope.content, "entries": []}
-            if target == deaf.id and isinstance(envelope.content, dict) and "entries" in envelope.content
+            replace(envelope.content, entries=[])
+            if target == deaf.id and isinstance(envelope.content, AppendEntries)
             else envelope.content
         )
     )

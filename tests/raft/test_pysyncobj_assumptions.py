@@ -17,13 +17,13 @@ import pysyncobj.syncobj as library
 import pysyncobj.version
 import pytest
 from pysyncobj import SyncObj
-from pysyncobj.transport import Transport
 
 from lockd.raft.engine import adapter, patches
+from lockd.raft.engine.library import Raft
 from lockd.raft.settings import Timing
 from tests.raft.rig import ManualClock, Ours, Plain, append, entries
 
-SOURCE = inspect.getsource(adapter)
+SOURCE = inspect.getsource(adapter) + inspect.getsource(Raft)
 ROOT = Path(__file__).resolve().parents[2]
 
 
@@ -45,17 +45,17 @@ def test_pysyncobj_has_each_private_attribute_that_lockd_uses(name: str, clock: 
     assert hasattr(Plain(), name)
 
 
-@pytest.mark.parametrize("name", names(r"_raft\.([a-zA-Z]\w*|_[a-z]\w*)"))
+@pytest.mark.parametrize("name", names(r"(?<!lockd\.)raft\.([a-zA-Z]\w*|_[a-z]\w*)"))
 def test_pysyncobj_or_its_subclass_has_each_attribute_that_lockd_uses(name: str, clock: ManualClock):
-    assert hasattr(Plain(), name) or name in vars(adapter._Raft)
+    assert hasattr(Plain(), name) or name in vars(Raft)
 
 
-@pytest.mark.parametrize("name", names(r"mailbox\.(_on\w+)"))
-def test_pysyncobj_transport_has_every_callback_method_that_lockd_uses(name: str):
-    assert callable(getattr(Transport, name))
+def test_each_private_name_of_pysyncobj_appears_once_in_lockd():
+    sources = "".join(path.read_text() for path in (ROOT / "lockd" / "raft").rglob("*.py"))
+    assert sorted(re.findall(r"_SyncObj__\w+", sources)) == names(r"_SyncObj__\w+")
 
 
-REPLACED = sorted(name for name in vars(adapter._Raft) if name.startswith("_SyncObj__"))
+REPLACED = sorted(name for name in vars(Raft) if name.startswith("_SyncObj__"))
 
 
 def test_only_four_pysyncobj_methods_are_overridden():
@@ -69,7 +69,7 @@ def test_only_four_pysyncobj_methods_are_overridden():
 
 @pytest.mark.parametrize("name", REPLACED)
 def test_overrides_of_pysyncobj_methods_have_the_same_parameters_as_the_originals(name: str):
-    ours, theirs = getattr(adapter._Raft, name), getattr(SyncObj, name)
+    ours, theirs = getattr(Raft, name), getattr(SyncObj, name)
     assert list(inspect.signature(ours).parameters) == list(inspect.signature(theirs).parameters)
 
 

@@ -4,7 +4,7 @@ Each fault is shown with plain PySyncObj first, and then lockd runs the same sch
 """
 
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import pytest
 from pysyncobj import FAIL_REASON
@@ -17,6 +17,7 @@ from lockd.machine.apply import apply as plain_apply
 from lockd.machine.outcomes import Granted
 from lockd.raft import codec, replica
 from lockd.raft.engine.adapter import REGULAR
+from lockd.raft.engine.messages import TimeoutNow
 from lockd.raft.errors import NoLeader, OutcomeUnknown
 from lockd.raft.peer_messages import Content, Envelope, Propose
 from lockd.raft.settings import Timing
@@ -156,9 +157,11 @@ def test_fault_12_lockd_neither_sends_nor_accepts_pysyncobjs_command_forwarding_
     ours.wins(2)
     ours.sends()
     end = ours.end
-    ours.receives(2, {"type": "apply_command", "command": b"\x00x"})
-    ours.receives(2, {"type": "apply_command", "command": b"\x00x", "request_id": 1})
-    ours.receives(2, {"type": "apply_command_response", "request_id": 1, "log_idx": 2, "log_term": 1})
+    ours.engine.deliver(2, ours.engine.term, cast(Any, {"type": "apply_command", "command": b"\x00x"}))
+    ours.engine.deliver(2, ours.engine.term, cast(Any, {"type": "apply_command", "command": b"\x00x", "request_id": 1}))
+    ours.engine.deliver(
+        2, ours.engine.term, cast(Any, {"type": "apply_command_response", "request_id": 1, "log_idx": 2, "log_term": 1})
+    )
     ours.ticks(2)
     assert ours.end == end
     ours.sends()
@@ -384,7 +387,7 @@ def test_fault_16_leadership_is_transferred_to_an_up_to_date_follower(clock: Man
     ours.receives(3, acknowledgement(ours.end))
     ours.sends()
     assert ours.engine.transfer_leadership(frozenset({2, 3}))
-    assert ours.sends() == [(3, {"type": "timeout_now", "term": 1, "automatic": True})]
+    assert ours.engine.outbox == [(3, 1, TimeoutNow(is_automatic=True))]
     assert Node(3) in ours.engine._raft.otherNodes
 
 

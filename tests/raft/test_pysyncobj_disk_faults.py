@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from pysyncobj.journal import FileJournal, MemoryJournal, ResizableFile
 
 from lockd.machine.apply import apply
@@ -18,6 +19,15 @@ from lockd.machine.state import State
 from lockd.persistence.memory import MemoryStore
 from lockd.raft import codec, journal
 from lockd.raft.engine.adapter import REGULAR
+from lockd.raft.engine.messages import (
+    AppendEntries,
+    AppendResponse,
+    PreVoteGrant,
+    RaftMessage,
+    RequestPreVote,
+    RequestVote,
+    VoteGrant,
+)
 from lockd.raft.errors import JournalCorrupt
 from lockd.raft.journal import Journal, WriteBatch
 from lockd.raft.peer_messages import Content, Envelope, SnapshotManifest
@@ -61,26 +71,26 @@ def test_fault_02_lockd_persists_votes_and_entries_before_acknowledging():
     A leader may send entries while it writes them, but they never differ from its log.
     """
     cluster = Cluster(seed=2)
-    seen: set[str] = set()
+    seen: set[type] = set()
 
     def check(source: int, target: int, envelope: Envelope) -> Content:
         message = envelope.content
-        if not isinstance(message, dict):
+        if not isinstance(message, RaftMessage):
             return message
         disk = cluster.members[source].disk.journal
-        match message["type"]:
-            case "append_entries":
-                for data, index, term in message["entries"]:
+        match message:
+            case AppendEntries():
+                for data, index, term in message.entries:
                     assert not disk.contains(index) or disk.entry(index) == (data, index, term)
-                assert message["commit_index"] <= disk.last
-            case "next_node_idx" if message["success"]:
-                assert message["next_node_idx"] - 1 <= disk.last
-            case "response_vote":
+                assert message.commit_index <= disk.last
+            case AppendResponse() if message.success:
+                assert message.next_index - 1 <= disk.last
+            case VoteGrant():
                 assert (disk.getCurrentTerm(), disk.getVotedForNodeId()) == (envelope.term, target)
-            case "request_vote":
+            case RequestVote():
                 assert (disk.getCurrentTerm(), disk.getVotedForNodeId()) == (envelope.term, source)
         assert envelope.term <= disk.getCurrentTerm()
-        seen.add(message["type"])
+        seen.add(type(message))
         return message
 
     cluster.taps.append(check)
@@ -90,7 +100,7 @@ def test_fault_02_lockd_persists_votes_and_entries_before_acknowledging():
     cluster.do(range(10, 20))
     killed.boot()
     cluster.do(range(20, 30))
-    assert seen == {"append_entries", "next_node_idx", "pre_vote", "pre_vote_grant", "request_vote", "response_vote"}
+    assert seen == {AppendEntries, AppendResponse, RequestPreVote, PreVoteGrant, RequestVote, VoteGrant}
 
 
 def test_fault_02_pysyncobj_forgets_a_damaged_vote(clock: ManualClock, tmp_path: Path):
@@ -168,8 +178,8 @@ def test_fault_05_lockd_acknowledges_only_committed_entries_on_a_snapshot_offer(
 
     def hide_commits(source: int, target: int, envelope: Envelope) -> Content:
         message = envelope.content
-        if target == follower.id and isinstance(message, dict) and message["type"] == "append_entries":
-            return {**message, "commit_index": min(commit, message["commit_index"])}
+        if target == follower.id and isinstance(message, AppendEntries):
+            return replace(message, commit_index=min(commit, message.commit_index))
         return message
 
     cluster.taps.append(hide_commits)
@@ -179,8 +189,8 @@ def test_fault_05_lockd_acknowledges_only_committed_entries_on_a_snapshot_offer(
 
     def listen(source: int, target: int, envelope: Envelope) -> Content:
         message = envelope.content
-        if source == follower.id and isinstance(message, dict) and message["type"] == "next_node_idx":
-            told.append(message["next_node_idx"] - 1)
+        if source == follower.id and isinstance(message, AppendResponse):
+            told.append(message.next_index - 1)
         return message
 
     def offer(source: int, target: int, envelope: Envelope) -> Content | None:

@@ -321,7 +321,7 @@ def test_fault_14_large_entry_is_sent_in_one_message(clock: ManualClock, size: i
     index = leader.engine.append(b"z" * size)
     messages = leader.sends()
     assert [len(message["entries"]) for _, message in messages] == [1]
-    leader.engine.mailbox._onNodeConnected(Node(2))
+    leader.engine.link_up(2)
     follower.receives(1, append(1, 1, 0, [leader.journal.entry(i) for i in range(2, index + 1)]))
     assert follower.log == leader.log
 
@@ -357,7 +357,7 @@ def test_fault_14_lockd_repairs_a_follower_with_a_longer_compacted_log(clock: Ma
     leader.receives(1, append(1, 1, 0, entries(2, 7, 1), commit=7))
     leader.ticks()
     leader.wins(1)
-    leader.engine._raft._SyncObj__raftNextIndex[Node(2)] = 4
+    leader.engine._raft.next_index[2] = 4
     leader.sends()
     follower.sends()
     for _ in range(3):

@@ -6,14 +6,14 @@ import pytest
 
 from lockd.machine.outcomes import Granted
 from lockd.persistence.memory import MemoryStore
-from lockd.raft.engine.filters import Message
+from lockd.raft.engine.library import LibraryMessage
 from lockd.raft.snapshot import load_state
 from lockd.raft.ticker import TICK_S
 from tests.raft.cluster import Cluster, Member
 from tests.raft.rig import ManualClock, Ours, Plain, acknowledgement
 
 
-def indices(sent: list[tuple[int, Message]], to: int) -> list[int]:
+def indices(sent: list[tuple[int, LibraryMessage]], to: int) -> list[int]:
     return [index for peer, message in sent if peer == to for _, index, _ in message.get("entries", ())]
 
 

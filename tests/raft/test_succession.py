@@ -7,6 +7,7 @@ from itertools import count
 import pytest
 
 from lockd.machine.outcomes import Granted
+from lockd.raft.engine.messages import TimeoutNow
 from lockd.raft.peer_messages import PeerStatus
 from lockd.raft.settings import Preferences
 from lockd.raft.succession.policy import Reason
@@ -100,7 +101,7 @@ def test_slow_leader_tries_another_successor_if_the_first_does_not_take_over():
 
     def drop_request(_source, target, envelope):
         content = envelope.content
-        return None if target == deaf.id and isinstance(content, dict) and content["type"] == "timeout_now" else content
+        return None if target == deaf.id and isinstance(content, TimeoutNow) else content
 
     cluster.taps.append(drop_request)
     prefer(deaf)

@@ -9,15 +9,25 @@ import math
 import random
 from collections.abc import Callable, Iterable
 
-from pysyncobj import SyncObj, SyncObjConf
-from pysyncobj.node import Node
-from pysyncobj.transport import Transport
+from msgspec.structs import replace
 from structlog import get_logger
 
 from lockd.clock import Clock
 from lockd.logs.rate_limit import RateLimitedLog
 from lockd.raft.engine import filters
-from lockd.raft.engine.filters import Message, VoteTracker
+from lockd.raft.engine.filters import RejectionFilter, VoteTracker
+from lockd.raft.engine.library import CANDIDATE, FOLLOWER, LEADER, Peer, Raft
+from lockd.raft.engine.messages import (
+    AppendEntries,
+    AppendResponse,
+    Message,
+    PreVoteGrant,
+    RequestPreVote,
+    RequestVote,
+    SnapshotHeartbeat,
+    TimeoutNow,
+    VoteGrant,
+)
 from lockd.raft.engine.patches import EngineContext
 from lockd.raft.engine.prevote import PreVote
 from lockd.raft.errors import Fatal
@@ -32,11 +42,14 @@ REGULAR = b"\x00"
 ENTRY_BYTES_MAX = 2 * 1024 * 1024
 """The size limit of an entry. Entries are sent whole, because PySyncObj's chunking is broken (fault 14)."""
 
-APPLY_PER_TICK, APPLY_BYTES_PER_TICK, APPLY_S_PER_TICK = 512, 256 * 1024, 0.05
-"""The limits on the entries, bytes and seconds that one iteration applies, so that heartbeats are not delayed.
+APPLY_PER_TICK = 512
+"""The maximum number of entries that one iteration applies, so that heartbeats are not delayed."""
 
-The time limit is needed because a tiny entry can expire thousands of locks.
-"""
+APPLY_BYTES_PER_TICK = 256 * 1024
+"""The maximum size of the entries that one iteration applies, unless there is only one."""
+
+APPLY_S_PER_TICK = 0.05
+"""One iteration stops applying entries after this time, because a tiny entry can expire thousands of locks."""
 
 TERM_JUMP_MAX = 2**32
 """A peer whose term is further ahead than this is ignored. Terms rise by one, and must never reach their maximum."""
@@ -47,19 +60,7 @@ FIRST_TERM_MAX = 2**62
 TRANSFER_EVERY_S = 0.3
 """The time that a follower gets to take over leadership before another one is asked."""
 
-_FOLLOWER, _LEADER = 0, 2
-"""PySyncObj's numbers for the follower and leader roles."""
-
-_SENT = {"append_entries", "next_node_idx", "request_vote", "response_vote", "timeout_now"}
-
-
-class _Peer(int, Node):  # type: ignore[misc]  # pysyncobj has no types
-    """Represents a node as an int. PySyncObj's own class compares and hashes in Python, hundreds of times per entry."""
-
-    __slots__ = ()
-    id = property(int)
-
-    __init__ = object.__init__  # int.__new__ has already stored the ID
+_ROLE_NAMES = {FOLLOWER: "follower", CANDIDATE: "candidate", LEADER: "leader"}
 
 
 class Engine:
@@ -77,11 +78,14 @@ class Engine:
         apply: Callable[[int, int, bytes], None],
     ) -> None:
         """Creates the engine. It calls `apply(index, term, data)` once for each committed entry, in order."""
+        self._me = me
         self.journal = journal
         self.outbox: list[tuple[int, int, Message]] = []
         """The messages to send, in order, as (peer, this node's term at the time, message)."""
-        self._clock, self._apply = clock, apply
+        self._clock = clock
+        self._apply = apply
         self._votes = VoteTracker()
+        self._rejections = RejectionFilter(timing.heartbeat)
         self._limited_log = RateLimitedLog(log)
         self.accepts_leaders = journal.joined
         """Whether AppendEntries messages are accepted. A node with an empty store must first learn the highest term."""
@@ -91,23 +95,27 @@ class Engine:
         """While this is true, the node neither campaigns nor votes."""
         self.uses_pre_vote = False
         """Whether all members are known to answer a pre-vote."""
-        self._pre_vote, self._timing = PreVote(me, journal, timing), timing
+        self._pre_vote = PreVote(me, journal, timing)
+        self._timing = timing
         self._ack_index: int | None = None
         """The index to acknowledge for the AppendEntries message that is being delivered."""
         self.is_leader = False
         self.sent_commit_index = 0
         """The commit index that this leader last sent to all followers."""
-        self._transfer_asked_at, self._transfers = -math.inf, 0
+        self._transfer_asked_at = -math.inf
+        self._transfers = 0
         self._transfer_term = 0
         """The term of the leader that last asked this node to take over from it."""
         self._transfer_expires_at = self._ignores_transfers_until = -math.inf
         self.appointed_term = 0
         """The term for which an operator's transfer has chosen this node as the leader, or 0."""
         self._is_transfer_automatic = True
-        self.mailbox = _Mailbox(self)
         self._context = EngineContext(clock, rng, journal)
         with self._context:
-            self._raft = _Raft(self, _Peer(me), [_Peer(other) for other in sorted(others)], timing)
+            self._raft = Raft(
+                me, others, timing, send=self._send, replicate=self._replicate, on_role_changed=self._on_role_changed
+            )
+        self._raft.applied_index = journal.applied
 
     # -- state
 
@@ -118,14 +126,14 @@ class Engine:
     @property
     def leader(self) -> int | None:
         """The ID of the leader that this node last heard from in the current term, or None."""
-        node = self._raft._SyncObj__raftLeader
+        node = self._raft.leader
         return None if node is None else int(node)
 
     @property
     def role(self) -> str:
         if self._pre_vote.is_running:
             return "candidate"
-        return ("follower", "candidate", "leader")[self._raft._SyncObj__raftState]
+        return _ROLE_NAMES[self._raft.role]
 
     @property
     def has_backlog(self) -> bool:
@@ -137,50 +145,51 @@ class Engine:
         """Whether the election timeout has passed, and no backlog keeps this node from campaigning."""
         if self.is_leader or self.has_backlog or self.abstains:
             return False
-        return bool(self._raft._SyncObj__raftElectionDeadline <= self._clock.monotonic())
+        return self._raft.election_deadline <= self._clock.monotonic()
 
     def match_index(self, peer: int) -> int:
         """Returns the highest index that a peer has acknowledged, or 0 if this node is not the leader."""
-        return int(self._raft._SyncObj__raftMatchIndex.get(peer, 0)) if self.is_leader else 0
+        return self._raft.match_index.get(peer, 0) if self.is_leader else 0
 
     # -- inputs
 
     def tick(self) -> None:
         """Lets PySyncObj start an election, advance the commit index and send heartbeats, as far as each is due."""
         raft = self._raft
-        if raft._SyncObj__transferInProgress and self._clock.monotonic() >= self._transfer_expires_at:
+        if raft.is_taking_over and self._clock.monotonic() >= self._transfer_expires_at:
             self._cancel_transfer()
         if not self.is_leader and self.journal.joined and not self.abstains:
             self._grant_pre_votes()
         is_held_back = not self.is_leader and not self._may_campaign()
-        deadline = raft._SyncObj__raftElectionDeadline
+        deadline = raft.election_deadline
         if is_held_back:
-            raft._SyncObj__raftElectionDeadline = math.inf  # a finite deadline could pass during the tick
+            raft.election_deadline = math.inf  # a finite deadline could pass during the tick
         with self._context:
             raft.doTick(0.0)
         if is_held_back:
-            raft._SyncObj__raftElectionDeadline = deadline
+            raft.election_deadline = deadline
 
     def _may_campaign(self) -> bool:
         """Returns whether the library may start an election. Starts a pre-vote if one must come first."""
-        raft, pre_vote, now = self._raft, self._pre_vote, self._clock.monotonic()
+        raft = self._raft
+        pre_vote = self._pre_vote
+        now = self._clock.monotonic()
         if not self.journal.joined or not self.is_voter or self.abstains or self._must_apply_first():
             pre_vote.is_running = False
             return False
-        was_asked = raft._SyncObj__transferInProgress  # the leader itself wants this election
-        if was_asked or not self.uses_pre_vote or not raft.otherNodes:
+        if raft.is_taking_over or not self.uses_pre_vote or not raft.other_voters:
             pre_vote.is_running = False
             return True
-        if pre_vote.is_won(raft.otherNodes):
+        if pre_vote.is_won(raft.other_voters):
             pre_vote.is_running = False
-            raft._SyncObj__raftElectionDeadline = -math.inf
+            raft.election_deadline = -math.inf
             return True
-        if raft._SyncObj__raftElectionDeadline <= now and raft.connected_members:
+        if raft.election_deadline <= now and raft.connected_members:
             with self._context:
-                raft._SyncObj__raftElectionDeadline = now + raft._SyncObj__generateRaftTimeout()
-            raft._SyncObj__raftLeader = None
+                raft.election_deadline = now + raft.draw_election_timeout()
+            raft.leader = None
             request = pre_vote.start()
-            self.outbox += [(int(peer), self.journal.term, request) for peer in sorted(raft.otherNodes)]
+            self.outbox += [(int(peer), self.journal.term, request) for peer in sorted(raft.other_voters)]
         return False
 
     def _cancel_transfer(self) -> None:
@@ -188,20 +197,25 @@ class Engine:
 
         Otherwise this node would campaign without a pre-vote as soon as it could, and depose a healthy leader.
         """
-        self._raft._SyncObj__transferInProgress, self.appointed_term = False, 0
+        self._raft.is_taking_over = False
+        self.appointed_term = 0
 
     def _grant_pre_votes(self) -> None:
-        raft, pre_vote, now = self._raft, self._pre_vote, self._clock.monotonic()
+        raft = self._raft
+        pre_vote = self._pre_vote
+        now = self._clock.monotonic()
         was_running = pre_vote.is_running
         for peer, grant in pre_vote.grants(now):
             self.outbox.append((peer, self.journal.term, grant))
             # The peer gets time to ask for the real vote. If this node gave up its own round, it then tries again.
-            deadline = now if was_running and not pre_vote.is_running else raft._SyncObj__raftElectionDeadline
-            raft._SyncObj__raftElectionDeadline = max(deadline, now + self._timing.heartbeat)
+            deadline = now if was_running and not pre_vote.is_running else raft.election_deadline
+            raft.election_deadline = max(deadline, now + self._timing.heartbeat)
 
     def apply(self) -> None:
         """Applies committed entries up to the limits of one iteration. Errors from the callback propagate."""
-        journal, size, until = self.journal, 0, self._clock.monotonic() + APPLY_S_PER_TICK
+        journal = self.journal
+        size = 0
+        until = self._clock.monotonic() + APPLY_S_PER_TICK
         for index in range(journal.applied + 1, min(journal.commit, journal.applied + APPLY_PER_TICK) + 1):
             data, _, term = journal.entry(index)
             size += len(data)
@@ -211,7 +225,8 @@ class Engine:
                 self._apply(index, term, data[1:])
             elif data != NO_OP:
                 raise Fatal(f"log entry {index} is of a kind that lockd never writes: {data[:1]!r}")
-            journal.applied = self._raft._SyncObj__raftLastApplied = index
+            journal.applied = index
+            self._raft.applied_index = index
 
     def _must_apply_first(self) -> bool:
         """Returns whether committed entries must be applied before campaigning, since they may change the voters."""
@@ -219,36 +234,38 @@ class Engine:
 
     def set_members(self, voters: Iterable[int], learners: Iterable[int], replaced: Iterable[int]) -> None:
         """Sets the voters and the learners. `replaced` lists the nodes whose storage ID has changed."""
-        raft, now = self._raft, self._clock.monotonic()
-        others = {_Peer(node) for node in voters} - {raft.selfNode}
-        learner_peers = {_Peer(node) for node in learners} - {raft.selfNode}
-        known = raft._SyncObj__raftMatchIndex.keys() - set(replaced)
+        raft = self._raft
+        now = self._clock.monotonic()
+        others = {Peer(node) for node in voters} - {Peer(self._me)}
+        learner_peers = {Peer(node) for node in learners} - {Peer(self._me)}
+        known = raft.match_index.keys() - set(replaced)
         for node in (others | learner_peers) - known:
-            raft._SyncObj__raftNextIndex[node] = self.journal.last + 1
-            raft._SyncObj__raftMatchIndex[node] = 0
-            raft._SyncObj__lastResponseTime[node] = now
-        raft._SyncObj__otherNodes, raft._SyncObj__readonlyNodes = others, learner_peers
+            raft.next_index[node] = self.journal.last + 1
+            raft.match_index[node] = 0
+            raft.responded_at[node] = now
+        raft.other_voters = others
+        raft.learners = learner_peers
 
     def reset_match_index(self, peer: int) -> None:
         """Discards what a peer has acknowledged, so that it no longer counts towards a commit."""
-        if peer in self._raft._SyncObj__raftMatchIndex:
-            self._raft._SyncObj__raftMatchIndex[peer] = 0
+        if peer in self._raft.match_index:
+            self._raft.match_index[peer] = 0
 
     def step_down(self) -> None:
         """Makes this node a follower, so that it stops counting the vote of a node that is no longer a voter."""
         with self._context:
-            self._raft._SyncObj__setState(_FOLLOWER)
-        self._raft._SyncObj__raftLeader = None
+            self._raft.set_role(FOLLOWER)
+        self._raft.leader = None
 
     def send_commit_index(self, peers: Iterable[int]) -> None:
         """Sends the leader's commit index to these peers now, instead of with the next entry or heartbeat."""
         connected = self._raft.connected_members
         recipients = [peer for peer in sorted(peers) if peer in connected]
         if len(recipients) == len(connected):
-            self._raft._SyncObj__sendAppendEntries()
+            self._replicate()
         else:
             for peer in recipients:
-                self._raft._send_entries(_Peer(peer))
+                self._send_entries(peer)
 
     def append(self, data: bytes) -> int:
         """Appends an entry to the leader's log, sends it to the followers, and returns its index.
@@ -261,7 +278,7 @@ class Engine:
             raise Fatal(f"a log entry has {len(data)} bytes; the limit is {ENTRY_BYTES_MAX}")
         index = self.journal.last + 1
         self.journal.add(REGULAR + data, index, self.journal.term)
-        self._raft._SyncObj__sendAppendEntries()
+        self._replicate()
         return index
 
     def deliver(self, peer: int, term: int, message: Message) -> None:
@@ -277,10 +294,10 @@ class Engine:
         if admitted is None:
             return
         with self._context:
-            if admitted["type"] == "next_node_idx" and self.is_leader:
-                self._raft.on_append_response(_Peer(peer), admitted)
+            if type(admitted) is AppendResponse and self.is_leader:
+                self._on_append_response(peer, term, admitted)
             else:
-                self.mailbox._onMessageReceived(_Peer(peer), admitted)
+                self._raft.receive(peer, term, admitted)
         self._ack_index = None
 
     def _is_too_far_ahead(self, term: int) -> bool:
@@ -289,56 +306,55 @@ class Engine:
 
     def _admit(self, peer: int, term: int, message: Message) -> Message | None:
         """Returns the message in a form that is safe for PySyncObj, or None if PySyncObj must not see it."""
-        if message["type"] == "append_entries" and message["term"] > self._transfer_term:
-            self._raft._SyncObj__transferInProgress = False  # fault 17
-        match message["type"]:
-            case "append_entries" if message["term"] < self.journal.term or not self.accepts_leaders:
-                return None
-            case "append_entries" if "prevLogIdx" not in message:
-                self._pre_vote.note_leader(self._clock.monotonic())
-                return filters.without_position(message, self.journal)
-            case "append_entries":
-                self._pre_vote.note_leader(self._clock.monotonic())
-                filtered = filters.filter_append(message, self.journal)
-                if self._raft._SyncObj__transferInProgress and filtered.message["entries"]:
-                    self._cancel_transfer()  # a leader appends nothing while it waits for a transfer
-                self._ack_index = filtered.match_index
-                return filtered.message
-            case "next_node_idx":
+        match message:
+            case AppendResponse():
                 return filters.filter_acknowledgement(message, term=term, journal=self.journal)
-            case "request_vote":
-                return message if self.journal.joined and not self.abstains else None
-            case "pre_vote":
+            case AppendEntries() | SnapshotHeartbeat():
+                return self._admit_from_leader(term, message)
+            case RequestVote() if self.journal.joined and not self.abstains:
+                return message
+            case VoteGrant() if term == self.journal.term:
+                return message if self._votes.admits(peer, term) else None
+            case RequestPreVote():
                 self._pre_vote.note_request(peer, message, self._clock.monotonic())
-                return None
-            case "pre_vote_grant":
+            case PreVoteGrant():
                 self.observe_term(term)  # the election has to be in a term that this voter accepts
                 self._pre_vote.note_grant(peer, message)
-                return None
-            case "response_vote" if message["term"] == self.journal.term:
-                return message if self._votes.admits(peer, self.journal.term) else None
-            case "timeout_now" if self._clock.monotonic() >= self._ignores_transfers_until:
-                self._transfer_term = message["term"]
+            case TimeoutNow() if self._clock.monotonic() >= self._ignores_transfers_until:
+                self._transfer_term = term
                 self._transfer_expires_at = self._clock.monotonic() + self._timing.election_min
-                self.appointed_term = 0 if message.get("automatic") else message["term"] + 1
+                self.appointed_term = 0 if message.is_automatic else term + 1
                 return message
-            case _:
-                return None
+        return None
+
+    def _admit_from_leader(self, term: int, message: AppendEntries | SnapshotHeartbeat) -> Message | None:
+        if self._raft.is_taking_over and term > self._transfer_term:
+            self._raft.is_taking_over = False  # fault 17
+        if term < self.journal.term or not self.accepts_leaders:
+            return None
+        self._pre_vote.note_leader(self._clock.monotonic())
+        if isinstance(message, SnapshotHeartbeat):
+            return filters.without_position(message, self.journal)
+        filtered = filters.filter_append(message, self.journal)
+        if self._raft.is_taking_over and filtered.message.entries:
+            self._cancel_transfer()  # a leader appends nothing while it waits for a transfer
+        self._ack_index = filtered.match_index
+        return filtered.message
 
     def link_up(self, peer: int) -> None:
         with self._context:
-            self.mailbox._onNodeConnected(_Peer(peer))
+            self._raft.link_up(Peer(peer))
 
     def link_down(self, peer: int) -> None:
         with self._context:
-            self.mailbox._onNodeDisconnected(_Peer(peer))
+            self._raft.link_down(Peer(peer))
 
     def campaign_in(self, delay: float) -> None:
         """Moves the election deadline forward to `delay` seconds from now, because no leader is alive."""
         if not self.is_leader:
             self._pre_vote.forget_leader()
             deadline = self._clock.monotonic() + delay
-            self._raft._SyncObj__raftElectionDeadline = min(self._raft._SyncObj__raftElectionDeadline, deadline)
+            self._raft.election_deadline = min(self._raft.election_deadline, deadline)
 
     def postpone_election(self, seconds: float) -> None:
         """Postpones the election deadline by the time that this process was stalled.
@@ -349,8 +365,8 @@ class Engine:
         raft = self._raft
         if seconds >= self._timing.election_min:
             self._ignores_transfers_until = self._clock.monotonic() + self._timing.heartbeat
-        latest = self._clock.monotonic() + raft.conf.raftMaxTimeout
-        raft._SyncObj__raftElectionDeadline = min(raft._SyncObj__raftElectionDeadline + seconds, latest)
+        latest = self._clock.monotonic() + self._timing.election_max
+        raft.election_deadline = min(raft.election_deadline + seconds, latest)
 
     def abstain_through(self, term: int) -> None:
         """Gives up this node's vote in all terms up to and including `term`, and starts accepting leaders.
@@ -361,7 +377,7 @@ class Engine:
         self.accepts_leaders = True
         if term >= self.journal.term:
             with self._context:
-                self._raft._SyncObj__setCurrentTerm(term, self._raft.selfNode.id)
+                self._raft.set_term_and_vote(term, self._me)
 
     def observe_term(self, term: int) -> None:
         """Adopts a peer's higher term. PySyncObj ignores a deposed leader, which otherwise never learns of that
@@ -369,15 +385,15 @@ class Engine:
         """
         if term > self.journal.term and not self._is_too_far_ahead(term):
             with self._context:
-                self._raft._SyncObj__setCurrentTerm(term, None)
-                self._raft._SyncObj__setState(_FOLLOWER)
-            self._raft._SyncObj__raftLeader = None
+                self._raft.set_term_and_vote(term, None)
+                self._raft.set_role(FOLLOWER)
+            self._raft.leader = None
 
     def observe_commit(self, index: int, term: int) -> None:
         """Advances the commit index to an entry that a peer knows to be committed, if this log contains that entry."""
         raft = self._raft
-        if index > raft.raftCommitIndex and self.journal.contains(index) and self.journal.term_of(index) == term:
-            raft._SyncObj__raftCommitIndex = index
+        if index > raft.commit_index and self.journal.contains(index) and self.journal.term_of(index) == term:
+            raft.commit_index = index
             self.journal.setRaftCommitIndex(index)
 
     def join(self) -> None:
@@ -385,17 +401,17 @@ class Engine:
         self.journal.set_joined()
         self.accepts_leaders = True
         with self._context:
-            timeout = self._raft._SyncObj__generateRaftTimeout() if self._raft.otherNodes else 0.0
-        self._raft._SyncObj__raftElectionDeadline = self._clock.monotonic() + timeout
+            timeout = self._raft.draw_election_timeout() if self._raft.other_voters else 0.0
+        self._raft.election_deadline = self._clock.monotonic() + timeout
 
     def on_snapshot_installed(self) -> None:
         """Updates PySyncObj's indices after a snapshot was installed in the journal."""
-        self._raft._SyncObj__raftLastApplied = self.journal.applied
-        self._raft._SyncObj__raftCommitIndex = self.journal.commit
+        self._raft.applied_index = self.journal.applied
+        self._raft.commit_index = self.journal.commit
 
     def acknowledge(self, peer: int, next_index: int, *, success: bool) -> None:
         """Reports this node's log position to a leader, in reply to a message that PySyncObj does not answer."""
-        message = {"type": "next_node_idx", "next_node_idx": next_index, "reset": True, "success": success}
+        message = AppendResponse(next_index, success=success, reset=True)
         self.outbox.append((peer, self.journal.term, message))
 
     def transfer_leadership(self, transferees: frozenset[int], *, by_operator: bool = False) -> bool:
@@ -407,112 +423,64 @@ class Engine:
         up_to_date = [peer for peer in connected if self.match_index(peer) == self.journal.last]
         if not up_to_date:
             return False
-        self._transfer_asked_at, self._transfers = now, self._transfers + 1
+        self._transfer_asked_at = now
+        self._transfers += 1
         self._is_transfer_automatic = not by_operator
         with self._context:
-            self._raft.transferLeadership(_Peer(up_to_date[self._transfers % len(up_to_date)]))
+            self._raft.transferLeadership(Peer(up_to_date[self._transfers % len(up_to_date)]))
         return True
 
-    # -- callbacks from PySyncObj
+    # -- replication
 
-    def _on_role_changed(self, _before: int, state: int) -> None:
-        self.is_leader = state == _LEADER
-        self._pre_vote.is_running = False
+    def _replicate(self) -> None:
+        """Sends one AppendEntries message to each connected member."""
+        self._raft.heartbeat_deadline = self._clock.monotonic() + self._timing.heartbeat
+        self.sent_commit_index = self.journal.commit
+        for peer in sorted(self._raft.connected_members):
+            self._send_entries(int(peer))
 
-    def _send(self, peer: int, message: Message) -> None:
-        if message["type"] == "response_vote":
-            self._pre_vote.is_running = False
-        if message["type"] == "next_node_idx" and message["success"] and self._ack_index is not None:
-            message = {**message, "next_node_idx": self._ack_index + 1}
-        elif message["type"] == "next_node_idx" and not message["success"]:
-            message = filters.skip_conflicts(message, self.journal)
-        elif message["type"] == "timeout_now":
-            message = {**message, "automatic": self._is_transfer_automatic}
-        self.outbox.append((peer, self.journal.term, message))
+    def _send_entries(self, peer: int) -> None:
+        journal = self.journal
+        next_index = self._raft.next_index[peer]
+        if next_index <= journal.first:
+            self.outbox.append((peer, journal.term, SnapshotHeartbeat(journal.commit)))
+            return
+        entries = journal.entries_from(next_index, ENTRY_BYTES_MAX)
+        message = AppendEntries(next_index - 1, journal.term_of(next_index - 1), entries, journal.commit)
+        self._raft.next_index[peer] = next_index + len(entries)
+        self.outbox.append((peer, journal.term, message))
 
-
-class _Mailbox(Transport):  # type: ignore[misc]  # pysyncobj has no types
-    """Implements PySyncObj's transport by putting its messages into the engine's outbox."""
-
-    def __init__(self, engine: Engine) -> None:
-        super().__init__(None, None, None)
-        self._engine = engine
-
-    def send(self, node: Node, message: Message) -> bool:
-        if message["type"] in _SENT:
-            self._engine._send(node.id, message)
-        return True
-
-
-class _Raft(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
-    """Subclasses PySyncObj to replace four private methods of the pinned version."""
-
-    def __init__(self, engine: Engine, me: _Peer, others: list[_Peer], timing: Timing) -> None:
-        self._engine = engine
-        self._rejections = filters.RejectionFilter(timing.heartbeat)
-        conf = SyncObjConf(
-            autoTick=False,
-            appendEntriesUseBatch=False,
-            commandsWaitLeader=False,
-            onStateChanged=engine._on_role_changed,
-            dynamicMembershipChange=False,
-            raftMinTimeout=timing.election_min,
-            raftMaxTimeout=timing.election_max,
-            appendEntriesPeriod=timing.heartbeat,
-            leaderFallbackTimeout=timing.election_max,
-            connectionTimeout=timing.election_max,  # unused, but must be at least leaderFallbackTimeout
-        )
-        super().__init__(me, others, conf, nodeClass=_Peer, transport=engine.mailbox)
-        self._SyncObj__raftLastApplied = engine.journal.applied
-
-    def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802 - PySyncObj's name
-        """Sends one AppendEntries message to each member, without chunks or snapshots (faults 5 and 14)."""
-        self._SyncObj__newAppendEntriesTime = self._engine._clock.monotonic() + self.conf.appendEntriesPeriod
-        self._engine.sent_commit_index = self._engine.journal.commit
-        for node in sorted(self.connected_members):
-            self._send_entries(node)
-
-    @property
-    def connected_members(self) -> set[_Peer]:
-        """The voters and learners to which this node is connected."""
-        members = self._SyncObj__otherNodes | self._SyncObj__readonlyNodes
-        reached: set[_Peer] = members & self._SyncObj__connectedNodes
-        return reached
-
-    def on_append_response(self, node: _Peer, response: Message) -> None:
+    def _on_append_response(self, peer: int, term: int, response: AppendResponse) -> None:
         """Handles a follower's response, and sends it any further entries without waiting for the next heartbeat.
 
         Entries that are still in transit are not resent unless the follower asks for them with `reset` (fault 20).
         """
-        journal, next_index = self._engine.journal, self._SyncObj__raftNextIndex
-        unsent = next_index.get(node, 0)
-        if not response["success"] and self._rejections.is_repeat(node, response, self._engine._clock.monotonic()):
-            response = {**response, "reset": False}
-        self._engine.mailbox._onMessageReceived(node, response)
-        if not response["reset"] and next_index[node] < unsent:
-            next_index[node] = unsent
-        if journal.first < next_index[node] <= journal.last and node in self.connected_members:
-            self._send_entries(node)
+        next_index = self._raft.next_index
+        unsent = next_index.get(peer, 0)
+        if not response.success and self._rejections.is_repeat(peer, response, self._clock.monotonic()):
+            response = replace(response, reset=False)
+        self._raft.receive(peer, term, response)
+        if not response.reset and next_index[peer] < unsent:
+            next_index[peer] = unsent
+        if self.journal.first < next_index[peer] <= self.journal.last and peer in self._raft.connected_members:
+            self._send_entries(peer)
 
-    def _send_entries(self, node: _Peer) -> None:
-        journal = self._engine.journal
-        message: Message = {"type": "append_entries", "term": journal.term, "commit_index": journal.commit}
-        next_index = self._SyncObj__raftNextIndex[node]
-        if next_index > journal.first:
-            entries = message["entries"] = journal.entries_from(next_index, ENTRY_BYTES_MAX)
-            message["prevLogIdx"], message["prevLogTerm"] = next_index - 1, journal.term_of(next_index - 1)
-            self._SyncObj__raftNextIndex[node] = next_index + len(entries)
-        self._engine.outbox.append((int(node), journal.term, message))
+    # -- callbacks from PySyncObj
 
-    def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802 - PySyncObj's name
-        """Does nothing, because Engine.apply() applies entries without pickle and stops on errors (faults 1 and 11).
+    def _on_role_changed(self, _before: int, role: int) -> None:
+        self.is_leader = role == LEADER
+        self._pre_vote.is_running = False
 
-        Returning False keeps PySyncObj from broadcasting the new commit index. The leader decides who needs it early.
-        """
-        return False
-
-    def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802 - PySyncObj's name
-        """Does nothing, because the replica compacts the log in the batch that stores the state (faults 7 and 8)."""
-
-    def _SyncObj__loadDumpFile(self, clearJournal: bool) -> None:  # noqa: N802, N803 - PySyncObj's names
-        """Does nothing, because the replica verifies and installs snapshots itself (fault 5)."""
+    def _send(self, peer: int, message: Message) -> None:
+        """Corrects a message from PySyncObj, and puts it into the outbox."""
+        match message:
+            case AppendResponse() if message.success:
+                if self._ack_index is not None:
+                    message = replace(message, next_index=self._ack_index + 1)
+            case AppendResponse():
+                message = filters.skip_conflicts(message, self.journal)
+            case VoteGrant():
+                self._pre_vote.is_running = False
+            case TimeoutNow():
+                message = TimeoutNow(self._is_transfer_automatic)
+        self.outbox.append((peer, self.journal.term, message))

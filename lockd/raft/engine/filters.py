@@ -5,15 +5,13 @@ the fault in docs/engine.md that it defends against.
 """
 
 from dataclasses import dataclass, field
-from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from lockd.raft.engine.messages import AppendEntries, AppendResponse, SnapshotHeartbeat
 from lockd.raft.errors import Diverged
-from lockd.raft.journal import Journal
-
-Message = dict[str, Any]
-"""A Raft message in PySyncObj's format."""
+from lockd.raft.journal import Journal, LogEntry
 
 
 @dataclass(slots=True)
@@ -52,19 +50,19 @@ class RejectionFilter:
     interval_s: float
     latest: dict[int, tuple[int, float]] = field(default_factory=dict)
 
-    def is_repeat(self, peer: int, rejection: Message, now: float) -> bool:
+    def is_repeat(self, peer: int, rejection: AppendResponse, now: float) -> bool:
         """Returns whether the entries that a peer asks for were already resent within the interval."""
         index, resent_at = self.latest.get(peer, (-1, 0.0))
-        if index == rejection["next_node_idx"] and now - resent_at < self.interval_s:
+        if index == rejection.next_index and now - resent_at < self.interval_s:
             return True
-        self.latest[peer] = rejection["next_node_idx"], now
+        self.latest[peer] = rejection.next_index, now
         return False
 
 
 class FilteredAppend(Struct, frozen=True):
     """Contains an AppendEntries message that is safe to pass to PySyncObj."""
 
-    message: Message
+    message: AppendEntries
     match_index: int | None
     """The last index known to match the leader's log once the message is handled, which this node acknowledges.
 
@@ -72,43 +70,37 @@ class FilteredAppend(Struct, frozen=True):
     """
 
 
-def filter_append(message: Message, journal: Journal) -> FilteredAppend:
+def filter_append(message: AppendEntries, journal: Journal) -> FilteredAppend:
     """Rewrites an AppendEntries message so that PySyncObj truncates the log only at a real conflict.
 
-    PySyncObj drops everything after prevLogIdx, including entries that it has acknowledged (fault 3). So it gets only
+    PySyncObj drops everything after `prev_index`, even entries that it has acknowledged (fault 3). So it gets only
     the entries beyond the end of the log, or those from the first conflict onwards. A position that was compacted away
     counts as the commit index, up to which every leader's log matches (fault 14). Raises Diverged for a conflict at or
     below the commit index.
     """
     commit = journal.commit
-    prev, prev_term, entries = message["prevLogIdx"], message["prevLogTerm"], message["entries"]
+    prev = message.prev_index
+    entries = message.entries
     end = prev + len(entries)
     if prev > journal.last:
-        return FilteredAppend({**message, "entries": [], "commit_index": commit}, None)
+        return FilteredAppend(replace(message, entries=[], commit_index=commit), None)
     if prev < journal.first:
         end = max(end, commit)
-    elif journal.term_of(prev) != prev_term:
+    elif journal.term_of(prev) != message.prev_term:
         _must_be_uncommitted(prev, commit)
-        return FilteredAppend({**message, "entries": [], "commit_index": commit}, None)
+        return FilteredAppend(replace(message, entries=[], commit_index=commit), None)
     conflict = _first_conflict(entries, journal)
     if conflict is not None:
         _must_be_uncommitted(conflict, commit)
         prev = conflict - 1
     else:
         prev = journal.last
-    return FilteredAppend(
-        {
-            **message,
-            "prevLogIdx": prev,
-            "prevLogTerm": journal.term_of(prev),
-            "entries": [entry for entry in entries if entry[1] > prev],
-            "commit_index": min(message["commit_index"], end),
-        },
-        end,
-    )
+    new_entries = [entry for entry in entries if entry[1] > prev]
+    rewritten = AppendEntries(prev, journal.term_of(prev), new_entries, min(message.commit_index, end))
+    return FilteredAppend(rewritten, end)
 
 
-def _first_conflict(entries: list[tuple[bytes, int, int]], journal: Journal) -> int | None:
+def _first_conflict(entries: list[LogEntry], journal: Journal) -> int | None:
     for _, index, term in entries:
         if journal.contains(index) and journal.term_of(index) != term:
             return index
@@ -124,21 +116,21 @@ def _must_be_uncommitted(index: int, commit: int) -> None:
         )
 
 
-def skip_conflicts(rejection: Message, journal: Journal) -> Message:
+def skip_conflicts(rejection: AppendResponse, journal: Journal) -> AppendResponse:
     """Makes a follower whose log conflicts with the leader's ask for everything after its commit index.
 
     PySyncObj goes back by one entry per round trip, and gets all later entries again each time (fault 20).
     """
-    is_conflict = rejection["next_node_idx"] <= journal.last
-    return {**rejection, "next_node_idx": journal.commit + 1} if is_conflict else rejection
+    is_conflict = rejection.next_index <= journal.last
+    return replace(rejection, next_index=journal.commit + 1) if is_conflict else rejection
 
 
-def without_position(message: Message, journal: Journal) -> Message:
-    """Keeps a message without prevLogIdx from moving the commit index over unverified entries (fault 6)."""
-    return {**message, "commit_index": journal.commit}
+def without_position(message: SnapshotHeartbeat, journal: Journal) -> SnapshotHeartbeat:
+    """Keeps a message without a position from moving the commit index over unverified entries (fault 6)."""
+    return replace(message, commit_index=journal.commit)
 
 
-def filter_acknowledgement(message: Message, *, term: int, journal: Journal) -> Message | None:
+def filter_acknowledgement(message: AppendResponse, *, term: int, journal: Journal) -> AppendResponse | None:
     """Returns an AppendEntries response that is safe for PySyncObj, or None to drop it.
 
     PySyncObj would count a response from any term (fault 4), and a follower with a longer log may ask for entries that
@@ -146,13 +138,13 @@ def filter_acknowledgement(message: Message, *, term: int, journal: Journal) -> 
     """
     if term != journal.term:
         return None
-    if message["success"] and message["next_node_idx"] - 1 > journal.last:
+    if message.success and message.next_index - 1 > journal.last:
         return None
-    return {**message, "next_node_idx": min(message["next_node_idx"], journal.last + 1)}
+    return replace(message, next_index=min(message.next_index, journal.last + 1))
 
 
 def is_redundant_ack(content: object, journal: Journal) -> bool:
     """Returns whether a message only acknowledges a log that is already fully committed, so that it can wait."""
-    if not isinstance(content, dict) or content["type"] != "next_node_idx" or not content["success"]:
+    if type(content) is not AppendResponse or not content.success:
         return False
-    return bool(content["next_node_idx"] - 1 == journal.last == journal.commit)
+    return content.next_index - 1 == journal.last == journal.commit

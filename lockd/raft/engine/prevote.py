@@ -9,7 +9,7 @@ A pre-vote promises nothing and is never stored. Safety rests on the real electi
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
-from lockd.raft.engine.filters import Message
+from lockd.raft.engine.messages import PreVoteGrant, RequestPreVote
 from lockd.raft.journal import Journal
 from lockd.raft.settings import Timing
 
@@ -37,16 +37,16 @@ class PreVote:
     def _log_end(self) -> tuple[int, int]:
         return self._journal.term_of(self._journal.last), self._journal.last
 
-    def start(self) -> Message:
+    def start(self) -> RequestPreVote:
         """Begins a new round, and returns the request that goes to every other voter."""
         self._round += 1
         self._grants.clear()
         self.is_running = True
         term, index = self._log_end
-        return {"type": "pre_vote", "round": self._round, "last_log_index": index, "last_log_term": term}
+        return RequestPreVote(self._round, last_index=index, last_term=term)
 
-    def note_grant(self, peer: int, message: Message) -> None:
-        if message["round"] == self._round:
+    def note_grant(self, peer: int, message: PreVoteGrant) -> None:
+        if message.round == self._round:
             self._grants.add(peer)
 
     def is_won(self, others: Collection[int]) -> bool:
@@ -61,10 +61,10 @@ class PreVote:
         """Records that the leader's process is dead, so that no election timeout has to pass first."""
         self._leader_heard_at = float("-inf")
 
-    def note_request(self, peer: int, message: Message, now: float) -> None:
-        self._requests[peer] = _Request(message["round"], (message["last_log_term"], message["last_log_index"]), now)
+    def note_request(self, peer: int, message: RequestPreVote, now: float) -> None:
+        self._requests[peer] = _Request(message.round, (message.last_term, message.last_index), now)
 
-    def grants(self, now: float) -> Iterator[tuple[int, Message]]:
+    def grants(self, now: float) -> Iterator[tuple[int, PreVoteGrant]]:
         """Yields each peer whose request can be granted now, with the answer.
 
         A request waits for one heartbeat interval before it is dropped: the peer may only have been a moment quicker to
@@ -78,4 +78,4 @@ class PreVote:
             if now - request.received_at <= self._timing.heartbeat and request.log_end >= self._log_end:
                 if request.log_end > self._log_end or peer < self._me:
                     self.is_running = False
-                yield peer, {"type": "pre_vote_grant", "round": request.round}
+                yield peer, PreVoteGrant(request.round)

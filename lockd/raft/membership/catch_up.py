@@ -3,6 +3,7 @@
 from collections.abc import Coroutine
 
 from lockd.raft.compaction import Compaction
+from lockd.raft.engine.messages import SnapshotHeartbeat
 from lockd.raft.membership.join import Joiner
 from lockd.raft.membership.members import Members
 from lockd.raft.membership.restore_bootstrap import RestoreBootstrap, Send
@@ -62,7 +63,7 @@ class CatchUp:
 
         The reply acknowledges this node's commit index, because every leader has all committed entries.
         """
-        self._engine.deliver(peer, term, {"type": "append_entries", "term": term, "serialized": None})
+        self._engine.deliver(peer, term, SnapshotHeartbeat())
         if term != self._journal.term or not self._engine.accepts_leaders:
             return
         commit = self._journal.commit

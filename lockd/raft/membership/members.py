@@ -47,6 +47,7 @@ from lockd.machine.state import State
 from lockd.machine.tables import LEARNER, REMOVED, VOTER, Scalars
 from lockd.machine.versions import FIXED_VOTERS, PLACEHOLDERS
 from lockd.raft.engine.adapter import Engine
+from lockd.raft.engine.messages import AppendResponse, VoteGrant
 from lockd.raft.errors import Removed, VotersDropped
 from lockd.raft.journal import Journal
 from lockd.raft.membership.peer_reports import QUERY_EVERY_S
@@ -263,13 +264,16 @@ class Members:
             self._join_requests[peer] = JoinRequest(storage_id, now, content.connected)
         elif not is_voter and self.config.is_behind_placeholder(peer, storage_id):
             self._join_requests[peer] = JoinRequest(storage_id, now, frozenset())  # It does not know yet that it must.
-        if not isinstance(content, dict) or content["type"] not in ("response_vote", "next_node_idx"):
+        if is_voter or not isinstance(content, VoteGrant | AppendResponse):
             return content
-        if is_voter or (is_learner and content["type"] != "response_vote"):
-            return content
-        if content["type"] == "response_vote" or self.config.is_replicated or peer not in self.config.voters:
+        if isinstance(content, VoteGrant):
             return None
-        return {**content, "success": False, "reset": True}  # a rejoining voter may only report its position
+        if is_learner:
+            return content
+        if self.config.is_replicated or peer not in self.config.voters:
+            return None
+        # A rejoining voter may only report its position.
+        return AppendResponse(content.next_index, success=False, reset=True)
 
     def check_store(self, peer: int, storage_id: int) -> tuple[bool, bool]:
         """Returns whether a peer's store is a voter's, and whether it is a learner's.

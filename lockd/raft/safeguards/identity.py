@@ -28,6 +28,7 @@ from lockd.machine.commands import BeginEpoch
 from lockd.machine.versions import IDENTITY
 from lockd.raft import codec
 from lockd.raft.engine.adapter import REGULAR
+from lockd.raft.engine.messages import AppendEntries, RaftMessage, RequestPreVote, RequestVote, TimeoutNow
 from lockd.raft.errors import CodecError
 from lockd.raft.membership.members import Members
 from lockd.raft.peer_messages import Envelope, LogQuery, PeerStatus, RemovalNotice, SnapshotManifest
@@ -35,8 +36,6 @@ from lockd.raft.safeguards.problems import Problem, ProblemKind, name_nodes
 
 _BEGIN_BYTES_MAX = 64
 """No BeginEpoch entry is longer, so longer entries need not be decoded in the search for an ID."""
-
-_FOLLOWER_MESSAGES = ("next_node_idx", "response_vote", "pre_vote_grant")
 
 
 def format_id(cluster_id: int) -> str:
@@ -92,7 +91,7 @@ class Identity:
     def admit(self, peer: int, envelope: Envelope) -> Envelope | None:
         """Notes the peer's claim, and returns as much of its envelope as may be handled, or None."""
         origin, content = envelope.origin, envelope.content
-        if not self._journal.is_id_ready and type(content) is dict and not origin.cluster_since:
+        if not self._journal.is_id_ready and isinstance(content, RaftMessage) and not origin.cluster_since:
             self._journal.set_id_ready()
         own, before = self.own, self._claims.get(peer)
         if origin.cluster_since:
@@ -172,7 +171,7 @@ def _describe(claim: Claim) -> str:
 def _as_follower(envelope: Envelope) -> Envelope | None:
     """Removes what only a node with the cluster's ID may say: that it leads, campaigns, or knows what is committed."""
     match envelope.content:
-        case dict() as message if message["type"] not in _FOLLOWER_MESSAGES:
+        case AppendEntries() | RequestVote() | RequestPreVote() | TimeoutNow():
             return None
         case SnapshotManifest() | RemovalNotice():
             return None

@@ -20,14 +20,16 @@ from lockd.machine import apply as machine
 from lockd.machine.commands import Batch, Entry
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
-from lockd.raft.engine.adapter import _SENT, REGULAR, Engine
-from lockd.raft.engine.filters import FilteredAppend, Message, SequenceFilter, VoteTracker
+from lockd.raft.engine.adapter import REGULAR, Engine
+from lockd.raft.engine.filters import FilteredAppend, SequenceFilter, VoteTracker
+from lockd.raft.engine.library import LibraryMessage, from_library
+from lockd.raft.engine.messages import AppendEntries, Message, SnapshotHeartbeat
 from lockd.raft.journal import LOG, Journal
 from lockd.raft.leader import Leader
 from lockd.raft.leader_term import LeaderTerm
 from lockd.raft.membership.catch_up import CatchUp
 from lockd.raft.membership.join import Joiner
-from lockd.raft.peer_messages import Content, Propose, SnapshotManifest
+from lockd.raft.peer_messages import Propose, SnapshotManifest
 from lockd.raft.pipeline import Pipeline
 from lockd.raft.replica import Replica
 from lockd.raft.snapshot import LoadedSnapshot
@@ -71,7 +73,7 @@ def nothing_is_synced() -> Off:
 def appends_are_not_filtered() -> Off:
     """Fault 3: PySyncObj receives AppendEntries messages unfiltered and in any order."""
 
-    def as_it_comes(message: Message, _journal: Journal) -> FilteredAppend:
+    def as_it_comes(message: AppendEntries, _journal: Journal) -> FilteredAppend:
         return FilteredAppend(message, None)
 
     with _in_any_order(), patch("lockd.raft.engine.filters.filter_append", as_it_comes):
@@ -95,7 +97,7 @@ def older_snapshots_are_installed() -> Off:
     install = Replica._install
 
     def whenever(self: CatchUp, peer: int, term: int, manifest: SnapshotManifest) -> None:
-        self._engine.deliver(peer, term, {"type": "append_entries", "term": term, "serialized": None})
+        self._engine.deliver(peer, term, SnapshotHeartbeat())
         if manifest.index and not self._snapshots.is_fetching and self.fetched is None:
             self._fetch(peer, manifest)
 
@@ -111,8 +113,8 @@ def older_snapshots_are_installed() -> Off:
 def a_message_without_position_commits() -> Off:
     """Fault 6: a message without a position commits the whole log of the follower."""
 
-    def to_the_end(message: Message, journal: Journal) -> Message:
-        return {**message, "commit_index": journal.last}
+    def to_the_end(_message: Message, journal: Journal) -> Message:
+        return SnapshotHeartbeat(journal.last)
 
     with patch("lockd.raft.engine.filters.without_position", to_the_end):
         yield
@@ -172,21 +174,14 @@ def votes_are_counted_not_attributed() -> Off:
 @contextlib.contextmanager
 def _library_queue_enabled() -> Off:
     """Sends entries through PySyncObj's own queue, which forwards them to whichever node leads at the time."""
-    send, take, wire = Engine._send, Leader.receive_forwarded, Replica._to_content
+    take = Leader.receive_forwarded
 
     def queued(self: Engine, data: bytes) -> int:
         self._raft._applyCommand(data, None, 0)
         return 0
 
-    def forwarding(self: Engine, peer: int, message: Message) -> None:
-        if message["type"] == "apply_command":
-            propose = Propose([(message["command"], "")])
-            self.outbox.append((peer, self.term, {"type": "forwarded", "content": propose}))
-        else:
-            send(self, peer, message)
-
-    def wrapped(self: Replica, peer: int, message: Message) -> Content:
-        return message["content"] if message["type"] == "forwarded" else wire(self, peer, message)
+    def forwarding(message: LibraryMessage) -> Message | Propose | None:
+        return Propose([(message["command"], "")]) if message["type"] == "apply_command" else from_library(message)
 
     def taking(self: Leader, peer: int, commands: Sequence[tuple[bytes, str]], state: State) -> None:
         if commands[0][0][:1] == REGULAR:  # an entry; a proposed command begins otherwise
@@ -198,13 +193,11 @@ def _library_queue_enabled() -> Off:
         return SyncObjConf(**{**conf, "commandsWaitLeader": True})
 
     with (
-        patch("lockd.raft.engine.adapter.SyncObjConf", waiting),
+        patch("lockd.raft.engine.library.SyncObjConf", waiting),
         patch.object(Engine, "append", queued),
         patch.object(Pipeline, "add", lambda *_: None),  # a queued entry has no index yet
-        patch.object(Engine, "_send", forwarding),
-        patch.object(Replica, "_to_content", wrapped),
+        patch("lockd.raft.engine.library.from_library", forwarding),
         patch.object(Leader, "receive_forwarded", taking),
-        patch("lockd.raft.engine.adapter._SENT", _SENT | {"apply_command"}),
     ):
         yield
 

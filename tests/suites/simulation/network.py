@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from lockd.history.export import HISTORY_ID
 from lockd.persistence.errors import StoreFailed
-from lockd.raft import peer_messages
+from lockd.proto import peers_pb2
 from lockd.raft.errors import LinkError
 from lockd.raft.ports import LinkEvents
 from tests.suites.simulation.referee import Violation
@@ -119,8 +119,7 @@ class Network:
 
 
 def kind_of(data: bytes) -> str:
-    content = peer_messages.decode(data).content
-    return str(content["type"]) if isinstance(content, dict) else ""
+    return peers_pb2.Envelope.FromString(data).WhichOneof("what") or ""
 
 
 class SimLink:
