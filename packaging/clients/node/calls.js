@@ -1,7 +1,9 @@
 // Sends calls to whichever node responds, and retries them when that is safe.
 
 import { randomBytes, randomInt } from 'node:crypto'
+import { isIP } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { checkServerIdentity } from 'node:tls'
 import grpc from '@grpc/grpc-js'
 import { clamp, jitter, now } from './clock.js'
 import { Cluster, MISMATCH } from './cluster.js'
@@ -21,13 +23,28 @@ const OPTIONS = {
   'grpc.use_local_subchannel_pool': 1,
 }
 
+/** Returns a gRPC client for one node. */
+function openChannel(address, tls) {
+  if (!tls) return new grpc.Client(address, grpc.credentials.createInsecure(), OPTIONS)
+  const host = address.replace(/:\d+$/, '').replace(/^\[|\]$/g, '')
+  const options = { ...OPTIONS }
+  const verify = {}
+  if (isIP(host)) {
+    // Node does not allow an IP address as a TLS server name. Send a placeholder, and verify the real host.
+    options['grpc.ssl_target_name_override'] = 'lockd'
+    verify.checkServerIdentity = (_, certificate) => checkServerIdentity(host, certificate)
+  }
+  const credentials = grpc.credentials.createSsl(tls.ca ?? null, tls.key ?? null, tls.cert ?? null, verify)
+  return new grpc.Client(address, credentials, options)
+}
+
 /** Sends calls to whichever node responds. Retries have the same request id, so a call takes effect only once. */
 export class Calls {
   isClosed = false
 
   #endpoints = [] // The current node is first.
   #cluster
-  #credentials
+  #tls
   #metadata = new grpc.Metadata()
   #timeout
   #channel
@@ -41,11 +58,9 @@ export class Calls {
     // Shuffling spreads clients over the nodes.
     for (const address of endpoints) this.#endpoints.splice(randomInt(this.#endpoints.length + 1), 0, address)
     this.#cluster = new Cluster(endpoints)
-    this.#credentials = tls
-      ? grpc.credentials.createSsl(tls.ca ?? null, tls.key ?? null, tls.cert ?? null)
-      : grpc.credentials.createInsecure()
+    this.#tls = tls
     // This throws now, rather than during a failover, if gRPC cannot parse an address.
-    for (const address of endpoints) new grpc.Client(address, this.#credentials, OPTIONS).close()
+    for (const address of endpoints) openChannel(address, this.#tls).close()
     if (token) this.#metadata.set('authorization', `Bearer ${token.trim()}`)
     this.#timeout = timeout
   }
@@ -152,7 +167,7 @@ export class Calls {
 
   #open() {
     const [address] = this.#endpoints
-    this.#channel ??= new grpc.Client(address, this.#credentials, OPTIONS)
+    this.#channel ??= openChannel(address, this.#tls)
     this.#stream = new Stream(this.#channel, this.#metadata, (status) => this.#cluster.admit(address, status))
     this.#jitter = jitter()
     return this.#stream

@@ -205,6 +205,7 @@ def test_client_readme_example_runs_with_tls_and_an_access_token(client: Client,
     done = subprocess.run(client.example, env=os.environ | credentials, capture_output=True, text=True, timeout=300)
     expected = r"writing the report with fencing token \d+\ntraining on GPUs \[ ?0,? 1 ?\]\n"
     assert re.fullmatch(expected, done.stdout), done.stdout + done.stderr
+    assert "DEP0123" not in done.stderr  # Node 20 warns of an IP address as the server name, and Node 26 refuses it.
     assert done.returncode == 0
 
 
@@ -225,6 +226,16 @@ def test_a_node_with_a_certificate_of_another_ca_is_not_used(
     other = CertificateAuthority(tmp_path, "another")
     program.open(*secured.endpoints(), timeout=0.5, ca_file=other.ca, token=secured.secured.secret("admin"))
     assert program.ask("lock job 30 0") == "Unavailable"
+
+
+def test_a_node_with_a_certificate_for_another_host_is_not_used(program: Program, tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, host="localhost", tls="none") as cluster:
+        cluster.secured.authority.node(1, "localhost", "lockd")
+        cluster.start()
+        cluster.wait_until_healthy()
+        address = f"127.0.0.1:{cluster.nodes[1].port}"
+        program.open(address, timeout=2, ca_file=cluster.secured.authority.ca, token=cluster.secured.secret("admin"))
+        assert program.ask("lock job 30 0") == "Unavailable"
 
 
 def test_an_unusable_ca_file_is_rejected_at_once(program: Program, tmp_path: Path) -> None:
