@@ -1,22 +1,38 @@
 """Checks that the error for a missing optional dependency names a pip command that works."""
 
+import shlex
+import sys
 from pathlib import Path
 
 import pytest
 
 from lockd_client._config.extras import install
 
+REQUIREMENTS = """\
+Requires-Dist: grpcio>=1.60
+Requires-Dist: redis>=4.2; extra == 'redis'
+Requires-Dist: psycopg[binary]>=3; extra == 'fence'
+Requires-Dist: sqlalchemy>=2 ; extra == "fence"
+"""
 
-@pytest.mark.parametrize(
-    ("installed", "named"),
-    [(["lockd"], "lockd"), (["lockd_client"], "lockd-client"), (["lockd", "lockd_client"], "lockd-client")],
-)
-def test_pip_install_hint_names_lockd_or_lockd_client_depending_on_which_is_installed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, installed: list[str], named: str
+
+@pytest.mark.parametrize("installed", [["lockd"], ["lockd_client"], ["lockd", "lockd_client"]])
+def test_install_hint_names_the_running_python_and_only_the_packages_of_the_extra(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, installed: list[str]
 ) -> None:
     for name in installed:
         folder = tmp_path / f"{name}-1.0.dist-info"
         folder.mkdir()
-        (folder / "METADATA").write_text(f"Name: {name}\nVersion: 1.0\n")
+        (folder / "METADATA").write_text(f"Name: {name}\nVersion: 1.0\n{REQUIREMENTS}")
     monkeypatch.setattr("sys.path", [str(tmp_path)])
-    assert install("fence") == f"pip install '{named}[fence]'"
+    expected = [sys.executable, "-m", "pip", "install", "psycopg[binary]>=3", "sqlalchemy>=2"]
+    assert shlex.split(install("fence")) == expected
+
+
+def test_install_hint_finds_an_extra_that_only_the_server_has() -> None:
+    assert "'pymysql>=" in install("workflows")
+
+
+def test_install_hint_names_the_extra_if_lockd_has_no_metadata(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.path", [])
+    assert install("fence") == "install the packages that lockd's pyproject.toml lists for the extra 'fence'"

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from lockd.logs.setup import Format, Level
     from lockd.workflows.serving.main import Kind
 
-MISSING_PACKAGES = "this command requires extra packages: pip install 'lockd[workflows]'"
-
 server_options = combined(
     click.option(
         "--config",
@@ -79,7 +77,10 @@ def run(
     except ModuleNotFoundError as error:
         if (error.name or "").startswith("lockd"):
             raise
-        exits.fail(f"{MISSING_PACKAGES} ({error.name} is missing)", exits.CONFIG)
+        from lockd_client._config.extras import install
+
+        problem = f"this command requires the packages of the workflows extra ({error.name} is missing)"
+        exits.fail(f"{problem}:\n  {install('workflows')}", exits.CONFIG)
     if settings:
         for name, help in main.names(kind).items():
             click.echo(f"# {help}\n#{name}:\n")

@@ -1,14 +1,21 @@
 """Tells users how to install the optional dependencies that some modules need."""
 
+import re
+import shlex
+import sys
+
 
 def install(extra: str) -> str:
-    """Returns the pip command that installs an extra.
+    """Returns the pip command that installs the packages of an extra into the running interpreter's environment.
 
-    It names the distribution that is installed, lockd-client or lockd, because pip can resolve that one without an
-    index.
+    The command never names lockd itself, because a package of that name on a public index is not ours.
     """
     from importlib.metadata import Distribution
 
-    names = ("lockd-client", "lockd")
-    brought_by = next((name for name in names if any(Distribution.discover(name=name))), names[0])
-    return f"pip install '{brought_by}[{extra}]'"
+    in_extra = re.compile(rf"""(.+?) *; *extra == ['"]{re.escape(extra)}['"]""")
+    for name in ("lockd-client", "lockd"):
+        for distribution in Distribution.discover(name=name):
+            packages = [found[1] for found in map(in_extra.fullmatch, distribution.requires or ()) if found]
+            if packages:
+                return shlex.join([sys.executable or "python", "-m", "pip", "install", *packages])
+    return f"install the packages that lockd's pyproject.toml lists for the extra {extra!r}"

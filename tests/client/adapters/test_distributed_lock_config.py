@@ -488,7 +488,8 @@ def test_distributed_lock_does_not_try_the_next_backend_if_a_server_rejects_the_
 def test_missing_dependency_error_names_the_extra(name: str) -> None:
     program = f"import sys; sys.modules[{name!r}] = None; import lockd_client; import lockd_client.distributed_lock"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, cwd=ROOT, timeout=60)
-    assert f"{name} is not installed: pip install 'lockd-client[distributed-lock]'" in done.stderr
+    assert f"{name} is not installed: " in done.stderr
+    assert "-m pip install 'fasteners>=" in done.stderr
 
 
 def test_distributed_lock_module_defines_every_name_it_exports() -> None:

@@ -260,5 +260,5 @@ def test_redis_adapter_raises_type_error_if_given_a_redis_client_instead_of_a_lo
 def test_missing_redis_error_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "redis", None)
     monkeypatch.delitem(sys.modules, redis_lock.__name__)
-    with pytest.raises(ImportError, match=r"pip install 'lockd-client\[redis\]'"):
+    with pytest.raises(ImportError, match=r"pip install 'redis>="):
         importlib.import_module(redis_lock.__name__)

@@ -463,5 +463,5 @@ def test_a_lock_needs_a_name(coordinator: LockdDriver) -> None:
 def test_missing_tooz_error_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "tooz", None)
     monkeypatch.delitem(sys.modules, tooz_driver.__name__)
-    with pytest.raises(ImportError, match=r"pip install 'lockd-client\[tooz\]'"):
+    with pytest.raises(ImportError, match=r"pip install 'tooz>="):
         importlib.import_module(tooz_driver.__name__)

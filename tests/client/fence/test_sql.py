@@ -259,7 +259,7 @@ def test_fencing_token_check_rejects_an_unsupported_sql_dialect(name):
 def test_without_sqlalchemy_the_error_names_the_extra():
     program = "import sys; sys.modules['sqlalchemy'] = None; import lockd_client.fence.sql"
     run = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, cwd=ROOT, check=False)
-    assert run.stderr.rstrip().endswith("pip install 'lockd-client[fence]'")
+    assert "-m pip install 'sqlalchemy>=" in run.stderr.splitlines()[-1]
 
 
 # ---- at the same time
