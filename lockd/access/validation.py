@@ -50,6 +50,8 @@ def check_ttl(ttl_ms: int, limits: Limits, *, may_be_zero: bool) -> None:
 
 
 def check_token(token: int) -> None:
+    if token == 0:
+        raise invalid("token", "is 0 or missing; pass the fencing token that Lock returned")
     if not 0 < token <= TOKEN_MAX:
         raise invalid("token", f"is {token}; it must be 1 to {TOKEN_MAX}")
 

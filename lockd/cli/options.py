@@ -10,6 +10,7 @@ import click
 
 from lockd.cli.completion import candidates
 from lockd.cli.connect import TIMEOUT_S, Cluster
+from lockd.cli.output.hints import LAST_MAX
 from lockd.cli.params import DURATION, DurationRange
 
 Command = Callable[..., Any]
@@ -60,7 +61,7 @@ last_option = click.option(
     "-n",
     "--last",
     "limit",
-    type=click.IntRange(1, 100_000),
+    type=click.IntRange(1, LAST_MAX),
     default=20,
     metavar="N",
     help="Show at most N entries. Default: 20.",

@@ -5,7 +5,7 @@ import io
 import os
 import signal
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -23,46 +23,64 @@ from lockd.cli.usage_errors import explain_usage_error
 from lockd.cli.workflows.services import address_option
 from lockd.escape import escaped
 
-COMMANDS = {
-    "run": "commands.run",
-    "cron": "commands.cron",
-    "lock": "commands.locks",
-    "unlock": "commands.locks",
-    "convert": "commands.convert",
-    "wait": "commands.queries",
-    "list": "commands.queries",
-    "info": "commands.queries",
-    "explain": "commands.explain",
-    "runs": "commands.runs",
-    "history": "commands.history",
-    "report": "commands.report",
-    "watch": "commands.watch",
-    "ask": "commands.ask",
-    "break": "commands.locks",
-    "freeze": "commands.freeze",
-    "thaw": "commands.freeze",
-    "slots": "commands.slots",
-    "status": "commands.status",
-    "doctor": "commands.doctor",
-    "resolve": "commands.resolve",
-    "transfer": "commands.transfer",
-    "serve": "commands.serve",
-    "backup": "commands.backup",
-    "restore": "commands.backup",
-    "grace": "commands.grace",
-    "certs": "commands.certs",
-    "member": "commands.member",
-    "token": "commands.token",
-    "quota": "commands.quota",
-    "completion": "commands.completion",
-    "help": "commands.help",
-    "handover": "workflows.handover",
-    "event": "workflows.event",
+SECTIONS = {
+    "Run jobs": {
+        "run": "commands.run",
+        "cron": "commands.cron",
+        "runs": "commands.runs",
+    },
+    "Take and release locks": {
+        "lock": "commands.locks",
+        "unlock": "commands.locks",
+        "convert": "commands.convert",
+        "wait": "commands.queries",
+    },
+    "Inspect locks": {
+        "list": "commands.queries",
+        "info": "commands.queries",
+        "explain": "commands.explain",
+        "history": "commands.history",
+        "report": "commands.report",
+        "watch": "commands.watch",
+    },
+    "Manage other users' locks": {
+        "ask": "commands.ask",
+        "break": "commands.locks",
+        "freeze": "commands.freeze",
+        "thaw": "commands.freeze",
+        "slots": "commands.slots",
+    },
+    "Hand over databases and react to events": {
+        "handover": "workflows.handover",
+        "event": "workflows.event",
+    },
+    "Operate a cluster": {
+        "serve": "commands.serve",
+        "status": "commands.status",
+        "doctor": "commands.doctor",
+        "member": "commands.member",
+        "transfer": "commands.transfer",
+    },
+    "Back up and recover": {
+        "backup": "commands.backup",
+        "restore": "commands.backup",
+        "grace": "commands.grace",
+        "resolve": "commands.resolve",
+    },
+    "Control access": {
+        "certs": "commands.certs",
+        "token": "commands.token",
+        "quota": "commands.quota",
+    },
+    "Get help": {
+        "help": "commands.help",
+        "completion": "commands.completion",
+    },
 }
-"""Maps each command, in the order of the help, to the module in `lockd.cli` that defines `NAME_command`."""
+"""Groups the commands by task, under the headings of the help."""
 
-ENSEMBL_COMMANDS = ("handover", "event")
-"""The help lists these commands in a part of their own, at its end."""
+COMMANDS = {name: module for commands in SECTIONS.values() for name, module in commands.items()}
+"""Maps each command, in the order of the help, to the module in `lockd.cli` that defines `NAME_command`."""
 
 
 class Root(OrderedGroup):
@@ -103,12 +121,16 @@ class Root(OrderedGroup):
         return context
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl(self._summaries(name for name in self.commands if name not in ENSEMBL_COMMANDS))
+        width = max(map(len, COMMANDS))
+        for heading, names in SECTIONS.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), self.commands[name].get_short_help_str()) for name in names])
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         with formatter.section("Connection options (after the command)"):
             formatter.write_dl(connection_help(ctx))
+        with formatter.section("Connection option of handover and event"):
+            formatter.write_dl(help_rows(ctx, address_option))
         with formatter.section("Durations"):
             formatter.write_text("A DURATION is a number of seconds, or has units: 90, 500ms, 5m, 1h30m, 2d.")
         with formatter.section("Exit codes"):
@@ -116,15 +138,8 @@ class Root(OrderedGroup):
         with formatter.section("Compatibility with other systems"):
             formatter.write_text(
                 "Programs written for the Go lockd, Ensembl's lock service, distributed_lock or tooz can use lockd. "
-                "They need no command here: see the last part of the manual."
+                "They need no command here: see the manual's page on migrating."
             )
-        with formatter.section("Ensembl commands"):
-            formatter.write_dl(self._summaries(ENSEMBL_COMMANDS))
-        with formatter.section("Connection option of the Ensembl commands"):
-            formatter.write_dl(help_rows(ctx, address_option))
-
-    def _summaries(self, names: Iterable[str]) -> list[tuple[str, str]]:
-        return [(name, self.commands[name].get_short_help_str()) for name in names]
 
     def invoke(self, ctx: click.Context) -> Any:
         with _handling_interrupts():

@@ -38,7 +38,15 @@ _COMMAND_SYNONYMS = {
 }
 """Maps the names that other tools use for a command to the name of ours."""
 
-_OPTION_SYNONYMS = {"--force": "--yes", "-f": "--yes", "--lease": "--ttl", "--prefix": "--tree"}
+_OPTION_SYNONYMS = {
+    "--force": "--yes",
+    "-f": "--yes",
+    "--lease": "--ttl",
+    "--prefix": "--tree",
+    "--config": "--cluster",
+    "--config-file": "--cluster",
+    "--endpoint": "--service",
+}
 """Maps options that users try from habit to the option of ours that does the same."""
 
 _RECORD_OPTIONS = ("--once", "--every", "--cron", "--timezone", "--overdue-after", "--keep", "--attempts")
@@ -60,8 +68,46 @@ def explain_usage_error(error: click.UsageError, typed: Sequence[str], root: cli
     """Returns the full message for a usage error. `typed` holds all arguments after `lockd`."""
     command, path = _find_command(typed, root)
     name = " ".join(path) or "lockd"
-    lines = _describe(error, command, name, typed)
+    lines = (
+        _option_before_command(error, typed, root)
+        or _file_without_option(error, command, name, typed)
+        or _describe(error, command, name, typed)
+    )
     return "\n".join([*lines, f"Help: {' '.join(['lockd help', *path])}"])
+
+
+def _option_before_command(error: click.UsageError, typed: Sequence[str], root: click.Group) -> list[str]:
+    """Returns the lines for an option that precedes its command, as in `lockd --endpoint X status`, or else none."""
+    group, outer = _find_command(typed, root)
+    if not isinstance(error, click.NoSuchOption) or not isinstance(group, click.Group):
+        return []
+    for index in range(len(outer) + 1, len(typed)):
+        command, inner = _find_command(typed[index:], group)
+        takes_value = [name for each in command.params if not getattr(each, "is_flag", False) for name in each.opts]
+        if error.option_name in _option_names(command) and typed[index - 1] not in takes_value:
+            words = [*outer, *inner, *typed[len(outer) : index], *typed[index + len(inner) :]]
+            return [f"{error.option_name} goes after the command", *_suggest(words)]
+    return []
+
+
+def _file_without_option(error: click.UsageError, command: click.Command, name: str, typed: Sequence[str]) -> list[str]:
+    """Returns the lines for a settings file that lacks its option, as in `lockd serve cluster.yml`, or else none."""
+    extra = _EXTRA.search(error.format_message())
+    if not extra or extra[1] not in typed or not extra[1].endswith((".yml", ".yaml", ".json")):
+        return []
+    for option in ("--cluster", "--config"):
+        if option in _option_names(command) and option not in typed:
+            index = typed.index(extra[1])
+            return [f"{name} takes its file with {option}", *_suggest([*typed[:index], option, *typed[index:]])]
+    return []
+
+
+def _option_names(command: click.Command) -> list[str]:
+    return [name for param in command.params for name in (*param.opts, *param.secondary_opts)]
+
+
+def _argument_names(command: click.Command) -> list[str]:
+    return [param.metavar or param.human_readable_name for param in command.params if isinstance(param, click.Argument)]
 
 
 def _describe(error: click.UsageError, command: click.Command, name: str, typed: Sequence[str]) -> list[str]:
@@ -80,7 +126,7 @@ def _describe(error: click.UsageError, command: click.Command, name: str, typed:
         case click.NoSuchOption(option_name="--force" | "-f") if name == "run" and "--" in typed:
             return [f"run has no option {error.option_name}", *_instead_of_force(typed, error.option_name)]
         case click.NoSuchOption():
-            options = [name for param in command.params for name in (*param.opts, *param.secondary_opts)]
+            options = _option_names(command)
             plain = {name.lstrip("-"): name for name in options}
             near = [plain[name] for name in _closest(error.option_name.lstrip("-"), plain)]
             if (synonym := _OPTION_SYNONYMS.get(error.option_name, "")) in options:
@@ -92,6 +138,9 @@ def _describe(error: click.UsageError, command: click.Command, name: str, typed:
             return [f"{error.option_name} does not take a value", *_example(command)]
         case click.BadOptionUsage():
             return [f"{error.option_name} requires a value", *_example(command)]
+        case click.MissingParameter(param=click.Argument()) if len(_argument_names(command)) > 1:
+            first, *rest = _argument_names(command)
+            return [f"{name} requires {first} first, and then {' '.join(rest)}", *_example(command)]
         case click.MissingParameter(param=click.Parameter() as param):
             what = param.opts[-1] if isinstance(param, click.Option) else param.metavar or param.human_readable_name
             return [f"{name} requires {what}", *_example(command)]
@@ -102,8 +151,7 @@ def _describe(error: click.UsageError, command: click.Command, name: str, typed:
             message = _INTEGER.sub("is not a whole number", error.message).rstrip(".")
             return [f"{what}: {message}", *_example(command)]
     if extra := _EXTRA.search(error.format_message()):
-        arguments = [param for param in command.params if isinstance(param, click.Argument)]
-        what = " ".join(param.metavar or param.human_readable_name for param in arguments)
+        what = " ".join(_argument_names(command))
         takes = f"takes only {what}" if what else "takes no arguments"
         return [f"{name} {takes}; unexpected: {extra[1]}", *_example(command)]
     return [error.format_message().rstrip(".")]
@@ -161,8 +209,12 @@ def _did_you_mean(typed: Sequence[str], wrong: str, right: Iterable[str]) -> lis
                 *first, last = word.split()
                 words[index : index + 1] = [*first, last + each.removeprefix(wrong)]
                 break
-        return ["Did you mean this?", f"  lockd {' '.join(map(shell_word, words))}"]
+        return _suggest(words)
     return []
+
+
+def _suggest(words: Iterable[str]) -> list[str]:
+    return ["Did you mean this?", f"  lockd {' '.join(map(shell_word, words))}"]
 
 
 def _example(command: click.Command) -> list[str]:

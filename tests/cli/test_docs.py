@@ -72,10 +72,12 @@ def test_help_of_serve_names_every_setting_that_sighup_applies() -> None:
         assert ("peer secrets" if "peer_secret" in name else wording.get(name, name)) in applied
 
 
-def test_top_level_help_names_the_ensembl_commands_only_in_its_last_part() -> None:
-    general, _, last = dict(help_texts())["lockd"].partition("Compatibility with other systems:")
-    assert not re.search("(?i)ensembl|handover|--service", general)
-    assert re.findall(r"^  ([a-z-]+)  ", last, re.MULTILINE) == ["handover", "event"]
+def test_top_level_help_lists_every_command_in_a_short_group_before_the_connection_options() -> None:
+    sections = dict(help_texts())["lockd"].partition("Connection options")[0].split("\n\n")
+    groups = [re.findall(r"^  ([a-z]+)  ", section, re.MULTILINE) for section in sections]
+    assert [name for group in groups for name in group] == list(main.commands)
+    assert max(map(len, groups)) < 8
+    assert ["handover", "event"] in groups
 
 
 def test_exit_code_table_is_complete() -> None:
@@ -124,7 +126,7 @@ def test_only_the_expected_commands_lack_the_output_option() -> None:
     without = [
         name for name, command in main.commands.items() if "output" not in {each.name for each in command.params}
     ]
-    assert without == [
+    assert set(without) == {
         "run",
         "cron",
         "runs",
@@ -138,4 +140,4 @@ def test_only_the_expected_commands_lack_the_output_option() -> None:
         "help",
         "handover",
         "event",
-    ]  # The stdout of `run` belongs to its command.
+    }  # The stdout of `run` belongs to its command.

@@ -187,3 +187,14 @@ def test_job_cancelled_through_the_event_service_cli_is_shown_as_cancelled(servi
     assert states == ["CANCELLED", "SUBMITTED"]
     assert json.loads(run(service, "cancel", *first, "-o", "json").stdout)["state"] == "CANCELLED"
     assert run(service, "cancel", first[0], "999").exit_code == exits.ANSWER_IS_NO
+
+
+@pytest.mark.parametrize("output", ["text", "json"])
+def test_event_list_says_that_there_are_more_jobs_only_if_there_are(service: Service, output: str) -> None:
+    for genome in ("genome_1", "genome_2"):
+        run(service, "submit", "new_assembly", genome)
+    cut = run(service, "list", "dump_dna", "-n", "1", "-o", output)
+    assert "genome_2" in cut.stdout
+    assert "genome_1" not in cut.stdout
+    assert cut.stderr == "There are more jobs than the 1 shown. To see more, pass -n 10.\n"
+    assert run(service, "list", "dump_dna", "-n", "2", "-o", output).stderr == ""

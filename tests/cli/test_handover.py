@@ -2,6 +2,7 @@
 
 import json
 import re
+import time
 import zipfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -179,3 +180,22 @@ def test_connecting_to_the_http_port_suggests_the_grpc_port(service: Service) ->
     result = run(service, "list", "--service", f"127.0.0.1:{service.server.http_port}", "--timeout", "2")
     assert result.exit_code == exits.UNAVAILABLE
     assert "That is an HTTP port. Clients use the gRPC port (2180 by default)" in result.stderr
+
+
+def test_handover_list_says_that_there_are_more_only_if_there_are(service: Service, tmp_path: Path) -> None:
+    older = submit(service, tmp_path)
+    newer = submit(service, tmp_path, MOUSE)
+    cut = run(service, "list", "-n", "1")
+    assert newer in cut.stdout
+    assert older not in cut.stdout
+    assert "There are more handovers than the 1 shown" in cut.stderr
+    assert run(service, "list", "-n", "2").stderr == ""
+
+
+@pytest.mark.slow
+def test_command_waits_for_a_service_to_start_for_as_long_as_its_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("lockd.cli.workflows.client.STARTUP_WAIT_S", 0)
+    began = time.monotonic()
+    result = CliRunner().invoke(main, ["handover", "list", "--service", NOWHERE, "--timeout", "2"])
+    assert result.exit_code != 0
+    assert time.monotonic() - began > 1

@@ -130,3 +130,8 @@ def test_sync_and_async_clients_return_the_same_history(endpoint: str) -> None:
         for asked in ({"limit": 0}, {"name": "a", "prefix": "b"}, {"name": "\ud800"}):
             with pytest.raises(InvalidArgument):
                 client.history(**asked)
+
+
+def test_history_in_a_pipe_says_that_there_are_more_entries_only_if_there_are(endpoint: str) -> None:
+    assert "There are more entries than the 2 shown" in run(endpoint, "history", "db/main", "-n", "2").stderr
+    assert "more entries" not in run(endpoint, "history", "db/main", "-n", "3").stderr

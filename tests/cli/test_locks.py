@@ -10,7 +10,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from lockd_client.proto import lockd_pb2
+from lockd_client.proto import lockd_pb2, lockd_pb2_grpc
 from tests.cli.command import Process, run
 from tests.client.fake_node import Fail, FakeNode
 from tests.support.eventually import eventually
@@ -294,3 +294,35 @@ def test_ctrl_c_at_the_break_prompt_keeps_the_lock(node: FakeNode) -> None:
     os.close(ours)
     assert (code, bool(node.holds)) == (130, True)
     assert err.endswith("lockd: interrupted\n")
+
+
+# ---- common mistakes
+
+
+@pytest.mark.parametrize(
+    ("typed", "command"),
+    [
+        ("backup -- touch done", "touch done"),
+        ("--ttl 60 backup -- not-installed -x", "not-installed -x"),
+        ("backup touch done", "touch done"),
+        ("backup /bin/sh", "/bin/sh"),
+    ],
+)
+def test_lock_with_a_command_suggests_run_and_says_how_to_unlock(node: FakeNode, typed: str, command: str) -> None:
+    locked = run(node, "lock", *typed.split())
+    assert (locked.exit_code, locked.stdout) == (0, "1\n")
+    assert f"\n  lockd run backup -- {command}\n" in locked.stderr
+    assert "lockd unlock backup --token 1" in locked.stderr
+
+
+@pytest.mark.parametrize("typed", ["a b c", "a --", "a -- -b", "-- backup touch done", "a tar", "build test deploy"])
+def test_lock_with_several_names_does_not_warn(node: FakeNode, typed: str) -> None:
+    locked = run(node, "lock", *typed.split())
+    assert (locked.exit_code, locked.stderr) == (0, "")
+
+
+def test_lock_without_an_owner_is_described_in_whole_sentences(node: FakeNode) -> None:
+    with grpc.insecure_channel(node.endpoint) as channel:
+        lockd_pb2_grpc.LockServiceStub(channel).Lock(lockd_pb2.LockRequest(name="a"))
+    assert "a is held for 0s: token 1" in run(node, "lock", "a").stderr
+    assert "a: an unnamed owner releases it" in run(node, "explain", "a").stdout

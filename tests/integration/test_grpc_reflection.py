@@ -126,7 +126,7 @@ def test_non_utf8_name_is_an_invalid_argument(client, path):
     [
         ("Lock", {"name": ""}, "INVALID_ARGUMENT", "INVALID_ARGUMENT", "name is empty; it must have 1 to 512 bytes"),
         ("Lock", {"name": "x", "ttl_ms": 1}, "INVALID_ARGUMENT", "INVALID_ARGUMENT", "ttl_ms is 1; it must be"),
-        ("Unlock", {}, "INVALID_ARGUMENT", "INVALID_ARGUMENT", "token is 0; it must be"),
+        ("Unlock", {}, "INVALID_ARGUMENT", "INVALID_ARGUMENT", "token that Lock returned"),
         (
             "Lock",
             {"name": "x", "request": {"id": "YQ==", "not_after_ms": 1}},

@@ -233,7 +233,7 @@ BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
     ("Lock", {"wants": [{"name": "a"}, {"name": "a", "mode": pb.SHARED_TREE}]}, "wants[1].name is a duplicate"),
     ("Lock", {"wants": [{"name": "a", "tree": "a"}]}, "wants[0].tree is only set in responses"),
     ("Lock", {"wants": [{"name": "a", "mode": pb.SLOTS, "held_slots": [1]}]}, "wants[0].held_slots is only set in"),
-    ("Convert", {"wants": [{"name": "a"}]}, "token is 0; it must be 1 to"),
+    ("Convert", {"wants": [{"name": "a"}]}, "token is 0"),
     ("Convert", {"token": 1}, "wants has 0 names; it must have 1 to 64"),
     ("Convert", {"token": 1, "wants": [{"mode": pb.SHARED_TREE}]}, "wants[0].name is empty; a tree lock requires"),
     ("TakeOver", {"ttl_ms": TTL_MS}, "token is 0"),

@@ -16,7 +16,7 @@ from lockd.cli.options import (
     output_option,
 )
 from lockd.cli.output import terminal
-from lockd.cli.output.hints import SHORTENED, note_wildcard, with_options
+from lockd.cli.output.hints import SHORTENED, note_more, note_wildcard, with_options
 from lockd.cli.output.locks import SHARED, as_json, describe_mode
 from lockd.cli.output.terminal import is_terminal, print_stderr
 from lockd.cli.output.text import CUT, aligned, duration, local_time
@@ -90,9 +90,11 @@ def history_command(
     begin, end = (moment, moment) if moment is not None else (since or 0, math.inf)
     with connected(cluster, timeout) as client:
         if name and not prefix:
-            found = client.history(name, limit=limit, since=begin, until=end)
+            found = client.history(name, limit=limit + 1, since=begin, until=end)
         else:
-            found = _by_prefix(client, name or "", limit, begin, end)
+            found = _by_prefix(client, name or "", limit + 1, begin, end)
+    if len(found.entries) > limit:  # The extra entry only shows that there are more.
+        found = replace(found, entries=found.entries[:limit], is_whole=False)
     if not found.entries:
         note_wildcard(name or "", "history", "--prefix")
     if output == "json":
@@ -110,11 +112,10 @@ def history_command(
     reaches_back = found.is_whole or any(each.end and (each.began or 0) < complete_since for each in found.entries)
     if reaches_back and begin < complete_since:
         print_stderr(f"Entries before {local_time(complete_since)} may be missing.")
-    if lines and is_terminal(sys.stdout):
-        if not found.is_whole:
-            print_stderr(f"There are more entries. To see them, pass -n {min(10 * limit, 100_000)}.")
-        if any(CUT in line for line in lines):
-            print_stderr(SHORTENED)
+    if lines and not found.is_whole:
+        note_more(len(found.entries), "entries")
+    if is_terminal(sys.stdout) and any(CUT in line for line in lines):
+        print_stderr(SHORTENED)
 
 
 def _by_prefix(client: "LockdClient", prefix: str, limit: int, since: float, until: float) -> "History":

@@ -11,6 +11,7 @@ from lockd.cli import exits
 from lockd.cli.attempt import Attempt, release_hint, take_over_option, wanted_locks
 from lockd.cli.connect import Cluster, connected
 from lockd.cli.filters import user_at_host
+from lockd.cli.mistaken_command import warn_of_command
 from lockd.cli.options import (
     cluster_options,
     combined,
@@ -25,7 +26,7 @@ from lockd.cli.output.hints import (
     timeout_looks_like_wait,
     timeout_note,
 )
-from lockd.cli.output.locks import all_json, as_json, describe_holder
+from lockd.cli.output.locks import all_json, as_json, describe_holder, describe_owner
 from lockd.cli.output.terminal import confirm, is_terminal, print_stderr
 from lockd.cli.output.text import duration
 from lockd.cli.params import DURATION, NAME, TEXT, TOKEN, WAIT
@@ -108,6 +109,7 @@ def lock_command(
         raise click.UsageError(f"{'--take-over' if ticket else '--heir'} requires --ttl")
     if no_wait and wait:
         raise click.UsageError("--no-wait and --wait cannot be combined")
+    has_warned = warn_of_command(names)
     attempt = Attempt(wants, ticket, ttl, wait)
     try:
         with connected(cluster, timeout) as client:
@@ -127,7 +129,7 @@ def lock_command(
         if timeout_looks_like_wait():
             more = timeout_note(timeout)
         exits.fail(f"{attempt.refusal()}\n{more}".rstrip(), exits.ANSWER_IS_NO)
-    if is_interactive:
+    if is_interactive or has_warned:
         print_stderr(attempt.confirmation())
 
 
@@ -233,10 +235,10 @@ def break_command(
                 what = "the whole tree lock"
             else:
                 what = "the lock"
-            confirm(f"Break {what} of {escaped(hold.owner)}?")
+            confirm(f"Break {what} of {describe_owner(hold.owner)}?")
         if hold.in_use and hold.ttl and stop_within and is_terminal(sys.stderr):
             longest = max(STOP_WITHIN_S, hold.lease_remaining) if wait_for_expiry else stop_within
-            print_stderr(f"Waiting up to {duration(longest)} for {escaped(hold.owner)} to stop…")
+            print_stderr(f"Waiting up to {duration(longest)} for {describe_owner(hold.owner)} to stop…")
         owner = user_at_host() if owner is None else owner
         answer = client.break_hold(token, reason=reason, owner=owner, stop_within=stop_within)
     if answer.released and answer.confirmed is None and hold.in_use:

@@ -85,7 +85,7 @@ def report_command(
     if output == "json":
         click.echo(as_json(asdict(report)))
         return
-    lines = [*summary(report, prefix), *_outages(report, limit), *_lists(report)]
+    lines = [*summary(report, prefix), *_outages(report, limit), *_lists(report, limit)]
     click.echo("\n".join(lines))
     if not report.totals.holds and "*" in prefix:
         literal = shell_word(prefix.partition("*")[0])
@@ -157,7 +157,7 @@ def _refusal_cells(row: "Refusals") -> tuple[str, ...]:
     return owner, f"{row.attempts:,}", _name(row), local_time(row.first), local_time(row.last), reason
 
 
-def _lists(report: "Report") -> Iterator[str]:
+def _lists(report: "Report", limit: int) -> Iterator[str]:
     totals = report.totals
     yield from _section(
         "Holders that made others wait",
@@ -178,7 +178,8 @@ def _lists(report: "Report") -> Iterator[str]:
     rows = [(_name(each), *_contention_cells(each)) for each in report.names]
     yield from _section("Locks by time waited", totals.contended_names, ("NAME", *headings), rows)
     rows = [(_name(each), *_contention_cells(each), str(each.names)) for each in report.patterns]
-    yield from _section("Patterns by time waited", len(rows), ("PATTERN", *headings, "LOCKS"), rows)
+    top = f" (top {limit})" if len(rows) == limit else ""  # The node does not report how many patterns there are.
+    yield from _section(f"Patterns by time waited{top}", len(rows), ("PATTERN", *headings, "LOCKS"), rows)
     for title, total, spans, lasted in (
         ("Waits that timed out", totals.timeouts, report.timeouts, "WAITED"),
         ("Holds that expired", totals.expiries, report.expiries, "HELD FOR"),

@@ -13,7 +13,7 @@ from lockd.cli.connect import Cluster, connected
 from lockd.cli.filters import visible_prefixes_with_note
 from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import cluster_options, combined, output_option
-from lockd.cli.output.hints import note_wildcard, see
+from lockd.cli.output.hints import note_more, note_wildcard, see
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.runs import state_of_job
 from lockd.cli.output.terminal import print_stderr, print_table
@@ -55,7 +55,9 @@ def list_command(prefix: str, limit: int | None, output: str, as_data: bool, clu
     """
     with connected(cluster, timeout) as client:
         prefixes = visible_prefixes_with_note(client, prefix)
-        records = list(islice((record for each in prefixes for record in client.runs(each)), limit))
+        found = (record for each in prefixes for record in client.runs(each))
+        records = list(islice(found, limit))
+        has_more = next(found, None) is not None
     if as_data or output == "json":
         click.echo(as_json({"runs": [asdict(record) for record in records]}))
     elif records:
@@ -69,6 +71,8 @@ def list_command(prefix: str, limit: int | None, output: str, as_data: bool, clu
     else:
         print_stderr("there are no matching run records" if prefix else "there are no run records")
         note_wildcard(prefix, "runs list")
+    if has_more:
+        note_more(len(records), "records", "--limit")
 
 
 @runs_command.command("jobs", short_help="List scheduled jobs with their state and next run.")

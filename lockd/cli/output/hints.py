@@ -15,6 +15,8 @@ from lockd.wording import shell_command
 ARGUMENTS = "lockd.cli.output.hints.arguments"
 """The key in click's `Context.meta` under which the root command stores all arguments after `lockd`."""
 
+LAST_MAX = 100_000
+"""The largest number of entries that -n can ask for."""
 
 SHORTENED = "Long values are shortened to fit. Append `| cat` to see them in full."
 
@@ -85,6 +87,12 @@ def note_wildcard(text: str, command: str = "", options: str = "") -> None:
             else "Leave it out to match all names"
         )
         print_stderr(f"{note}:\n  {command_line(command, prefix, options)}" if command else f"{note}.")
+
+
+def note_more(shown: int, items: str, option: str = "-n") -> None:
+    """Says on stderr that a list of `items` was cut short, and which option shows more of them."""
+    remedy = f"pass {option} {min(10 * shown, LAST_MAX)}" if shown < LAST_MAX else "narrow the search"
+    print_stderr(f"There are more {items} than the {shown} shown. To see more, {remedy}.")
 
 
 def is_given(parameter: str) -> bool:

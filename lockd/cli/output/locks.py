@@ -38,7 +38,13 @@ def describe_holder(holder: "Holder") -> str:
         parts.append(f"key {escaped(holder.key)}, attempt {holder.attempt}")
     if holder.reason:
         parts.append(f"reason: {escaped(holder.reason)}")
-    return f"{_describe_held(holder)} by {escaped(holder.owner)} for {age}: {', '.join(parts)}"
+    by = f" by {escaped(holder.owner)}" if holder.owner else ""
+    return f"{_describe_held(holder)}{by} for {age}: {', '.join(parts)}"
+
+
+def describe_owner(owner: str) -> str:
+    """Returns an owner for use in a sentence. Callers of the gRPC and HTTP APIs need not name one."""
+    return escaped(owner) or "an unnamed owner"
 
 
 def _describe_held(holder: "Holder") -> str:

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from lockd.cli.output.locks import delay_remaining, describe_usage, is_free, is_freeze
+from lockd.cli.output.locks import delay_remaining, describe_owner, describe_usage, is_free, is_freeze
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import counted, duration, since
 from lockd.cli.wants import Want
@@ -98,4 +98,4 @@ def _holder(holder: "Holder", name: str) -> str:
     held = holder.tree or holder.name
     through = f" through {escaped(held)}" if held != name else ""
     why = f" ({escaped(holder.reason)})" if holder.reason else ""
-    return f"{escaped(holder.owner)}{through} since {since(holder.age)}{why}"
+    return f"{describe_owner(holder.owner)}{through} since {since(holder.age)}{why}"

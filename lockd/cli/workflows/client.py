@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from lockd.cli import exits
 from lockd.cli.connect import PERMISSION_HINT
-from lockd.cli.output.hints import see
+from lockd.cli.output.hints import is_given, see
 from lockd.cli.workflows.services import Access
 from lockd.escape import escaped
 from lockd.wording import shorten_grpc_error
@@ -29,7 +29,7 @@ RESTART_WAIT_S = 60.0
 """How long `--follow` waits for a service that has gone away, because it may be restarting."""
 
 STARTUP_WAIT_S = 3.0
-"""How long a call waits for a service that refuses connections, because it may be starting."""
+"""How long a call without --timeout waits for a service that refuses connections, because it may be starting."""
 
 PAGE_SIZE = 500
 
@@ -68,7 +68,7 @@ class Connection:
             except grpc.RpcError as error:
                 failure = self._failure(error)
                 is_transient = failure.code == "UNAVAILABLE" and failure.give_up_after and failure.reason != "OUTAGE"
-                if not failure.sent:  # Nothing is listening, or not yet.
+                if not failure.sent and not is_given("timeout"):  # Nothing is listening, or not yet.
                     end = min(end, began + STARTUP_WAIT_S)
                 if not is_transient or time.monotonic() + RETRY_PAUSE_S > end:
                     self._exit(failure)

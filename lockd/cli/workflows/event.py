@@ -19,7 +19,7 @@ from lockd.cli.options import (
     yes_option,
 )
 from lockd.cli.output import terminal
-from lockd.cli.output.hints import command_line
+from lockd.cli.output.hints import command_line, note_more
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import print_stderr
@@ -43,7 +43,7 @@ _LAST_RESORT = ("EVENT", "MESSAGE", "AGE", "GENOME")  # The ID can be a UUID, an
 _FINAL_STATES = ("succeeded", "failed", "cancelled")
 
 
-@click.group("event", cls=OrderedGroup, short_help="Run Ensembl pipelines on data events.")
+@click.group("event", cls=OrderedGroup, short_help="Run commands and Ensembl pipelines on data events.")
 def event_command() -> None:
     """Run Ensembl pipelines in response to data events, and track their jobs.
 
@@ -285,16 +285,18 @@ def list_command(process: str, genome: str, states: tuple[str, ...], limit: int,
     wanted = [in_protocol.get(state, state).upper() for state in states]
     found: list[Any] = []
     with connected(access) as service:
-        for page in service.pages("jobs", limit, process=process, genome=genome, states=wanted):
+        for page in service.pages("jobs", limit + 1, process=process, genome=genome, states=wanted):
             found += page.jobs
             if page.missing:
                 print_stderr(escaped(page.missing))
     if output == "json":
-        click.echo(as_json({"jobs": list(map(as_dict, found))}))
+        click.echo(as_json({"jobs": list(map(as_dict, found[:limit]))}))
     elif found:
-        terminal.print_table(_HEADINGS, map(_row, found), flexible=_FLEXIBLE, last_resort=_LAST_RESORT)
+        terminal.print_table(_HEADINGS, map(_row, found[:limit]), flexible=_FLEXIBLE, last_resort=_LAST_RESORT)
     else:
         print_stderr("no matching jobs")
+    if len(found) > limit:
+        note_more(limit, "jobs")
 
 
 def _row(job: Any) -> tuple[str, ...]:
@@ -372,8 +374,9 @@ def _name(job: Any) -> str:
 def cancel_command(process: str, id: str, output: str, access: Access) -> None:
     """Cancel the job ID of PROCESS, and keep its record. The other jobs of its event are not affected.
 
-    A running job becomes cancelled once its command has been killed. If the job has succeeded or failed, or an eHive
-    worker is running it, nothing changes and the exit code is 1.
+    A running job becomes cancelled once its command has been killed. If the job has succeeded or failed, or eHive
+    has started it and has work left, nothing changes and the exit code is 1. The error then names the remaining eHive
+    jobs.
 
     \b
     Example:
@@ -390,7 +393,7 @@ def cancel_command(process: str, id: str, output: str, access: Access) -> None:
 @yes_option
 @service_options(EVENT)
 def delete_command(process: str, id: str, yes: bool, access: Access) -> None:
-    """Delete the job ID of PROCESS. If an eHive worker is running the job, it is kept and the exit code is 1.
+    """Delete the job ID of PROCESS. If eHive has started it and has work left, it is kept and the exit code is 1.
 
     The command shows the job and asks for confirmation. In a script, pass --yes.
 

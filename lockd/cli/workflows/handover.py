@@ -18,7 +18,7 @@ from lockd.cli.options import (
     yes_option,
 )
 from lockd.cli.output import terminal
-from lockd.cli.output.hints import command_line, is_given
+from lockd.cli.output.hints import command_line, is_given, note_more
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import print_stderr
@@ -333,8 +333,10 @@ def list_command(
     """
     with connected(access) as service:
         wanted = [state.upper() for state in states]
-        found = _list_handovers(service, limit, release=release or 0, contact=contact, states=wanted)
-    _show(found, output)
+        found = _list_handovers(service, limit + 1, release=release or 0, contact=contact, states=wanted)
+    _show(found[:limit], output)
+    if len(found) > limit:
+        note_more(limit, "handovers")
 
 
 def _list_handovers(service: Connection, limit: int, **filters: Any) -> list[Any]:
@@ -377,7 +379,7 @@ def summary_command(contact: str, release: int | None, output: str, access: Acce
       lockd handover summary ann@example.org --release 100
     """
     with connected(access) as service:
-        found = _list_handovers(service, 100_000, contact=contact, release=release or 0)
+        found = _list_handovers(service, sys.maxsize, contact=contact, release=release or 0)
     last = {each.database: each for each in reversed(found)}
     latest = sorted(last.values(), key=lambda each: str(each.database))
     _show(latest, output)

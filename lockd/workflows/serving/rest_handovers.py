@@ -9,6 +9,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any
+from urllib.parse import urlencode
 
 from google.protobuf.json_format import MessageToDict
 from starlette.datastructures import Headers
@@ -131,13 +132,15 @@ class Rest:
         found: list[pb.Handover] = []
         page = ""
         while len(found) < LISTED_MAX:
-            message = pb.ListRequest(release=int(release), page_size=1000, page_token=page)
+            message = pb.ListRequest(release=int(release), page_size=min(1000, LISTED_MAX), page_token=page)
             listed: pb.ListResponse = await request.invoke(SERVICE, "List", message)
             found += listed.handovers
             page = listed.next_page_token
             if not page:
                 break
-        return JSONResponse([_handover_json(each, each.token, each.message, each.changed_ms) for each in found])
+        content = [_handover_json(each, each.token, each.message, each.changed_ms) for each in found]
+        rest = urlencode({"release": release, "pageToken": page})
+        return JSONResponse(content, headers={"Link": f'<v1/handovers?{rest}>; rel="next"'} if page else None)
 
     async def _submit(self, request: CompatRequest) -> Response:
         """Submits a handover. Unknown fields are ignored, because older clients send some."""

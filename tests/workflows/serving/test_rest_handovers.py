@@ -151,3 +151,14 @@ def test_root_ping_and_apidocs_routes_respond(tmp_path: Path) -> None:
             assert (await service.http.get("/apidocs")).status_code == 200
 
     run(go())
+
+
+async def test_handover_list_that_is_cut_links_to_the_rest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with serving(tmp_path) as service:
+        older = await submitted(service, tmp_path)
+        await submitted(service, tmp_path, "mus_musculus_core_100_39")
+        assert not (await service.http.get("/handovers")).links
+        monkeypatch.setattr("lockd.workflows.serving.rest_handovers.LISTED_MAX", 1)
+        cut = await service.http.get("/handovers")
+        rest = await service.http.get(cut.url.join(cut.links["next"]["url"]))
+        assert [each["token"] for each in rest.json()["handovers"]] == [older]

@@ -1,0 +1,44 @@
+"""Warns when `lockd lock` is given a command to run, as `etcdctl lock` and `flock` would be.
+
+Any word is a valid lock name, so such a line cannot be refused.
+"""
+
+import shutil
+from collections.abc import Sequence
+
+import click
+
+from lockd.cli.output.hints import arguments_of, command_line
+from lockd.cli.output.terminal import print_stderr
+from lockd.cli.output.text import shell_word
+
+_LIKELY_NAMES = ("test", "install", "import", "sync", "users", "groups", "mail")
+"""These words are programs on many hosts, but are more likely to be the names of locks."""
+
+
+def warn_of_command(names: Sequence[str]) -> bool:
+    """Prints a warning if the last of the lock names look like a command, and returns whether they do."""
+    command = _find_command(names, arguments_of(click.get_current_context()))
+    if not command:
+        return False
+    locks = " ".join(map(shell_word, names[: -len(command)]))
+    words = " ".join(map(shell_word, command))
+    print_stderr(
+        f"lockd: warning: `lockd lock` does not run commands, so it takes these as lock names: {words}\n"
+        f"To run a command under a lock:\n  {command_line(f'run {locks}')} -- {words}\n"
+        "If they are all lock names, put `--` before the first one."
+    )
+    return True
+
+
+def _find_command(names: Sequence[str], arguments: Sequence[str]) -> Sequence[str]:
+    """Returns the names that look like a command, which may be none."""
+    if "--" in arguments:
+        rest = arguments[arguments.index("--") + 1 :]
+        # The proper uses of `--` are before all names, and before one that looks like an option.
+        return rest if 0 < len(rest) < len(names) and not rest[0].startswith("-") else ()
+    rest = names[1:]
+    if not rest or rest[0] in _LIKELY_NAMES or not shutil.which(rest[0]):
+        return ()
+    # A lock is often named after a program, so a single word counts only if it is a path.
+    return rest if len(rest) > 1 or "/" in rest[0] else ()
