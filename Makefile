@@ -17,10 +17,8 @@ unexport PYTHONDONTWRITEBYTECODE
 
 PYTHON_VERSION := $(shell $(PYTHON) -c 'import platform; print(platform.python_version())' 2>/dev/null)
 # Each stamp stands for a set of packages that contains the one before it. A target uses the largest set that is installed.
-RUN_STAMP := $(VENV)/set-up-for-run-with-$(PYTHON_VERSION)
 DEMO_STAMP := $(VENV)/set-up-for-demo-with-$(PYTHON_VERSION)
 STAMP := $(VENV)/set-up-with-$(PYTHON_VERSION)
-FOR_RUN := $(or $(wildcard $(STAMP)),$(wildcard $(DEMO_STAMP)),$(RUN_STAMP))
 FOR_DEMO := $(or $(wildcard $(STAMP)),$(DEMO_STAMP))
 BIN := $(VENV)/bin
 
@@ -32,7 +30,7 @@ help:
 ## Try lockd
 
 .PHONY: run demo
-run: $(FOR_RUN)  ## start three nodes on loopback; Ctrl-C stops them, and their state stays in .run
+run: $(FOR_DEMO)  ## start three nodes on loopback; Ctrl-C stops them, and their state stays in .run
 	@$(BIN)/python scripts/run_cluster --cluster $(CLUSTER) --state $(STATE)
 
 demo: $(FOR_DEMO)  ## show a failover, a database handover and an event; ARGS=--stay keeps the consoles up
@@ -137,11 +135,10 @@ deb:
 .PHONY: set-up clean
 set-up: $(STAMP)
 
-$(RUN_STAMP): SET = run
 $(DEMO_STAMP): SET = demo
 $(STAMP): SET = dev
-$(RUN_STAMP) $(DEMO_STAMP) $(STAMP): pyproject.toml pyclient/pyproject.toml scripts/set_up scripts/environments.py \
-		$(patsubst %,requirements/%.txt,build run demo dev)
+$(DEMO_STAMP) $(STAMP): pyproject.toml pyclient/pyproject.toml scripts/set_up scripts/environments.py \
+		$(patsubst %,requirements/%.txt,build demo dev)
 ifeq ($(PYTHON_VERSION),)
 	@echo "$(PYTHON) is not a Python that runs here. Name another one: make test PYTHON=python3.12" >&2; exit 1
 endif

@@ -15,7 +15,7 @@ from tests.support.cluster import ROOT, Cluster, running
 README, CLIENTS = ROOT / "README.md", ROOT / "pyclient" / "README.md"
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 MIGRATING = ROOT / "docs" / "migrating.md"
-SHOWN = {README: (0, 1), CLIENTS: (0, 7), MIGRATING: (1, 7)}
+SHOWN = {CLIENTS: (0, 7), MIGRATING: (1, 7)}
 """The number of interpreter sessions and of code examples that each file must have."""
 
 
@@ -54,7 +54,7 @@ def test_migration_guide_doctests_pass(here: None) -> None:
 
 
 def test_readme_example_runs_and_releases_its_lock(here: None, capsys: pytest.CaptureFixture[str]) -> None:
-    (text,) = code(README)
+    (text,) = re.findall(r"^python - <<'EOF'\n(.*?)^EOF$", README.read_text(), re.MULTILINE | re.DOTALL)
     assert re.findall(r"^(?:from|import) (\w+)", text, re.MULTILINE) == ["lockd_client"]  # needs the client alone
     exec(text, {})
     with LockdClient() as client:

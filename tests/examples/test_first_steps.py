@@ -1,4 +1,4 @@
-"""Follows the README and the first sections of the workflow guides, and compares their listings with examples/."""
+"""Follows the first sections of the workflow guides, and compares their listings with examples/."""
 
 import runpy
 import shutil
@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from lockd_client import LockdClient
-from tests.scripts import readme_session
 from tests.support.eventually import eventually
 from tests.support.examples import EXAMPLES, blocks
 from tests.support.reader import Reader
@@ -28,7 +27,6 @@ def reader(tmp_path: Path) -> Iterator[Reader]:
 @pytest.mark.parametrize(
     ("file", "page", "language"),
     [
-        ("cron/jobs.crontab", "../README.md", "crontab"),
         ("python/leader.py", "recipes.md", "python"),
         ("workflows/handover.yml", "handover.md", "yaml"),
         ("workflows/datachecks.yml", "handover.md", "yaml"),
@@ -49,16 +47,6 @@ def test_leader_example_works_while_it_is_the_leader(lockd_client: LockdClient) 
 
     with pytest.raises(SystemExit):
         runpy.run_path(str(EXAMPLES / "python" / "leader.py"), {"print": report}, "__main__")
-
-
-@pytest.mark.slow
-@pytest.mark.external
-def test_readme_takes_locks_and_hands_a_database_over_in_an_empty_folder(reader: Reader) -> None:
-    if not reader.has("grpcurl"):
-        pytest.skip("needs grpcurl: make grpcurl")
-    readme_session.start_node(reader)
-    readme_session.take_locks(reader)
-    readme_session.hand_over(reader)
 
 
 @pytest.mark.slow

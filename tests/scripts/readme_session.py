@@ -1,6 +1,6 @@
 """Follows README.md with an installed lockd, in an empty folder.
 
-It starts the page's node, and runs its commands and its Python. It also runs the commands in the first section of
+It runs the page's commands, with one node in place of `make run`. It also runs the commands in the first section of
 docs/inspecting.md and the interpreter session in docs/migrating.md. Then it restarts the node, which must still have
 its locks. With --workflows, it follows the page's handover instead, which needs the `workflows` extra.
 
@@ -18,7 +18,6 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
-from tests.support.eventually import eventually
 from tests.support.examples import blocks, section
 from tests.support.reader import Reader, commands
 
@@ -29,38 +28,34 @@ HELD = "nightly-report"  # The commands of docs/inspecting.md ask about this loc
 
 PYTHON = """
 import doctest, sys
-session, code = sys.argv[1:]
+session = sys.argv[1]
 test = doctest.DocTestParser().get_doctest(session, {}, "migrating.md", "migrating.md", 0)
 failed, tried = doctest.DocTestRunner().run(test, clear_globs=False)
 assert tried and not failed
-tokens = []
-exec(code, {"print": lambda _, token: tokens.append(token)})
-assert len(tokens) == 1 and tokens[0] > 0
 test.globs["lockd_client"].close()
 """
 
 
 def start_node(reader: Reader) -> None:
-    reader.follow(blocks(README, "Run a node and call it over gRPC", "sh")[0])
+    reader.type("lockd serve")
 
 
 def take_locks(reader: Reader) -> None:
-    """Takes the README's locks from the command line, and with grpcurl if that is installed."""
-    for command in commands(blocks(README, "Run a node and call it over gRPC", "sh")[1]):
-        if not command.startswith("grpcurl"):
-            reader.type(command)
-        elif reader.has("grpcurl"):
-            assert '"acquired": true' in reader.type(command)
-        else:
-            sys.stdout.write("Skipping grpcurl, which `make grpcurl` installs.\n")
+    """Takes the README's locks from the command line, from Python, and with grpcurl if that is installed."""
+    _activate, command = commands(blocks(README, "", "sh")[1])
+    assert "is held by" in reader.type(command)
+    python, grpcurl = blocks(README, "Take a lock from a program", "sh")
+    assert "working with fencing token" in reader.type(python)
+    if reader.has("grpcurl"):
+        assert '"acquired": true' in reader.type(grpcurl)
+    else:
+        sys.stdout.write("Skipping grpcurl, which `make grpcurl` installs.\n")
 
 
 def hand_over(reader: Reader) -> None:
-    services, handover = blocks(README, "Hand over a database and react to events", "sh")
-    reader.follow(services)
-    assert "greet" in reader.follow(handover)
-    assert (reader.home / "staging" / "homo_sapiens_core_100_38.db").exists()
-    eventually(lambda: "greet has succeeded" in reader.type("lockd event list"))
+    headings = ("Start a cluster of your own", "Hand over a database and react to events", "Stop everything")
+    script = "".join(block for heading in headings for block in blocks(README, heading, "sh"))
+    assert "hello" in reader.type(f'export TMPDIR="$HOME"\n{script}')
 
 
 def inspect_locks(reader: Reader) -> None:
@@ -72,8 +67,7 @@ def inspect_locks(reader: Reader) -> None:
 
 def run_python(reader: Reader) -> None:
     (session,) = [text for _, text in FENCED.findall(section("migrating.md")) if text.startswith(">>> ")]
-    (program,) = blocks(README, "", "python")
-    reader.run(shlex.join(["python", "-c", PYTHON, session, program]))
+    reader.run(shlex.join(["python", "-c", PYTHON, session]))
 
 
 def restart_node(reader: Reader) -> None:

@@ -52,8 +52,8 @@ def sets_to_install(target: str, venv: Path) -> list[str]:
 @pytest.mark.parametrize(
     ("stamp", "expected"),
     [
-        ("nothing", [["run"], ["demo"], ["dev"]]),
-        ("set-up-for-run", [[], ["demo"], ["dev"]]),
+        ("nothing", [["demo"], ["demo"], ["dev"]]),
+        ("set-up-for-run", [["demo"], ["demo"], ["dev"]]),
         ("set-up-for-demo", [[], [], ["dev"]]),
         ("set-up", [[], [], []]),
     ],
