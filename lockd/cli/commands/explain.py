@@ -17,6 +17,7 @@ from lockd.cli.output.locks import (
     as_json,
     describe_blockers,
     describe_hold,
+    describe_owner,
     describe_usage,
     info_json,
     is_free,
@@ -77,9 +78,9 @@ def explain_command(name: str, output: str, cluster: Cluster, timeout: float) ->
 def _lines(found: "Explanation") -> list[str]:
     lines = _describe_lock(found.lock)
     for passing in found.passing:
-        passed = ", ".join(escaped(waiter.owner) for waiter in passing.passed[:WAITERS_SHOWN])
+        passed = ", ".join(describe_owner(waiter.owner) for waiter in passing.passed[:WAITERS_SHOWN])
         more = f" and {len(passing.passed) - WAITERS_SHOWN} more" if len(passing.passed) > WAITERS_SHOWN else ""
-        lines.append(f"{escaped(passing.waiter.owner)} goes ahead of {passed}{more}, to avoid a deadlock")
+        lines.append(f"{describe_owner(passing.waiter.owner)} goes ahead of {passed}{more}, to avoid a deadlock")
     if found.beneath:
         lines += ["", *_describe_beneath(found)]
     for each in found.chain:
@@ -95,8 +96,11 @@ def _describe_lock(lock: "LockInfo") -> list[str]:
         why = f", reason: {escaped(waiter.reason)}" if waiter.reason else ""
         mode = f"{mode_of(waiter)} {escaped(waiter.tree)}".rstrip()
         key = f", key {escaped(waiter.key)}" if waiter.key else ""
-        position = f"  position {waiter.position + 1}: {escaped(waiter.owner)}, {mode}{key}"
+        position = f"  position {waiter.position + 1}: {describe_owner(waiter.owner)}, {mode}{key}"
         lines.append(f"{position}, waiting for {duration(waiter.waited)}{why}")
+    more = lock.waiters_count - len(lock.waiters[:WAITERS_SHOWN])
+    if more > 0:
+        lines.append(f"  and {more} more: {command_line('info', lock.name)}")
     for waiter in _offers(lock):
         offer = f"{escaped(lock.name)} has been offered to {_describe_waiter(waiter)}"
         lines.append(f"{offer}, but node {waiter.offered_to_node}, which has its call, has not claimed it yet")
@@ -125,7 +129,7 @@ def _describe_beneath(found: "Explanation") -> list[str]:
 def _describe_waiting_holder(each: "WaitingHolder") -> str:
     """Returns the line that introduces a holder who is itself waiting for another lock."""
     waits = each.waits
-    who, what = escaped(each.holder.owner), escaped(waits.name)
+    who, what = describe_owner(each.holder.owner), escaped(waits.name)
     held = escaped(each.holder.tree or each.holder.name)
     return f"{who}, who holds {held}, has been waiting {duration(waits.waited)} for {what}:"
 
@@ -157,7 +161,7 @@ def _is_same(one: "Holder", other: "Holder") -> bool:
 
 def _remedy(holder: "Holder", pending_waits: "list[WaitingHolder]") -> list[str]:
     held = holder.tree or holder.name
-    name, who = escaped(held), escaped(holder.owner)
+    name, who = escaped(held), describe_owner(holder.owner)
     if is_freeze(holder):
         return [
             f"{name}: {who} thaws it: {thaw_line(held)}",
