@@ -5,7 +5,7 @@ import logging
 import os
 import signal
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -56,9 +56,7 @@ class Scheduler:
         """Runs a crontab that was parsed from `content`, and returns the exit code once all its runs have ended."""
         with self._running():
             self._use(crontab)
-            if self._file.is_file():  # A pipe can be read only once.
-                watcher = Watcher(self._file, content)
-                start_thread(partial(self._watch, watcher, asyncio.get_running_loop()), "lockd-crontab")
+            self._start_watching(content, self._use)
             while not self._stops:
                 self._tick()
                 pause = min(TICK_S, max(0.0, self._timetable.next_time - unix_time()))
@@ -71,9 +69,10 @@ class Scheduler:
             self._log.say("stopped")
         return self._exit_code
 
-    async def run_now(self, job: CrontabJob) -> int:
+    async def run_now(self, content: bytes, job: CrontabJob) -> int:
         """Runs one job in addition to its scheduled times, and returns its exit code."""
         with self._running():
+            self._start_watching(content, self._update_turns)
             due = Due(job, job.schedule.latest(int(unix_time())))
             return await self._start(due, extra_run=f"manual-{os.urandom(3).hex()}").task
 
@@ -136,7 +135,12 @@ class Scheduler:
 
     # ---- the file
 
-    def _watch(self, watcher: Watcher, loop: asyncio.AbstractEventLoop) -> None:
+    def _start_watching(self, content: bytes, on_edit: Callable[[Crontab], None]) -> None:
+        if self._file.is_file():  # A pipe can be read only once.
+            watcher = Watcher(self._file, content)
+            start_thread(partial(self._watch, watcher, asyncio.get_running_loop(), on_edit), "lockd-crontab")
+
+    def _watch(self, watcher: Watcher, loop: asyncio.AbstractEventLoop, on_edit: Callable[[Crontab], None]) -> None:
         """Reads the file in a thread of its own, because a network file system can block."""
         while not self._stops:
             time.sleep(TICK_S)
@@ -144,7 +148,7 @@ class Scheduler:
             if isinstance(change, bytes):
                 crontab = host.load(self._file, change)
                 with suppress(RuntimeError):  # The loop has ended.
-                    loop.call_soon_threadsafe(self._use, crontab)
+                    loop.call_soon_threadsafe(on_edit, crontab)
             elif change:
                 self._log.say(f"{self._file}: {change}. The jobs stay as they were")
 
@@ -163,8 +167,17 @@ class Scheduler:
         for name in sorted(removed):
             forget = self._services.suggest("runs forget", name, "--job")
             self._log.say(f"removed. Once no host has it, retire it: {forget}", name)
+        self._update_turns(crontab)
+
+    def _update_turns(self, crontab: Crontab) -> None:
+        """Gives each turn its job's current line, or ends its wait if the job has been removed."""
+        if crontab.has_errors:
+            return
+        jobs = {job.name: job for job in crontab.jobs}
         for turn in self._turns:
-            if turn.name in removed:
+            if turn.name in jobs:
+                turn.update(jobs[turn.name])
+            else:
                 turn.end_wait()
 
     # ---- the cluster's jobs

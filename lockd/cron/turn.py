@@ -5,10 +5,12 @@ import math
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import NamedTuple
 
 from lockd.cron import host
 from lockd.cron.connection import Connection
+from lockd.cron.crontab import CrontabJob
 from lockd.cron.job_run import JobRun, describe_exit
 from lockd.cron.log import Log
 from lockd.cron.spawning import Request, Spawner
@@ -59,6 +61,8 @@ class Turn:
         self._run: JobRun | None = None
         self._is_waiting = False
         self._may_wait = True
+        self._is_queued = False
+        self._must_queue_again = False
         self._pending_signal = 0
         self._wasted_attempts = 0  # The cluster counts these, although the job was not started.
         self.task = asyncio.create_task(self._take())
@@ -68,6 +72,17 @@ class Turn:
         if self._is_waiting and self._may_wait:
             self.task.cancel()
         self._may_wait = False
+
+    def update(self, job: CrontabJob) -> None:
+        """Switches to an edited line, unless the job has started. The turn keeps the schedule that made it due."""
+        before = self._job
+        options = replace(job.options, cron=before.options.cron, timezone=before.options.timezone)
+        self._job = replace(job, schedule=before.schedule, options=options)
+        has_new_options = options != before.options or job.overlaps != before.overlaps
+        if has_new_options and self._is_queued:
+            self._is_queued = False
+            self._must_queue_again = True
+            self.task.cancel()
 
     def send_signal(self, number: int) -> None:
         if self._run:
@@ -107,7 +122,7 @@ class Turn:
         async with self._services.connection.client() as client:
             self._begin_wait()
             try:
-                lock = await self._acquire(client)
+                lock = await self._acquire_with_current_options(client)
             finally:
                 self._is_waiting = False
             if lock is None:
@@ -116,6 +131,20 @@ class Turn:
         return exit_code(await asyncio.wrap_future(run.ended))
 
     # ---- the wait
+
+    async def _acquire_with_current_options(self, client: AsyncLockdClient) -> AsyncLock | None:
+        """Calls `_acquire()`, and starts again if an edit changes the options, some of which the cluster applies."""
+        while True:
+            self._is_queued = self._job.options.longest_wait > 0
+            self._must_queue_again = False
+            try:
+                return await self._acquire(client)
+            except asyncio.CancelledError:
+                if not (self._must_queue_again and self._may_wait):
+                    raise
+                self.task.uncancel()
+            finally:
+                self._is_queued = False
 
     async def _acquire(self, client: AsyncLockdClient) -> AsyncLock | None:
         """Returns the lock once it is held, or logs why it was not granted."""

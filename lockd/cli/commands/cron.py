@@ -80,7 +80,7 @@ def cron_command(file: Path, check: bool, job_name: str | None, catch_up: float,
     import asyncio
 
     scheduler = _create_scheduler(file, cluster, catch_up, forks_runs=job is None)
-    raise SystemExit(asyncio.run(scheduler.run_now(job) if job else scheduler.run(content, crontab)))
+    raise SystemExit(asyncio.run(scheduler.run_now(content, job) if job else scheduler.run(content, crontab)))
 
 
 def _find_job(file: Path, crontab: "Crontab", name: str) -> "CrontabJob":
