@@ -2,7 +2,6 @@
 
 import os
 import signal
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple, Self
@@ -28,10 +27,12 @@ if TYPE_CHECKING:
 STOP_TIMEOUT_DIVISOR = 6
 """By default, the stop timeout is the TTL divided by this number."""
 STOP_TIMEOUT_MAX_S = 10.0
-RECORD_TIMEOUT_S = 60.0
-"""During an outage, a run tries for this long to record a final failure, unless its lease ends sooner."""
+RECORD_PAUSE_S = 0.2
+"""The pause between two tries to record a failure."""
 BREAK_TIMEOUT_S = 1.0
 """By default, a command whose lock is being broken gets at most this long between SIGTERM and SIGKILL."""
+
+_INTERRUPTED = "a signal ended the wait for the cluster"
 
 
 class Command(NamedTuple):
@@ -132,10 +133,11 @@ class Execution:
         self._signals.handle_group_signals()
         facts = self._facts()
         names, token = [name for name, _ in self._lock.names], self._lock.token
-        self._signals.ended_by = 0  # Only a further signal ends the wait for --at-least.
         planned = decide(facts)
         self._say(planned.notes)
-        if failure := failure_of(facts, planned):
+        failure = self._failure(facts, planned)
+        self._signals.ended_by = 0  # Only a further signal ends the wait for --at-least.
+        if failure:
             self._record(failure)
         answer, error = self._release(planned.release)
         if facts.termination:
@@ -181,6 +183,7 @@ class Execution:
             exceeded_limit=supervisor.exceeded_limit,
             lost_helper=child.lost_helper,
             stopped_by=self._signals.stopped_by,
+            was_told_to_stop=self._signals.was_told_to_stop,
             ended_by=self._signals.ended_by,
             background_failure=child.background_failure,
             has_survivors=supervisor.has_survivors,
@@ -188,24 +191,46 @@ class Execution:
             submitter=self._launches.submitter,
         )
 
+    def _failure(self, facts: Facts, planned: Outcome) -> Failure | None:
+        """Returns the failure to record. A host that shuts down may signal the work just before this process."""
+        failure = failure_of(facts, planned)
+        if failure is None or not (failure.has_had_turn and self._options.no_retry):
+            return failure
+        was_signalled = failure.cause == "signal" or failure.code > BY_SIGNAL
+        if was_signalled and self._signals.wait_for_order_to_stop():
+            return Failure("stopped", self._signals.stopped_by)
+        return failure
+
     def _record(self, failure: Failure) -> None:
         """Tells the cluster why the run has failed, and warns if a failure that should be final may be repeated."""
+        is_final = failure.has_had_turn and self._options.no_retry
+        try:
+            with self._signals.recording():
+                problem = self._send_failure(failure, is_final=is_final)
+        except KeyboardInterrupt:
+            problem = _INTERRUPTED
+        if problem and is_final:
+            self._say((f"warning: the failure of {self._what} was not recorded, so it may run again: {problem}",))
+
+    def _send_failure(self, failure: Failure, *, is_final: bool) -> str:
+        """Records a failure, or returns why it could not.
+
+        Unless the work was cut off, it tries until the lease ends.
+        """
         from lockd_client import LockdError, OutcomeUnknown, Unavailable
 
-        lock, is_final = self._lock, failure.has_had_turn and self._options.no_retry
-        end = time.monotonic() + (RECORD_TIMEOUT_S if is_final else 0)
         problem = "the lock was lost first"
-        while lock.owned:
+        while self._lock.owned:
             try:
-                if self._client.record_failure(lock.token, failure.cause, failure.code, final=is_final):
-                    return
+                if self._client.record_failure(self._lock.token, failure.cause, failure.code, final=is_final):
+                    return ""
                 break
             except LockdError as error:
                 problem = escaped(shorten_grpc_error(error.last_error))
-                if not isinstance(error, (OutcomeUnknown, Unavailable)) or time.monotonic() >= end:
+                if not (failure.has_had_turn and isinstance(error, (OutcomeUnknown, Unavailable))):
                     break
-        if is_final:
-            self._say((f"warning: the failure of {self._what} was not recorded, so it may run again: {problem}",))
+            self._signals.sleep(RECORD_PAUSE_S)
+        return problem
 
     def _release(self, release: Release) -> tuple[Answer, str]:
         """Carries out a release, and returns its result with the text of any error."""
@@ -219,7 +244,8 @@ class Execution:
                 # A ticket can have both a key and --at-least, and only a release records the success.
                 self._minimum.may_expire = False
                 self._minimum.leave_or_wait()
-                lock.release(succeeded=True)
+                with self._signals.recording():
+                    lock.release(succeeded=True)
             elif release is Release.AFTER_MINIMUM:
                 if not (lock.owned and self._client.check_token(lock.names[0][0], lock.token)):
                     return Answer.LOST, ""
@@ -229,6 +255,8 @@ class Execution:
                 lock.release()
             else:
                 lock.release()
+        except KeyboardInterrupt:
+            return Answer.UNKNOWN, _INTERRUPTED
         except SuccessNotRecorded as error:
             if isinstance(error.__cause__, LockLost) and not error.is_unknown:
                 return Answer.LOST, ""

@@ -105,6 +105,8 @@ class Facts(NamedTuple):
     """This is "watchdog" or "witness" if someone killed that process."""
     stopped_by: int = 0
     """The first signal that told the work to stop."""
+    was_told_to_stop: bool = False
+    """Whether the supervisor was told to stop, as opposed to the work alone."""
     ended_by: int = 0
     """The terminating signal that was forwarded to background processes after the command had exited."""
     background_failure: tuple[int, int] | None = None
@@ -138,7 +140,7 @@ class Failure(NamedTuple):
     cause: "FailureCause"
     code: int = 0
     has_had_turn: bool = False
-    """Whether the work ended by itself or at its time limit, as opposed to being cut off."""
+    """This is false if the work was cut off because its supervisor was lost or told to stop."""
 
 
 def failure_of(facts: Facts, outcome: Outcome) -> Failure | None:
@@ -147,12 +149,14 @@ def failure_of(facts: Facts, outcome: Outcome) -> Failure | None:
         return None
     if facts.exceeded_limit:
         return Failure("time_limit", has_had_turn=True)
-    if facts.lost_helper or not facts.has_started:
+    if facts.lost_helper == "watchdog" or not facts.has_started:
         return Failure("signal", facts.killed_by or signal.SIGKILL)
-    if facts.stopped_by or facts.ended_by:
+    if facts.was_told_to_stop:
         return Failure("stopped", facts.stopped_by or facts.ended_by)
-    if facts.killed_by:
-        return Failure("signal", facts.killed_by, has_had_turn=True)
+    if facts.lost_helper:  # SIGKILL to the command's process group also kills the witness.
+        return Failure("signal", signal.SIGKILL, has_had_turn=True)
+    if facts.killed_by or facts.stopped_by:
+        return Failure("signal", facts.killed_by or facts.stopped_by, has_had_turn=True)
     return Failure("exit_code", outcome.code, has_had_turn=True)
 
 

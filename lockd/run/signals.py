@@ -13,7 +13,7 @@ from typing import Any, Self
 from lockd.run.options import Recipients
 from lockd.supervision.child import NOTIFYING, Child
 from lockd.supervision.kernel import is_readable
-from lockd.supervision.witness import STOPPING
+from lockd.supervision.witness import SPREAD_S, STOPPING
 
 _TERMINATING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _FORWARDED = (*_TERMINATING, *NOTIFYING)
@@ -22,13 +22,13 @@ _STOPS = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 
 UNSTOPPED_S = 0.1
 """If this process gets no SIGCONT within this time after it signalled itself to stop, it was never stopped."""
-HOLD_BACK_S = 0.5
-"""With --single-sigterm, a sender that signals one process after another gets this long to reach the command."""
+RECORDING_PROTECTED_S = 60.0
+"""Signals do not interrupt the recording of an outcome for this long, so that a short outage cannot lose it."""
 _NAP_S = 0.01
 
 
 class Terminated(KeyboardInterrupt):
-    """SIGTERM or SIGHUP has ended the wait for the lock."""
+    """SIGTERM or SIGHUP has ended a wait for the lock or for the cluster."""
 
 
 class Signals:
@@ -44,6 +44,8 @@ class Signals:
         """The terminating signal that arrived after the command had exited, or 0 if there was none."""
         self.stopped_by = 0
         """The first signal that told the work to stop, whoever delivered it, or 0 if there was none."""
+        self.was_told_to_stop = False
+        """Whether the run itself was told to stop: by a signal to this process, by its terminal or by a notice."""
         self.got_sigint = self.got_ctrl_c = False
         """These say whether this process or the command's group got SIGINT, and whether it came from the terminal."""
         self.is_over = False
@@ -54,6 +56,7 @@ class Signals:
         self._recipients = recipients
         self._single_sigterm = single_sigterm
         self._sigterm_due_at = math.inf
+        self._interruptible_from = math.inf
         self._work_had_sigterm = False
         self._ignored = {each for each in _FORWARDED if signal.getsignal(each) is signal.SIG_IGN}
         self._received: set[int] = set()
@@ -97,6 +100,22 @@ class Signals:
         with self._writing, contextlib.suppress(BlockingIOError):  # A full pipe wakes the sleeper anyway.
             if self._is_open:
                 os.write(self._write_fd, b"\0")
+
+    def wait_for_order_to_stop(self) -> bool:
+        """Gives a signal that has ended the work time to reach this process too, and returns `was_told_to_stop`."""
+        end = time.monotonic() + SPREAD_S
+        while not self.was_told_to_stop and time.monotonic() < end:
+            self.sleep(_NAP_S)
+        return self.was_told_to_stop
+
+    @contextlib.contextmanager
+    def recording(self) -> Iterator[None]:
+        """Lets a terminating signal raise KeyboardInterrupt in a block that has waited long for the cluster."""
+        self._interruptible_from = time.monotonic() + RECORDING_PROTECTED_S
+        try:
+            yield
+        finally:
+            self._interruptible_from = math.inf
 
     @contextlib.contextmanager
     def job_control(self) -> Iterator[None]:
@@ -169,10 +188,14 @@ class Signals:
             self._child.flush_received_signals()
         for number, is_from_command, is_from_outside in self._child.take_received_signals():
             self._work_had_sigterm |= number == signal.SIGTERM and not is_from_command
-            is_typed = number in _KEYBOARD and self._child.has_terminal and not is_from_outside
+            may_be_from_terminal = self._child.has_terminal and not is_from_outside
+            is_typed = may_be_from_terminal and number in _KEYBOARD
+            is_hangup = may_be_from_terminal and number == signal.SIGHUP
             if number in self._ignored or (is_from_command and not is_typed):
                 continue
             self.stopped_by = self.stopped_by or number
+            if is_typed or is_hangup:
+                self.was_told_to_stop = True
             self._prepare_for(number)
             if is_typed and number not in self._received:
                 self.got_ctrl_c |= number == signal.SIGINT
@@ -184,12 +207,13 @@ class Signals:
             self.send(signal.SIGTERM)
 
     def _forward(self, number: int, _frame: FrameType | None) -> None:
-        if not self._child.is_started:
+        if not self._child.is_started or time.monotonic() >= self._interruptible_from:
             if self._terminates(number):
                 raise KeyboardInterrupt if number == signal.SIGINT else Terminated
             return
         if number in STOPPING and number not in self._ignored:
             self._received.add(number)
+            self.was_told_to_stop = True
             self.stopped_by = self.stopped_by or number
             self.got_sigint |= number == signal.SIGINT
             self.got_ctrl_c |= number == signal.SIGINT and self._child.is_in_foreground()
@@ -197,7 +221,7 @@ class Signals:
             if not (self._single_sigterm and number == signal.SIGTERM):
                 self.send(number)
                 return
-            self._sigterm_due_at = min(self._sigterm_due_at, time.monotonic() + HOLD_BACK_S)
+            self._sigterm_due_at = min(self._sigterm_due_at, time.monotonic() + SPREAD_S)
         self._prepare_for(number)
         if self._child.code is not None and self._terminates(number):
             self.ended_by = number

@@ -92,6 +92,7 @@ class Supervisor:
             for number, why in self.notices.due().items():
                 self._say(f"{log_time()}: {self.names()} {why}: sending {number.name} to {self._running_name()}")
                 self.signals.stopped_by = self.signals.stopped_by or number
+                self.signals.was_told_to_stop = True
                 self.signals.send(number)
             self._sleep(self._enforce())
 

@@ -8,7 +8,8 @@ as it does if the service dies. Meanwhile, the file `tails_fd` has the latest `s
 
 The result is one line of JSON with `status`, `timed_out`, the tails of `stdout` and `stderr`, and the `leftovers` that
 were killed. It has `error` instead if the command could not be started or supervised, or `interrupted` if it was not
-allowed to finish.
+allowed to finish. A stopping signal that reaches the command but not this process is no interruption: the command has
+failed, and its `status` is never 0.
 """
 
 import json
@@ -17,14 +18,15 @@ import os
 import selectors
 import signal
 import sys
+import time
 from contextlib import suppress
 from typing import Any
 
 from lockd.supervision import kernel
-from lockd.supervision.child import Child
+from lockd.supervision.child import BY_SIGNAL, Child
 from lockd.supervision.kernel import clock
 from lockd.supervision.watchdog import HELPER_EXIT_S
-from lockd.supervision.witness import STOPPING
+from lockd.supervision.witness import SPREAD_S, STOPPING
 
 OUTPUT_MAX = 64 * 1024
 """This many bytes are kept from the end of each output stream."""
@@ -35,7 +37,7 @@ STOP_TIMEOUT_S = 5.0
 TERM_MARGIN_S, KILL_MARGIN_S = 1.0, 0.4
 """Each signal is sent at least this long before the deadline."""
 
-_LEASE_ENDS = "the service was paused or could not reach lockd"
+LEASE_ENDS = "the service was paused or could not reach lockd"
 
 
 def main() -> None:
@@ -44,7 +46,7 @@ def main() -> None:
         if value is None:
             os.environ.pop(name, None)
     if request["deadline"] - clock() <= TERM_MARGIN_S:
-        json.dump({"interrupted": _LEASE_ENDS}, sys.stdout)
+        json.dump({"interrupted": LEASE_ENDS}, sys.stdout)
     else:
         json.dump(_Runner(request).run(), sys.stdout)
 
@@ -59,6 +61,7 @@ class _Runner:
         self._partial_line = b""
         self._stop_by = math.inf
         self._interruption = ""
+        self._group_signal = 0  # The first stopping signal that went straight to the command's process group.
         # A service of an earlier release, whose installation has been upgraded, sends neither of these two fields.
         self._time_out_at = clock() + (request.get("time_limit") or math.inf)
         self._tails_fd: int | None = request.get("tails_fd")
@@ -96,8 +99,8 @@ class _Runner:
                 self._time_out_at, self._has_timed_out = math.inf, not (child.is_terminated or self._interruption)
                 self._stop()
             self._step(longest=self._time_out_at - clock())
-        if (child.is_terminated or child.is_killed) and not self._has_timed_out:
-            self._interruption = self._interruption or _LEASE_ENDS
+        if (child.is_terminated or child.is_killed) and not (self._has_timed_out or self._group_signal):
+            self._interruption = self._interruption or LEASE_ENDS
         helpers_exit_by = clock() + HELPER_EXIT_S
         while tracked := child.remaining_work():
             if clock() >= helpers_exit_by and self._stop_by == math.inf:
@@ -106,6 +109,9 @@ class _Runner:
             self._step(longest=0.1)
         child.close()
         self._handle_group_signals()
+        was_signalled = self._group_signal or child.code - BY_SIGNAL in STOPPING
+        if was_signalled and not (self._interruption or self._has_timed_out):
+            time.sleep(SPREAD_S)  # If the whole service is being stopped, the signal is about to reach this process.
         return self._result()
 
     def _result(self) -> dict[str, Any]:
@@ -118,7 +124,8 @@ class _Runner:
             return {"error": "was killed from outside: its supervising process was killed"}
         if self._interruption and not self._has_timed_out:  # It may have handled SIGTERM by exiting with 0.
             return {"interrupted": self._interruption}
-        ending = {"status": self._child.status, "timed_out": self._has_timed_out, "leftovers": self._leftovers}
+        status = self._child.status or -self._group_signal
+        ending = {"status": status, "timed_out": self._has_timed_out, "leftovers": self._leftovers}
         return ending | self._tails()
 
     def _tails(self) -> dict[str, Any]:
@@ -149,18 +156,19 @@ class _Runner:
         return min(self._deadline - KILL_MARGIN_S, self._stop_by) - clock()
 
     def _stop(self, why: str = "") -> None:
-        """Begins to end the work. `why` is empty at the time limit, and for what a finished command has left behind."""
+        """Begins to end the work. `why` is given only for an interruption, after which the command may run again."""
         self._interruption = self._interruption or why
         self._stop_by = min(self._stop_by, clock() + STOP_TIMEOUT_S)
 
-    def _on_signal(self, number: int, _frame: object = None) -> None:
+    def _on_signal(self, number: int, _frame: object) -> None:
         if number in STOPPING:
             self._stop(f"it received {signal.Signals(number).name}")
 
     def _handle_group_signals(self) -> None:
         for received in self._child.take_received_signals():
             if not (received.is_from_command or self._child.is_terminated):
-                self._on_signal(received.number)
+                self._group_signal = self._group_signal or received.number
+                self._stop()
 
     def _feed(self) -> None:
         try:

@@ -14,6 +14,8 @@ from lockd.supervision import kernel
 
 STOPPING = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGXCPU})
 """Work that gets one of these signals has been told to stop."""
+SPREAD_S = 0.5
+"""A sender that signals one process after another, as systemd and Slurm do, gets this long to reach them all."""
 
 _FLUSH = signal.SIGPROF
 """A witness reports this signal, or exits if it was taken out of the group.

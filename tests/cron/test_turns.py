@@ -8,6 +8,7 @@ import pytest
 
 from tests.cli.command import run
 from tests.cron.hosts import KEY, UNTIL_GO
+from tests.cron.schedulers import replace_file
 from tests.support.eventually import TIMEOUT_S, eventually
 
 slow = pytest.mark.slow
@@ -237,3 +238,46 @@ def test_sigquit_lets_a_running_job_finish_and_stops_the_scheduler(hosts, lockd_
     hosts.go()
     assert scheduler.process.wait(TIMEOUT_S) == 0
     assert eventually(lambda: lockd_client.run_record("a", KEY)).succeeded
+
+
+@slow
+def test_job_that_signals_its_own_process_group_fails_and_is_not_repeated(hosts, lockd_client):
+    hosts.write(
+        term="echo term >> runs; sh -c 'kill 0'; sleep 600",
+        tidy="echo tidy >> runs; trap 'exit 0' TERM; sh -c 'kill 0'",
+        kill="echo kill >> runs; kill -9 0",
+    )
+    hosts.start()
+    hosts.start()
+    hosts.reach()
+    for name in ("term", "tidy", "kill"):
+        assert "(killed by SIG" in hosts.wait_for(f"{name}: skipped {KEY}")[0]
+    assert sorted(hosts.read("runs").split()) == ["kill", "term", "tidy"]
+    assert [job.failed for job in lockd_client.periodic_jobs()] == [True] * 3
+
+
+@slow
+@pytest.mark.parametrize(("options", "hour"), [("", 4), ("--time-limit 1h", 4), ("", 5)])
+def test_waiting_host_runs_the_edited_line(hosts, lockd_server, lockd_client, options, hour):
+    hosts.write(a="echo old >> runs")
+    scheduler = hosts.start()
+    with lockd_client.lock("a", ttl=600):
+        hosts.reach()
+        lockd_server.until_waiting("a")
+        replace_file(hosts.crontab, f"WORD=new\n# lockd: a {options}\n0 {hour} * * * echo $WORD $(cat) >> runs%input\n")
+        scheduler.wait_for("lockd cron: loaded 1 job", count=2)
+    scheduler.wait_for(f"a: finished {KEY}")
+    assert hosts.read("runs") == "new input\n"
+
+
+@slow
+@pytest.mark.parametrize("arguments", [(), ("--run", "a")], ids=["scheduled", "by hand"])
+def test_waiting_host_queues_again_with_edited_options(hosts, lockd_server, lockd_client, arguments):
+    hosts.write(a="echo old")
+    with lockd_client.lock("a", ttl=600):
+        scheduler = hosts.start(*arguments, is_awaited=not arguments)
+        hosts.reach()
+        lockd_server.until_waiting("a")
+        hosts.write(**{"a --owner edited --attempts 1": "echo new"})
+        eventually(lambda: [each.owner for each in lockd_server.waiters("a")] == ["edited"])
+    scheduler.wait_for("a | new")

@@ -134,8 +134,8 @@ def test_job_subprocess_that_ends_its_own_helpers_with_kill_0_succeeds():
 @pytest.mark.parametrize("number", sorted(STOPPING), ids=lambda number: number.name)
 @pytest.mark.parametrize("target", ["supervisor", "group"])
 @pytest.mark.slow
-def test_job_subprocess_that_exits_with_0_after_a_stopping_signal_is_retried(tmp_path, number, target):
-    """systemd signals the command together with its service, which may not have halted the job yet."""
+def test_job_subprocess_that_exits_with_0_after_a_stopping_signal_does_not_succeed(tmp_path, number, target):
+    """It is retried only if its supervisor got the signal, as when systemd stops the whole service."""
     file, sent = tmp_path / "pid", list[int]()
 
     def pause(seconds: float) -> None:
@@ -145,8 +145,19 @@ def test_job_subprocess_that_exits_with_0_after_a_stopping_signal_is_retried(tmp
             os.kill(command.parents()[1].pid if target == "supervisor" else -command.pid, number)
         wait(seconds)
 
-    with pytest.raises(TryAgain, match=f"was stopped, because it received {number.name}"):
-        run(f"ulimit -c 0; trap 'exit 0' TERM INT HUP QUIT XCPU; echo $$ > {file}; {ENDLESS}", pause)
+    script = f"ulimit -c 0; trap 'exit 0' TERM INT HUP QUIT XCPU; echo $$ > {file}; {ENDLESS}"
+    if target == "group":
+        assert run(script, pause).status == -number
+    else:
+        with pytest.raises(TryAgain, match=f"was stopped, because it received {number.name}"):
+            run(script, pause)
+
+
+@pytest.mark.slow
+def test_job_subprocess_whose_child_runs_kill_0_fails_with_its_output():
+    ended = run("echo sent; sh -c 'kill 0'; sleep 1000")
+    assert ended.status == -signal.SIGTERM
+    assert ended.stdout == "sent\n"
 
 
 @pytest.mark.linux

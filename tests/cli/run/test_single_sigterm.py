@@ -6,7 +6,7 @@ import sys
 import psutil
 import pytest
 
-from lockd.run.signals import HOLD_BACK_S
+from lockd.supervision.witness import SPREAD_S
 from tests.cli.shell import finish
 from tests.support.eventually import sleep_in_real_time
 
@@ -30,7 +30,7 @@ def start(sh, options=""):
 
 
 def assert_nothing_more_is_forwarded(process):
-    sleep_in_real_time(2 * HOLD_BACK_S)
+    sleep_in_real_time(2 * SPREAD_S)
     process.send_signal(signal.SIGWINCH)
     assert process.stdout.readline() == "SIGWINCH\n"
 

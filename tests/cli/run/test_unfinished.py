@@ -214,6 +214,71 @@ def test_run_waits_for_background_work_in_a_pid_namespace_with_a_foreign_proc(sh
     assert is_done(lockd_client)
 
 
+# ---- work without retries
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("target", "is_final"), [("lockd run", False), ("the command's group", True)])
+def test_stopped_work_is_repeated_only_if_the_signal_reached_lockd_run(sh, lockd_client, target, is_final):
+    process, pid = start(sh, TIDY, f"exec {ONCE} --no-retry")
+    os.kill(process.pid if target == "lockd run" else -int(pid), signal.SIGTERM)
+    assert finish(process)[0] == 128 + signal.SIGTERM
+    assert lockd_client.run_record("index", "v1").is_final == is_final
+
+
+def customized(sh, code):
+    """Returns a command line for work without retries, whose `lockd run` first executes some Python code."""
+    (sh.folder / "sitecustomize.py").write_text(code)
+    return f"exec env PYTHONPATH=.:{FOLDERS} {ONCE} --no-retry --ttl 1h"
+
+
+@pytest.mark.slow
+def test_work_is_repeated_if_a_shutdown_reaches_it_before_lockd_run(sh, lockd_client):
+    process, pid = start(sh, TIDY, customized(sh, "from lockd.run import signals; signals.SPREAD_S = 600"))
+    os.killpg(int(pid), signal.SIGTERM)
+    next(line for line in process.stderr if "not recorded as done" in line)
+    process.terminate()
+    finish(process)
+    record = lockd_client.run_record("index", "v1")
+    assert record.failure == "stopped"
+    assert not record.is_final
+
+
+LONG_OUTAGE = """
+import time
+from lockd_client import LockdClient, Unavailable
+
+record, monotonic, minutes = LockdClient.record_failure, time.monotonic, []
+time.monotonic = lambda: monotonic() + 60 * len(minutes)
+
+def record_after_outage(*arguments, **keywords):
+    if len(minutes) == {minutes}:
+        return record(*arguments, **keywords)
+    minutes.append(1)
+    print("down", flush=True)
+    raise Unavailable
+
+LockdClient.record_failure = record_after_outage
+"""
+"""This makes each of the first tries to record a failure seem to time out after a minute."""
+
+
+@pytest.mark.slow
+def test_final_failure_is_recorded_after_an_outage_of_several_minutes(sh, lockd_client):
+    process, _ = start(sh, "exit 3", customized(sh, LONG_OUTAGE.format(minutes=3)))
+    assert finish(process)[0] == 3
+    assert lockd_client.run_record("index", "v1").is_final
+
+
+@pytest.mark.slow
+def test_signal_ends_a_long_wait_to_record_a_failure(sh):
+    process, _ = start(sh, "exit 3", customized(sh, LONG_OUTAGE.format(minutes=None)))
+    process.terminate()
+    code, _, stderr = finish(process)
+    assert code == 3
+    assert "may run again: a signal ended the wait for the cluster" in stderr
+
+
 # ---- an upgrade during the run
 
 REFUSES_IMPORTS = """
@@ -294,9 +359,10 @@ def test_script_goes_on_if_its_command_handles_ctrl_c_and_succeeds(sh, lockd_ser
 @pytest.mark.parametrize("inner", ["", "lockd run inner --"], ids=["directly", "below a nested run"])
 def test_command_that_exits_0_after_ctrl_c_is_not_recorded(sh, lockd_server, lockd_client, inner):
     (sh.folder / "job").write_text(f"trap 'exit 0' INT; echo ready; {ENDLESS}")
-    script = f"PATH={sh.folder}/bin:$PATH; exec {ONCE} -- {inner} sh {sh.folder}/job"
+    script = f"PATH={sh.folder}/bin:$PATH; exec {ONCE} --no-retry -- {inner} sh {sh.folder}/job"
     with on_a_terminal(lockd_server, "sh", "-c", script) as terminal:
         terminal.sees("ready")
         terminal.type("\x03")
         assert terminal.ends_with() == -signal.SIGINT
     assert not is_done(lockd_client)
+    assert not lockd_client.run_record("index", "v1").is_final
