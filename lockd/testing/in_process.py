@@ -21,6 +21,7 @@ from lockd.testing.manual_clock import ManualClock
 from lockd.testing.node import IdleState, NodeThread
 from lockd.testing.proxy import HOST, TcpProxy
 from lockd_client import AsyncLockdClient, LockdClient, clock
+from lockd_client._arguments import DEFAULT_TIMEOUT
 from lockd_client.aio_locks import AsyncLock, AsyncSession
 from lockd_client.errors import NotOwned
 from lockd_client.locks import Lock, Session
@@ -169,13 +170,13 @@ class InProcessLockd:
         """The `redis://` URL of that port. Its locks expire by the test clock, but its clients poll in real time."""
         return f"redis://{HOST}:{self.redis_port}"
 
-    def client(self, *, timeout: float = 10.0) -> LockdClient:
+    def client(self, *, timeout: float = DEFAULT_TIMEOUT) -> LockdClient:
         """Returns a new client that can be partitioned on its own. `timeout` is in seconds of the test clock."""
         client = LockdClient(endpoints=[self._new_endpoint()], timeout=timeout)
         self._clients.append(client)
         return client
 
-    def async_client(self, *, timeout: float = 10.0) -> AsyncLockdClient:
+    def async_client(self, *, timeout: float = DEFAULT_TIMEOUT) -> AsyncLockdClient:
         """Works like client(), but returns an asyncio client. It reacts to the clock only while its event loop runs."""
         client = AsyncLockdClient(endpoints=[self._new_endpoint()], timeout=timeout)
         self._async_clients.append(client)
@@ -354,6 +355,11 @@ class InProcessLockd:
         return proxies
 
     def _close_clients(self) -> None:
+        """Closes the clients without reporting their locks as lost, because `on_lost()` often ends the process."""
+        clients: list[LockdClient | AsyncLockdClient] = [*self._clients, *self._async_clients]
+        for each in clients:
+            with each._transport.locked_engine() as engine:
+                engine.leases.silence_close()
         if self._node.is_running:
             for proxy in self._proxies.values():
                 self._node.call(proxy.heal)

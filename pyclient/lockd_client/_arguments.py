@@ -28,6 +28,14 @@ _FIELD = re.compile(r"(\w+)(?:(\[\d+\])\.name)?")
 _NUMBER = re.compile(r"\b\d+\b")
 
 
+class _Default(float):
+    """A default value that `is` can tell from the same number given by a caller."""
+
+
+DEFAULT_TIMEOUT: float = _Default(10.0)
+"""The timeout of a client that was given none."""
+
+
 def wrong_type(name: str, expected: str, value: object) -> InvalidArgument:
     """Returns an error such as "name must be a str, not int"."""
     return InvalidArgument(f"{name} must be {expected}, not {'None' if value is None else type(value).__name__}")

@@ -18,7 +18,7 @@ from lockd_client._api.options import (
     ElectionOptions,
 )
 from lockd_client._api.running_calls import RunningCalls
-from lockd_client._arguments import check_type, seconds
+from lockd_client._arguments import DEFAULT_TIMEOUT, check_type, seconds
 from lockd_client._async.transport import AioTransport
 from lockd_client._compat import Self, Unpack
 from lockd_client._config.settings import ClientArguments
@@ -84,7 +84,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         port: int | None = None,
         *,
         endpoints: str | Sequence[str] | None = None,
-        timeout: float | timedelta = 10.0,
+        timeout: float | timedelta = DEFAULT_TIMEOUT,
         token: str | None = None,
         token_file: str | Path | None = None,
         cacert: str | Path | None = None,
@@ -112,7 +112,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
             InvalidArgument: An argument or a setting is invalid.
         """
         inherited = set(vars(self))  # A subclass has set these.
-        self._timeout = seconds(timeout, "timeout", allow_zero=False)
+        self._timeout = DEFAULT_TIMEOUT if timeout is DEFAULT_TIMEOUT else seconds(timeout, "timeout", allow_zero=False)
         given = ClientArguments(
             host=host,
             port=port,

@@ -20,7 +20,7 @@ from lockd_client._api.options import (
 from lockd_client._api.queries import _Queries
 from lockd_client._api.running_calls import RunningCalls
 from lockd_client._api.runs import _Runs
-from lockd_client._arguments import check_type, seconds
+from lockd_client._arguments import DEFAULT_TIMEOUT, check_type, seconds
 from lockd_client._compat import Self, Unpack
 from lockd_client._config.settings import ClientArguments
 from lockd_client._engine.request_ids import cancel
@@ -86,7 +86,7 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
         port: int | None = None,
         *,
         endpoints: str | Sequence[str] | None = None,
-        timeout: float | timedelta = 10.0,
+        timeout: float | timedelta = DEFAULT_TIMEOUT,
         token: str | None = None,
         token_file: str | Path | None = None,
         cacert: str | Path | None = None,
@@ -114,7 +114,7 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
             InvalidArgument: An argument or a setting is invalid.
         """
         inherited = set(vars(self))  # A subclass has set these.
-        self._timeout = seconds(timeout, "timeout", allow_zero=False)
+        self._timeout = DEFAULT_TIMEOUT if timeout is DEFAULT_TIMEOUT else seconds(timeout, "timeout", allow_zero=False)
         given = ClientArguments(
             host=host,
             port=port,

@@ -2,6 +2,7 @@
 
 import asyncio
 import pickle
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import Mock
 
@@ -356,3 +357,48 @@ def test_documented_run_once_examples_run_once_per_key(lockd_server, capsys):
 def test_run_once_decorator_rejects_invalid_arguments_immediately(arguments, message):
     with LockdClient("127.0.0.1:1") as client, pytest.raises(InvalidArgument, match=message):
         client.run_once("job", **arguments)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("succeeds", [True, False])
+def test_outcome_is_recorded_after_an_outage_of_minutes_within_the_lease(lockd_server, lockd_client, pool, succeeds):
+    has_ended = threading.Event()
+
+    @lockd_client.run_once("index", key="v1", ttl=600, retry=False)
+    def work():
+        lockd_server.partition(lockd_client)
+        has_ended.set()
+        if not succeeds:
+            raise ValueError
+
+    call = pool.submit(work)
+    assert has_ended.wait(TIMEOUT_S)
+    for seconds in (11, 150):
+        lockd_server.until_asking(lockd_client)
+        lockd_server.advance(seconds)
+    lockd_server.heal(lockd_client)
+    lockd_server.advance(5)
+    assert (call.exception(TIMEOUT_S) is None) == succeeds
+    record = lockd_client.run_record("index", "v1")
+    assert record.succeeded if succeeds else record.is_final
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("monday")
+@pytest.mark.parametrize("is_pickled", [False, True])
+@pytest.mark.parametrize("arguments", [{}, {"timeout": 10}, {"timeout": 10.0}, {"timeout": 11}], ids=str)
+def test_new_client_outlasts_an_outage_only_if_it_was_given_no_timeout(lockd_server, pool, arguments, is_pickled):
+    client = lockd_server.client(**arguments)
+    if is_pickled:
+        client = pickle.loads(pickle.dumps(client))
+    lock = client.run_lock("report", every=3600)
+    lockd_server.partition(client)
+    wait = pool.submit(lock.acquire)
+    lockd_server.until_asking(client)
+    lockd_server.advance(20)
+    lockd_server.heal(client)
+    lockd_server.advance(5)
+    if arguments:
+        assert isinstance(wait.exception(TIMEOUT_S), Unavailable)
+    else:
+        assert wait.result(TIMEOUT_S)

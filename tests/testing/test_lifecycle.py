@@ -149,3 +149,22 @@ def test_grpc_deadlines_are_disabled_while_the_clock_is_frozen():
     with InProcessLockd():
         assert grpc_timeout(5) is None
     assert grpc_timeout(5) == 5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [{}, {"reentrant": True}, {"auto_renew": False}], ids=str)
+async def test_end_of_a_test_reports_no_lock_as_lost_then_or_during_the_next_test(options):
+    calls: list[str] = []
+    async with InProcessLockd() as lockd:
+        client = lockd.client()
+        blocking = client.lock("a", **options)
+        blocking.acquire()
+        asynchronous = lockd.async_client().lock("b", **options)
+        await asynchronous.acquire()
+        holders = (blocking, asynchronous, client.open_session())
+        for each in holders:
+            each.on_lost(lambda: calls.append("lost"))
+    async with InProcessLockd() as lockd:
+        await lockd.advance_async(60)
+    assert calls == []
+    assert not any(each.lost.is_set() for each in holders)

@@ -70,8 +70,8 @@ once_options = combined(
     click.option(
         "--no-retry",
         is_flag=True,
-        help="With --once, --every or --cron, let nobody repeat COMMAND if it fails by itself or at --time-limit. It "
-        "is still repeated if it is told to stop, or loses its lock or its host.",
+        help="With --once, --every or --cron, let nobody repeat COMMAND if it fails, is killed or reaches "
+        "--time-limit. It is still repeated if lockd run is told to stop, or loses its lock or its host.",
     ),
 )
 
@@ -114,6 +114,8 @@ def _check_key_is_no_option(key: str) -> None:
 
 def configure_run(lock: "Lock", timeout: float) -> None:
     """Tells a run with a record which options were given, and how to suggest commands that reach the same cluster."""
+    if (is_given("every") or is_given("cron")) and not is_given("timeout"):
+        lock._set_outage_policy(outlast_outages=None, needs_contact=False)
     lock._set_run_options(
         fit_ttl=not is_given("ttl"),
         outage_limit=timeout if is_given("timeout") else None,

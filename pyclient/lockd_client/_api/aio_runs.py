@@ -19,6 +19,7 @@ from lockd_client._api.options import (
     run_once_ttl,
 )
 from lockd_client._api.running_calls import RunningCalls
+from lockd_client._arguments import DEFAULT_TIMEOUT
 from lockd_client._async.transport import AioTransport
 from lockd_client._compat import Unpack
 from lockd_client._holds.lock_spec import LockSpec
@@ -32,9 +33,6 @@ from lockd_client.runs import FailureCause, PeriodicJob, RunRecord
 
 P = ParamSpec("P")
 T = TypeVar("T")
-
-TIMEOUT_S = 10.0
-"""This is the default of the client's `timeout`."""
 
 
 class _Runs:
@@ -195,7 +193,7 @@ class _Runs:
         """Keeps others from repeating a run that has raised an exception, unless its lock was lost first."""
         try:
             if lock.owned:
-                await self.record_failure(lock.token, "error", final=True)
+                await self._transport.run(lock._holding.record_final_error())
         except LockdError as error:
             logging.getLogger("lockd_client").warning("The failed run %r may be repeated: %s", lock.key, error)
 
@@ -268,7 +266,7 @@ class _Runs:
             names=((name, False),), ttl=lease, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay
         )
         wants.run = run
-        wants.needs_contact = run.schedule is None or self._timeout != TIMEOUT_S
+        wants.needs_contact = run.schedule is None or self._timeout is not DEFAULT_TIMEOUT
         return self._lock(wants, wait, True, progress_within, None, independent)
 
     async def record_failure(self, token: int, cause: FailureCause, code: int = 0, *, final: bool = False) -> bool:

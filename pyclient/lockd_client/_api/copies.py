@@ -4,10 +4,12 @@ A pool unpickles its arguments for every job, and nobody closes them. So all cop
 connection, which stays open until the process ends.
 """
 
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 from lockd_client._api import registry
+from lockd_client._arguments import DEFAULT_TIMEOUT
 from lockd_client._config.settings import ClientArguments, Settings
 from lockd_client._holds.lock_base import shallow_copy
 from lockd_client._holds.session_state import Driver
@@ -22,7 +24,16 @@ def portable_arguments(given: ClientArguments, settings: Settings, timeout: floa
     """
     files: dict[str, Path | None] = {name: getattr(settings, name) for name in ("token_file", "cacert", "cert", "key")}
     paths = {name: str(path.absolute()) for name, path in files.items() if path is not None}
-    return dict(paths, endpoints=settings.endpoints, timeout=timeout, token=given.token, insecure=settings.insecure)
+    return dict(
+        paths, endpoints=settings.endpoints, timeout=_portable(timeout), token=given.token, insecure=settings.insecure
+    )
+
+
+def _portable(timeout: float) -> float | timedelta:
+    """Returns a timeout for a pickle, in which the number 10 means the default, so a given 10 is a timedelta."""
+    if timeout == DEFAULT_TIMEOUT and timeout is not DEFAULT_TIMEOUT:
+        return timedelta(seconds=timeout)
+    return float(timeout)
 
 
 class _Picklable:
@@ -46,6 +57,8 @@ class _Picklable:
 def _unpickled(cls: type[_Picklable], arguments: dict[str, Any]) -> _Picklable:
     """Creates a copy. This is not a class method, which cloudpickle would send by value with all that it refers to."""
     kind = next(base for base in cls.__mro__ if _Picklable in base.__bases__)
+    if arguments["timeout"] == DEFAULT_TIMEOUT:
+        arguments = arguments | {"timeout": DEFAULT_TIMEOUT}
     key = (kind, *arguments.items())
     if key in _originals and _is_closed(vars(_originals[key])["_transport"]):  # A test fixture has closed it.
         _originals.pop(key, None)

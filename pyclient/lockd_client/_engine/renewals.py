@@ -106,6 +106,7 @@ class LeaseRenewer(LeaseSchedule):
         super().__init__()
         self._submit, self._warn = submit, warn
         self._warned: deque[str] = deque(maxlen=WARNED_MAX)
+        self._closes_silently = False
         self.taken: dict[int, TakenHold] = {}
         """The holds that were taken away, by token."""
 
@@ -149,9 +150,16 @@ class LeaseRenewer(LeaseSchedule):
 
     def close(self) -> None:
         """Reports the leases that relied on renewals as lost. The others still need `process_due()` to expire."""
+        if self._closes_silently:
+            self.take_all()
         for lease in [lease for lease in self if lease.deadline < math.inf and not lease.outlasts_client]:
             lease.was_closed = True
             self.lose(lease)
+
+    def silence_close(self) -> None:
+        """Forgets all leases without telling their holders, and makes `close()` do the same with any later ones."""
+        self._closes_silently = True
+        self.take_all()
 
     def leave_to_expire(self) -> None:
         """Stops all renewals, but lets each lease count until its deadline, even after `close()`."""

@@ -1,11 +1,13 @@
-"""Implements the release that records the success of a run."""
+"""Records the outcome of a run, and keeps trying for as long as its lease lasts."""
 
 import logging
+import math
 
 from lockd_client._holds.lock_state import LockState
-from lockd_client._rpc import methods
+from lockd_client._rpc import methods, runs
 from lockd_client._rpc.calls import Call, Flow, OnAbandon
 from lockd_client._rpc.retry import Repeat
+from lockd_client._rpc.retry_window import RetryWindow
 from lockd_client.clock import now
 from lockd_client.errors import (
     LockdError,
@@ -20,8 +22,8 @@ from lockd_client.errors import (
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import RequestId, State
 
-RETRY_MAX_S = 60.0
-"""After the client's timeout, a caller waits at most this much longer for its success to be recorded."""
+RETRY_WITHOUT_TTL_S = 60.0
+"""A hold without a TTL has no lease to limit the tries to record its outcome, so they end after this long."""
 _DENIED = (PermissionDenied, Unauthenticated)
 
 
@@ -45,6 +47,11 @@ class RecordingLockState(LockState):
                 why = f"The lock {run.name!r} was lost first. {error._break()}".rstrip()
             reason = "" if is_lost or isinstance(error, _DENIED) else OutcomeUnknown.default_reason
             raise SuccessNotRecorded(why, reason=reason, endpoints=error.endpoints) from error
+
+    def record_final_error(self) -> Flow[bool]:
+        """Records that the run has raised an exception, and must not be repeated. Returns False if the hold ended."""
+        retry_window = RetryWindow(now() + _retry_time(self.remaining()))
+        return retry_window.apply_to(runs.record_failure(self.token, "error", 0, is_final=True))
 
     def _record_success(self) -> Flow[None]:
         """Sends the release, and retries it for the rest of the lease. It continues in the background after that.
@@ -73,7 +80,7 @@ class RecordingLockState(LockState):
                 if timeout is not None or left < 1 or not isinstance(error, OutcomeUnknown | Unavailable):
                     self.in_background(_success(token, request).issued_at(lease.opened))
                     raise
-                timeout = min(left, RETRY_MAX_S)
+                timeout = _retry_time(left)
         if not is_recorded:
             raise self.lost_error(token, names)
 
@@ -89,6 +96,10 @@ def warn_of_clean_exit(error: BaseException | None, name: str) -> None:
             "finished, return instead, and exit after the lock is released.",
             name,
         )
+
+
+def _retry_time(lease_remaining: float) -> float:
+    return RETRY_WITHOUT_TTL_S if lease_remaining == math.inf else lease_remaining
 
 
 def _success(token: int, request: RequestId | None, timeout: float | None = None) -> Call[bool]:
