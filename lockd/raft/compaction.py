@@ -80,6 +80,10 @@ class Compaction:
         self._view_requests.append(request)
         return request
 
+    def stop(self) -> None:
+        """Keeps the replica's last write from opening views or starting a snapshot."""
+        self.wants_state = False
+
     def start(
         self, store: Store, spawn: Callable[[Coroutine[None, None, None]], None], sources: frozenset[int]
     ) -> None:

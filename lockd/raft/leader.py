@@ -34,6 +34,7 @@ class Leader:
     def __init__(
         self,
         members: Members,
+        succession: Planner,
         version_gate: VersionGate,
         clock: Clock,
         rng: random.Random,
@@ -41,37 +42,56 @@ class Leader:
         authorizer: Authorizer,
     ) -> None:
         self._rng = rng
-        self._members, self._engine, self._journal = members, members.engine, members.journal
-        self._version_gate, self._clock, self._settings, self._authorizer = version_gate, clock, settings, authorizer
+        self._members = members
+        self._engine = members.engine
+        self._journal = members.journal
+        self._version_gate = version_gate
+        self._clock = clock
+        self._settings = settings
+        self._authorizer = authorizer
         self.active_term: LeaderTerm | None = None
         self.queue = ProposalQueue(authorizer)
         self.pipeline = Pipeline()
         self.transferees = frozenset[int]()
         """The voters to which leadership should be transferred. It is empty if no transfer is wanted."""
-        self.successors = frozenset[int]()
+        self._successors = frozenset[int]()
         """The voters that should lead instead, because this node's state is not trusted. Each tick updates it."""
-        self.is_operators_transfer = False
+        self._is_operators_transfer = False
         self._drain_until = -math.inf
-        self.succession = Planner(members, settings)
+        self._succession = succession
         self._transfer_began_at = math.inf
-        self.is_check_due = False
+        self._is_check_due = False
         """Whether to check for a version upgrade or a lost store before the next entry. Each tick sets it."""
-        self.wants_checkpoint = False
+        self._wants_checkpoint = False
         """Whether the next entry should be a checkpoint (safeguards/digests.py). Each tick updates it."""
         self._has_just_served = False
         """Whether the last applied entry had commands."""
         self.answered_nodes: set[int] = set()
         """The other nodes whose calls were answered by entries applied since send_commit_index() last ran."""
 
+    def on_tick(self, *, checkpoint_due: bool, successors: frozenset[int]) -> None:
+        """Schedules the periodic checks for the next entry. `successors` are the voters that should lead instead."""
+        self._is_check_due = True
+        self._wants_checkpoint = checkpoint_due and not self.pipeline.has_checkpoint
+        self._successors = successors
+
+    def request_transfer(self, transferees: frozenset[int], *, by_operator: bool) -> None:
+        """Starts a transfer of leadership to one of these voters, or cancels it if there are none."""
+        self.transferees = transferees
+        self._is_operators_transfer = by_operator
+
     def update_role(self, state: State) -> None:
         """Begins or ends a term of leadership to match the engine's role.
 
         The queue is discarded when a term ends. The nodes whose callers are waiting send their commands again.
         """
-        term, active_term = self._journal.term, self.active_term
+        term = self._journal.term
+        active_term = self.active_term
         if active_term and not (self._engine.is_leader and active_term.term == term):
             log.info("no longer leading", term=active_term.term)
-            self.active_term, self.queue, self.pipeline = None, ProposalQueue(self._authorizer), Pipeline()
+            self.active_term = None
+            self.queue = ProposalQueue(self._authorizer)
+            self.pipeline = Pipeline()
         if self._engine.is_leader and not self.active_term:
             self.active_term = LeaderTerm(term, self._settings.timing.election_max)
             self._members.on_elected()
@@ -117,7 +137,9 @@ class Leader:
         Only callers' commands may follow entries that are still in flight. Whatever the leader decides from its applied
         state waits until the pipeline is empty. A transfer, a version upgrade or a promotion lets it drain.
         """
-        active_term, members, now = self.active_term, self._members, self._clock.monotonic()
+        active_term = self.active_term
+        members = self._members
+        now = self._clock.monotonic()
         if active_term is None or not active_term.has_begun:
             return
         stamp_ms = active_term.read_clock(now)
@@ -128,26 +150,26 @@ class Leader:
             return
         if self._is_transferring(now):
             return
-        agreed = self._version_gate.agreed(members.followers) if self.is_check_due else version
+        agreed = self._version_gate.agreed(members.followers) if self._is_check_due else version
         # Under load a learner is fully caught up only now and then, so this is checked before every entry.
-        change = members.next_change() if self.is_check_due or members.config.learners else None
+        change = members.next_change() if self._is_check_due or members.config.learners else None
         if self._is_draining_for(change, now) or (is_busy and agreed > version):
             return
-        self.is_check_due = False
+        self._is_check_due = False
         if agreed > version:
             log.info("a newer machine version takes effect", version=agreed)
             data = self._version_entry(active_term.term, agreed, state)
             pipeline.add(self._engine.append(data), data, codec.decode_entry(data), now)
             return
-        has_work = self.queue.queues or change or members.is_unsettled or self.wants_checkpoint
+        has_work = self.queue.queues or change or members.is_unsettled or self._wants_checkpoint
         if not has_work and not needs_clock_entry(state, stamp_ms, active_term.began_ms):
             return
         taken = self._decide_member_changes(change, self.queue.take(BATCH_BYTES, BATCH_WEIGHT))
         wall_ms = int(1000 * self._settings.wall())
         data, batch = build_batch(
-            taken, active_term.term, stamp_ms, wall_ms, version, is_checkpoint=self.wants_checkpoint
+            taken, active_term.term, stamp_ms, wall_ms, version, is_checkpoint=self._wants_checkpoint
         )
-        self.wants_checkpoint = False
+        self._wants_checkpoint = False
         pipeline.add(self._engine.append(data), data, batch, now)
 
     def _is_draining_for(self, change: ChangeMember | None, now: float) -> bool:
@@ -166,8 +188,9 @@ class Leader:
         At first the leader waits for the best transferees, because a distant one never catches up under load. After the
         minimum election timeout it serves again, until any transferee has the whole log.
         """
-        members, succession = self._members, self.succession
-        unasked = members.others if now < members.transfer_until else self.successors or succession.transferees
+        members = self._members
+        succession = self._succession
+        unasked = members.others if now < members.transfer_until else self._successors or succession.transferees
         transferees = self.transferees or unasked
         if not transferees:
             self._transfer_began_at = math.inf
@@ -177,7 +200,7 @@ class Leader:
         self._transfer_began_at = min(self._transfer_began_at, now)
         awaits_first_choice = now - self._transfer_began_at < self._settings.timing.election_min
         awaited = succession.first_choice(transferees) if awaits_first_choice else frozenset()
-        has_asked = self._engine.transfer_leadership(awaited or transferees, by_operator=self.is_operators_transfer)
+        has_asked = self._engine.transfer_leadership(awaited or transferees, by_operator=self._is_operators_transfer)
         return has_asked or bool(awaited)
 
     def _version_entry(self, epoch: int, version: int, state: State) -> bytes:
@@ -194,12 +217,14 @@ class Leader:
                 if isinstance(command, ChangeMember):
                     decided = self._members.decide(command, is_busy=is_busy)
                     is_busy |= not decided.refused
-                    proposal.commands[position], proposal.encoded[position] = decided, codec.pack(decided)
+                    proposal.commands[position] = decided
+                    proposal.encoded[position] = codec.pack(decided)
         return [Proposal(commands=[own], encoded=[codec.pack(own)]), *taken] if own else taken
 
     def note_applied(self, entry: Entry, applied: Applied, state: State) -> None:
         """Starts the leader's clock when its BeginEpoch is applied, and records which nodes' calls were answered."""
-        active_term, scalars = self.active_term, state.scalars
+        active_term = self.active_term
+        scalars = state.scalars
         self._has_just_served = isinstance(entry, Batch) and bool(entry.commands)
         is_current_begin = isinstance(entry, BeginEpoch) and entry.epoch == scalars.epoch
         if is_current_begin and active_term and active_term.term == scalars.epoch and not active_term.has_begun:

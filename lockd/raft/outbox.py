@@ -27,8 +27,12 @@ class Outbox:
 
         Messages to disconnected peers are dropped, and ignored peers receive only PeerStatus messages.
         """
-        self._link, self._connected, self._version_gate = link, connected, version_gate
-        self._journal, self._origin, self._ignored = journal, origin, ignored
+        self._link = link
+        self._connected = connected
+        self._version_gate = version_gate
+        self._journal = journal
+        self._origin = origin
+        self._ignored = ignored
         self.appends: list[tuple[int, int, Content]] = []
         """The buffered AppendEntries messages, including heartbeats. They may leave before the sync."""
         self.held: list[tuple[int, int, Content]] = []
@@ -54,7 +58,9 @@ class Outbox:
         self._send(messages)
 
     def _send(self, messages: list[tuple[int, int, Content]]) -> None:
-        wanted, storage_id, origin = self._version_gate.wanted, self._journal.storage_id, self._origin()
+        wanted = self._version_gate.wanted
+        storage_id = self._journal.storage_id
+        origin = self._origin()
         supported = self._version_gate.offered
         if not self._journal.is_id_ready:
             supported = min(supported, IDENTITY - 1)

@@ -113,7 +113,7 @@ class PendingCalls:
     wake: Callable[[], None]
     state: Callable[[], State]
     renewal_delay: RenewalDelay
-    why_no_leader: Callable[[], str] = str
+    why_no_leader: Callable[[], str]
     """Returns the reason why there is no leader, or an empty string if none is known."""
     _number: int = 0
     batches: dict[int, PendingBatch] = field(default_factory=dict)
@@ -223,7 +223,11 @@ class PendingCalls:
     def abandon(self, call: CallId, *, disconnected: bool) -> None:
         """Forgets a call whose caller has gone, and withdraws its lock request unless that outlives the call."""
         batch = self.batches.get(call.number)
-        if batch and (key := withdrawal_key(command := self._drop(batch, call.number))) and batch.sent_to:
+        if batch is None:
+            return
+        command = self._drop(batch, call.number)
+        key = withdrawal_key(command)
+        if key and batch.sent_to:
             self.withdrawals.add(call, key, disconnected=disconnected and can_be_resumed(command))
             self._may_wait |= batch.is_queued  # This node's lease must outlast the client's time to reconnect.
 

@@ -44,12 +44,16 @@ class Pipeline:
         self.entries: deque[InFlight] = deque()
         self._rounds_s: deque[float] = deque(maxlen=ROUNDS_KEPT)
         """The times from appending to applying of the latest entries."""
-        self.syncs_s: deque[float] = deque([0.0], maxlen=SYNCS_KEPT)
-        """The durations of the leader's latest syncs. The replica appends to it."""
+        self._syncs_s: deque[float] = deque([0.0], maxlen=SYNCS_KEPT)
+        """The durations of the leader's latest syncs."""
 
     def add(self, index: int, data: bytes, entry: Entry, now: float) -> None:
         """Records an entry that the leader has just appended."""
         self.entries.append(InFlight(index, data, entry, now))
+
+    def note_sync(self, took_s: float) -> None:
+        """Records how long one of this node's syncs took."""
+        self._syncs_s.append(took_s)
 
     def finish(self, index: int, data: bytes, now: float) -> Entry | None:
         """Removes the entry that is about to be applied. Returns it decoded, or None if another leader appended it."""
@@ -79,5 +83,5 @@ class Pipeline:
         The shortest recent round is used, because load lengthens some rounds, whereas distance lengthens all.
         """
         round_s = min(self._rounds_s, default=0.0)
-        gap_s = max(round_s / IN_FLIGHT_MAX, GAP_MIN_S, GAP_SYNCS * median_low(self.syncs_s))
+        gap_s = max(round_s / IN_FLIGHT_MAX, GAP_MIN_S, GAP_SYNCS * median_low(self._syncs_s))
         return gap_s if round_s >= ROUND_GAPS_MIN * gap_s else math.inf

@@ -42,10 +42,11 @@ class LoadedSnapshot:
 class Snapshots:
     """Manages this node's snapshot files: the newest one that it created, and the one that it is fetching."""
 
-    def __init__(self, files: SnapshotFiles, offload: Offload) -> None:
-        self.may_serve: Callable[[], bool] = lambda: True
-        """Returns whether this node's state may be given to a peer. The replica sets it."""
-        self._files, self._offload = files, offload
+    def __init__(self, files: SnapshotFiles, offload: Offload, *, may_serve: Callable[[], bool]) -> None:
+        """Creates the manager. `may_serve` returns whether this node's state may be given to a peer."""
+        self._files = files
+        self._offload = offload
+        self._may_serve = may_serve
         self.newest: SnapshotManifest | None = None
         self.is_creating = False
         self.is_fetching = False
@@ -113,7 +114,7 @@ class Snapshots:
             digest.update(chunk)
             return chunk
 
-        while offset < manifest.size and self.newest == manifest and self.may_serve():
+        while offset < manifest.size and self.newest == manifest and self._may_serve():
             try:
                 chunk = await self._offload(partial(read, offset))
             except Exception as error:

@@ -29,15 +29,17 @@ class Ticker:
 
     def __init__(self, clock: Clock, stall_after_s: float) -> None:
         """Creates a ticker that reports a stall when two iterations are more than `stall_after_s` apart."""
-        self._clock, self._stall_after_s = clock, max(TICK_S, stall_after_s)
+        self._clock = clock
+        self._stall_after_s = max(TICK_S, stall_after_s)
         self.is_requested = False
         self.is_idle = False
         """Whether the last tick found that no quick iteration had run for TICK_S."""
-        self.stalled_from: float | None = None
+        self._stalled_from: float | None = None
         """The time by which the next iteration is expected. Any delay beyond it counts as a stall."""
         self.stalled_s = 0.0
         """The length of the stall that preceded the current iteration, or 0."""
-        self._wants_full, self._gather_left = True, 0
+        self._wants_full = True
+        self._gather_left = 0
         self._busy_at = clock.monotonic()
         self._wakeup: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle
@@ -67,12 +69,24 @@ class Ticker:
 
     def begin(self, now: float) -> bool:
         """Records the start of an iteration, and returns whether it must be a full one."""
-        self.stalled_s = now - self.stalled_from if self.stalled_from is not None and now > self.stalled_from else 0.0
-        self.stalled_from = now + self._stall_after_s
-        is_full, self.is_requested, self._wants_full = self._wants_full or self.stalled_s > 0, False, False
+        self.stalled_s = 0.0 if self._stalled_from is None else max(0.0, now - self._stalled_from)
+        self._stalled_from = now + self._stall_after_s
+        is_full = self._wants_full or self.stalled_s > 0
+        self.is_requested = False
+        self._wants_full = False
         if not is_full:
             self._busy_at = now
         return is_full
+
+    def forget_stall(self) -> None:
+        """Keeps the time until the next iteration from counting as a stall."""
+        self._stalled_from = None
+
+    def take_idle(self) -> bool:
+        """Returns True once for each tick that has found the replica idle."""
+        was_idle = self.is_idle
+        self.is_idle = False
+        return was_idle
 
     def should_gather(self, *, has_answers: bool) -> bool:
         """Returns whether the leader should wait another iteration before it appends the next batch.

@@ -27,7 +27,7 @@ class VersionGate:
         self.supported = supported
         """The newest version that this node supports."""
         self._limit = limit
-        self.announced: dict[int, tuple[int, int]] = {}
+        self._announced: dict[int, tuple[int, int]] = {}
         """The (supported, wanted) versions that each connected peer has announced.
 
         A supported version of 0 means the first one, and a wanted version of 0 means none.
@@ -41,13 +41,17 @@ class VersionGate:
         """The newest version that this node lets the cluster enable. It still follows a newer one that is in force."""
         return min(self.supported, self._limit or self.supported)
 
+    def note_peer(self, peer: int, supported: int, wanted: int) -> None:
+        """Records the versions in a peer's envelope."""
+        self._announced[peer] = supported, wanted
+
     def forget(self, peer: int) -> None:
         """Forgets a disconnected peer's versions, because it may come back with another release."""
-        self.announced.pop(peer, None)
+        self._announced.pop(peer, None)
 
     def supported_by(self, peer: int) -> int:
         """Returns the newest version that a peer supports, or 0 if it has not announced one since it connected."""
-        return (self.announced[peer][0] or FIRST) if peer in self.announced else 0
+        return (self._announced[peer][0] or FIRST) if peer in self._announced else 0
 
     def peers_below(self, version: int, others: Iterable[int]) -> list[int]:
         """Returns the peers that have announced that they do not support this version."""
@@ -70,7 +74,7 @@ class VersionGate:
         The result is 0 while any member has not announced its version.
         """
         supported = min([self.offered, *map(self.supported_by, others)])
-        wanted = max([self.wanted, *[wanted for _, wanted in self.announced.values()]])
+        wanted = max([self.wanted, *[wanted for _, wanted in self._announced.values()]])
         while supported in ON_DEMAND and supported > wanted:
             supported -= 1
         return supported

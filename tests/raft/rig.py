@@ -172,8 +172,16 @@ class Ours:
         self._clock, self._fails_at = clock, fails_at
         if joined and not self.journal.joined:
             self.journal.set_joined()
+        self.uses_pre_vote = False
         self.engine = Engine(
-            me, others, self.journal, clock=clock, rng=random.Random(1), timing=timing or Timing(), apply=self._apply
+            me,
+            others,
+            self.journal,
+            clock=clock,
+            rng=random.Random(1),
+            timing=timing or Timing(),
+            apply=self._apply,
+            uses_pre_vote=lambda: self.uses_pre_vote,
         )
         for other in others:
             self.engine.link_up(other)

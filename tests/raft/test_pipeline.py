@@ -22,7 +22,7 @@ def pipeline_after(rounds_s, sync_s):
     pipeline = Pipeline()
     for index, round_s in enumerate(rounds_s):
         pipeline.add(index, b"", BATCH, -round_s)
-        pipeline.syncs_s.append(sync_s)
+        pipeline.note_sync(sync_s)
         pipeline.finish(index, b"", 0.0)
     pipeline.add(100, b"ours", BATCH, 0.0)
     return pipeline

@@ -58,7 +58,7 @@ def records() -> dict[bytes, bytes]:
 @pytest.fixture
 def made(records) -> tuple[SnapshotManifest, bytes]:
     files = MemorySnapshots()
-    snapshots = Snapshots(files, offload)
+    snapshots = Snapshots(files, offload, may_serve=lambda: True)
     asyncio.run(snapshots.create(MemoryStore(records).view(), 12, 1))
     assert snapshots.newest
     return snapshots.newest, files.read(files.names()[0], 0, snapshots.newest.size)
@@ -68,7 +68,7 @@ def fetch_each(
     source: Source, manifest: SnapshotManifest, times: int
 ) -> tuple[list[LoadedSnapshot | None], MemorySnapshots]:
     files = MemorySnapshots()
-    snapshots = Snapshots(files, offload)
+    snapshots = Snapshots(files, offload, may_serve=lambda: True)
     return [asyncio.run(snapshots.fetch(source, 2, manifest)) for _ in range(times)], files
 
 
@@ -112,7 +112,7 @@ def test_truncated_snapshot_fetch_resumes_at_its_offset(made):
 def test_partly_downloaded_snapshot_is_deleted_when_another_snapshot_is_fetched(made):
     manifest, body = made
     files = MemorySnapshots()
-    snapshots = Snapshots(files, offload)
+    snapshots = Snapshots(files, offload, may_serve=lambda: True)
     for number in range(3):
         superseded = SnapshotManifest(number + 1, 1, manifest.size, hashlib.sha256(bytes(number)).digest())
         assert asyncio.run(snapshots.fetch(Source(body[:130]), 2, superseded)) is None
@@ -133,7 +133,7 @@ def test_snapshot_whose_file_is_deleted_during_its_fetch_is_rejected(made, is_co
             if not is_complete:
                 yield body[50:]
 
-    snapshots = Snapshots(files, offload)
+    snapshots = Snapshots(files, offload, may_serve=lambda: True)
     assert asyncio.run(snapshots.fetch(Deleting(), 2, manifest)) is None
     assert asyncio.run(snapshots.fetch(Source(body), 2, manifest)) is not None
 
@@ -165,7 +165,7 @@ def test_malformed_snapshot_with_a_valid_checksum_is_rejected(body: bytes):
 
 def test_node_stops_serving_a_snapshot_once_a_newer_one_exists(records):
     async def serve() -> None:
-        snapshots = Snapshots(MemorySnapshots(), offload)
+        snapshots = Snapshots(MemorySnapshots(), offload, may_serve=lambda: True)
         await snapshots.create(MemoryStore(records).view(), 12, 1)
         manifest = snapshots.newest
         assert manifest

@@ -76,8 +76,12 @@ class Engine:
         rng: random.Random,
         timing: Timing,
         apply: Callable[[int, int, bytes], None],
+        uses_pre_vote: Callable[[], bool],
     ) -> None:
-        """Creates the engine. It calls `apply(index, term, data)` once for each committed entry, in order."""
+        """Creates the engine. It calls `apply(index, term, data)` once for each committed entry, in order.
+
+        `uses_pre_vote` returns whether all members are known to answer a pre-vote.
+        """
         self._me = me
         self.journal = journal
         self.outbox: list[tuple[int, int, Message]] = []
@@ -91,10 +95,9 @@ class Engine:
         """Whether AppendEntries messages are accepted. A node with an empty store must first learn the highest term."""
         self.is_voter = True
         """Whether this node is a voter, according to the entries that it has applied."""
-        self.abstains = False
+        self._abstains = False
         """While this is true, the node neither campaigns nor votes."""
-        self.uses_pre_vote = False
-        """Whether all members are known to answer a pre-vote."""
+        self._uses_pre_vote = uses_pre_vote
         self._pre_vote = PreVote(me, journal, timing)
         self._timing = timing
         self._ack_index: int | None = None
@@ -143,7 +146,7 @@ class Engine:
     @property
     def is_election_due(self) -> bool:
         """Whether the election timeout has passed, and no backlog keeps this node from campaigning."""
-        if self.is_leader or self.has_backlog or self.abstains:
+        if self.is_leader or self.has_backlog or self._abstains:
             return False
         return self._raft.election_deadline <= self._clock.monotonic()
 
@@ -158,7 +161,7 @@ class Engine:
         raft = self._raft
         if raft.is_taking_over and self._clock.monotonic() >= self._transfer_expires_at:
             self._cancel_transfer()
-        if not self.is_leader and self.journal.joined and not self.abstains:
+        if not self.is_leader and self.journal.joined and not self._abstains:
             self._grant_pre_votes()
         is_held_back = not self.is_leader and not self._may_campaign()
         deadline = raft.election_deadline
@@ -174,10 +177,10 @@ class Engine:
         raft = self._raft
         pre_vote = self._pre_vote
         now = self._clock.monotonic()
-        if not self.journal.joined or not self.is_voter or self.abstains or self._must_apply_first():
+        if not self.journal.joined or not self.is_voter or self._abstains or self._must_apply_first():
             pre_vote.is_running = False
             return False
-        if raft.is_taking_over or not self.uses_pre_vote or not raft.other_voters:
+        if raft.is_taking_over or not self._uses_pre_vote() or not raft.other_voters:
             pre_vote.is_running = False
             return True
         if pre_vote.is_won(raft.other_voters):
@@ -226,14 +229,20 @@ class Engine:
             elif data != NO_OP:
                 raise Fatal(f"log entry {index} is of a kind that lockd never writes: {data[:1]!r}")
             journal.applied = index
-            self._raft.applied_index = index
+        self._raft.applied_index = journal.applied
 
     def _must_apply_first(self) -> bool:
         """Returns whether committed entries must be applied before campaigning, since they may change the voters."""
         return self.has_backlog
 
-    def set_members(self, voters: Iterable[int], learners: Iterable[int], replaced: Iterable[int]) -> None:
-        """Sets the voters and the learners. `replaced` lists the nodes whose storage ID has changed."""
+    def set_members(
+        self, voters: Iterable[int], learners: Iterable[int], replaced: Iterable[int], *, is_voter: bool
+    ) -> None:
+        """Sets the voters and the learners. `replaced` lists the nodes whose storage ID has changed.
+
+        `is_voter` is false if this node is not among the voters, or is listed there with another store.
+        """
+        self.is_voter = is_voter
         raft = self._raft
         now = self._clock.monotonic()
         others = {Peer(node) for node in voters} - {Peer(self._me)}
@@ -311,7 +320,7 @@ class Engine:
                 return filters.filter_acknowledgement(message, term=term, journal=self.journal)
             case AppendEntries() | SnapshotHeartbeat():
                 return self._admit_from_leader(term, message)
-            case RequestVote() if self.journal.joined and not self.abstains:
+            case RequestVote() if self.journal.joined and not self._abstains:
                 return message
             case VoteGrant() if term == self.journal.term:
                 return message if self._votes.admits(peer, term) else None
@@ -367,6 +376,14 @@ class Engine:
             self._ignores_transfers_until = self._clock.monotonic() + self._timing.heartbeat
         latest = self._clock.monotonic() + self._timing.election_max
         raft.election_deadline = min(raft.election_deadline + seconds, latest)
+
+    def set_abstaining(self, abstains: bool) -> None:
+        """Stops or resumes voting and campaigning."""
+        self._abstains = abstains
+
+    def accept_leaders(self) -> None:
+        """Lets a node that has not joined follow a leader, so that it can receive the entry that adds it."""
+        self.accepts_leaders = True
 
     def abstain_through(self, term: int) -> None:
         """Gives up this node's vote in all terms up to and including `term`, and starts accepting leaders.
@@ -428,6 +445,13 @@ class Engine:
         self._is_transfer_automatic = not by_operator
         with self._context:
             self._raft.transferLeadership(Peer(up_to_date[self._transfers % len(up_to_date)]))
+        return True
+
+    def take_appointment(self) -> bool:
+        """Returns True once if this node leads because an operator's transfer has chosen it."""
+        if not self.is_leader or self.appointed_term != self.journal.term:
+            return False
+        self.appointed_term = 0
         return True
 
     # -- replication

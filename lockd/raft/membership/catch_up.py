@@ -44,6 +44,13 @@ class CatchUp:
         if not self._journal.joined and not self.restore_bootstrap.step(now, self._send, self._fetch):
             self._joiner.step(now, connected)
 
+    def take_fetched(self) -> LoadedSnapshot:
+        """Returns the snapshot that is waiting to be installed, and allows another to be fetched."""
+        snapshot = self.fetched
+        assert snapshot is not None
+        self.fetched = None
+        return snapshot
+
     def on_message(self, peer: int, term: int, content: Content | None, now: float) -> None:
         """Handles a LogQuery, LogReport or SnapshotManifest that a peer sent in `term`."""
         match content:

@@ -74,7 +74,7 @@ class Joiner:
             for peer in sorted(connected.union(reports.missing)):  # missing peers may connect before this is sent
                 self._send(peer, LogQuery(self.awaits_admission, frozenset(connected)))
         if self.awaits_admission:
-            self._engine.accepts_leaders = True
+            self._engine.accept_leaders()
         elif reports.may_bootstrap and self._journal.last <= 1:
             self._bootstrap()
         elif not reports.missing and not self._is_searching:
@@ -108,6 +108,6 @@ class Joiner:
             self._is_searching = False
         if self._journal.joined or self.awaits_admission:
             return  # a log entry has added this store, or must do so
-        if self._members.scalars.epoch >= highest_term and self.reports.other_voters <= answered:
+        if self._members.state.scalars.epoch >= highest_term and self.reports.other_voters <= answered:
             self._members.join_by_node_id(self._voters)
             log.info("rejoined with an empty store", applied=self._journal.applied)

@@ -44,7 +44,7 @@ from lockd.clock import Clock
 from lockd.machine import commands as c
 from lockd.machine.members import RANDOM_STORAGE_ID_MIN, Configuration, placeholder_for
 from lockd.machine.state import State
-from lockd.machine.tables import LEARNER, REMOVED, VOTER, Scalars
+from lockd.machine.tables import LEARNER, REMOVED, VOTER
 from lockd.machine.versions import FIXED_VOTERS, PLACEHOLDERS
 from lockd.raft.engine.adapter import Engine
 from lockd.raft.engine.messages import AppendResponse, VoteGrant
@@ -138,11 +138,6 @@ class Members:
         return self.journal.storage_id or self.me
 
     @property
-    def scalars(self) -> Scalars:
-        """The single values of the applied state, such as its clock, version and cluster ID."""
-        return self._state.scalars
-
-    @property
     def is_member(self) -> bool:
         """Whether this node, with its current storage ID, is a voter or a learner."""
         return self._is_among(self.me, self.storage_id, [*self.config.voters, *self.config.learners])
@@ -154,7 +149,7 @@ class Members:
 
     def update_from(self, state: State) -> None:
         """Updates the configuration from the applied state."""
-        self._state = state
+        self.state = state
         self._set(Configuration.of(state, initial_voters(self.journal, self._first_file)))
 
     def _set(self, now: Configuration) -> None:
@@ -165,8 +160,8 @@ class Members:
         replaced = [node for node in live if before.storage_id_of(node) != now.storage_id_of(node)]
         # Possible voters only enlarge the quorum, because admit() drops their votes and acknowledgements.
         possible = () if now.is_replicated or self._is_growth_ruled_out else self._possible_voters
-        self.engine.set_members({*now.voters, *possible}, now.learners, replaced)
-        self.engine.is_voter = self._is_among(self.me, self.storage_id, now.voters)
+        is_voter = self._is_among(self.me, self.storage_id, now.voters)
+        self.engine.set_members({*now.voters, *possible}, now.learners, replaced, is_voter=is_voter)
         if now.is_replicated:
             log.info("members", votes=[*now.voters], learns=[*now.learners])
         if self.config_warning:
@@ -216,6 +211,13 @@ class Members:
         if self.config_warning:
             log.warning(self.config_warning)
 
+    def note_batch(self) -> None:
+        """Records that the current members have committed a batch. Call this before the batch is applied.
+
+        Its leader had applied all earlier membership changes before it appended the batch.
+        """
+        self.settled_config = self.config
+
     def note_leader(self) -> None:
         """Remembers the voters in a store of an early release, now that the cluster is seen to work with them."""
         if not self.journal.known_voters and self.journal.joined and not self.config.is_replicated:
@@ -235,13 +237,13 @@ class Members:
         counted = possible.union(*(voters_of_peers.get(peer, ()) for peer in self.others)) - known
         if joined := {node for node in counted - self.journal.dropped if node in voters_of_peers.get(node, ())}:
             self.journal.set_known_voters(known | joined)
-            self.update_from(self._state)
+            self.update_from(self.state)
         elif possible and not self._is_growth_ruled_out:
             nodes = known | possible
             agreeing = {self.me} | {peer for peer, voters in voters_of_peers.items() if not voters & possible}
             if 2 * len(agreeing & nodes) > len(nodes):
                 self._is_growth_ruled_out = True
-                self.update_from(self._state)
+                self.update_from(self.state)
 
     # -- messages from peers
 
@@ -324,9 +326,9 @@ class Members:
         if not self._is_file_checked and not self.engine.has_backlog:  # the backlog may hold changes of the members
             self._is_file_checked = True
             self._check_file()
-            if self._possible_voters and self.scalars.version >= FIXED_VOTERS:
+            if self._possible_voters and self.state.scalars.version >= FIXED_VOTERS:
                 self._possible_voters = frozenset()  # The upgrade was finished before this start.
-                self.update_from(self._state)
+                self.update_from(self.state)
 
     def _check_file(self) -> None:
         voters = self.config.voters.keys()
@@ -408,12 +410,12 @@ class Members:
         staying = [voter for voter in silent if voter != node]
         if staying and self._silence_s(staying[0]) < REPLACED_AFTER_S:
             return replace(change, refused=UNHEARD.format(staying[0]), is_passing=True)  # It may only be restarting.
-        if staying and self.scalars.version < PLACEHOLDERS:
+        if staying and self.state.scalars.version < PLACEHOLDERS:
             return replace(change, refused=f"{UNHEARD.format(staying[0])}: {START_IT_FIRST}")
         return replace(
             change,
             disk=storage_id,
-            after=self._state.scalars.member_changes,
+            after=self.state.scalars.member_changes,
             founders=tuple([c.Founder(*founder) for founder in founders.items()]),
         )
 

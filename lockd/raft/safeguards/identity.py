@@ -67,7 +67,7 @@ class Identity:
     @property
     def own(self) -> Claim:
         """The cluster ID that this node claims, taken from its state or else from the entries not yet applied."""
-        scalars = self._members.scalars
+        scalars = self._members.state.scalars
         if scalars.cluster_id:
             return Claim(scalars.cluster_id, scalars.cluster_since)
         journal = self._journal

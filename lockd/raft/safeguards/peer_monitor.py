@@ -129,14 +129,14 @@ class PeerMonitor:
             return due
         self.identity.step()
         self._send_status_early(connected)
-        has_id = bool(self._members.scalars.cluster_id)
+        has_id = bool(self._members.state.scalars.cluster_id)
         for peer in sorted(connected):
             # An earlier release would log each status message as an error.
             is_understood = has_id or self._rollbacks.incarnation_of(peer)
             if is_understood and now - self._status_at.get(peer, float("-inf")) >= STATUS_EVERY_S:
                 self._status_at[peer] = now
                 due.append((peer, self._status_for(peer)))
-        self._members.engine.abstains = self._is_unchecked(now)
+        self._members.engine.set_abstaining(self._is_unchecked(now))
         is_outnumbered = bool(self.identity.foreign and self.identity.outnumbered_by)
         self.is_quarantined = self._divergence.is_outvoted or is_outnumbered
         self._report(now)

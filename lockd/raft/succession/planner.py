@@ -80,8 +80,7 @@ class Planner:
         of_voters = {node: report for node, report in self.reports.items() if node in voters}
         self._policy.observe(now, engine.leader, len(voters), of_voters)
         self._judge_disk(now)
-        if engine.is_leader and engine.appointed_term == engine.term:
-            engine.appointed_term = 0
+        if engine.take_appointment():
             self.pin(now)
         if self._attempt:
             self._follow_up(self._attempt, now)

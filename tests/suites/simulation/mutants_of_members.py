@@ -57,8 +57,10 @@ def a_new_disk_inherits_acknowledgements() -> Off:
     """The acknowledgements of a replaced store count for its replacement."""
     set_members = Engine.set_members
 
-    def kept(self: Engine, voters: Iterable[int], learners: Iterable[int], _renewed: Iterable[int]) -> None:
-        set_members(self, voters, learners, ())
+    def kept(
+        self: Engine, voters: Iterable[int], learners: Iterable[int], _renewed: Iterable[int], *, is_voter: bool
+    ) -> None:
+        set_members(self, voters, learners, (), is_voter=is_voter)
 
     with patch.object(Engine, "set_members", kept):
         yield

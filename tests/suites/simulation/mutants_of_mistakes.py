@@ -94,7 +94,7 @@ def there_is_no_pre_vote() -> Off:
     may_campaign = Engine._may_campaign
 
     def without_pre_vote(self: Engine) -> bool:
-        self.uses_pre_vote = False
+        self._uses_pre_vote = lambda: False
         return may_campaign(self)
 
     with patch.object(Engine, "_may_campaign", without_pre_vote):
