@@ -55,7 +55,7 @@ def seconds(value: float | timedelta, name: str, *, allow_zero: bool = True, all
     """
     if isinstance(value, bool) and value:
         hint = " To wait indefinitely, omit the argument." if allow_infinity else ""
-        _warn(f"{name}=True means 1 second. Pass a number of seconds or a timedelta.{hint}")
+        warn(f"{name}=True means 1 second. Pass a number of seconds or a timedelta.{hint}")
     number = value.total_seconds() if isinstance(value, timedelta) else value
     try:
         is_finite = math.isfinite(number)
@@ -179,7 +179,7 @@ def _invalid_field(field: str, value: object, default: object) -> InvalidArgumen
     return wrong_type(name, "a bool" if isinstance(default, bool) else "an int", value)
 
 
-def _warn(message: str) -> None:
+def warn(message: str) -> None:
     """Issues a warning that points at the first caller outside this package."""
     level, frame = 1, sys._getframe()  # noqa: TID251  # warn() can skip a package only from Python 3.12.
     while frame.f_back and frame.f_globals.get("__name__", "").startswith("lockd_client."):

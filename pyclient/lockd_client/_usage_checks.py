@@ -1,11 +1,13 @@
-"""Detects common mistakes with callbacks and keyword arguments, and names the fix for each."""
+"""Detects common mistakes with lock objects, callbacks and keyword arguments, and names the fix for each."""
 
 import inspect
+import os
 from collections.abc import Callable
 from functools import partial, wraps
 from types import FunctionType, MethodType
 from typing import ParamSpec, TypeVar, cast
 
+from lockd_client._arguments import warn
 from lockd_client.errors import InvalidArgument
 
 P = ParamSpec("P")
@@ -22,6 +24,32 @@ _KEYWORDS = {
     "lease": _TTL,
 }
 """The keyword arguments of other lock libraries, each with its counterpart in this one."""
+
+
+class TruthTestCheck:
+    """A mixin that detects `if client.lock(name):`, which is always true and locks nothing.
+
+    Correct programs test lock objects too, as in `with lock or nullcontext():`. So the warning comes only when an
+    object that was tested is discarded without having been used.
+    """
+
+    was_used = False
+    """Whether the program has tried to acquire the lock, asked whether it is held, or pickled it."""
+    _tested_in = 0  # The process that made the test. A forked child cannot know what its parent does with the object.
+    _remedy = ""
+
+    def note_truth_test(self, remedy: str) -> None:
+        """Records that the object was used as a condition. `remedy` names the right form."""
+        self._tested_in = os.getpid()
+        self._remedy = remedy
+
+    def _warn_of_truth_test(self, name: str) -> None:
+        """Warns of an unused object that is being discarded, if this process has tested it."""
+        if self._tested_in == os.getpid():
+            warn(
+                f"the lock object for {name!r} was used as a condition but never acquired. It is always true, and "
+                f"locks nothing by itself: write {self._remedy}"
+            )
 
 
 def describe(function: object) -> str:

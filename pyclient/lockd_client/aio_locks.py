@@ -63,6 +63,8 @@ class AsyncLock(_Lock):
     lost.
     """
 
+    _ways_to_acquire = "`async with lock:` or `if await lock.acquire(blocking=False):`"
+
     def __init__(
         self,
         transport: AioTransport,

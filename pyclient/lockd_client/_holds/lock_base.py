@@ -58,6 +58,7 @@ class _Lock(_WithCallbacks):
     _is_holder_running: Callable[[], bool] | None = None
     """This is set once `owned` has told the thread or task that acquired the lock that it is lost."""
     _warned_token = 0
+    _ways_to_acquire = "`with lock:` or `if lock.acquire(blocking=False):`"
     _recipe: tuple[Any, tuple[Any, ...]]
     """The client that created this object, and the arguments of its `_lock()` method."""
 
@@ -70,6 +71,7 @@ class _Lock(_WithCallbacks):
         """
         if self._holding.is_owned:
             return True
+        self._holding.was_used = True
         if self._holding.state() is State.LOST and self._mutex.agent == self._agent():
             self._is_holder_running = self._lifetime()
         return False
@@ -159,6 +161,7 @@ class _Lock(_WithCallbacks):
     @property
     def state(self) -> State | None:
         """The state of the hold, judged by the client's own clock, or None if nothing is held."""
+        self._holding.was_used = True
         return self._holding.state()
 
     def check(self) -> None:
@@ -306,14 +309,20 @@ class _Lock(_WithCallbacks):
                 f"cannot pickle the lock {self._first_name()!r} while it is held, because it would have two holders: "
                 "send the ticket from detach(), and call take_over() in the other process"
             )
+        self._holding.was_used = True
         client, arguments = self._recipe
         return client._lock, arguments
+
+    def __bool__(self) -> bool:
+        self._holding.note_truth_test(self._ways_to_acquire)
+        return True
 
     def __copy__(self) -> Any:
         return shallow_copy(self)
 
     def _begin_hold(self, *, is_block: bool) -> None:
         """Forgets what is known about the previous hold. The caller must have the mutex."""
+        self._holding.was_used = True
         self._is_block = is_block
         self._is_holder_running = None
 

@@ -38,6 +38,7 @@ from lockd_client._rpc.old_nodes import raise_if_unsupported
 from lockd_client._rpc.retry import WAIT_REFUSED, WITHDRAWN, Repeat
 from lockd_client._rpc.retry_window import RetryWindow
 from lockd_client._runtime.decorated import is_in_decorated_call
+from lockd_client._usage_checks import TruthTestCheck
 from lockd_client.clock import deadline_of, now
 from lockd_client.errors import (
     CallFailed,
@@ -187,7 +188,7 @@ def checked_progress(within: float | timedelta | None, *, renews: bool) -> float
     return seconds(within, "progress_within", allow_zero=False, allow_infinity=True)
 
 
-class LockState(LeaseOwner):
+class LockState(LeaseOwner, TruthTestCheck):
     """The state of one lock object, which has at most one hold at a time.
 
     `session` is a flow that returns the session in which to hold the lock. Without it, each hold has its own lease.
@@ -448,6 +449,8 @@ class LockState(LeaseOwner):
         """
         lease = self.lease
         if lease is None:
+            if self._tested_in and not self.was_used:
+                self._warn_of_truth_test(self._names())
             return
         if self.monitor is not None:
             self.monitor.is_abandoned = True
@@ -475,6 +478,7 @@ class LockState(LeaseOwner):
 
     def locked(self) -> Flow[bool]:
         """Asks the cluster whether anyone holds any of the locks."""
+        self.was_used = True
         for item in self.items:
             if isinstance(item, Tree):
                 page = yield calls.page(item.prefix, "", owner="", mode=None, waiters=False)

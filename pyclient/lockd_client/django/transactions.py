@@ -14,6 +14,7 @@ from lockd_client import InvalidArgument, Lock, LockdError
 from lockd_client._api.options import LockOptions, check_decorated, checked_result, missing_name
 from lockd_client._compat import Unpack
 from lockd_client._runtime.decorated import working_under
+from lockd_client._usage_checks import TruthTestCheck
 from lockd_client.django.holds import Hold, acquire
 
 P = ParamSpec("P")
@@ -46,23 +47,34 @@ def atomic_lock(
     """
     if callable(name):
         raise missing_name("atomic_lock", name)
-    return AtomicLock(partial(_atomic_lock, name, ttl, using, options))
+    return AtomicLock(partial(_atomic_lock, name, ttl, using, options), name)
 
 
-class AtomicLock:
+class AtomicLock(TruthTestCheck):
     """The result of `atomic_lock()`, which is a context manager for one block, or a decorator."""
 
-    def __init__(self, new_block: Callable[[], AbstractContextManager[Lock]]) -> None:
+    def __init__(self, new_block: Callable[[], AbstractContextManager[Lock]], name: str = "") -> None:
+        self._name = name
         self._new_block = new_block
         self._block = new_block()
 
+    def __bool__(self) -> bool:
+        self.note_truth_test("`with atomic_lock(name):`")
+        return True
+
+    def __del__(self) -> None:
+        if self._tested_in and not self.was_used:
+            self._warn_of_truth_test(self._name)
+
     def __enter__(self) -> Lock:
+        self.was_used = True
         return self._block.__enter__()
 
     def __exit__(self, *error: Any) -> None:
         self._block.__exit__(*error)
 
     def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
+        self.was_used = True
         if iscoroutinefunction(function):
             raise InvalidArgument(
                 f"{function.__qualname__} is a coroutine function, in which Django has no transactions: decorate a "

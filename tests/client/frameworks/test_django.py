@@ -556,3 +556,10 @@ def test_redelivered_celery_task_wrapped_in_a_django_transaction_runs_once() -> 
     for _ in range(2):
         trace_task(task, "id", (), {}, {"id": "id", "headers": {"lockd_message": "m"}}, app=app)
     assert rows() == 1
+
+
+def test_atomic_lock_warns_only_if_it_is_a_condition_and_never_entered(server: InProcessLockd) -> None:
+    with atomic_lock("a") or transaction.atomic():
+        assert server.holders("a")
+    with pytest.warns(UserWarning, match="write `with atomic_lock"):
+        bool(atomic_lock("a"))
