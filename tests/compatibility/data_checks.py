@@ -181,3 +181,16 @@ def schedules_go_on(wire: Wire, found: dict[str, Any]) -> None:
     assert (runs["wednesday"].held, runs["wednesday"].schedule) == (True, rich.SCHEDULE)
     (finished,) = wire.ask("Get", name="cron/finished").holders
     assert (finished.token, finished.in_use) == (tokens["finished"], False)
+
+
+def failures_stay_final(wire: Wire, found: dict[str, Any]) -> None:
+    """Asserts that a stored final failure is not repeated, and that runs still overlap, if the release had both."""
+    if not found.get("failures"):
+        return
+    runs = {run.key: run for run in wire.ask("ListRuns", prefix="overlap/").runs}
+    assert runs["failed"].failure == pb.FAILURE_EXIT_CODE
+    assert runs["failed"].failure_code == 3
+    request: dict[str, Any] = {"name": "overlap/mail", "mode": pb.ONCE, "ttl_ms": rich.HOURS_MS, "overlap": True}
+    assert wire.ask("Lock", key="failed", **request).outcome == pb.ATTEMPTS_EXHAUSTED
+    assert not wire.ask("Lock", key="second", **request).acquired
+    assert wire.ask("Lock", key="third", **request).acquired

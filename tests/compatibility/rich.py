@@ -9,7 +9,7 @@ from typing import Any
 from google.protobuf.json_format import MessageToDict, ParseDict
 from google.protobuf.message import Message
 
-from lockd.machine.versions import HOLDERS, RUNS, SCHEDULES, STOPS
+from lockd.machine.versions import CLAIMS, HOLDERS, RUNS, SCHEDULES, STOPS
 from lockd_client.proto import lockd_pb2 as pb
 from tests.compatibility.wire import CALL_S, Wire, knows, plain
 from tests.support.eventually import eventually
@@ -122,6 +122,8 @@ def fill(wire: Wire) -> dict[str, Any]:
         features["stops"] = _fill_stops(filling)
     if version >= SCHEDULES:
         features["schedules"] = _fill_schedules(filling)
+    if version >= CLAIMS:
+        features["failures"] = _fill_failures(filling)
     return features | {
         "open_sessions": [first, second],
         "repeated": [
@@ -267,6 +269,18 @@ def _fill_schedules(filling: Filling) -> dict[str, int]:
 
     tokens["finished"] = filling.lock("cron/finished", ttl_ms=HOURS_MS, in_use=True)
     assert filling.wire.ask("Renew", token=tokens["finished"], finished=True).outcome == pb.RENEWED
+    return tokens
+
+
+def _fill_failures(filling: Filling) -> dict[str, int]:
+    """Creates the state of machine version 11: a final failure, and two runs that overlap. Returns their tokens."""
+    tokens = {}
+    for key in ("failed", "first", "second"):
+        answer = filling.ask("Lock", name="overlap/mail", mode=pb.ONCE, key=key, ttl_ms=HOURS_MS, overlap=True)
+        assert answer.acquired, answer
+        tokens[key] = int(answer.token)
+    filling.wire.ask("Renew", token=tokens["failed"], failure=pb.FAILURE_EXIT_CODE, failure_code=3, is_final=True)
+    assert filling.ask("Unlock", token=tokens["failed"]).released
     return tokens
 
 

@@ -9,6 +9,7 @@ from tests.cli.command import run
 from tests.compatibility import rich
 from tests.compatibility.data import BACKUPS, cluster_for, wire_to
 from tests.compatibility.data_checks import (
+    failures_stay_final,
     holds_stay_in_use,
     leases_go_on,
     modes_still_work,
@@ -47,6 +48,7 @@ def test_backup_from_a_release_is_restored_completely(name: str, tmp_path: Path)
             runs_go_on(wire, found)
             stops_go_on(wire, found)
             schedules_go_on(wire, found)
+            failures_stay_final(wire, found)
         with wire_to(cluster, leader, rich.SECRET) as wire:
             assert wire.ask("Lock", name="stored/x").acquired
             if "modes" in found:  # This access token is the ticket's heir.

@@ -12,6 +12,7 @@ from lockd_client.proto import lockd_pb2 as pb
 from tests.compatibility import rich, rules
 from tests.compatibility.data import BACKUPS, KINDS, Kept, cluster_for, histories, wire_to
 from tests.compatibility.data_checks import (
+    failures_stay_final,
     holds_stay_in_use,
     leases_go_on,
     modes_still_work,
@@ -53,6 +54,7 @@ def test_data_directories_from_a_release_open_with_all_their_state(commit: str, 
             runs_go_on(wire, found)
             stops_go_on(wire, found)
             schedules_go_on(wire, found)
+            failures_stay_final(wire, found)
             ids_are_not_used_again(wire, found)
         if "tokens" in found["state"]:
             with wire_to(cluster, leader, rich.SECRET) as wire:
@@ -84,7 +86,7 @@ def test_recordings_of_the_newest_release_contain_every_optional_kind_of_state()
     """The checks skip the state that a recording lacks, so they would pass if it had been left out by mistake."""
     backup = json.loads((BACKUPS / f"{NEWEST}.json").read_text())
     for found in (backup, *(Kept(NEWEST, kind).found() for kind in KINDS)):
-        assert found.keys() >= {"modes", "in_use", "runs", "stops", "schedules"}
+        assert found.keys() >= {"modes", "in_use", "runs", "stops", "schedules", "failures"}
         assert all(found["state"][listing] for listing in ("sizes", "quotas", "runs", "jobs"))
         assert any(run.get("held") for run in found["state"]["runs"])
 

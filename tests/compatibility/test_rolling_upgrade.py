@@ -12,6 +12,7 @@ from lockd.machine.constants import VERSION
 from tests.compatibility import rich
 from tests.compatibility.data import cluster_for, wire_to
 from tests.compatibility.data_checks import (
+    failures_stay_final,
     holds_stay_in_use,
     requests_still_act_once,
     runs_go_on,
@@ -99,3 +100,4 @@ def test_rolling_upgrade_and_downgrade_keep_locks_and_request_records(
             runs_go_on(wire, found)
             stops_go_on(wire, found)
             schedules_go_on(wire, found)
+            failures_stay_final(wire, found)

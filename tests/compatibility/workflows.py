@@ -20,6 +20,7 @@ import httpx
 from sqlalchemy import create_engine, text
 from sqlalchemy.pool import NullPool
 
+from lockd.machine.versions import CLAIMS
 from lockd.workflows.databases import Address
 from lockd_client import LockdClient
 from lockd_client.event import EventClient
@@ -194,7 +195,7 @@ def make(commit: str, code: Path, folder: Path) -> None:
             # Nothing listens on the mail port, so the mail about the failed handover stays in the job database.
             settings = {"handover": ["at_once=1"], "event": ["at_once=2"]}
             with ExitStack() as obstacles, services(site, cluster, free_port(), settings, under) as (handovers, events):
-                _submit_events(site, events)
+                _submit_events(site, events, keeps_order=client.status().machine_version >= CLAIMS)
                 _submit_handovers(site, handovers, client, obstacles)
                 said = answers(handovers, events)
             eventually(lambda: not list(client.list()))  # the sessions of the killed services have expired
@@ -212,17 +213,19 @@ def _wait_for_job(site: Site, kind: str, id: str, condition: str) -> None:
     eventually(lambda: rows(site.folder / JOB_DATABASES[kind], query, id))
 
 
-def _submit_events(site: Site, events: EventClient) -> None:
+def _submit_events(site: Site, events: EventClient, *, keeps_order: bool) -> None:
     """Submit events for one genome, so that one process has running, waiting and queued jobs.
 
-    The service works on two jobs at a time, not counting those that wait for a lock.
+    The service works on two jobs at a time, not counting those that wait for a lock. From release 0.11 it
+    `keeps_order`, and leaves a job queued instead of letting it wait for an earlier job's lock.
     """
+    blocked = "state = 'QUEUED'" if keeps_order else "state = 'WAITING'"
     for id, process, condition in (
         ("succeeded", "list", "state = 'SUCCEEDED'"),
         ("failed", "fail", "state = 'FAILED'"),
         ("running", "gated", "message IN ('gated runs', 'gated is running')"),
-        ("waiting", "gated", "state = 'WAITING'"),
-        ("waiting-too", "gated", "state = 'WAITING'"),
+        ("waiting", "gated", blocked),
+        ("waiting-too", "gated", blocked),
         ("in-ehive", "dump_dna", "message LIKE '%in eHive'"),
         ("queued", "gated", "state = 'QUEUED'"),
         ("queued-for-ehive", "dump_dna", "state = 'QUEUED'"),
