@@ -28,7 +28,7 @@ import uvloop
 from bench import many_locks
 from bench.checkouts import Counterpart, serving, title_in_checkout
 from bench.etcd import Etcd
-from bench.figures import load, machine, table, with_range, write_block
+from bench.figures import caption, load, machine, table, with_range, write_block
 from bench.gaps import longest_gaps
 from bench.loops import NameOf, Rows, in_rounds, one_name, overtaken, own_names
 from bench.services import (
@@ -48,7 +48,7 @@ from tests.support.json_process import JsonProcess
 
 MANUAL = ROOT / "docs" / "performance.md"
 DETAILS = ROOT / "bench" / "README.md"
-IN_THE_MANUAL = ("own", "one", "blocking", "nowait", "redis", "kills")
+IN_THE_MANUAL = ("own", "kills")
 PARTS = ("own", "tls", "redis", "one", "blocking", "nowait", "kills", "leader", "million")
 TASKS = (1, 16, 64, 256)
 REDIS_TASKS = (1, 64, 256)
@@ -263,8 +263,9 @@ def main() -> int:
         parts = arguments.part or PARTS[:-1]
         for part, text in measured(folder, parts, plan, arguments.checkout):
             print(f"\n{part}, after {time.monotonic() - began:.0f} s ({load()}):\n\n{text}", flush=True)
-            write(arguments.page or (MANUAL if part in IN_THE_MANUAL else DETAILS), part, text)
-        write(arguments.page or MANUAL, "machine", f"Measured on {time.strftime('%Y-%m-%d')}: {machine(folder)}.")
+            option = "own" if part == "cpu" else part  # The CPU times come from the rounds of that part.
+            source = caption("compare", f"--part {option} --rounds {plan.rounds} --seconds {plan.seconds:g}", folder)
+            write(arguments.page or (MANUAL if part in IN_THE_MANUAL else DETAILS), part, f"{text}\n\n{source}")
     return 0
 
 

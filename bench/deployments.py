@@ -204,7 +204,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
     parser.add_argument("--seconds", type=int, default=5, help="per measurement, tripled on a slow leader; default: 5")
     parser.add_argument("--clients", type=int, default=12, help="default: 12")
-    parser.add_argument("--page", type=Path, help="also write the first table here, such as docs/performance.md")
+    parser.add_argument("--page", type=Path, help="also write the first table here, such as bench/README.md")
     parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
     options = parser.parse_args()
     if min(options.rounds, options.seconds, options.clients) < 1:

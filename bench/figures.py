@@ -5,7 +5,9 @@ import math
 import os
 import platform
 import statistics
+import subprocess
 import sys
+import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate
@@ -72,6 +74,16 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     """Formats a Markdown table."""
     lines = [head, ["---", *["---:"] * (len(head) - 1)], *rows]
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+
+
+def caption(name: str, arguments: str, folder: Path) -> str:
+    """Returns the sentences that give a table's command, commit, date and machine."""
+    git = ["git", "-C", str(Path(__file__).parent), "rev-parse", "--short=8", "HEAD"]
+    commit = subprocess.run(git, capture_output=True, text=True, check=False).stdout.strip() or "unknown"
+    command = f"make bench NAME={name} ARGS='{arguments}'"
+    return (
+        f"Measured with `{command}` at commit `{commit}` on {time.strftime('%Y-%m-%d')}.\nMachine: {machine(folder)}."
+    )
 
 
 def write_block(page: Path, source: str, text: str) -> None:

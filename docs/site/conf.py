@@ -1,7 +1,7 @@
 """Sphinx's settings for the manual as a site. `make site` builds it.
 
 The pages are read where they lie, and docs/README.md is the table of contents: its headings are the parts of the
-navigation, and the links in the first column of its tables are the pages.
+navigation, and the links that begin its list items or table rows are the pages.
 """
 
 import re
@@ -48,7 +48,7 @@ html_show_copyright = False
 html_show_sphinx = False
 html_theme_options = {"navigation_with_keys": True}
 
-ROW = re.compile(r"^\| \[[^]]+\]\(([^)#]+)\.md\)", re.MULTILINE)
+ROW = re.compile(r"^[|-] \[[^]]+\]\(([^)#]+)\.md\)", re.MULTILINE)
 TREE = "\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{pages}\n```\n"
 
 

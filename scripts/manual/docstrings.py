@@ -46,7 +46,7 @@ def signature(function: griffe.Function, name: str) -> str:
     """Returns a code block with a function's parameters, one per line if they do not fit on a single line."""
     parameters = list(_parameters(function))
     returns = f" -> {function.returns}" if function.returns and function.name != "__init__" else ""
-    start = "".join(f"@{each.value}\n" for each in function.decorators)
+    start = "".join(f"@{each.value}\n" for each in function.decorators if str(each.value) != "explaining_keywords")
     keyword = "class" if function.name == "__init__" else "async def" if "async" in function.labels else "def"
     name = f"{keyword} {name}"
     line = f"{name}({', '.join(parameters)}){returns}"

@@ -146,7 +146,7 @@ def test_comparison_benchmark_updates_the_result_tables_in_a_markdown_file(tmp_p
     page, state = tmp_path / "page.md", tmp_path / "state"
     state.mkdir()
     parts = ("own", "one", "blocking", "nowait", "kills", "tls", "redis", "leader")
-    blocks = (*parts, "cpu", "machine")
+    blocks = (*parts, "cpu")
     page.write_text("\n".join(f"<!-- bench/compare.py --part {block} -->\nold\n<!-- end -->" for block in blocks))
     few = ("--rounds", "1", "--seconds", "0.1", "--kills", "1", "--tasks-max", "4")
     chosen = [word for part in parts for word in ("--part", part)]

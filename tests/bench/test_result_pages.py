@@ -10,5 +10,5 @@ def test_each_comparison_benchmark_table_appears_exactly_once_in_the_docs() -> N
         re.findall(r"<!-- bench/compare.py --part (\w+) -->", page.read_text())
         for page in (compare.MANUAL, compare.DETAILS)
     )
-    assert sorted(in_manual) == sorted([*compare.IN_THE_MANUAL, "machine"])
-    assert sorted(in_manual + in_details) == sorted([*compare.PARTS, "cpu", "machine"])
+    assert sorted(in_manual) == sorted(compare.IN_THE_MANUAL)
+    assert sorted(in_manual + in_details) == sorted([*compare.PARTS, "cpu"])

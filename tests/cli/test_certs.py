@@ -489,7 +489,7 @@ def test_documented_ca_rotation_works(folder: Path) -> None:
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs the openssl command")
 def test_documented_openssl_certificates_are_accepted(folder: Path) -> None:
-    (script,) = re.findall(r"```sh\n(openssl .*?)```", (ROOT / "docs" / "security.md").read_text(), re.DOTALL)
+    script = (ROOT / "examples" / "openssl-certificates.sh").read_text()
     run = subprocess.run(["sh", "-eu"], input=script, capture_output=True, text=True, timeout=TIMEOUT_S)
     assert run.returncode == 0, run.stderr
     files = Path("ca.crt"), Path("node-1.crt"), Path("node-1.key")

@@ -10,7 +10,7 @@ from lockd.cli import main
 from lockd.config import Flags, load
 from tests.support.examples import DOCS
 
-PAGE = (DOCS / "cluster.md").read_text()
+PAGE = (DOCS / "cluster.md").read_text().partition("## Production checklist")[0]
 
 
 def test_each_node_loads_its_config_from_the_files_copied_to_its_host(tmp_path: Path) -> None:

@@ -31,8 +31,8 @@ PIP, DEBIAN = "/usr/local/bin", "/usr/bin"
 """The directories into which pip and the Debian packages install the command."""
 CRON_PATH = "/usr/bin:/bin"
 SYSTEMD_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-TIMER, LEADER, GPU = "With systemd timers", "Leader election", "One GPU for each job"
-PAGES = {TIMER: "scheduled-jobs.md", GPU: "semaphores.md"}
+TIMER, LEADER, GPU = "With systemd timers", "Leader election", "Semaphores"
+PAGES = {TIMER: "scheduled-jobs.md", GPU: "kinds.md"}
 """The pages of the sections that are not in recipes.md."""
 
 WORK = """#!/bin/sh

@@ -1,4 +1,4 @@
-"""Runs the examples of README.md, pyclient/README.md and docs/migrating.md against a real node."""
+"""Runs the examples of both READMEs, the client's guide and docs/migrating.md against a real node."""
 
 import asyncio
 import doctest
@@ -14,8 +14,9 @@ from tests.support.cluster import ROOT, Cluster, running
 
 README, CLIENTS = ROOT / "README.md", ROOT / "pyclient" / "README.md"
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+GUIDE = ROOT / "docs" / "client.md"
 MIGRATING = ROOT / "docs" / "migrating.md"
-SHOWN = {CLIENTS: (0, 7), MIGRATING: (1, 7)}
+SHOWN = {CLIENTS: (0, 1), MIGRATING: (1, 7)}
 """The number of interpreter sessions and of code examples that each file must have."""
 
 
@@ -37,6 +38,11 @@ def sessions(file: Path) -> list[str]:
 
 def code(file: Path) -> list[str]:
     return [text for language, text in FENCED.findall(file.read_text()) if language == "python"]
+
+
+def guide_example(containing: str) -> str:
+    (example,) = [text for text in code(GUIDE) if containing in text]
+    return example
 
 
 @pytest.mark.parametrize("file", SHOWN, ids=lambda file: str(file.relative_to(ROOT)))
@@ -66,27 +72,27 @@ def test_client_example_of_blocking_work_returns_the_functions_result(here: None
     async def main() -> object:
         async with AsyncLockdClient() as client:
             given["async_client"] = client
-            exec(code(CLIENTS)[3], given)
+            exec(guide_example("def export_both"), given)
             await given["export_both"](written.append)
             return await given["export"](client, lambda path, fence: (path, fence > 0))
 
     given: dict[str, Any] = {}
     written: list[str] = []
-    exec(code(CLIENTS)[2], given)
+    exec(guide_example("lock.run_in_thread"), given)
     assert asyncio.run(main()) == ("export.csv", True)
     assert sorted(written) == ["a.csv", "b.csv"]
 
 
 def test_client_examples_run_and_release_their_locks(here: None, capsys: pytest.CaptureFixture[str]) -> None:
-    first, functions, _, _, lost, progress, no_wait = code(CLIENTS)
+    (first,) = code(CLIENTS)
     exec(first, {})
     loaded: list[int] = []
     with LockdClient() as client:
         given: dict[str, Any] = {"client": client, "batches": [1, 2], "load": loaded.append}
-        exec(lost, given)
-        exec(progress, given)
-        exec(functions, given)
-        exec(no_wait, given)
+        exec(guide_example("except LockLost"), given)
+        exec(guide_example("progress_within"), given)
+        exec(guide_example("def rewrite"), given)
+        exec(guide_example("wait_for_release"), given)
         assert not list(client.list())
     assert loaded == [1, 2, 1, 2]
     assert capsys.readouterr().out.splitlines()[-2:] == ["host1:8080", "False"]

@@ -27,7 +27,6 @@ def reader(tmp_path: Path) -> Iterator[Reader]:
 @pytest.mark.parametrize(
     ("file", "page", "language"),
     [
-        ("python/leader.py", "recipes.md", "python"),
         ("workflows/handover.yml", "handover.md", "yaml"),
         ("workflows/datachecks.yml", "handover.md", "yaml"),
         ("workflows/event_lookup.json", "events.md", "json"),

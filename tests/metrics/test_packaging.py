@@ -75,10 +75,11 @@ def test_node_exports_every_metric_that_the_dashboard_and_alerts_use(told: str):
     assert {OF_HISTOGRAMS.sub("", name) for name in asked} - known == set()
 
 
-def test_every_metric_is_documented(told: str):
-    page = (ROOT / "docs/monitoring.md").read_text()
-    names = {line.split()[2] for line in told.splitlines() if line.startswith("# TYPE lockd_")}
-    assert {name for name in names if f"`{name}`" not in page} == set()
+def test_node_exports_every_metric_that_the_reference_names(told: str):
+    named = set(re.findall(r"`(lockd_\w+)`", (ROOT / "docs/metrics.md").read_text()))
+    exported = {line.split()[2] for line in told.splitlines() if line.startswith("# TYPE lockd_")}
+    assert named
+    assert named - exported - FROM_SETTINGS == set()
 
 
 def test_each_alert_has_a_severity_and_a_description():

@@ -42,6 +42,8 @@ class UniqueTask(LockedTask):
     task that is part of a workflow, or is given a `task_id`, is always sent, because its own result is needed.
     """
 
+    lock_name = ""
+    """The name of the lock, as a format string over the task's arguments. By default, only equal calls share a lock."""
     unique_name = ""
     """A format string over the task's arguments that says which calls are equal. By default, all arguments count."""
     queue_while_running = False

@@ -139,7 +139,7 @@ class Migration(migrations.Migration):
     operations = [create, migrations.RunPython(pause)]
 """,
 }
-"""The parts of a Django project that docs/django.md leaves to the reader."""
+"""The parts of a Django project that docs/web.md leaves to the reader."""
 
 
 class Project:
@@ -158,7 +158,7 @@ class Project:
             self.environment["DJANGO_SETTINGS_MODULE"] = "settings"
         for name, text in {"witness.py": WITNESS, **files}.items():
             self.append(name, text)
-        guide = "\0".join(examples(page)).replace(EXAMPLE_ENDPOINTS, endpoints)
+        guide = "\0".join(examples(*page.split("#"))).replace(EXAMPLE_ENDPOINTS, endpoints)
         for old, new in replacements.items():
             assert old in guide, f"{page} no longer contains {old}"
             guide = guide.replace(old, new)

@@ -1,4 +1,4 @@
-"""A real node with TLS and tokens behind real nginx and HAProxy, which are configured from docs/proxies.md."""
+"""A real node with TLS and tokens behind real nginx and HAProxy, which are configured from examples/proxies."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Runs nginx or HAProxy on loopback with the settings that docs/proxies.md prints."""
+"""Runs nginx or HAProxy on loopback with the settings in examples/proxies."""
 
 import contextlib
 import re
@@ -68,8 +68,8 @@ class Proxy:
 
 
 def documented_settings(name: str) -> str:
-    (block,) = re.findall(rf"```{name}\n(.*?)```", (ROOT / "docs/proxies.md").read_text(), re.DOTALL)
-    return str(block)
+    (file,) = (ROOT / "examples" / "proxies").glob(f"{name}.*")
+    return file.read_text()
 
 
 @contextlib.contextmanager

@@ -1,4 +1,4 @@
-"""The settings in docs/proxies.md work for gRPC, HTTP, server-sent events and the consoles."""
+"""The settings in examples/proxies work for gRPC, HTTP, server-sent events and the consoles."""
 
 import json
 from collections.abc import Iterator
