@@ -287,14 +287,18 @@ async def take_pairs(cluster: Cluster, leader: int, shape: Shape) -> int:
                 pass
 
     await asyncio.gather(*(work(task, WARM_UP_PAIRS) for task in range(shape.tasks)))
-    journal = cluster.nodes[leader].replica.journal
-    first = journal.last
+    first = last_index(cluster.nodes[leader])
     cluster.tally.start()
     await asyncio.gather(*(work(task, PAIRS) for task in range(shape.tasks)))
     cluster.tally.stop()
-    entries = journal.last - first
+    entries = last_index(cluster.nodes[leader]) - first
     await client.close()  # Otherwise the process would wait for the last release when it exits.
     return entries
+
+
+def last_index(node: Node) -> int:
+    """Returns the index of a node's last log entry, in a way that also works in the releases that are baselines."""
+    return node.services.cluster.shared_status().last_log_index
 
 
 async def work_off_backlog(cluster: Cluster, leader: int) -> int:
@@ -302,7 +306,8 @@ async def work_off_backlog(cluster: Cluster, leader: int) -> int:
     locks = [("Lock", pb.LockRequest(name=f"own/{number}", ttl_ms=60_000)) for number in range(BACKLOG_PAIRS)]
     unlocks = [("Unlock", pb.UnlockRequest(token=token)) for token in range(1, BACKLOG_PAIRS + 1)]
     replica = cluster.nodes[leader].replica
-    first, answers = replica.journal.last, []
+    first = last_index(cluster.nodes[leader])
+    answers = []
     cluster.tally.start()
     for method, request in (*locks, *unlocks):
         call = Call(cluster, leader, f"/lockd.v1.LockService/{method}", type(request).SerializeToString, bytes, ())
@@ -311,7 +316,7 @@ async def work_off_backlog(cluster: Cluster, leader: int) -> int:
     await asyncio.gather(*answers)
     cluster.tally.stop()
     assert (replica.state.scalars.last_token, replica.state.holds) == (BACKLOG_PAIRS, {})
-    return replica.journal.last - first
+    return last_index(cluster.nodes[leader]) - first
 
 
 async def count(shape: Shape) -> dict[str, dict[str, float]]:

@@ -26,10 +26,10 @@ from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.apply import VERSION, required_version
 from lockd.machine.versions import FIRST
+from lockd.raft.api import ReplicaApi
 from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError, WaitExpired, WaitWithdrawn
 from lockd.raft.pending_calls import CallResult, Timeout
 from lockd.raft.proposals import weight
-from lockd.raft.replica import Replica
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
 
@@ -93,7 +93,7 @@ entry arrive in one call.
 class Admission:
     """Guards the Raft log: every command from a caller is checked and submitted through this class."""
 
-    def __init__(self, replica: Replica, limits: Limits, policy: AccessPolicy) -> None:
+    def __init__(self, replica: ReplicaApi, limits: Limits, policy: AccessPolicy) -> None:
         self.replica, self.limits, self.policy = replica, limits, policy
         self.is_stopping = False
         self.idless_calls = IdlessCalls()
@@ -315,7 +315,7 @@ class Admission:
         Raises Refused if the command is unauthorized or invalid, or if the node is quarantined.
         """
         self.check(command, caller)
-        if self.replica.monitor.is_quarantined:
+        if self.replica.is_quarantined:
             raise Refused(Reason.NO_LEADER, "this node's state differs from its cluster's; run `lockd doctor`")
         return self.policy.redact_outcome(caller.credential, command, self.replica.read_stale(command))
 

@@ -6,8 +6,8 @@ An on-demand version is enabled when the first command needs it, so that any nod
 import asyncio
 
 from lockd.machine import versions
+from lockd.raft.api import ReplicaApi
 from lockd.raft.errors import RaftError
-from lockd.raft.replica import Replica
 from lockd.serving.errors import Reason, Refused
 
 POLL_S = 0.02
@@ -20,7 +20,7 @@ arrive within the 2.5 s that clients allow for an attempt.
 """
 
 
-async def catch_up(replica: Replica, timeout_s: float | None) -> None:
+async def catch_up(replica: ReplicaApi, timeout_s: float | None) -> None:
     """Waits until this node has applied everything committed before the call. Raises Refused without a leader."""
     try:
         await replica.calls.pass_barrier(timeout_s)
@@ -28,25 +28,29 @@ async def catch_up(replica: Replica, timeout_s: float | None) -> None:
         raise Refused(Reason.NO_LEADER, replica.calls.why_no_leader()) from error
 
 
-async def enable_version(replica: Replica, version: int, timeout_s: float | None) -> None:
+async def enable_version(replica: ReplicaApi, version: int, timeout_s: float | None) -> None:
     """Asks the leader to enable a state machine version, and waits until it is in force on this node.
 
     Raises Refused with OLDER_NODES if a member is too old or does not report its version, or with NO_LEADER.
     """
-    gate, loop = replica.version_gate, asyncio.get_running_loop()
+    loop = asyncio.get_running_loop()
     began = loop.time()
-    with gate.wanting(version):
+    with replica.wanting_version(version):
         while replica.state.scalars.version < version:
-            waited_s, peers = loop.time() - began, replica.members.followers
-            outdated = gate.peers_below(version, peers) + [replica.me] * (gate.offered < version)
-            silent = [peer for peer in sorted(peers) if not gate.supported_by(peer)]
-            if replica.me in outdated or ((outdated or silent) and waited_s > ANNOUNCE_S):
+            waited_s = loop.time() - began
+            support = replica.version_support()
+            outdated = [peer for peer, newest in support.peers.items() if 0 < newest < version]
+            silent = [peer for peer, newest in support.peers.items() if not newest]
+            if support.offered < version:
+                outdated.append(replica.me)
+            is_overdue = bool(outdated or silent) and waited_s > ANNOUNCE_S
+            if replica.me in outdated or is_overdue:
                 # This node may lag. If the version is in force after all, an earlier attempt may have taken effect.
                 await catch_up(replica, timeout_s and max(POLL_S, timeout_s - waited_s))
                 if replica.state.scalars.version >= version:
                     return
-                if gate.offered < version <= gate.supported:
-                    raise Refused(Reason.OLDER_NODES, _held_message(version, replica.me, gate.offered))
+                if support.offered < version <= support.supported:
+                    raise Refused(Reason.OLDER_NODES, _held_message(version, replica.me, support.offered))
                 raise Refused(Reason.OLDER_NODES, _older_nodes_message(version, outdated, silent))
             if timeout_s is not None and waited_s > timeout_s:
                 raise Refused(Reason.NO_LEADER, f"machine version {version} was not enabled in time; nothing was done")

@@ -6,9 +6,9 @@ from itertools import islice
 from lockd.access.authorization import AccessPolicy
 from lockd.machine.commands import Cancel
 from lockd.machine.outcomes import Outcome
+from lockd.raft.api import ReplicaApi
 from lockd.raft.errors import RaftError
 from lockd.raft.proposals import NODE_QUEUE
-from lockd.raft.replica import Replica
 
 SCANS, SCAN_INTERVAL_S = 20, 0.5
 """After a revocation, the node scans for waiters this many times, at this interval. Requests that were in flight are
@@ -24,7 +24,7 @@ class RevokedWaiters:
     session.
     """
 
-    def __init__(self, replica: Replica, policy: AccessPolicy) -> None:
+    def __init__(self, replica: ReplicaApi, policy: AccessPolicy) -> None:
         self._replica, self._policy = replica, policy
         self._scans_left = 0
         self._next: asyncio.TimerHandle | None = None

@@ -325,7 +325,7 @@ class Node:
             client_certificates=config.tls.client_certificates if config.tls else None,
             tokens=config.auth is not None,
             max_machine_version=config.max_machine_version or None,
-            applied=self.replica.journal.applied,
+            applied=self.replica.log.applied,
             locks=len(self.replica.state.holds),
         )
 
@@ -366,7 +366,7 @@ class Node:
         self._reloader.reload(config)
         if self.redis:
             self.redis.commands.settings, self.redis.commands.nodes = config.redis, config.nodes
-        self.replica.succession.preferences = _preferences(config)
+        self.replica.set_preferences(_preferences(config))
         if self._has_peers and config.nodes != self._nodes:
             self._update_nodes(config.nodes)
         log.info("cluster.yml reloaded", http_origins=list(config.http_origins))
@@ -376,7 +376,7 @@ class Node:
         self._nodes = nodes
         self._link.update_addresses({node.id: (node.host, node.peer_port) for node in nodes})
         self.services.update_addresses(nodes)
-        self.replica.members.set_configured_nodes(frozenset(node.id for node in nodes))
+        self.replica.set_configured_nodes(frozenset(node.id for node in nodes))
         log.info("node list reloaded", nodes=[node.id for node in nodes])
 
     def _apply_auth(self, auth: Auth) -> None:
@@ -417,7 +417,9 @@ class Node:
         serving = False
         remind_at = poll_at = loop.time() + POLL_INTERVAL_S
         election_max_ms = self._config.timing.election_timeout_max_ms
-        leaderless = LeaderlessWarning(self.replica, self.services.diagnosis.peer_leaders, election_max_ms, loop.time())
+        leaderless = LeaderlessWarning(
+            self.replica.status, self.services.diagnosis.peer_leaders, election_max_ms, loop.time()
+        )
         while True:
             replica = self.replica
             if serving != (replica.reaches_leader and not self.services.health.needlessly_slow()):
@@ -432,31 +434,35 @@ class Node:
                 leaderless.poll(loop.time(), votes=replica.has_joined)
                 if self._tls:
                     self._tls.client_certs.sweep()
-            leader = replica.engine.leader if replica.reaches_leader else None
+            leader = replica.leader
             if leader != logged_leader:
                 logged_leader = leader
-                log.info("leader", node=leader, term=replica.engine.term)
+                log.info("leader", node=leader, term=replica.log.term)
             if not replica.has_joined and loop.time() >= remind_at:
-                remind_at = loop.time() + JOIN_REMINDER_S
-                store = "comes from a backup" if replica.journal.restored else "is new"
-                if grace := replica.grace:
-                    remind_at = loop.time() + GRACE_REMINDER_S
-                    log.warning(grace.message, remaining_ms=grace.remaining_ms)
-                elif replica.joiner.awaits_admission and replica.journal.last > 1:
-                    log.info("this node was added to the cluster and is catching up", applied=replica.journal.applied)
-                elif replica.joiner.awaits_admission:
-                    log.info(
-                        "this node is waiting to be added. A member that lost its disk is re-added automatically",
-                        type=f"lockd member add {replica.me}",
-                    )
-                elif not replica.joiner.missing:
-                    log.info("joining: this node is catching up", applied=replica.journal.applied)
-                else:
-                    log.info(
-                        f"joining: this node's store {store}, so it waits to hear from every other member",
-                        missing=replica.joiner.missing,
-                    )
+                remind_at = loop.time() + (GRACE_REMINDER_S if replica.grace else JOIN_REMINDER_S)
+                self._log_why_not_joined()
             await asyncio.sleep(HEALTH_INTERVAL_S)
+
+    def _log_why_not_joined(self) -> None:
+        replica = self.replica
+        status = replica.status()
+        if status.grace:
+            log.warning(status.grace.message, remaining_ms=status.grace.remaining_ms)
+        elif status.awaits_admission and replica.log.last > 1:
+            log.info("this node was added to the cluster and is catching up", applied=replica.log.applied)
+        elif status.awaits_admission:
+            log.info(
+                "this node is waiting to be added. A member that lost its disk is re-added automatically",
+                type=f"lockd member add {replica.me}",
+            )
+        elif not status.awaited_peers:
+            log.info("joining: this node is catching up", applied=replica.log.applied)
+        else:
+            store = "comes from a backup" if status.is_restored else "is new"
+            log.info(
+                f"joining: this node's store {store}, so it waits to hear from every other member",
+                missing=list(status.awaited_peers),
+            )
 
     def _end_revoked_streams(self) -> None:
         """Ends the streams and watches of access tokens that were revoked since the last check."""
@@ -477,12 +483,9 @@ class Node:
             await self.redis.drain()
         deadline = asyncio.get_running_loop().time() + DRAIN_S
         while asyncio.get_running_loop().time() < deadline:
-            self.replica.transfer_leadership()
-            self.replica.calls.end_waiting_calls()
-            self.replica.calls.withdrawals.flush()
-            is_leading = self.replica.is_leader and self.replica.connected
-            is_busy = self.replica.calls.in_flight or (self.redis and self.redis.is_busy)
-            if not is_leading and not is_busy and self.services.admission.idless_calls.is_quiet:
+            is_drained = self.replica.drain()
+            is_redis_busy = self.redis and self.redis.is_busy
+            if is_drained and not is_redis_busy and self.services.admission.idless_calls.is_quiet:
                 return
             await asyncio.sleep(0.01)
 

@@ -85,7 +85,6 @@ class Services:
         self.watch_hub = WatchHub(replica.state.scalars.revision, limits.events_kept_max, limits.watchers_max)
         calls = self._calls = CallMetrics(spans.if_configured())
         self._locks, self._writes = LockMetrics(), WriteMetrics()
-        replica.event_buffer.publish, replica.event_buffer.record_writes = self._publish, self._record_writes
         refusals, shared = Refusals(), SharedLimits(SendBuffers(limits.unsent_bytes_max))
         self._addresses: dict[int, str] = {}
         self._web_addresses: dict[int, str] = {}
@@ -104,9 +103,11 @@ class Services:
             disk=self.disk,
         )
         self.diagnosis = diagnosis = DiagnosisService(cluster)
-        replica.monitor.own_health, replica.monitor.note_health = diagnosis.own_health, diagnosis.note_health
+        replica.exchange_health(diagnosis.own_health, diagnosis.note_health)
         self.streams = Streams(self.admission, cluster, refusals, shared, calls)
-        replica.event_buffer.notify = self.streams.notices.deliver
+        replica.events.subscribe(
+            on_events=self._publish, on_notices=self.streams.notices.deliver, on_writes=self._record_writes
+        )
         self.watches = Watches(self.watch_hub, self.admission)
         parts = (
             LoggedRpcs(self.admission),

@@ -16,7 +16,7 @@ takes only a second or two.
 
 
 class Connectivity(Protocol):
-    """The parts of a replica that are needed to explain why there is no leader."""
+    """The parts of a replica's status that are needed to explain why there is no leader."""
 
     @property
     def reaches_leader(self) -> bool: ...
@@ -32,10 +32,16 @@ class LeaderlessWarning:
     """Tracks how long a node has been without a leader, and logs a warning with the likely cause."""
 
     def __init__(
-        self, member: Connectivity, peer_leaders: Callable[[], Mapping[int, int]], election_max_ms: int, now: float
+        self,
+        status: Callable[[], Connectivity],
+        peer_leaders: Callable[[], Mapping[int, int]],
+        election_max_ms: int,
+        now: float,
     ) -> None:
         """`peer_leaders` returns the leader of each peer that this node has recently heard from, or 0 for none."""
-        self._member, self._peer_leaders, self._election_max_ms = member, peer_leaders, election_max_ms
+        self._status = status
+        self._peer_leaders = peer_leaders
+        self._election_max_ms = election_max_ms
         self._warn_at = now + FIRST_S
 
     def poll(self, now: float, *, votes: bool = True) -> None:
@@ -43,7 +49,7 @@ class LeaderlessWarning:
 
         `votes` is false while the node is joining the cluster, which logs its own messages.
         """
-        if self._member.reaches_leader or not votes:
+        if self._status().reaches_leader or not votes:
             self._warn_at = now + FIRST_S
         elif now >= self._warn_at:
             self._warn_at = now + REMIND_S
@@ -51,7 +57,8 @@ class LeaderlessWarning:
 
     def _message(self) -> str:
         """Returns the warning. It speaks for the whole cluster only if the peers report no leader either."""
-        member, leaders = self._member, self._peer_leaders()
+        member = self._status()
+        leaders = self._peer_leaders()
         alone = "this node hears no leader, so it grants and releases no locks"
         if member.ignored:
             return f"{alone}: it ignores {name_nodes(member.ignored)}, because one side has the wrong data directory"
@@ -62,7 +69,8 @@ class LeaderlessWarning:
                 f"this node and node {leader} in both directions: the firewalls, the peer port and the MTU"
             )
         voters = member.others
-        reached, members = member.connected & voters, len(voters) + 1
+        reached = member.connected & voters
+        members = len(voters) + 1
         if 2 * (len(reached) + 1) <= members:
             down = ", ".join(map(str, sorted(voters - reached)))
             count = f"{len(reached) + 1} of {members} nodes"

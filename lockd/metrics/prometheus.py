@@ -22,8 +22,9 @@ from lockd.metrics.health import NodeHealth
 from lockd.metrics.labels import fixed_prefix
 from lockd.metrics.locks import LockMetrics
 from lockd.metrics.writes import WriteMetrics
-from lockd.raft.replica import Replica
+from lockd.raft.api import ReplicaApi
 from lockd.raft.safeguards.problems import ProblemKind
+from lockd.raft.status import ReplicaStatus
 from lockd.raft.succession import policy as succession
 from lockd.serving.health import all_pass
 from lockd.serving.metrics.calls import CallMetrics
@@ -41,7 +42,7 @@ _LOCKS: tuple[tuple[str, str, Callable[[State], int]], ...] = (
     ("tokens", "Access tokens that were created and not revoked.", lambda state: len(state.credentials)),
     ("registry_entries", "Registered clients and resources.", lambda state: len(state.registry)),
 )
-_RAFT: tuple[tuple[str, str, Callable[[Replica], float]], ...] = (
+_RAFT: tuple[tuple[str, str, Callable[[ReplicaApi], float]], ...] = (
     ("leader_id", "The leader's node ID, or 0 if this node cannot reach one.", lambda replica: replica.leader or 0),
     (
         "leader_silence_seconds",
@@ -51,14 +52,14 @@ _RAFT: tuple[tuple[str, str, Callable[[Replica], float]], ...] = (
     (
         "slow_disk",
         "1 while this node's syncs are far slower than those of a quorum of the others.",
-        lambda replica: replica.succession.disk.is_slow,
+        lambda replica: replica.has_slow_disk,
     ),
-    ("term", "The Raft term, which increases with each election.", lambda replica: replica.engine.term),
-    ("commit_index", "Index of the last log entry known to be committed.", lambda replica: replica.journal.commit),
-    ("applied_index", "Index of the last log entry applied on this node.", lambda replica: replica.journal.applied),
-    ("last_index", "Index of the last entry in this node's log.", lambda replica: replica.journal.last),
-    ("log_entries", "Number of entries in this node's log.", lambda replica: len(replica.journal)),
-    ("log_size_bytes", "Total size of the entries in this node's log.", lambda replica: replica.journal.bytes),
+    ("term", "The Raft term, which increases with each election.", lambda replica: replica.log.term),
+    ("commit_index", "Index of the last log entry known to be committed.", lambda replica: replica.log.commit),
+    ("applied_index", "Index of the last log entry applied on this node.", lambda replica: replica.log.applied),
+    ("last_index", "Index of the last entry in this node's log.", lambda replica: replica.log.last),
+    ("log_entries", "Number of entries in this node's log.", lambda replica: len(replica.log)),
+    ("log_size_bytes", "Total size of the entries in this node's log.", lambda replica: replica.log.bytes),
 )
 
 
@@ -66,7 +67,7 @@ _RAFT: tuple[tuple[str, str, Callable[[Replica], float]], ...] = (
 class Sources:
     """Contains the objects from which a node's metrics are read."""
 
-    replica: Replica
+    replica: ReplicaApi
     calls: CallMetrics
     locks: LockMetrics
     writes: WriteMetrics
@@ -116,8 +117,9 @@ class NodeCollector(Collector):
         self._can_see = sources.policy.name_filter(credential)
 
     def collect(self) -> Iterator[Metric]:
-        self._sources.replica.event_buffer.flush()
-        yield from self._node()
+        self._sources.replica.events.flush()
+        status = self._sources.replica.status()
+        yield from self._node(status)
         yield dropped_log_lines()
         if not self._is_restricted:
             yield from self._calls()
@@ -126,10 +128,10 @@ class NodeCollector(Collector):
         yield from modes.semaphores(self._sources.replica.state, self._sources.locks.templates, self._can_see)
         yield from runs.jobs(self._sources.replica.state, self._can_see)
         yield from self._times()
-        yield from self._raft()
-        yield from self._peers()
+        yield from self._raft(status)
+        yield from self._peers(status)
 
-    def _node(self) -> Iterator[Metric]:
+    def _node(self, status: ReplicaStatus) -> Iterator[Metric]:
         sources = self._sources
         about = {"version": __version__, "machine_version": str(VERSION), "node_id": str(sources.replica.me)}
         yield Info("lockd_node", "This node's ID and lockd version.", about)
@@ -139,7 +141,7 @@ class NodeCollector(Collector):
             "lockd_problems", "Problems that this node has noticed in itself or in its peers, by kind.", labels=["kind"]
         )
         for kind in ProblemKind:
-            problems.add_metric([kind.value], sum(each.kind is kind for each in sources.replica.monitor.problems))
+            problems.add_metric([kind.value], sum(each.kind is kind for each in status.problems))
         yield problems
         yield Gauge(
             "lockd_ready",
@@ -239,12 +241,11 @@ class NodeCollector(Collector):
             }
             yield histogram(f"lockd_lock_{name}_seconds", help, "name", visible)
 
-    def _raft(self) -> Iterator[Metric]:
+    def _raft(self, status: ReplicaStatus) -> Iterator[Metric]:
         replica, writes = self._sources.replica, self._sources.writes
-        own = replica.role
         role = Gauge("lockd_raft_role", "1 for the role that this node has.", labels=["role"])
         for each in ROLES:
-            role.add_metric([each], int(each == own))
+            role.add_metric([each], int(each == status.role))
         yield role
         for name, help, value in _RAFT:
             yield Gauge(f"lockd_raft_{name}", help, value(replica))
@@ -252,14 +253,14 @@ class NodeCollector(Collector):
             "lockd_raft_automatic_transfers",
             "Times that this node has given up leadership because of a slow disk or a priority.",
             ("reason",),
-            (((reason.value,), replica.succession.transfers[reason]) for reason in succession.Reason),
+            (((reason.value,), status.automatic_transfers.get(reason, 0)) for reason in succession.Reason),
         )
         sizes = {"": writes.entries}
         yield histogram("lockd_raft_entry_size_bytes", "Size of the log entries written by this node.", "", sizes)
         times = {"": writes.durations}
         yield histogram("lockd_store_write_duration_seconds", "Duration of this node's synced disk writes.", "", times)
 
-    def _peers(self) -> Iterator[Metric]:
+    def _peers(self, status: ReplicaStatus) -> Iterator[Metric]:
         replica = self._sources.replica
         connected = Gauge("lockd_raft_peer_connected", "1 while this node is connected to the peer.", labels=["peer"])
         lag = Gauge(
@@ -267,9 +268,9 @@ class NodeCollector(Collector):
             "Log entries that the peer is missing. Only the leader reports this.",
             labels=["peer"],
         )
-        for peer in sorted(replica.others):
-            connected.add_metric([str(peer)], int(peer in replica.connected))
+        for peer in sorted(status.others):
+            connected.add_metric([str(peer)], int(peer in status.connected))
             if replica.is_leader:
-                lag.add_metric([str(peer)], replica.lag(peer))
+                lag.add_metric([str(peer)], replica.log.last - status.match_indexes[peer])
         yield connected
         yield lag

@@ -17,11 +17,11 @@ class EventBuffer:
     """Collects a replica's events and writes, and passes them to callbacks in batches."""
 
     def __init__(self) -> None:
-        self.publish: Callable[[Sequence[Event], int], None] = _ignore
+        self._publish: Callable[[Sequence[Event], int], None] = _ignore
         """Receives one entry's events and the revision after them. A gap in the revisions means a snapshot install."""
         self.notify: Callable[[Sequence[Notice]], None] = _ignore
         """Receives one entry's notices for holders. They are never buffered, so that they precede later answers."""
-        self.record_writes: Callable[[Sequence[Write]], None] = _ignore
+        self._record_writes: Callable[[Sequence[Write]], None] = _ignore
         """Receives the buffered writes at every flush, even if there are none."""
         self.events: list[tuple[Sequence[Event], int]] = []
         """The events of entries that are on this node's disk, in log order, each with the revision reached."""
@@ -29,12 +29,25 @@ class EventBuffer:
         self.watchers = 0
         """The number of active watchers. While there are any, events are flushed immediately."""
 
+    def subscribe(
+        self,
+        *,
+        on_events: Callable[[Sequence[Event], int], None] = _ignore,
+        on_notices: Callable[[Sequence[Notice]], None] = _ignore,
+        on_writes: Callable[[Sequence[Write]], None] = _ignore,
+    ) -> None:
+        """Sets the callbacks of the buffer's only subscriber."""
+        self._publish = on_events
+        self.notify = on_notices
+        self._record_writes = on_writes
+
     def flush(self) -> None:
         """Passes everything buffered to the callbacks. Call this before reading the metrics."""
-        events, self.events, writes, self.writes = self.events, [], self.writes, []
+        events, self.events = self.events, []
+        writes, self.writes = self.writes, []
         for entry_events, revision in events:
-            self.publish(entry_events, revision)
-        self.record_writes(writes)
+            self._publish(entry_events, revision)
+        self._record_writes(writes)
 
     @contextmanager
     def watched(self) -> Iterator[None]:

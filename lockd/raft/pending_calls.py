@@ -241,6 +241,10 @@ class PendingCalls:
         if key := withdrawal_key(command):
             self.withdrawals.add(command.call, key, disconnected=can_be_resumed(command))
 
+    def withdraw_grant(self, command: Acquire) -> None:
+        """Undoes a grant at once, because its caller did not get the answer and cannot retry."""
+        self.withdrawals.add(command.call, command.request.key, disconnected=False)
+
     def _withdraw(self, key: Key, ended: CallId, on_result: OnResult) -> None:
         self.submit(Withdraw(call=self.new_call(), key=key, ended=ended), on_result, None)
 

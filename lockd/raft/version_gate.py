@@ -53,10 +53,6 @@ class VersionGate:
         """Returns the newest version that a peer supports, or 0 if it has not announced one since it connected."""
         return (self._announced[peer][0] or FIRST) if peer in self._announced else 0
 
-    def peers_below(self, version: int, others: Iterable[int]) -> list[int]:
-        """Returns the peers that have announced that they do not support this version."""
-        return [peer for peer in sorted(others) if 0 < self.supported_by(peer) < version]
-
     @contextmanager
     def wanting(self, version: int) -> Iterator[None]:
         """Asks the leader to enable an on-demand version, for the duration of the block."""

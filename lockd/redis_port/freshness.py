@@ -3,7 +3,7 @@
 import asyncio
 from collections import deque
 
-from lockd.raft.replica import Replica
+from lockd.raft.api import ReplicaApi
 
 CHECK_S = 0.005
 WAIT_MAX_S = 0.5
@@ -17,7 +17,7 @@ class Freshness:
     has applied its whole log, lacks only entries that are still on the network. The worst result is a needless refusal.
     """
 
-    def __init__(self, replica: Replica, silence_max_ms: int) -> None:
+    def __init__(self, replica: ReplicaApi, silence_max_ms: int) -> None:
         """A follower that has not heard from its leader for `silence_max_ms` no longer answers by itself."""
         self._replica, self._silence_max_ms = replica, silence_max_ms
         self._waiting: deque[tuple[int, float, asyncio.Future[bool]]] = deque()
@@ -32,9 +32,9 @@ class Freshness:
         """Waits until this node has applied the entries in its log, and returns whether its state is recent."""
         if not self.has_leader:
             return False
-        journal = self._replica.journal
-        index = journal.commit if self._replica.is_leader else journal.last
-        if journal.applied >= index:
+        log = self._replica.log
+        index = log.commit if self._replica.is_leader else log.last
+        if log.applied >= index:
             return True
         loop = asyncio.get_running_loop()
         if not self._waiting:
@@ -44,7 +44,7 @@ class Freshness:
         return await is_applied
 
     def _check(self) -> None:
-        loop, applied = asyncio.get_running_loop(), self._replica.journal.applied
+        loop, applied = asyncio.get_running_loop(), self._replica.log.applied
         while self._waiting:
             index, deadline, is_applied = self._waiting[0]
             if applied < index and loop.time() < deadline:

@@ -129,7 +129,7 @@ class Proposer:
             calls.abandon(command.call, disconnected=False)
             self._admission.abandon(pending, withdraws=False)
         elif isinstance(pending.outcome, o.Granted):
-            calls.withdrawals.add(command.call, command.request.key, disconnected=False)
+            calls.withdraw_grant(command)
         elif not isinstance(pending.outcome, OutcomeUnknown):  # The replica withdraws a call that has timed out.
             return
         self._client = os.urandom(CLIENT_BYTES)  # The withdrawal needs the request's record, so never acknowledge it.

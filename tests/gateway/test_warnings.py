@@ -55,7 +55,7 @@ class Member:
 
 
 def said(member: Member, *moments: float) -> list[str]:
-    leaderless = LeaderlessWarning(member, lambda: member.peer_leaders, 1000, now=0.0)
+    leaderless = LeaderlessWarning(lambda: member, lambda: member.peer_leaders, 1000, now=0.0)
     with capture_logs() as logs:
         for moment in moments:
             leaderless.poll(moment)
@@ -91,7 +91,7 @@ def test_node_whose_peer_has_a_leader_points_at_its_link_to_that_leader(connecte
 
 
 def test_leaderless_warning_ignores_time_spent_joining():
-    leaderless = LeaderlessWarning(Member(), dict, 1000, now=0.0)
+    leaderless = LeaderlessWarning(Member, dict, 1000, now=0.0)
     with capture_logs() as logs:
         leaderless.poll(5 * FIRST_S, votes=False)
         leaderless.poll(5 * FIRST_S + 1)

@@ -47,8 +47,8 @@ async def test_a_node_that_stops_is_not_ready():
 async def test_a_leader_that_reaches_only_a_learner_is_not_ready():
     async with running_with_http() as (node, _):
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(node.replica.members, "others", frozenset({2, 3}))
-            patch.setattr(node.replica, "connected", {4})
+            patch.setattr(node.replica._members, "others", frozenset({2, 3}))
+            patch.setattr(node.replica, "_connected", {4})
             assert "reaches only 1 of 3 nodes" in node.services.health.ready()["leader"]
 
 
@@ -79,11 +79,11 @@ async def test_node_with_a_slow_disk_is_unready_only_while_a_quorum_of_the_other
     voters: int, reports: dict[int, Fitness], is_ready: bool
 ):
     async with running_with_http() as (node, _):
-        members, succession, ids = node.replica.members, node.replica.succession, frozenset(range(1, voters + 1))
+        members, succession, ids = node.replica._members, node.replica._succession, frozenset(range(1, voters + 1))
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(members, "config", Configuration(dict.fromkeys(ids, 0)))
             patch.setattr(members, "others", ids - {1})
-            patch.setattr(node.replica, "connected", set(reports))
+            patch.setattr(node.replica, "_connected", set(reports))
             patch.setattr(succession, "reports", {1: SLOW, **reports})
             assert not node.services.health.ready()["disk"]
             patch.setattr(succession.disk, "is_slow", True)

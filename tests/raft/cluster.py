@@ -23,6 +23,7 @@ from lockd.raft.ports import LinkEvents
 from lockd.raft.proposal_queue import Authorizer, allow_all
 from lockd.raft.replica import Replica
 from lockd.raft.settings import Settings, Timing
+from tests.raft.open_replica import OpenReplica
 from tests.suites.simulation.world import Process, World
 
 HOP_S = 0.001
@@ -79,7 +80,7 @@ async def _pass(seconds: float) -> None:
     await over
 
 
-class Watched(Replica):
+class Watched(OpenReplica):
     """A replica that records its state after every entry."""
 
     history: AttachedHistory

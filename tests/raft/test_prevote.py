@@ -66,7 +66,7 @@ def test_simultaneous_pre_votes_do_not_split_the_vote():
     cluster.run(0.01)
     for member in followers:
         member.process.call(member.replica.engine.campaign_in, 0.0)
-        member.process.call(member.replica.wake)
+        member.process.call(member.replica._wake)
     cluster.run(0.05)
     assert any(member.replica.engine.is_leader for member in followers)
     assert terms(cluster) == {term + 1}

@@ -133,14 +133,14 @@ async def test_holder_can_neither_extend_nor_end_a_lock_that_is_being_broken():
 async def test_long_pipeline_is_answered_in_order_shares_entries_and_leaves_few_records():
     count = 4 * PIPELINE_MAX
     async with serving() as (node, redis):
-        before = node.replica.journal.last
+        before = node.replica.log.last
         for index in range(count):
             redis.send("SET", index, "v", "NX", "EX", 600)
             redis.send("ECHO", index)
             redis.send(*script("release", str(index), "v"))
         for index in range(count):
             assert [await redis.read() for _ in range(3)] == ["+OK", b"%d" % index, 1]
-        assert node.replica.journal.last - before < count
+        assert node.replica.log.last - before < count
         assert len(node.replica.state.records) <= PIPELINE_MAX
         assert node.daemon.services.http_context.calls.counts()["Redis.SET", "OK"] == count
 

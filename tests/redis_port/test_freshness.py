@@ -10,10 +10,8 @@ from lockd.redis_port.freshness import Freshness
 
 
 def follower(applied=5, **changes):
-    journal = SimpleNamespace(applied=applied, commit=applied, last=5)
-    return SimpleNamespace(
-        **{"reaches_leader": True, "is_leader": False, "news_age_ms": 0, "journal": journal} | changes
-    )
+    log = SimpleNamespace(applied=applied, commit=applied, last=5)
+    return SimpleNamespace(**{"reaches_leader": True, "is_leader": False, "news_age_ms": 0, "log": log} | changes)
 
 
 @pytest.mark.parametrize(
@@ -35,7 +33,7 @@ async def test_follower_applies_the_entries_that_it_had_received_before_it_answe
     waiting = asyncio.ensure_future(Freshness(replica, 400).catch_up())
     await asyncio.wait([waiting], timeout=4 * freshness.CHECK_S)
     assert not waiting.done()
-    replica.journal.applied, replica.journal.last = 5, 9
+    replica.log.applied, replica.log.last = 5, 9
     assert await waiting
 
 

@@ -165,7 +165,7 @@ async def test_backup_reads_the_stored_state_only_once(monkeypatch):
 
 async def test_backup_fails_if_the_node_never_finishes_its_digest(monkeypatch):
     check = Mock(is_hashing=True, is_finished=False, has_passed=False, may_pass=True, wait=AsyncMock())
-    monkeypatch.setattr("lockd.server.services.backup.StateCheck", lambda *_: check)
+    monkeypatch.setattr("lockd.raft.replica.Replica.check_state", lambda *_: check)
     async with running() as node:
         with pytest.raises(Refusal, match="no other node has confirmed the state"):
             await parts(node)

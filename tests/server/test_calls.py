@@ -246,10 +246,10 @@ async def test_stale_reads_report_their_staleness():
     async with running() as node:
         await node.lock("a")
         for method in ("IsLocked", "Get"):
-            before = node.replica.journal.applied  # The node may append entries of its own meanwhile.
+            before = node.replica.log.applied  # The node may append entries of its own meanwhile.
             answer = await node.call(method, name="a", consistency=pb.STALE)
             assert [holder.name for holder in answer.holders] == ["a"]
-            assert before <= answer.staleness.applied_index <= node.replica.journal.applied
+            assert before <= answer.staleness.applied_index <= node.replica.log.applied
             assert answer.staleness.news_age_ms == 0
         assert len((await node.call("List", consistency=pb.STALE)).holders) == 1
         assert not (await node.call("Get", name="a")).HasField("staleness")

@@ -51,9 +51,9 @@ async def problems(node: Node, secret: str = ADMIN) -> str:
 
 def hear(node: Node, **fields: Any) -> None:
     """Delivers a status of node 2, which is like this node's own except for the given fields."""
-    status = pb.StatusResponse.FromString(node.replica.monitor.own_health())
+    status = pb.StatusResponse.FromString(node.replica._monitor._own_health())
     status.MergeFrom(pb.StatusResponse(node_id=2, **fields))
-    node.replica.monitor.note_health(2, status.SerializeToString())
+    node.replica._monitor._note_health(2, status.SerializeToString())
 
 
 def test_cluster_diagnosis_reports_an_unreachable_peer_even_without_a_leader() -> None:
@@ -129,7 +129,7 @@ def test_cluster_diagnosis_omits_an_unreadable_peer_status_and_reports_a_silent_
     async def scenario(node: Node) -> None:
         for unusable in (b"", b"\xff"):
             hear(node)
-            node.replica.monitor.note_health(2, unusable)
+            node.replica._monitor._note_health(2, unusable)
             assert len((await diagnose(node)).nodes) == 1
             assert "no contact" not in await problems(node)
         hear(node)

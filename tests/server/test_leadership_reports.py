@@ -10,7 +10,7 @@ from tests.support.node import running, running_with_http
 
 
 def make_slow(replica):
-    disk = replica.succession.disk
+    disk = replica._succession.disk
     for _ in range(8):
         disk.note_sync(0.2)
     disk.is_slow = True

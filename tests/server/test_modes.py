@@ -297,7 +297,7 @@ async def test_first_use_of_a_new_feature_on_a_leaderless_node_reports_no_leader
 
 async def test_client_disconnect_withdraws_its_pending_request_for_a_state_machine_upgrade():
     async with running(leads=False) as node:
-        gate = node.replica.version_gate
+        gate = node.replica._version_gate
         operation = pb.Operation(id=1, timeout_ms=TTL_MS, lock=pb.LockRequest(name="a", mode=pb.EXCLUSIVE_TREE))
         async with node.stream(operation):
             await async_eventually(lambda: gate.wanted == MODES)
@@ -308,7 +308,7 @@ async def test_client_disconnect_withdraws_its_pending_request_for_a_state_machi
 
 async def test_lock_requests_that_wait_for_a_state_machine_upgrade_keep_their_order():
     async with running(machine_version=MODES, default_deadline_ms=60_000) as node:
-        gate, calls = node.replica.version_gate, []
+        gate, calls = node.replica._version_gate, []
         with patch.object(gate, "agreed", lambda _: IDENTITY):
             in_flight = node.admission.caller_limits.in_flight.values()
             for _ in range(12):

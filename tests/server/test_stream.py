@@ -14,7 +14,6 @@ from lockd.machine import commands as c
 from lockd.machine.apply import apply
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
-from lockd.raft.succession.disk_health import DiskHealth
 from lockd.server.api import BY_FIELD
 from lockd.server.services import stream as module
 from lockd.serving.caller import Caller
@@ -355,9 +354,7 @@ def test_message_with_many_operations_yields_to_the_event_loop():
     class Roomy:
         limits, policy = Limits(), AccessPolicy(None, State)
         clock_ms = 0
-        replica = SimpleNamespace(
-            calls=SimpleNamespace(new_call=None), succession=SimpleNamespace(disk=DiskHealth()), leader=1
-        )
+        replica = SimpleNamespace(calls=SimpleNamespace(new_call=None), has_slow_disk=False, leader=1)
 
         @property
         def caller_limits(self) -> "Roomy":

@@ -28,7 +28,7 @@ async def test_leadership_transfer_without_another_voter_is_refused():
 
 async def test_leadership_transfer_to_a_learner_is_refused():
     async with running(auth=AUTH) as node:
-        members = node.replica.members
+        members = node.replica._members
         members.config = Configuration(voters={1: 1}, learners={2: 2})
         with pytest.raises(Refusal, match="2 is a learner; the voters are 1") as refusal:
             await ask(node, ADMIN, "Transfer", to_node=2)

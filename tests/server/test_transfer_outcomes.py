@@ -19,9 +19,15 @@ class Leader:
     me, others = 1, frozenset({2, 3})
 
     def __init__(self, lags, successor=1):
-        self.connected, self.lag, self._successor = frozenset(lags), lags.get, successor
+        self.log = Mock(last=1000)
+        self._lags = lags
+        self._successor = successor
         self.leader, self.is_leader, self.reaches_leader = 1, True, True
         self.transferees = []
+
+    def status(self):
+        match_indexes = {peer: self.log.last - lag for peer, lag in self._lags.items()}
+        return Mock(connected=frozenset(self._lags), match_indexes=match_indexes)
 
     def transfer_leadership(self, transferees, *, by_operator=False):
         self.transferees.append(transferees)

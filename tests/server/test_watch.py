@@ -198,7 +198,7 @@ async def test_encoded_event_contains_only_names_that_the_watcher_may_see():
     async with running() as node:
         wants = [pb.Want(name="a"), pb.Want(name="b")]
         await node.lock(wants=wants)
-        node.replica.event_buffer.flush()
+        node.replica.events.flush()
         (event,) = node.feed._retained
         everything, some = (
             node.watches._encode(event, sees, "") for sees in (lambda _: True, lambda name: name == "a")

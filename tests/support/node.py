@@ -191,7 +191,7 @@ async def running(
             auth=auth,
         )
         daemon = DaemonNode(config, MemoryStore(records), MemorySnapshots(), worker, lambda: config)
-        daemon.replica.version_gate.supported = machine_version
+        daemon.replica._version_gate.supported = machine_version
         task = asyncio.ensure_future(daemon.run())
 
         def is_ready() -> bool:
@@ -199,7 +199,7 @@ async def running(
             listens = daemon.port and (daemon.http_port or not http)
             replica = daemon.replica
             # A new leader raises the machine version in a further entry, which a test must not race with.
-            has_settled = replica.reaches_leader and replica.state.scalars.version >= replica.version_gate.agreed(())
+            has_settled = replica.reaches_leader and replica.state.scalars.version >= replica._version_gate.agreed(())
             return bool(listens and (has_settled or not leads))
 
         try:

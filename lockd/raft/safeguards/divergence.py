@@ -290,6 +290,10 @@ class Divergence:
 
     # -- the operator
 
+    def request_checkpoint(self) -> None:
+        """Asks the leader for a checkpoint after the last applied entry. This also speeds up a routine digest."""
+        self.wanted_checkpoint = self._journal.applied + 1
+
     def resolve(self, keep: int) -> Resolution:
         """Applies an operator's decision that the state of the node `keep` is the right one."""
         standing = self.standing

@@ -52,10 +52,10 @@ class PeerMonitor:
         self.problems: list[Problem] = []
         self.is_quarantined = False
         """Whether this node has diverged or belongs to another cluster, so that it must not answer clients."""
-        self.own_health: Callable[[], bytes] = bytes
-        """Returns the encoded status that this node sends to its peers. The daemon sets it."""
-        self.note_health: Callable[[int, bytes], None] = lambda _peer, _health: None
-        """Receives the encoded status of a peer. The daemon sets it."""
+        self._own_health: Callable[[], bytes] = bytes
+        """Returns the encoded status that this node sends to its peers."""
+        self._note_health: Callable[[int, bytes], None] = lambda _peer, _health: None
+        """Receives the encoded status of a peer."""
         self._started_at: float | None = None
         self._receivers: dict[int, int] = {}
         """For each peer, the process that gets this node's messages. A clone at another address gets none."""
@@ -63,6 +63,11 @@ class PeerMonitor:
         self._last_announced = 0, 0
         self._duplicates: dict[int, tuple[float, str]] = {}
         self._logged_at: dict[Problem, float] = {}
+
+    def exchange_health(self, own: Callable[[], bytes], on_received: Callable[[int, bytes], None]) -> None:
+        """Sets the source and the receiver of the health reports in status messages."""
+        self._own_health = own
+        self._note_health = on_received
 
     def origin(self) -> Origin:
         """Returns the cluster ID, incarnation and write counts that this node puts into its envelopes."""
@@ -109,7 +114,7 @@ class PeerMonitor:
                     "writes of it. It may come from a snapshot or a copy of the disk"
                 )
         if peer not in self.ignored:
-            self.note_health(peer, status.health)
+            self._note_health(peer, status.health)
             self._divergence.note(peer, storage_id, status)
             voters = {node: each.voters for node, each in self.statuses.items() if node not in self.ignored}
             self._members.note_voters(voters)
@@ -161,7 +166,7 @@ class PeerMonitor:
             digest_index=digest.log_index,
             digest=digest.value,
             voters=frozenset(self._members.config.voters if journal.joined else ()),
-            health=b"" if peer in self.ignored else self.own_health(),
+            health=b"" if peer in self.ignored else self._own_health(),
             testimony=self._divergence.testimony(),
         )
 

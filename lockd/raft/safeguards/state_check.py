@@ -1,12 +1,12 @@
 """Has a node's state compared with that of the other voters now, instead of at the next routine checkpoint."""
 
 import asyncio
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from lockd.machine.versions import IDENTITY
-
-if TYPE_CHECKING:
-    from lockd.raft.replica import Replica
+from lockd.raft.membership.members import Members
+from lockd.raft.safeguards.digests import Digests
+from lockd.raft.safeguards.divergence import Divergence
 
 POLL_S = 0.02
 
@@ -17,12 +17,27 @@ ASK_AGAIN_S = 2.0
 class StateCheck:
     """Tracks whether this node's state has been compared at `index` or later."""
 
-    def __init__(self, replica: "Replica", index: int) -> None:
-        self._replica, self._divergence, self._index = replica, replica.divergence, index
+    def __init__(
+        self,
+        index: int,
+        members: Members,
+        divergence: Divergence,
+        digests: Digests,
+        *,
+        reachable: Callable[[], set[int]],
+        wake: Callable[[], None],
+    ) -> None:
+        """Creates the check. `reachable` returns the peers that are connected and not ignored."""
+        self._index = index
+        self._members = members
+        self._divergence = divergence
+        self._digests = digests
+        self._reachable = reachable
+        self._wake = wake
         self._asked_at = float("-inf")
-        leader = replica.engine.leader
-        has_checkpoints = replica.state.scalars.version >= IDENTITY and not (leader and self._divergence.is_old(leader))
-        self._is_possible = has_checkpoints and bool(replica.others)
+        leader = members.engine.leader
+        has_checkpoints = members.state.scalars.version >= IDENTITY and not (leader and self._divergence.is_old(leader))
+        self._is_possible = has_checkpoints and bool(members.others)
 
     @property
     def has_passed(self) -> bool:
@@ -32,36 +47,35 @@ class StateCheck:
     @property
     def may_pass(self) -> bool:
         """Whether the check has passed, or the peers that are up could still make it pass."""
-        replica = self._replica
-        return self.has_passed or self._divergence.can_be_confirmed_by(replica.connected - replica.ignored)
+        return self.has_passed or self._divergence.can_be_confirmed_by(self._reachable())
 
     @property
     def is_finished(self) -> bool:
         """Whether the verdict is in, so that further answers would not change it."""
-        replica, divergence = self._replica, self._divergence
+        divergence = self._divergence
         if self.has_passed or divergence.is_outvoted:
             return True
         if divergence.is_trusted and self.may_pass:
             return False
-        awaited = (replica.members.followers & replica.connected) - replica.ignored
+        awaited = self._members.followers & self._reachable()
         return awaited <= divergence.compared_since(self._index)
 
     @property
     def is_hashing(self) -> bool:
         """Whether this node is still computing a digest that the check needs, or one that comes before it."""
-        return self._replica.digests.is_hashing and self._divergence.latest.log_index < self._index
+        return self._digests.is_hashing and self._divergence.latest.log_index < self._index
 
     def ask(self) -> None:
         """Requests a checkpoint, unless the check is finished or an earlier request may still be answered."""
-        replica, now = self._replica, asyncio.get_running_loop().time()
+        now = asyncio.get_running_loop().time()
         if self.is_finished or now - self._asked_at < ASK_AGAIN_S:
             return
-        if not replica.digests.is_hashing:
+        if not self._digests.is_hashing:
             self._asked_at = now
         elif self._divergence.is_digest_awaited:
             return
-        self._divergence.wanted_checkpoint = replica.journal.applied + 1  # This also speeds up a routine digest.
-        replica.wake()
+        self._divergence.request_checkpoint()
+        self._wake()
 
     async def wait(self, seconds: float) -> None:
         """Requests checkpoints until the check is finished or the time is up."""

@@ -6,7 +6,7 @@ from collections import Counter
 import structlog
 
 from lockd.raft.membership.members import Members
-from lockd.raft.settings import Settings
+from lockd.raft.settings import Preferences, Settings
 from lockd.raft.succession.disk_health import DiskHealth
 from lockd.raft.succession.policy import Fitness, Policy, Reason, Transfer
 
@@ -52,6 +52,9 @@ class Planner:
         what = "gave up leadership because its disk is slow" if self._has_stepped_aside else "has a slow disk"
         others = "" if quorum_s is None else f", against {1000 * quorum_s:.1f} ms on a quorum of the others"
         return f"node {me} {what}: a sync takes {1000 * (self.disk.sync_s or 0):.0f} ms{others}"
+
+    def set_preferences(self, preferences: Preferences) -> None:
+        self.preferences = preferences
 
     def note_report(self, peer: int, report: Fitness | None, now: float) -> None:
         self._received[peer] = now, report

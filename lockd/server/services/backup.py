@@ -9,8 +9,8 @@ from typing import TypeVar, cast
 from lockd.access import audit
 from lockd.access.authorization import AccessPolicy
 from lockd.backup.format import BackupHeader, encode_backup, header_fields
+from lockd.raft.api import ReplicaAdmin
 from lockd.raft.errors import RaftError
-from lockd.raft.replica import Replica
 from lockd.raft.safeguards.state_check import StateCheck
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
@@ -42,7 +42,7 @@ T = TypeVar("T")
 
 class BackupService:
     def __init__(
-        self, replica: Replica, policy: AccessPolicy, addresses: Mapping[int, str], version: str, ttl_max_ms: int
+        self, replica: ReplicaAdmin, policy: AccessPolicy, addresses: Mapping[int, str], version: str, ttl_max_ms: int
     ) -> None:
         """Creates the service. `addresses` maps node IDs to client addresses, and `version` is this lockd's release."""
         self._replica, self._policy = replica, policy
@@ -67,7 +67,7 @@ class BackupService:
         snapshot = await replica.state_view()
         now = time()
         try:
-            check = StateCheck(replica, snapshot.index)
+            check = replica.check_state(snapshot.index)
             if is_complete:
                 check.ask()
             fields = await header_fields(snapshot.scalars, snapshot.rows)
@@ -115,9 +115,9 @@ class BackupService:
 
     def _require_trust(self) -> None:
         """Raises Refused if this node's state is known or suspected to have diverged."""
-        divergence = self._replica.divergence
-        if not divergence.is_trusted:
-            how = "has diverged" if divergence.is_outvoted else "may have diverged"
+        status = self._replica.status()
+        if not status.is_trusted:
+            how = "has diverged" if status.is_outvoted else "may have diverged"
             message = f"node {self._replica.me} gives no backup, because its state {how}; run `lockd doctor`"
             raise Refused(Reason.NO_LEADER, message)
 
@@ -129,7 +129,7 @@ class BackupService:
         try:
             await self._replica.calls.pass_barrier(CATCH_UP_S)
         except RaftError:
-            if self._replica.has_joined:
+            if self._replica.status().has_joined:
                 return False
             raise Refused(Reason.NO_LEADER, "this node has not joined the cluster yet, and has no state") from None
         return True

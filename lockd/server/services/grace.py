@@ -2,15 +2,16 @@
 
 from lockd.access import audit
 from lockd.access.authorization import AccessPolicy
-from lockd.raft.replica import Replica
+from lockd.raft.api import ReplicaAdmin
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
 
 
 class GraceService:
-    def __init__(self, replica: Replica, policy: AccessPolicy) -> None:
-        self._replica, self._policy = replica, policy
+    def __init__(self, replica: ReplicaAdmin, policy: AccessPolicy) -> None:
+        self._replica = replica
+        self._policy = policy
 
     async def ShortenGrace(self, message: pb.ShortenGraceRequest, caller: Caller) -> pb.ShortenGraceResponse:  # noqa: N802 - gRPC's name
         """Makes the grace period end within the requested time, and returns what is left of it.
@@ -18,8 +19,10 @@ class GraceService:
         Raises Refused if the caller is not an unrestricted admin, or if this node cannot tell that the call worked.
         """
         self._policy.check_operator(caller.credential)
-        replica, grace = self._replica, self._replica.grace
-        if grace is None and (replica.has_joined or replica.journal.restored):
+        replica = self._replica
+        status = replica.status()
+        grace = status.grace
+        if grace is None and (status.has_joined or status.is_restored):
             return pb.ShortenGraceResponse()
         if grace is None or grace.node != replica.me:
             where = f"node {grace.node}" if grace else "the node on which it was"

@@ -46,7 +46,7 @@ class HistoryService:
             clock_ms=admission.clock_ms,
             complete_since_ms=page.complete_since_ms,
             complete_since_unix_ms=page.complete_since_wall_ms,
-            staleness=pb.Staleness(applied_index=replica.journal.applied, news_age_ms=replica.news_age_ms),
+            staleness=pb.Staleness(applied_index=replica.log.applied, news_age_ms=replica.news_age_ms),
         )
 
 

@@ -8,7 +8,7 @@ from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.apply import is_in_force
 from lockd.machine.tables import LEARNER, REMOVED
-from lockd.raft.replica import Replica
+from lockd.raft.status import ReplicaStatus
 from lockd.server.services.translate import Fields, RequestContext
 from lockd.server.services.unary import Method, answer
 from lockd.serving.caller import Caller
@@ -22,7 +22,7 @@ _ROLES = {pb.LET_IN: LEARNER, pb.REMOVE: REMOVED}
 
 async def serve_change_member(admission: Admission, method: Method, message: Any, caller: Caller) -> Any:
     """Adds a node to the cluster or removes one. Raises Refused if the caller may not, or this node has not joined."""
-    if not admission.replica.has_joined:
+    if not admission.replica.status().has_joined:
         raise Refused(Reason.NO_LEADER, "this node has not joined the cluster yet")
     if not is_in_force(admission.replica.state, c.ChangeMember):
         _check_caller(admission, message, caller)
@@ -66,28 +66,26 @@ def change_member_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     }
 
 
-def list_members(replica: Replica, addresses: Mapping[int, str]) -> list[pb.Member]:
+def list_members(me: int, status: ReplicaStatus, addresses: Mapping[int, str]) -> list[pb.Member]:
     """Returns the members and the nodes that wait to join, by node ID. The list is empty if this node has not joined
     yet.
     """
-    members, succession = replica.members, replica.succession
-    if not members.journal.joined:
+    if not status.has_joined:
         return []
-    configuration, behind = members.config, replica.progress.behind()
     roles = {
-        **dict.fromkeys(members.waiting, pb.WAITS),
-        **dict.fromkeys(configuration.learners, pb.LEARNS),
-        **dict.fromkeys(configuration.voters, pb.VOTES),
+        **dict.fromkeys(status.applicants, pb.WAITS),
+        **dict.fromkeys(status.learners, pb.LEARNS),
+        **dict.fromkeys(status.voters, pb.VOTES),
     }
     return [
         pb.Member(
             node_id=node,
             part=role,
             address=addresses.get(node, ""),
-            connected=node == members.me or node in replica.connected,
-            priority=succession.preferences.priorities.get(node, 0),
-            slow_disk=node in succession.reports and succession.reports[node].is_slow,
-            behind=node in behind,
+            connected=node == me or node in status.connected,
+            priority=status.priorities.get(node, 0),
+            slow_disk=node in status.fitness and status.fitness[node].is_slow,
+            behind=node in status.behind,
         )
         for node, role in sorted(roles.items())
     ]

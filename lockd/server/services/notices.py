@@ -12,7 +12,7 @@ from typing import Protocol
 from lockd.access.validation import CLIENT_BYTES, invalid
 from lockd.machine.outcomes import Notice
 from lockd.machine.tables import Client
-from lockd.raft.replica import Replica
+from lockd.raft.api import ReplicaApi
 from lockd.server.services.stall import stall_of
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -32,7 +32,7 @@ class Listener(Protocol):
 class Notices:
     """Tracks which client is on which of this node's streams, and delivers notices to them."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: ReplicaApi) -> None:
         self._replica = replica
         self._clients: dict[Listener, Client] = {}
         self._listeners: dict[Client, list[Listener]] = {}

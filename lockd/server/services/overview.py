@@ -96,7 +96,7 @@ class Overview:
 
     def _staleness(self) -> pb.Staleness:
         replica = self._admission.replica
-        return pb.Staleness(applied_index=replica.journal.applied, news_age_ms=replica.news_age_ms)
+        return pb.Staleness(applied_index=replica.log.applied, news_age_ms=replica.news_age_ms)
 
 
 async def _in_chunks(rows: Iterable[Row]) -> AsyncIterator[Row]:

@@ -137,7 +137,7 @@ class ReportService:
             is_current = await self._catch_up()
             async with self._turn:
                 await history.write_done.wait()  # Opening a view during a slow write would block the loop.
-                staleness = pb.Staleness(applied_index=replica.journal.applied, news_age_ms=replica.news_age_ms)
+                staleness = pb.Staleness(applied_index=replica.log.applied, news_age_ms=replica.news_age_ms)
                 with HistoryView(history) as view:
                     source = Source(
                         view,

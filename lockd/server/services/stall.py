@@ -1,13 +1,13 @@
 """Decides when a node has stalled, so that the clients that wait for its news should turn to another node."""
 
-from lockd.raft.replica import Replica
+from lockd.raft.api import ReplicaApi
 from lockd.serving.errors import Reason, Refused
 
 STALLED_S = 2.0
 """A node has stalled when a write has taken this long, or when it has been without a leader for this long."""
 
 
-def stall_of(replica: Replica) -> Refused | None:
+def stall_of(replica: ReplicaApi) -> Refused | None:
     """Returns an error if other nodes may be applying entries that this node does not see, and otherwise None."""
     if not replica.others:
         return None

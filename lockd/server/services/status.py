@@ -10,8 +10,9 @@ from lockd.access.authorization import AccessPolicy
 from lockd.machine.apply import VERSION
 from lockd.metrics.disk import Disk
 from lockd.metrics.writes import WriteMetrics
-from lockd.raft.replica import Replica
+from lockd.raft.api import ReplicaApi
 from lockd.raft.safeguards.identity import format_id
+from lockd.raft.status import ReplicaStatus
 from lockd.server.services.members import list_members
 from lockd.server.services.quotas import nearly_used
 from lockd.serving.caller import Caller
@@ -27,7 +28,7 @@ class ClusterService:
 
     def __init__(
         self,
-        replica: Replica,
+        replica: ReplicaApi,
         addresses: Mapping[int, str],
         version: str,
         policy: AccessPolicy,
@@ -44,11 +45,17 @@ class ClusterService:
         `addresses` and `web` map node IDs to gRPC and HTTP addresses. `expires` returns when this node's certificate
         expires.
         """
-        self._web, self._writes, self._disk = web, writes, disk
-        self._state_bytes_max, self._expires = state_bytes_max, expires
-        self._replica, self.addresses, self._version = replica, addresses, version
+        self._web = web
+        self._writes = writes
+        self._disk = disk
+        self._state_bytes_max = state_bytes_max
+        self._expires = expires
+        self._replica = replica
+        self.addresses = addresses
+        self._version = version
         self._commit = build_info.commit()  # Ask now, because a checkout can change while its node runs.
-        self._policy, self._refusals = policy, refusals
+        self._policy = policy
+        self._refusals = refusals
         self.has_next_peer_secret = False
 
     @property
@@ -66,13 +73,14 @@ class ClusterService:
             return self.status(caller)
         self._policy.check_valid(caller.credential)
         clock_ms = replica.state.scalars.clock_ms
-        return pb.StatusResponse(leader_id=replica.leader, term=replica.engine.term, clock_ms=clock_ms)
+        return pb.StatusResponse(leader_id=replica.leader, term=replica.log.term, clock_ms=clock_ms)
 
     def status(self, caller: Caller) -> pb.StatusResponse:
         """Builds the status response for a caller. Raises Refused if the caller's credential is not valid."""
         self._policy.check_valid(caller.credential)
-        self._replica.event_buffer.flush()  # This brings the durations of disk writes up to date.
-        grant, status = self._policy.grant(caller.credential), self.shared_status()
+        self._replica.events.flush()  # This brings the durations of disk writes up to date.
+        grant = self._policy.grant(caller.credential)
+        status = self.shared_status()
         for name in TOTALS if self._policy.is_restricted(caller.credential) else ():
             status.ClearField(name)
         status.MergeFrom(
@@ -87,26 +95,29 @@ class ClusterService:
 
     def shared_status(self) -> pb.StatusResponse:
         """Builds the part of the status that is the same for every caller, including the totals."""
-        replica, gate, expires = self._replica, self._replica.version_gate, self._expires()
-        engine, journal, scalars = replica.engine, replica.journal, replica.state.scalars
+        replica = self._replica
+        status = replica.status()
+        support = replica.version_support()
+        scalars = replica.state.scalars
+        expires = self._expires()
         return pb.StatusResponse(
             node_id=replica.me,
             version=self._version,
             commit=self._commit,
-            role=replica.role,
+            role=status.role,
             leader_id=replica.leader or 0,
             leader_address=self.leader_address,
-            term=engine.term,
+            term=replica.log.term,
             epoch=scalars.epoch,
             clock_ms=scalars.clock_ms,
-            commit_index=journal.commit,
-            applied_index=journal.applied,
-            first_log_index=journal.first,
-            last_log_index=journal.last,
+            commit_index=replica.log.commit,
+            applied_index=replica.log.applied,
+            first_log_index=replica.log.first,
+            last_log_index=replica.log.last,
             revision=scalars.revision,
             machine_version=VERSION,
             version_in_force=scalars.version,
-            max_machine_version=gate.offered if gate.offered < gate.supported else 0,
+            max_machine_version=support.offered if support.offered < support.supported else 0,
             has_next_peer_secret=self.has_next_peer_secret,
             state_bytes_max=self._state_bytes_max,
             certificate_expires_ms=int(expires.timestamp() * 1000) if expires else 0,
@@ -114,32 +125,25 @@ class ClusterService:
                 pb.Peer(
                     node_id=peer,
                     address=self.addresses.get(peer, ""),
-                    connected=peer in replica.connected,
-                    match_index=engine.match_index(peer),
-                    machine_version=gate.supported_by(peer) if replica.is_leader else 0,
+                    connected=peer in status.connected,
+                    match_index=status.match_indexes[peer],
+                    machine_version=support.peers.get(peer, 0) if replica.is_leader else 0,
                     http_address=self._web.get(peer, ""),
                 )
-                for peer in sorted(replica.others)
+                for peer in sorted(status.others)
             ],
             unix_ms=int(time() * 1000),
             **self._disk_fields(),
-            members=list_members(replica, self.addresses),
-            slow_disk=replica.succession.slow_disk,
-            members_settled=not replica.members.is_unsettled,
-            members_complaint=replica.members.config_warning,
+            members=list_members(replica.me, status, self.addresses),
+            slow_disk=status.slow_disk,
+            members_settled=status.is_settled,
+            members_complaint=status.config_warning,
             cluster_id=replica.cluster_id,
             restored_from=[format_id(each) for each in scalars.restored_from if each],
-            restored_token=journal.restored_token,
-            problems=self._problems(),
+            restored_token=status.restored_token,
+            problems=_problems(status),
             **self._totals(),
         )
-
-    def _problems(self) -> list[pb.Problem]:
-        replica = self._replica
-        found = [pb.Problem(kind=kind, node_id=node, message=text) for kind, node, text in replica.monitor.problems]
-        if grace := replica.grace:
-            found.append(pb.Problem(kind="grace_period", node_id=grace.node, message=grace.message))
-        return found
 
     def _disk_fields(self) -> dict[str, Any]:
         space = self._disk.space()
@@ -163,3 +167,10 @@ class ClusterService:
             "refused": self._refusals.counts,
             "recently_refused": self._refusals.recent,
         }
+
+
+def _problems(status: ReplicaStatus) -> list[pb.Problem]:
+    found = [pb.Problem(kind=kind, node_id=node, message=text) for kind, node, text in status.problems]
+    if status.grace:
+        found.append(pb.Problem(kind="grace_period", node_id=status.grace.node, message=status.grace.message))
+    return found

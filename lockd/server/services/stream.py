@@ -424,7 +424,7 @@ class _Stream:
         address = self._cluster.addresses.get(self._admission.replica.leader or 0, "")
         if address != self._leader[0]:
             self._leader = (address, pb.StreamResponse(leader_address=address).SerializeToString())
-        return self._leader[1] + _SLOW_DISK if self._admission.replica.succession.disk.is_slow else self._leader[1]
+        return self._leader[1] + _SLOW_DISK if self._admission.replica.has_slow_disk else self._leader[1]
 
 
 def _needs_log(method: Method | None, message: Any) -> bool:

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from lockd.access import audit
 from lockd.access.authorization import AccessPolicy
-from lockd.raft.replica import Replica
+from lockd.raft.api import ReplicaAdmin
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
@@ -22,8 +22,9 @@ POLL_S = 0.005
 
 
 class TransferService:
-    def __init__(self, replica: Replica, policy: AccessPolicy) -> None:
-        self._replica, self._policy = replica, policy
+    def __init__(self, replica: ReplicaAdmin, policy: AccessPolicy) -> None:
+        self._replica = replica
+        self._policy = policy
 
     async def Transfer(self, message: pb.TransferRequest, caller: Caller) -> pb.TransferResponse:  # noqa: N802 - gRPC's name
         """Transfers leadership to the requested voter, or to any other one.
@@ -32,11 +33,12 @@ class TransferService:
         in time.
         """
         self._policy.check_operator(caller.credential)
-        replica, to = self._replica, message.to_node
+        replica = self._replica
+        to = message.to_node
         members = sorted(replica.others | {replica.me})
         if to and to not in members:
             known = ", ".join(map(str, members))
-            if to in replica.members.config.learners:
+            if to in replica.status().learners:
                 raise Refused(Reason.INVALID_ARGUMENT, f"to_node: {to} is a learner; the voters are {known}")
             raise Refused(Reason.INVALID_ARGUMENT, f"to_node: {to} is not a member; the voters are {known}")
         if not replica.is_leader:
@@ -59,11 +61,11 @@ class TransferService:
         who = " or ".join(map(str, sorted(transferees)))
 
         def is_ready() -> bool:
-            return any(replica.lag(node) < LAG_MAX for node in transferees & replica.connected)
+            status = replica.status()
+            lags = [replica.log.last - status.match_indexes.get(node, 0) for node in transferees & status.connected]
+            return not replica.is_leader or any(lag < LAG_MAX for lag in lags)
 
-        if not transferees & replica.connected or not await _wait_until(
-            lambda: not replica.is_leader or is_ready(), CATCH_UP_S
-        ):
+        if not transferees & replica.status().connected or not await _wait_until(is_ready, CATCH_UP_S):
             raise Refused(Reason.BUSY, f"node {who} is down or lags behind; node {replica.me} remains the leader")
         replica.transfer_leadership(transferees, by_operator=True)
         try:

@@ -75,5 +75,5 @@ def stale(admission: Admission, method: Method, command: Command, caller: Caller
     """Answers a read from this node's applied state, and adds to the response how stale that state may be."""
     replica = admission.replica
     fields = method.encode(admission.read_stale(command, caller), admission.clock_ms)
-    fields["staleness"] = {"applied_index": replica.journal.applied, "news_age_ms": replica.news_age_ms}
+    fields["staleness"] = {"applied_index": replica.log.applied, "news_age_ms": replica.news_age_ms}
     return fields

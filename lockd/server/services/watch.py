@@ -66,7 +66,7 @@ class Watches:
         policy, credential = self._admission.policy, caller.credential
         validation.check_text("prefix", message.prefix, self._admission.limits.name_bytes, "name_bytes")
         policy.check_read(credential, message.prefix)
-        with self._slots.slot(caller.key), self._admission.replica.event_buffer.watched():
+        with self._slots.slot(caller.key), self._admission.replica.events.watched():
             await self._watch(message, caller, send)
 
     async def _watch(self, message: pb.WatchRequest, caller: Caller, send: Send) -> None:

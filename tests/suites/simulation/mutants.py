@@ -33,6 +33,7 @@ from lockd.raft.peer_messages import Propose, SnapshotManifest
 from lockd.raft.pipeline import Pipeline
 from lockd.raft.replica import Replica
 from lockd.raft.snapshot import LoadedSnapshot
+from tests.raft.open_replica import OpenReplica
 from tests.suites.simulation.disk import CarelessDisk
 from tests.suites.simulation.mutants_of_client import CLIENT
 from tests.suites.simulation.mutants_of_mistakes import MISTAKES, writes_are_not_compared
@@ -101,7 +102,7 @@ def older_snapshots_are_installed() -> Off:
         if manifest.index and not self._snapshots.is_fetching and self.fetched is None:
             self._fetch(peer, manifest)
 
-    def anyway(self: Replica, body: LoadedSnapshot) -> None:
+    def anyway(self: OpenReplica, body: LoadedSnapshot) -> None:
         self.journal.applied = 0
         install(self, body)
 
@@ -125,7 +126,7 @@ def the_log_is_cut_before_the_state_is_written() -> Off:
     """Fault 7: the log is compacted in a separate write, before the state that covers it is stored."""
     write = Replica._write
 
-    async def in_two(self: Replica) -> None:
+    async def in_two(self: OpenReplica) -> None:
         records = self.batch.records
         cut = {key: None for key, value in records.items() if value is None and key.startswith(LOG)}
         if cut:
@@ -141,7 +142,7 @@ def a_snapshot_is_labelled_ahead() -> Off:
     """Fault 8: a snapshot is made before the state that its label names has been written."""
     write = Replica._write
 
-    async def too_soon(self: Replica) -> None:
+    async def too_soon(self: OpenReplica) -> None:
         if self.compaction.wants_state:
             self.compaction.start(self._store, self._tasks.start, frozenset({self.me}))
         await write(self)
@@ -155,7 +156,7 @@ def messages_overtake_the_sync() -> Off:
     """Fault 9: acknowledgements and answers leave before the sync, and a leader counts its own copy before it."""
     write = Replica._write
 
-    async def overtaken(self: Replica) -> None:
+    async def overtaken(self: OpenReplica) -> None:
         self.journal.note_synced()
         self._flush()
         await write(self)

@@ -17,6 +17,7 @@ from lockd.machine.tables import Record, Waiter
 from lockd.machine.transaction import Transaction
 from lockd.raft.leader_term import LeaderTerm
 from lockd.raft.replica import Replica
+from tests.raft.open_replica import OpenReplica
 
 Off = Iterator[None]
 
@@ -68,7 +69,7 @@ def a_reelected_leader_keeps_its_clock() -> Off:
     bases: dict[int, tuple[int, float]] = {}
     note = Replica._note_applied
 
-    def noting(self: Replica, index: int, term: int, entry: c.Entry, applied: Applied) -> None:
+    def noting(self: OpenReplica, index: int, term: int, entry: c.Entry, applied: Applied) -> None:
         reign = self.leadership.active_term
         before = reign.has_begun if reign else True
         note(self, index, term, entry, applied)

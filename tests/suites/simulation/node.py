@@ -22,7 +22,6 @@ from lockd.metrics.writes import WriteMetrics
 from lockd.persistence.memory import MemoryStore
 from lockd.raft.errors import Fatal, LinkError, Removed, VotersDropped
 from lockd.raft.journal import _JOINED, Journal, WriteBatch
-from lockd.raft.replica import Replica
 from lockd.raft.settings import Preferences, Settings, Timing
 from lockd.raft.snapshot import LoadedSnapshot
 from lockd.server.api import LoggedRpcs
@@ -35,6 +34,7 @@ from lockd.serving.limits.send_buffers import SendBuffers
 from lockd.serving.limits.shared import SharedLimits
 from lockd.serving.refusals import Refusals
 from lockd_client.proto import lockd_pb2 as pb
+from tests.raft.open_replica import OpenReplica
 from tests.suites.simulation import disk
 from tests.suites.simulation.network import Network, SimLink
 from tests.suites.simulation.referee import Referee, Violation
@@ -57,7 +57,7 @@ class SimClock:
         return self._latest
 
 
-class WatchedReplica(Replica):
+class WatchedReplica(OpenReplica):
     """A replica that reports every applied entry and every timestamp to the referee."""
 
     history: AttachedHistory
@@ -188,12 +188,12 @@ class SimNode:
         self.replica.referee, self.replica.is_foreign = self.referee, self.is_foreign
         self.replica.is_truce = self.is_truce
         self.replica.is_tainted, self.replica.was_outvoted = TAINTED in self.disk.records, OUTVOTED in self.disk.records
-        self.replica.succession.preferences = Preferences({self.id: rng.randint(0, self.priority_max)})
+        self.replica.set_preferences(Preferences({self.id: rng.randint(0, self.priority_max)}))
         self._answering: dict[str, asyncio.Task[Any]] = {}
         self.admission = Admission(self.replica, Limits(), AccessPolicy(None, lambda: self.replica.state))
         self.service = LoggedRpcs(self.admission)
         self._streams = self._new_streams()
-        self.replica.event_buffer.notify = self._streams.notices.deliver
+        self.replica.events.subscribe(on_notices=self._streams.notices.deliver)
         self.process.start(self._run())
         self.network.node_is_up(self)
 
