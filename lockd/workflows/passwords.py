@@ -20,6 +20,8 @@ _NO_PASSWORD = re.compile(r"\d{0,5}(?:[/\s,;)'\"]|[.:](?:\s|$)|$)")  # a port, o
 # In a report of a wait or a deadlock, a database's lock name is followed by an owner, such as ann@web1:812.
 _LOCK_BEFORE_OWNER = re.compile(r"\d{1,5}/[^\s@]*(?:, held by | -> )")
 _BEFORE_SERVER = re.compile(rf"@(?={_HOST}(?:[/?]|:\d))")
+_ENDS_USER = re.compile(rf"@{_HOST}(?:[/?\s]|:\d)")
+_SEPARATOR = re.compile("[:=]")
 _WORD = re.compile(r"\S*")
 _QUERY = re.compile(r"/[^/@?]*(\?)\w+=")
 _SECRET_KEY = re.compile(rf"(?:{_NAME}|^-{{1,2}}pass|db_?pass)$", re.IGNORECASE)
@@ -51,6 +53,23 @@ def mask_passwords(value: Any) -> Any:
     if isinstance(value, list | tuple):
         return [mask_passwords(each) for each in value]
     return value
+
+
+def mask_unfinished(text: str, *, is_cut: bool) -> str:
+    """Masks the start of a password whose end is missing from the text, so that mask_passwords() cannot recognize it.
+
+    `is_cut` says that the text is likely to stop in the middle of a line. Every password follows a colon or an equals
+    sign, so the last line is then shown only up to the first of those. Otherwise only an unfinished URL is masked.
+    """
+    last_line = max(text.rfind("\n"), text.rfind("\r")) + 1
+    if is_cut and (separator := _SEPARATOR.search(text, last_line)):
+        return mask_unfinished(text[: separator.start()], is_cut=True) + separator[0]
+    # If two streams share a pipe, whole lines of one can follow the unfinished line of the other.
+    user = _USER.match(text, max(text.rfind("://"), 0 if is_cut else last_line))
+    if not user or " " in user[1] or _NO_PASSWORD.match(text, user.end()) or _ENDS_USER.search(text, user.end()):
+        return text
+    _, newline, later_lines = text[user.end() : last_line].partition("\n")
+    return text[: user.end()] + MASK + newline + later_lines
 
 
 def has_password(value: Any) -> bool:

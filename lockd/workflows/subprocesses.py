@@ -8,7 +8,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, Final
@@ -17,10 +17,16 @@ import lockd
 from lockd.supervision import processes, runner
 from lockd.supervision.kernel import clock, try_signal
 from lockd.supervision.watchdog import TICK_S
+from lockd.workflows.passwords import MASK, mask_passwords, mask_unfinished
 from lockd.workflows.steps import Failed, TryAgain
 
 KEEPALIVE_TIMEOUT_S: Final = 8.0  # how long a command without a lease may run while this process is paused
+OUTPUT_MAX: Final = 64 * 1024  # bytes of each stream
+LIVE_OUTPUT_MAX: Final = 4 * 1024  # bytes of each stream while the command is running
 OUTPUT_INTERVAL_S: Final = 2.0
+_OUTPUT_INTERVAL_MAX_S: Final = 30.0
+_OUTPUT_BYTES_PER_S: Final = 1000
+_KILLED: Final = (124, *range(129, 160))  # `timeout` and shells exit with these if their own command was killed.
 _KEEPALIVE_INTERVAL_S: Final = 0.1
 _POLL_MIN_S: Final = 0.05
 _POLL_MAX_S: Final = 1.0
@@ -53,6 +59,7 @@ def run(
     *,
     time_limit: float | None = None,
     on_output: Callable[[Mapping[str, str]], object] = lambda _output: None,
+    passwords: Collection[str] = (),
 ) -> CommandResult:
     """Runs a command to completion, with `environment` added to this process's own. Raises Failed if it cannot start.
 
@@ -64,8 +71,9 @@ def run(
     another thread. If they are not renewed, the command is killed before they expire, and TryAgain is raised. So it is
     if a signal from outside tells the command to stop, whatever its exit status.
 
-    The command is stopped after `time_limit` seconds. `on_output` receives the tails of `stdout` and `stderr` every few
-    seconds if they have changed, and once more if the command does not end by itself.
+    The command is stopped after `time_limit` seconds. `on_output` receives short tails of `stdout` and `stderr` from
+    time to time, and the full ones if the command does not end by itself. The caller must mask passwords, but no
+    output is cut inside one that mask_passwords() recognizes, or begins inside one of `passwords`.
     """
 
     def deadline() -> float:
@@ -75,7 +83,7 @@ def run(
     inherited = {name: value for name, value in os.environ.items() if environment.get(name, value) is not None}
     with tempfile.TemporaryFile() as result, tempfile.TemporaryFile() as tails:
         request |= {"time_limit": time_limit, "tails_fd": tails.fileno()}
-        output = _Output(tails.fileno(), on_output)
+        output = _Output(tails.fileno(), on_output, len(input), passwords)
         program = [sys.executable, "-I", "-S", "-c", _SUPERVISOR, os.path.dirname(lockd.__path__[0])]
         process = subprocess.Popen(
             program,
@@ -97,7 +105,7 @@ def run(
         _clean_up(process)
         result.seek(0)
         try:
-            return _parse_result(result.read(), command[0])
+            return _parse_result(result.read(), command[0], passwords)
         except (Failed, TryAgain):
             output.publish()
             raise
@@ -106,26 +114,73 @@ def run(
 class _Output:
     """Passes on the latest output of a running command, which its supervisor keeps in a file."""
 
-    def __init__(self, fd: int, on_output: Callable[[Mapping[str, str]], object]) -> None:
-        self._fd, self._on_output = fd, on_output
-        self._last = b""
-        self._due = time.monotonic() + OUTPUT_INTERVAL_S
+    def __init__(
+        self, fd: int, on_output: Callable[[Mapping[str, str]], object], input_size: int, passwords: Collection[str]
+    ) -> None:
+        self._fd = fd
+        self._on_output = on_output
+        self._input_size = input_size
+        self._passwords = passwords
+        self._content = b""
+        self._shown = {"stdout": "", "stderr": ""}
+        self._began = time.monotonic()
+        self._due = self._began + OUTPUT_INTERVAL_S
 
     def publish_if_due(self) -> None:
-        if time.monotonic() >= self._due:
-            self.publish()
-            self._due = time.monotonic() + OUTPUT_INTERVAL_S
+        """Passes on a short tail, if there is new output and the last update is old enough."""
+        now = time.monotonic()
+        if now < self._due:
+            return
+        content = self._read()
+        if content != self._content:
+            self._content = content
+            size = self._publish(content, LIVE_OUTPUT_MAX)
+            self._due = now + output_interval(now - self._began, size)
 
     def publish(self) -> None:
-        content = os.pread(self._fd, os.fstat(self._fd).st_size, 0)
-        if content == self._last:
-            return
+        """Passes on all that was kept from a command that did not end by itself."""
+        self._publish(self._read(), OUTPUT_MAX)
+
+    def _read(self) -> bytes:
+        return os.pread(self._fd, os.fstat(self._fd).st_size, 0)
+
+    def _publish(self, content: bytes, size_max: int) -> int:
+        """Passes on the tails if they have changed, and returns about how many bytes the job's row then has, or 0."""
         try:
             tails = json.loads(content)
         except ValueError:  # The supervisor is writing it.
-            return
-        self._last = content
-        self._on_output(tails)
+            return 0
+        shown = {name: safe_tail(text, size_max, self._passwords, is_cut=True) for name, text in tails.items()}
+        if shown == self._shown:
+            return 0
+        self._shown = shown
+        self._on_output(shown)
+        return self._input_size + len(json.dumps(shown))
+
+
+def output_interval(age: float, size: int) -> float:
+    """Returns the seconds until the next update of the output of a command that has run for `age` seconds.
+
+    A database logs the job's whole row of `size` bytes for each update, so a large row is updated less often.
+    """
+    return max(OUTPUT_INTERVAL_S, min(age / 10, _OUTPUT_INTERVAL_MAX_S), size / _OUTPUT_BYTES_PER_S)
+
+
+def safe_tail(text: str, size_max: int, passwords: Collection[str] = (), *, is_cut: bool) -> str:
+    """Returns the last `size_max` bytes of an output, with no part of a password at either end.
+
+    `passwords` are known to be secret wherever they occur. `is_cut` says that the command had not finished writing.
+    """
+    size = len(text.encode())
+    if size > size_max:
+        for password in filter(None, passwords):
+            text = text.replace(password, MASK)
+    text = mask_unfinished(text, is_cut=is_cut)
+    if size <= size_max:
+        return text
+    # The supervisor cannot mask, so the extra bytes that it keeps may begin inside a password.
+    margin = runner.OUTPUT_MAX - OUTPUT_MAX if size >= runner.OUTPUT_MAX else 0
+    return str(mask_passwords(text)).encode()[margin:][-size_max:].decode(errors="ignore")
 
 
 @contextmanager
@@ -196,7 +251,7 @@ def _end_session(leader: int) -> None:
         time.sleep(_POLL_MIN_S)
 
 
-def _parse_result(result: bytes, name: str) -> CommandResult:
+def _parse_result(result: bytes, name: str, passwords: Collection[str]) -> CommandResult:
     text = result.decode(errors="replace")
     try:
         found: Any = json.loads(text)
@@ -208,6 +263,17 @@ def _parse_result(result: bytes, name: str) -> CommandResult:
         raise Failed(f"{name} {found['error']}")
     if "interrupted" in found:
         raise TryAgain(f"{name} was stopped, because {found['interrupted']}")
+    is_cut = found["timed_out"] or bool(found["leftovers"]) or found["status"] < 0 or found["status"] in _KILLED
     return CommandResult(
-        found["status"], found["stdout"], found["stderr"], tuple(found["leftovers"]), found["timed_out"]
+        status=found["status"],
+        stdout=safe_tail(found["stdout"], OUTPUT_MAX, passwords, is_cut=is_cut),
+        stderr=safe_tail(found["stderr"], OUTPUT_MAX, passwords, is_cut=is_cut),
+        leftovers=tuple(map(_safe_description, found["leftovers"])),
+        has_timed_out=found["timed_out"],
     )
+
+
+def _safe_description(process: str) -> str:
+    """Masks the end of a process's command line, if the supervisor has shortened it."""
+    command, ellipsis, pid = process.rpartition("…")
+    return mask_unfinished(command, is_cut=True) + ellipsis + pid

@@ -15,7 +15,7 @@ from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import connected, translate_error
 from lockd.workflows.databases.datacheck_file import BadDatachecks, Datacheck, read
 from lockd.workflows.databases.interruption import interrupting
-from lockd.workflows.passwords import secret_variables
+from lockd.workflows.passwords import mask_passwords, secret_variables
 from lockd.workflows.steps import TryAgain
 from lockd_client._config.strict_yaml import as_number
 
@@ -155,7 +155,9 @@ def _check_command(
     environment: dict[str, str | None] = dict.fromkeys(secret_variables(os.environ))
     environment |= {"DATABASE": address.name, "DATABASE_URI": address.safe_uri}
     try:
-        result = subprocesses.run([program, *arguments], address.uri + "\n", environment, pause, lease_remaining)
+        result = subprocesses.run(
+            [program, *arguments], address.uri + "\n", environment, pause, lease_remaining, passwords=[address.password]
+        )
     except TimeoutError:
         return f"{datacheck.command[0]} did not finish within {datacheck.seconds:g} s"
     if result.status == 0:
@@ -194,7 +196,7 @@ def _describe_error(error: DBAPIError, datacheck: Datacheck) -> str:
 
 
 def _short(value: object) -> str:
-    text = _text(value)
+    text = str(mask_passwords(_text(value)))
     return text if len(text) <= TEXT_MAX else text[:TEXT_MAX] + "…"
 
 

@@ -1,0 +1,88 @@
+"""Tests that a command's output is cheap to show, and is never cut inside a password."""
+
+import sys
+import threading
+from collections.abc import Mapping
+
+import pytest
+
+from lockd.supervision import runner
+from lockd.workflows import subprocesses
+from lockd.workflows.event.checks import EVENT_MAX
+from lockd.workflows.passwords import mask_passwords
+from lockd.workflows.steps import Stopped
+from lockd.workflows.subprocesses import LIVE_OUTPUT_MAX, OUTPUT_MAX, output_interval, safe_tail
+from tests.support.eventually import TIMEOUT_S
+
+LINES = (  # Only passwords contain Z.
+    "from mysql://ada:ZZZZ@db:3306/genes done\n",
+    "from mysql://ada:12/Z Z@Z/Z?Z@db/genes\n",
+    "from ada:ZZZZ@db:3306/genes\n",
+    "dump --password='ZZ ZZ' genes\n",
+    '{"password": "ZZ ZZ"}\n',
+    "DBI:mysql:host=db;password=ZZ ZZ;port=1\n",
+    "50% of ftp://ada:ZZZZ@db/genes\r",
+    "from mysql://ada:ZZa warning\nZZ@db/genes\n",
+)
+
+
+@pytest.mark.parametrize("line", LINES)
+def test_output_that_is_cut_anywhere_shows_no_part_of_a_password(line: str) -> None:
+    for cut in range(1, len(line)):
+        assert "Z" not in mask_passwords(safe_tail(line + line[:cut], OUTPUT_MAX, is_cut=True))
+        assert "Z" not in mask_passwords(safe_tail(line, cut, is_cut=False))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("filler", ["a line\n", "no end of line "])
+def test_password_that_the_supervisor_has_cut_is_not_shown(filler: str) -> None:
+    kept = ("ZZ@db/genes " + (LINES[0].strip() + filler) * 2000)[: runner.OUTPUT_MAX]
+    shown = safe_tail(kept, OUTPUT_MAX, is_cut=False)
+    assert "Z" not in shown
+    assert len(shown) > 0.9 * OUTPUT_MAX
+
+
+def test_known_password_is_masked_before_the_cut() -> None:
+    assert safe_tail("mysql -pZZZZ genes", 8, ["ZZZZ"], is_cut=False) == "** genes"
+
+
+@pytest.mark.parametrize("text", ["error: disk full", '{"url": "http://db:8080"}', "see http://db:8080", "a=1"])
+def test_last_line_of_a_finished_command_needs_no_line_end(text: str) -> None:
+    assert safe_tail(text, OUTPUT_MAX, is_cut=False) == text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ending", ["kill -9 $$", "exit 137", "exit 1"])
+def test_command_that_dies_inside_a_password_shows_none_of_it(ending: str) -> None:
+    command = ["sh", "-c", f"printf 'one\\nmysql://ada:ZZ'; {ending}"]
+    result = subprocesses.run(command, "", {}, threading.Event().wait, lambda: TIMEOUT_S)
+    assert result.stdout in ("one\nmysql:", "one\nmysql://ada:***")
+
+
+@pytest.mark.slow
+def test_running_command_shows_a_short_tail_and_a_stopped_one_the_full_tail(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(subprocesses, "output_interval", lambda _age, _size: 0)
+    shown: list[Mapping[str, str]] = []
+
+    def pause(seconds: float) -> None:
+        if shown and "last" in shown[-1]["stdout"]:
+            raise Stopped
+        threading.Event().wait(seconds)
+
+    program = "import signal; print('line\\n' * 20000, end='last ftp://ada:ZZ', flush=True); signal.pause()"
+    with pytest.raises(Stopped):
+        subprocesses.run([sys.executable, "-c", program], "", {}, pause, lambda: TIMEOUT_S, on_output=shown.append)
+    *live, final = (each["stdout"] for each in shown)
+    assert max(map(len, live)) == LIVE_OUTPUT_MAX
+    assert len(final) > 0.99 * OUTPUT_MAX
+    assert final.endswith("line\nlast ftp:")
+
+
+@pytest.mark.parametrize(("size", "megabytes"), [(2 * LIVE_OUTPUT_MAX, 25), (EVENT_MAX + 2 * LIVE_OUTPUT_MAX, 90)])
+def test_output_of_a_whole_day_writes_little(size: int, megabytes: int) -> None:
+    age = 0.0
+    written = 0
+    while age < 86_400:
+        written += size
+        age += output_interval(age, size)
+    assert written < megabytes * 1e6
