@@ -30,6 +30,8 @@ from lockd.workflows.steps import Failed, TryAgain, current_run
 CONNECT_S = 10
 BUSY_S = 30.0  # A write waits this long for other writers of the same SQLite file.
 INTERRUPTIBLE_BUSY_S = 5.0  # Nothing can interrupt that wait, so a job waits less, and then retries its step.
+IDLE_S = 25  # A server ends the write transaction of a process that has been silent for this long.
+ROW_LOCK_WAIT_S = 20  # This is shorter, so that the waiting connections of a dead process do not inherit its locks.
 INTERRUPT_TIMEOUT_S = 3
 INTERRUPTIBLE_AFTER_S = 2  # Shorter statements are left to finish.
 INSTRUCTIONS_PER_CHECK = 100_000  # SQLite asks this often whether it should stop.
@@ -50,7 +52,7 @@ _FULL = (1021, 1114, 3675)
 # Many other errors can quote the operating system's ENOSPC or EDQUOT.
 _NO_SPACE = re.compile(r"(?i)\b(?:errno|errcode|error):? (?:28|122)\b|no space left on device|disk is full")
 _MAKE_ROOM = "Its disk is probably full: free some space there"
-_LOCKED = (1205, 1213, 1290, 1836)  # The last two mean that the server is read-only.
+_LOCKED = (1020, 1205, 1213, 1290, 1836)  # The last two mean that the server is read-only.
 _ALREADY_EXISTS = (1007, 1050, 1304, 1359, 1537)  # An earlier attempt may still be creating the same thing.
 _TRANSIENT = frozenset({*_DISCONNECTED, _OUT_OF_MEMORY, *_LOCKED, *_ALREADY_EXISTS})
 CLIENT_CODES = range(2000, 3000)
@@ -182,7 +184,8 @@ def connected(address: Address, *, write: bool = False, timeout: float | None = 
 
     A SQLite file is opened read-only unless `write` is set, and is never created. Driver errors, including those inside
     the block, are raised as TryAgain or Failed. `timeout` limits each wait for a server, including that for its
-    greeting. A wait for a SQLite file is always limited, to BUSY_S.
+    greeting. A wait for a SQLite file is always limited, to BUSY_S. A writer with a `timeout` must not pause for
+    IDLE_S between two statements.
     """
     engine = create_engine(
         f"{'mysql+pymysql' if address.engine == 'mysql' else 'sqlite'}://",
@@ -197,9 +200,21 @@ def connected(address: Address, *, write: bool = False, timeout: float | None = 
     ):
         if address.engine == "sqlite":  # Reads get one snapshot, and a write does all its waiting here, not at COMMIT.
             connection.exec_driver_sql("BEGIN EXCLUSIVE" if write else "BEGIN")
+        elif write:
+            _prepare_writes(connection, needs_idle_timeout=run is None and timeout is not None)
         yield connection
         if write:
             _check_lease()
+
+
+def _prepare_writes(connection: Connection, *, needs_idle_timeout: bool) -> None:
+    """Configures a MySQL or MariaDB session for writing. A job has a kill switch instead of an idle timeout."""
+    # With this default of MariaDB 11.6, locking a row fails if it has changed since the transaction's first read.
+    # READ COMMITTED would avoid that too, but a server whose binary log contains statements refuses it.
+    if connection.exec_driver_sql("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'").first():
+        connection.exec_driver_sql("SET SESSION innodb_snapshot_isolation = OFF")
+    if needs_idle_timeout:
+        connection.exec_driver_sql(f"SET SESSION wait_timeout = {IDLE_S}, innodb_lock_wait_timeout = {ROW_LOCK_WAIT_S}")
 
 
 def _check_lease() -> None:

@@ -1,14 +1,17 @@
 """Tests querying and dropping databases, on SQLite and on a real MariaDB server."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from sqlalchemy import text
 
-from lockd.workflows.databases import Address, connected, drop, exists, meta, tables
+from lockd.workflows.databases import Address, connected, connections, drop, exists, meta, tables
 from lockd.workflows.steps import Failed, TryAgain
+from tests.support import databases
+from tests.support.eventually import TIMEOUT_S
 from tests.support.ports import free_port
 from tests.workflows.databases.making import make_empty
 
@@ -77,3 +80,33 @@ def test_database_outage_is_retryable_but_a_wrong_password_is_not(mariadb: Addre
     assert "Wr0ng" not in str(refused.value)
     with pytest.raises(TryAgain, match="connect"):
         exists(replace(mariadb, port=free_port()).with_name("x"))
+
+
+@pytest.mark.external
+def test_writer_changes_a_row_that_is_newer_than_its_first_read_despite_snapshot_isolation() -> None:
+    port = free_port()
+    with databases.mariadb(port, "--innodb-snapshot-isolation=ON", "--log-bin=log", "--binlog-format=STATEMENT"):
+        address = make_empty(Address.of(f"mysql://root@127.0.0.1:{port}/pipeline"))
+        with connected(address, write=True) as connection:
+            connection.execute(text("CREATE TABLE counts SELECT 0 AS n"))
+        with connected(address, write=True) as first:
+            first.execute(text("SELECT n FROM counts"))
+            with connected(address, write=True) as second:
+                second.execute(text("UPDATE counts SET n = n + 1"))
+            first.execute(text("UPDATE counts SET n = n + 1"))
+            assert first.scalar(text("SELECT n FROM counts")) == 2
+
+
+def test_server_ends_the_transaction_of_a_silent_writer(
+    mariadb: Address, new_name: Callable[[], str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connections, "IDLE_S", 1)
+    address = make_empty(mariadb.with_name(new_name()))
+    with connected(address, write=True) as connection:
+        connection.execute(text("CREATE TABLE counts SELECT 0 AS n"))
+    with suppress(TryAgain), connected(address, write=True, timeout=TIMEOUT_S) as silent:
+        silent.execute(text("UPDATE counts SET n = n + 10"))
+        with connected(address, write=True) as other:
+            other.execute(text("UPDATE counts SET n = n + 1"))
+    with connected(address) as connection:
+        assert connection.scalar(text("SELECT n FROM counts")) == 1
