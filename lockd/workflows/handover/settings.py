@@ -113,7 +113,7 @@ class Settings:
         `folder` holds lockd's own metadata database, unless meta_uri or jobs_uri names another one.
         """
         checks, metadata = get_text(values, "dc_uri"), get_text(values, "meta_uri")
-        shares_jobs = get_text(values, "jobs_uri").startswith("postgresql")
+        shares_jobs = get_text(values, "jobs_uri").startswith("postgres")
         settings = cls(
             release=get_int(values, "ens_release", 0, 1, 999_999) if values.get("ens_release") else None,
             staging=_location(values, "staging_uri"),

@@ -3,6 +3,7 @@
 A service creates a Database, a Jobs store on top of it, and a WorkerPool that runs the jobs in threads.
 
 store, claims     how the API and the workers, respectively, change jobs
+database          connects to the job database; sessions and texts make every server behave alike
 backlog, slots    decide which jobs have their turn, and how many a process runs at a time
 pool, worker      find jobs and take ownership of them
 executor          runs the steps of one job, retries them, and rolls back after a failure

@@ -15,6 +15,7 @@ from lockd.workflows.jobs import tables
 from lockd.workflows.jobs.database import Database
 from lockd.workflows.jobs.rows import CANCEL_REQUESTED, COLUMNS, HAS_ENDED, job_of
 from lockd.workflows.jobs.store import MAIL, add_report, change_columns, now_ms, remove, update_job
+from lockd.workflows.jobs.texts import stored_message
 from lockd.workflows.jobs.values import Job, Level, State
 
 CANNOT_START = "Waiting to start: "  # the start of the message of a queued job that a worker has failed to claim
@@ -195,8 +196,8 @@ def enqueue_deliveries(connection: Connection, deliveries: Sequence[Delivery], n
 
 def warn_queued(database: Database, ref: JobRef, problem: str) -> None:
     """Adds a warning to a queued job that explains why it has not started, unless that is already its message."""
-    message = CANNOT_START + problem
-    waits = (_jobs.c.number == ref.number) & (_jobs.c.state == State.QUEUED) & (_jobs.c.message != message)
     with database.writing() as connection:
+        message = stored_message(connection, CANNOT_START + problem)
+        waits = (_jobs.c.number == ref.number) & (_jobs.c.state == State.QUEUED) & (_jobs.c.message != message)
         if connection.execute(update(_jobs).where(waits).values(message=message, **change_columns())).rowcount:
             add_report(connection, ref.number, Level.WARN, message)

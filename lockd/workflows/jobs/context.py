@@ -12,15 +12,16 @@ from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost, NewReport, 
 from lockd.workflows.jobs.database import DatabaseDown
 from lockd.workflows.jobs.locks import Deadlock, JobLocks, LocksLost
 from lockd.workflows.jobs.retry import backoff_delay
+from lockd.workflows.jobs.sessions import TooLarge
 from lockd.workflows.jobs.slots import Slot
 from lockd.workflows.jobs.store import now_ms
+from lockd.workflows.jobs.texts import fit_message
 from lockd.workflows.jobs.trace import Trace, join
 from lockd.workflows.jobs.values import Job, Level, State
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import OUTPUT, Failed, Step, Stopped
 from lockd_client.errors import LockdError
 
-MESSAGE_MAX = 4000  # characters
 DATABASE_BACKOFF_MAX_S = 10.0  # the longest delay between two attempts to write to the job database
 CRASHES = "crashes"  # the key in a job's memory for the count that crashes.py keeps
 STABLE_S = 60.0  # a run that is still polling after this long has got past whatever killed its predecessors
@@ -36,8 +37,7 @@ class Halt(Enum):
 
 def storable(message: str) -> str:
     """Returns a message without passwords, of limited length, and with only characters that every database stores."""
-    text = str(mask_passwords(message)).encode(errors="backslashreplace").decode().replace("\0", "\\x00")
-    return text if len(text) <= MESSAGE_MAX else f"{text[: MESSAGE_MAX - 2]} …"
+    return fit_message(mask_passwords(message))
 
 
 class JobRun:
@@ -61,6 +61,8 @@ class JobRun:
         self._owners: tuple[str, ...] = ()  # the owners that block those locks, as last stored with the job
         self._refreshing = threading.Lock()  # during a wait, another thread writes to the job too
         self._started = time.monotonic()
+        self.problem = ""
+        """The job database's error while the run waits to repeat a write, and otherwise an empty string."""
         self.last_progress = time.monotonic()
         """The monotonic time when a step last made progress. Progress restarts the `outage_max` timeout."""
 
@@ -80,20 +82,21 @@ class JobRun:
     def remember(self, **values: Any) -> None:
         memory = self._memory | json.loads(json.dumps(values, allow_nan=False))
         if memory != self._memory:
-            self.write({"memory": join(memory, self._trace)})
-            self._memory = memory
+            self._write_memory(memory, self._trace, {})
             self.last_progress = time.monotonic()
 
     def show_output(self, output: Mapping[str, Any]) -> None:
-        self._memory = self._memory | {OUTPUT: dict(output)}
-        with suppress(ClaimLost, DatabaseDown):  # the next write deals with these
-            self._claim.write({"memory": join(self._memory, self._trace)}, also_cancelled=True)
+        memory = self._memory | {OUTPUT: dict(output)}
+        with suppress(TooLarge):
+            with suppress(ClaimLost, DatabaseDown):  # the next write deals with these
+                self._claim.write({"memory": join(memory, self._trace)}, also_cancelled=True)
+            self._memory = memory
 
     def report(self, message: str, level: str = "INFO") -> None:
         self.write({}, [self.new_report(message, Level(level))])
 
     def status(self, message: str) -> None:
-        self.write({"message": mask_passwords(message)[:MESSAGE_MAX]})
+        self.write({"message": storable(message)})
 
     def progress(self, complete: int, total: int) -> None:
         self.write({"progress_complete": complete, "progress_total": total})
@@ -187,8 +190,22 @@ class JobRun:
         self._write_trace(self._trace.end(name, now_ms()), {"done": list(done)})
 
     def _write_trace(self, trace: Trace, values: Mapping[str, Any], reports: Sequence[NewReport] = ()) -> None:
-        self.write({**values, "memory": join(self._memory, trace)}, reports)
-        self._trace = trace
+        self._write_memory(self._memory, trace, values, reports)
+
+    def _write_memory(
+        self, memory: dict[str, Any], trace: Trace, values: Mapping[str, Any], reports: Sequence[NewReport] = ()
+    ) -> None:
+        """Stores the job's memory and trace. An output that is too large for the server is left out, with a warning."""
+        try:
+            self.write({**values, "memory": join(memory, trace)}, reports)
+        except TooLarge as error:
+            if memory.get(OUTPUT) is None:
+                raise Failed(str(error)) from None
+            warning = self.new_report(f"Its output is not kept, because {error}", Level.WARN)
+            self._write_memory(memory | {OUTPUT: None}, trace, values, [warning, *reports])
+        else:
+            self._memory = memory
+            self._trace = trace
 
     def wait(self, seconds: float) -> None:
         """Sleeps like pause(), but does not count as progress. Raises Stopped as soon as the run is halted."""
@@ -221,8 +238,9 @@ class JobRun:
         tries = 0
         while True:
             try:
-                return self._claim.write(values, reports, also_cancelled=Halt.DELETED in self._ignored)
-            except DatabaseDown:
+                is_deleted = self._claim.write(values, reports, also_cancelled=Halt.DELETED in self._ignored)
+            except DatabaseDown as error:
+                self.problem = str(error)
                 tries += 1
                 self.wait(min(backoff_delay(tries), DATABASE_BACKOFF_MAX_S))
             except Cancelled:
@@ -231,6 +249,9 @@ class JobRun:
             except ClaimLost as error:
                 self.halt(Halt.LOST)
                 raise Stopped(Halt.LOST.value) from error
+            else:
+                self.problem = ""
+                return is_deleted
 
     def new_report(self, message: str, level: Level) -> NewReport:
         """Builds a report with its passwords masked, and logs it. Pass the result to write() to store it."""

@@ -2,42 +2,83 @@
 
 import sqlite3
 import threading
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from functools import wraps
 from pathlib import Path
-from typing import Any
+from typing import Any, ParamSpec, TypeVar
 
-from sqlalchemy import Connection, create_engine, event, insert, inspect, make_url, select
+import structlog
+from sqlalchemy import Connection, create_engine, insert, inspect, make_url, select
 from sqlalchemy.engine import URL
-from sqlalchemy.exc import ArgumentError, DBAPIError, IntegrityError, InterfaceError, OperationalError, ProgrammingError
+from sqlalchemy.exc import (
+    ArgumentError,
+    DBAPIError,
+    IntegrityError,
+    InterfaceError,
+    NoSuchModuleError,
+    OperationalError,
+    ProgrammingError,
+)
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
-from lockd.workflows.jobs import tables
+from lockd.workflows.jobs import migration, sessions, tables
 from lockd.workflows.passwords import encode_credentials, mask_passwords
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 DRIVERS = {
     "sqlite": "sqlite",
     "postgresql": "postgresql+psycopg",
     "postgres": "postgresql+psycopg",
     "mysql": "mysql+pymysql",
-    "mariadb": "mariadb+pymysql",
+    "mariadb": "mysql+pymysql",  # This dialect recognizes MariaDB by itself.
 }
 
 TIMEOUT_S = 30  # the timeout for SQLite's write lock, and for connecting to a server
 CONNECTIONS_MAX = 20
+BUSY_S = 45  # how long a request is repeated while other transactions have its locks
+MIGRATION_WAIT_S = 5  # how long the conversion of a table waits for those who are using it
 REWRITE_WAIT_S = 1  # other writers queue behind a rewrite that waits for a reader, such as a backup
 
 # A server whose host has died sends nothing, so without these timeouts a worker would wait for hours.
 _POSTGRESQL = {"connect_timeout": TIMEOUT_S, "keepalives_idle": TIMEOUT_S, "tcp_user_timeout": TIMEOUT_S * 1000}
 _MYSQL = {"connect_timeout": TIMEOUT_S, "read_timeout": 2 * TIMEOUT_S, "write_timeout": 2 * TIMEOUT_S}
 
+_BUSY = (1205, 1213, "55P03", "40P01")  # a lock timeout or a deadlock
+_READ_ONLY = (1290, 1792, 1836, "25006")
+
+log = structlog.get_logger("lockd.workflows")
+
 
 class DatabaseDown(ConnectionError):
     """The job database is unreachable. The message contains no password."""
 
 
+class DatabaseBusy(DatabaseDown):
+    """A transaction did not get a lock in the job database, and was rolled back."""
+
+
 class WrongDatabase(Exception):
     """The configured database cannot store jobs. The message says why, and contains no password."""
+
+
+def retried_while_busy(transaction: Callable[P, T]) -> Callable[P, T]:
+    """Repeats a transaction after DatabaseBusy, for long enough that the server can end that of a dead process."""
+
+    @wraps(transaction)
+    def retried(*args: P.args, **kwargs: P.kwargs) -> T:
+        deadline = time.monotonic() + BUSY_S
+        while True:
+            try:
+                return transaction(*args, **kwargs)
+            except DatabaseBusy:
+                if time.monotonic() >= deadline:
+                    raise
+
+    return retried
 
 
 class Database:
@@ -56,17 +97,17 @@ class Database:
         options: dict[str, Any] = {"hide_parameters": True}  # keeps stored values out of error messages
         if self._is_sqlite:
             options |= {"connect_args": {"timeout": TIMEOUT_S, "check_same_thread": False}}
+        elif url.get_backend_name() == "postgresql":
+            options |= {"connect_args": {**_POSTGRESQL, "client_encoding": "utf8"}, "isolation_level": "READ COMMITTED"}
         else:
-            timeouts = _POSTGRESQL if url.get_backend_name() == "postgresql" else _MYSQL
-            options |= {"connect_args": timeouts, "isolation_level": "READ COMMITTED"}
+            options |= {"connect_args": {**_MYSQL, "charset": "utf8mb4"}}
         self._engine = create_engine(
             url, pool_size=CONNECTIONS_MAX, max_overflow=0, pool_timeout=TIMEOUT_S, pool_pre_ping=True, **options
         )
-        if self._is_sqlite:
-            event.listen(self._engine, "connect", _prepare_sqlite)
-            event.listen(self._engine, "begin", _begin_sqlite)
+        sessions.configure(self._engine)
         try:
             self._prepare()
+            self._migrate()
         except BaseException:
             self.close()
             raise
@@ -132,6 +173,25 @@ class Database:
                 f"{tables.VERSION}. Use the newer lockd, or another database."
             )
 
+    def _migrate(self) -> None:
+        """Converts the tables of earlier releases. One that cannot be converted now works as it did before."""
+        with self.reading() as connection:
+            statements = migration.pending_statements(connection)
+        for statement in statements:
+            log.info("converting a table of the job database", statement=statement)
+            try:
+                with self._engine.connect() as connection:
+                    connection.detach()  # Its timeout must not reach the pool.
+                    connection.exec_driver_sql(f"SET SESSION lock_wait_timeout = {MIGRATION_WAIT_S}")
+                    connection.exec_driver_sql(statement)
+            except DBAPIError as error:
+                log.warning(
+                    "a table of the job database was not converted, so it may round numbers or refuse some characters. "
+                    "The next start tries again, or you can run the statement yourself",
+                    statement=statement,
+                    reason=_reason(error),
+                )
+
     def _create(self) -> None:
         with self._engine.begin() as connection:
             tables.metadata.create_all(connection)
@@ -156,10 +216,8 @@ def _parse_url(address: str) -> URL:
             "jobs_uri is not a valid URI; use sqlite:////var/lib/lockd/jobs.db, or "
             "postgresql://USER:PASSWORD@HOST/DATABASE with special characters in the password written as %XX"
         ) from None
-    driver = DRIVERS.get(url.drivername, url.drivername)
-    if driver.split("+")[0] not in DRIVERS:
-        raise WrongDatabase(f"jobs_uri must use one of {', '.join(sorted(DRIVERS))}, not {url.drivername}")
-    if driver == "sqlite":
+    driver = _driver_of(url)
+    if driver.startswith("sqlite"):
         if not url.database or url.database == ":memory:":
             raise WrongDatabase("jobs_uri must name a file, not an in-memory database: sqlite:///PATH")
         try:
@@ -167,6 +225,22 @@ def _parse_url(address: str) -> URL:
         except OSError as error:
             raise WrongDatabase(f"{url.database}: {error.strerror}") from error
     return url.set(drivername=driver)
+
+
+def _driver_of(url: URL) -> str:
+    """Returns the driver that a URL names if that is installed, and otherwise lockd's own. Raises WrongDatabase."""
+    scheme, _, named = url.drivername.partition("+")
+    if scheme not in DRIVERS:
+        raise WrongDatabase(f"jobs_uri must use one of {', '.join(sorted(DRIVERS))}, not {url.drivername}")
+    if not named:
+        return DRIVERS[scheme]
+    driver = f"{DRIVERS[scheme].partition('+')[0]}+{named}"
+    try:
+        dialect = url.set(drivername=driver).get_dialect()
+        dialect.import_dbapi()
+    except (ImportError, NoSuchModuleError):
+        return DRIVERS[scheme]
+    return DRIVERS[scheme] if dialect.is_async else driver
 
 
 def _make_private(path: Path) -> None:
@@ -179,12 +253,24 @@ def _make_private(path: Path) -> None:
 def _translating_errors(safe_uri: str) -> Iterator[None]:
     try:
         yield
-    except (OperationalError, InterfaceError, PoolTimeout) as error:
-        raise DatabaseDown(f"the job database {safe_uri} does not answer: {_reason(error)}") from error
-    except DBAPIError as error:
+    except (DBAPIError, PoolTimeout) as error:
+        if _code(error) in _BUSY:
+            raise DatabaseBusy(
+                f"the job database {safe_uri} is locked by another transaction: {_reason(error)}"
+            ) from error
+        if _code(error) in _READ_ONLY:
+            raise DatabaseDown(f"the job database {safe_uri} is read-only: {_reason(error)}") from error
+        if isinstance(error, OperationalError | InterfaceError | PoolTimeout):
+            raise DatabaseDown(f"the job database {safe_uri} does not answer: {_reason(error)}") from error
         if not error.connection_invalidated:
             raise
         raise DatabaseDown(f"the connection to the job database {safe_uri} was lost") from error
+
+
+def _code(error: Exception) -> object:
+    """Returns MySQL's error number or PostgreSQL's SQLSTATE, if the error has one."""
+    cause: Any = getattr(error, "orig", None) or error
+    return cause.diag.sqlstate if hasattr(cause, "diag") else next(iter(cause.args), None)
 
 
 def _reason(error: Exception) -> str:
@@ -195,19 +281,3 @@ def _empty_log(connection: sqlite3.Connection) -> None:
     is_busy, *_ = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
     if is_busy:
         raise sqlite3.OperationalError("another program is using it")
-
-
-def _prepare_sqlite(connection: sqlite3.Connection, _record: object) -> None:
-    """Configures SQLite so that readers do not wait for the writer, and commits survive a power failure."""
-    connection.isolation_level = None  # _begin_sqlite() starts transactions; the driver would wait for the first write
-    connection.execute("PRAGMA journal_mode=WAL")
-    connection.execute("PRAGMA synchronous=FULL")
-
-
-def _begin_sqlite(connection: Connection) -> None:
-    """Begins a transaction, and takes the write lock at once unless the connection is read-only.
-
-    SQLite refuses to upgrade a read transaction if another connection has written since it began.
-    """
-    reads = connection.get_execution_options().get("lockd_reads")
-    connection.exec_driver_sql("BEGIN" if reads else "BEGIN IMMEDIATE")

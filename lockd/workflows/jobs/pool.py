@@ -75,10 +75,16 @@ class WorkerPool:
         self._is_stale = True  # whether the job table is known to have changed since the last search
         self._next_poll = self._next_search = self._next_orphan_search = self._next_refresh = self._rest_until = 0.0
         self._tries, self._backoff_until = 0, 0.0
-        self.problem = ""
-        """The reason why no jobs can be started, or an empty string if they can."""
+        self._problem = ""  # the reason why no jobs can be started
+        self._unstarted = 0  # the number of the latest job that could not be started
+        self._unstarted_at = 0.0
         self._thread = threading.Thread(target=self._run, name="lockd-workers", daemon=True)
         jobs.on_submit(lambda _job: self.wake())
+
+    @property
+    def problem(self) -> str:
+        """The reason why jobs cannot start or go on, or an empty string if they can."""
+        return self._problem or self._worker.problem
 
     def start(self) -> None:
         self._thread.start()
@@ -155,10 +161,29 @@ class WorkerPool:
             busy = {*self._threads, *self._skipped}
         self._candidates = [each for each in snapshot.due if each.ref.number not in busy and self._takes(each)]
         self._log_obstacles(snapshot.due)
-        if now >= self._next_orphan_search:
+        if now >= self._next_orphan_search or self._problem:
             self._next_orphan_search = now + ORPHAN_SEARCH_S
             started = (each for each in snapshot.entries.values() if each.state is not State.QUEUED)
             self._find_orphans([each for each in started if each.ref.number not in busy and self._takes(each)])
+        if self._problem and self._unstarted_at < now and self._has_recovered():
+            log.info("jobs can start again")
+            self._problem = ""
+            self._tries = 0
+            self._unstarted = 0
+
+    def _has_recovered(self) -> bool:
+        """Returns whether the last error is over, given that a search has succeeded since.
+
+        A search proves nothing about a job that could not be started, so that error lasts until some job has been
+        claimed, or this one no longer needs a worker.
+        """
+        if self._worker.last_claim > self._unstarted_at:
+            return True
+        waiting = (each.ref.number for each in self._candidates if self._needs_worker(each))
+        return self._unstarted not in self._threads and self._unstarted not in waiting
+
+    def _needs_worker(self, entry: Entry) -> bool:
+        return entry.state is State.QUEUED or (entry.ref.number, entry.revision) in self._orphans
 
     def _log_obstacles(self, due: Sequence[Entry]) -> None:
         """Logs why this pool leaves jobs to others, once for as long as there are such jobs."""
@@ -182,7 +207,7 @@ class WorkerPool:
         """Starts the candidates for which there is a slot."""
         left, full = [], set()
         for entry in self._candidates:
-            if entry.state is not State.QUEUED and (entry.ref.number, entry.revision) not in self._orphans:
+            if not self._needs_worker(entry):
                 continue
             is_needed = self._has_rollback or not entry.is_ending  # Otherwise only its end remains to be recorded.
             lane, group = (entry.place.lane, entry.place.group) if is_needed else ("", "")
@@ -213,7 +238,6 @@ class WorkerPool:
             is_unchanged = claims.revision_of(self._database, ref.number) == entry.revision
             if is_unchanged and not self._worker.work_on(ref, slot):
                 self._skip(ref, SKIP_TAKEN_S)
-            self._tries, self.problem = 0, ""
         except (DatabaseDown, LockdError) as error:
             self._on_error(error, ref)
         except Exception as error:  # noqa: BLE001 - the job could not even be marked FAILED; let the others run
@@ -234,12 +258,15 @@ class WorkerPool:
         """Backs off from starting jobs after an error, and reports the reason in the log and on the affected job."""
         if time.monotonic() < self._backoff_until:
             return
+        if ref is not None:
+            self._unstarted = ref.number
+            self._unstarted_at = time.monotonic()
         self._tries += 1
         self._backoff_until = time.monotonic() + min(backoff_delay(self._tries), BACKOFF_MAX_S)
         problem = _describe_problem(error)
-        if problem != self.problem:
+        if problem != self._problem:
             log.warning("cannot start jobs", reason=problem)
-        self.problem = problem
+        self._problem = problem
         if ref is not None:
             with suppress(DatabaseDown):  # the reason is in the log
                 claims.warn_queued(self._database, ref, problem)

@@ -9,13 +9,14 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from sqlalchemy import Connection, Select, delete, func, insert, select, true, update
+from sqlalchemy import ColumnElement, Connection, delete, false, func, insert, select, update
 from sqlalchemy.exc import IntegrityError
 
-from lockd.workflows.jobs import erasure, receipts, tables, trace
-from lockd.workflows.jobs.database import Database
+from lockd.workflows.jobs import erasure, listing, receipts, tables, trace
+from lockd.workflows.jobs.database import Database, retried_while_busy
 from lockd.workflows.jobs.rows import CANCEL_REQUESTED, COLUMNS, HAS_ENDED, job_of
 from lockd.workflows.jobs.tables import ID_MAX, LABEL_MAX
+from lockd.workflows.jobs.texts import label_key, stored_message
 from lockd.workflows.jobs.values import Job, Level, Page, Report, State, Submission
 from lockd.workflows.passwords import mask_passwords
 
@@ -68,14 +69,14 @@ class Jobs:
         """
         return self.submit_all(kind, [submission])[0]
 
+    @retried_while_busy
     def submit_all(self, kind: str, submissions: Sequence[Submission]) -> tuple[Job, ...]:
         """Stores several jobs in one transaction, so that either all or none are submitted. See submit()."""
         wanted = [_validate(each) for each in submissions]
         for _ in range(TRIES_MAX):
             try:
                 with self.database.writing() as connection:
-                    # Submissions take turns, so that no job becomes visible before one with a lower number.
-                    connection.execute(select(tables.schema).with_for_update())
+                    _take_turn(connection)
                     new = _insert(connection, kind, wanted)
                     jobs = tuple(_get(connection, kind, each.id) for each in wanted)
             except IntegrityError:  # another caller has just submitted one of these ids
@@ -108,16 +109,16 @@ class Jobs:
         """
         if not 1 <= limit <= PAGE_MAX:
             raise ValueError(f"limit is {limit}; it must be 1 to {PAGE_MAX}")
-        found: dict[int, Job] = {}
         with self.database.reading() as connection:
-            unknown = _unknown_states(connection, kind) if State.FAILED in states else ()
-            # Each state gets its own query, because the index returns jobs in order only within one state.
-            for state in {*states, *unknown} or (None,):
-                query = _query(kind, state, labels or {}, before).limit(limit + 1)
-                found |= {row.number: job_of(row) for row in connection.execute(query)}
-        newest = sorted(found, reverse=True)
-        page = newest[:limit]
-        return Page(tuple(found[number] for number in page), before=page[-1] if len(newest) > limit else 0)
+            found = listing.newest(connection, kind, states, labels or {}, before=before, limit=limit + 1)
+        return Page(tuple(found[:limit]), before=found[limit - 1].number if len(found) > limit else 0)
+
+    def check_writable(self) -> None:
+        """Takes the locks that a submission needs, and changes nothing. Raises DatabaseDown if it cannot get them."""
+        with self.database.writing() as connection:
+            _take_turn(connection)
+            connection.execute(select(_jobs.c.number).where(_jobs.c.number == 0).with_for_update())
+            connection.rollback()  # PostgreSQL would sync a commit to disk.
 
     def deleted_success(self, kind: str, request: str) -> str | None:
         """Returns the id of a job with this label `request` that succeeded and was then deleted, if there is one."""
@@ -138,11 +139,12 @@ class Jobs:
 
         These are the older jobs that have not succeeded, and the newer ones that a worker has ever claimed.
         """
-        labelled = select(_labels.c.job).where(_labels.c.name == label, _labels.c.value == value)
         is_older, is_newer = _jobs.c.number < number, _jobs.c.number > number
         is_wanted = (is_older & (_jobs.c.state != State.SUCCEEDED)) | (is_newer & (_jobs.c.fence != 0))
-        query = select(*COLUMNS).where(_jobs.c.number.in_(labelled), is_wanted)
         with self.database.reading() as connection:
+            key = label_key(connection, value)
+            labelled = select(_labels.c.job).where(_labels.c.name == label, _labels.c.value == key)
+            query = select(*COLUMNS).where(_jobs.c.number.in_(labelled), is_wanted)
             return tuple(sorted(map(job_of, connection.execute(query)), key=lambda job: job.number))
 
     def reports(self, kind: str, id: str, *, after: int = 0) -> tuple[Report, ...]:
@@ -154,12 +156,14 @@ class Jobs:
                 for row in connection.execute(query.order_by(_reports.c.id).limit(REPORTS_MAX))
             )
 
+    @retried_while_busy
     def annotate(self, kind: str, id: str, **values: Any) -> None:
         """Adds values to the memory of a job that has ended. It does nothing if the job is unfinished or gone."""
         with suppress(UnknownJob), self.database.writing() as connection:
             if _locked(connection, kind, id).has_ended and not (job := _get(connection, kind, id)).damage:
                 update_job(connection, job.number, memory=trace.join({**job.memory, **values}, job.trace))
 
+    @retried_while_busy
     def delete(self, kind: str, id: str) -> None:
         """Deletes a job with its reports. Raises UnknownJob.
 
@@ -175,6 +179,7 @@ class Jobs:
             elif row.state != State.CANCELLED:
                 update_job(connection, row.number, state=State.CANCELLED, waits_for=[], ended_ms=None)
 
+    @retried_while_busy
     def cancel(self, kind: str, id: str, *, by: str = "") -> Job:
         """Stops a job and keeps its record and reports. `by` names the caller in the report.
 
@@ -197,6 +202,7 @@ class Jobs:
                 add_report(connection, row.number, Level.WARN, message)
             return _get(connection, kind, id)
 
+    @retried_while_busy
     def retry(self, kind: str, id: str, *, by: str = "", rewind: Callable[[Job], Job] = lambda job: job) -> Job:
         """Queues a failed or cancelled job again. It resumes at its first unfinished step and keeps its reports.
 
@@ -240,16 +246,24 @@ class Jobs:
         return job
 
 
+def _take_turn(connection: Connection) -> None:
+    """Excludes other submissions, so that no job becomes visible before one with a lower number."""
+    connection.execute(select(tables.schema).with_for_update())
+
+
 def _locked(connection: Connection, kind: str, id: str) -> Any:
     """Returns a job's control columns and locks its row until the transaction ends. Raises UnknownJob."""
     query = select(_jobs.c.number, _jobs.c.state, _jobs.c.fence, _jobs.c.failure, HAS_ENDED.label("has_ended"))
-    row = connection.execute(query.where(_jobs.c.kind == kind, _jobs.c.id == id).with_for_update()).one_or_none()
+    row = connection.execute(query.where(_has_id(kind, id)).with_for_update()).one_or_none()
     if row is None:
         raise UnknownJob(f"there is no job {id}")
     return row
 
 
 def update_job(connection: Connection, number: int, **values: Any) -> None:
+    for column in ("message", "failure"):
+        if values.get(column):
+            values[column] = stored_message(connection, values[column])
     connection.execute(update(_jobs).where(_jobs.c.number == number).values(**values, **change_columns()))
     if values.get("ended_ms"):
         erasure.erase_if_final(connection, number)
@@ -293,7 +307,9 @@ def _insert(connection: Connection, kind: str, submissions: Sequence[Submission]
         }
         key = connection.execute(insert(_jobs).values(row)).inserted_primary_key
         assert key is not None
-        rows = [{"name": name, "value": value, "job": key[0]} for name, value in each.labels.items()]
+        rows = [
+            {"name": name, "value": label_key(connection, value), "job": key[0]} for name, value in each.labels.items()
+        ]
         if rows:
             connection.execute(insert(_labels), rows)
         new.add(each.id)
@@ -325,42 +341,17 @@ def remove(connection: Connection, number: int) -> None:
 
 
 def add_report(connection: Connection, number: int, level: Level, message: str) -> None:
-    row = {"job": number, "level": level, "message": message, "time_ms": now_ms()}
+    row = {"job": number, "level": level, "message": stored_message(connection, message), "time_ms": now_ms()}
     connection.execute(insert(_reports).values(row))
 
 
-def _unknown_states(connection: Connection, kind: str | None) -> set[str]:
-    """Returns the values of the column `state` that are not job states, as in a damaged row.
-
-    It steps from one value to the next in the index, because DISTINCT would read an entry for every job.
-    """
-    query = select(func.min(_jobs.c.state)).where(true() if kind is None else _jobs.c.kind == kind)
-    found = set()
-    state = connection.scalar(query)
-    while state is not None:
-        found.add(state)
-        state = connection.scalar(query.where(_jobs.c.state > state))
-    return found - set(State)
-
-
-def _query(kind: str | None, state: str | None, labels: Mapping[str, str], before: int) -> Select[Any]:
-    query = select(*COLUMNS)
-    number = _jobs.c.number
-    for name, value in labels.items():
-        table = _labels.alias()
-        query = query.join(table, (table.c.job == _jobs.c.number) & (table.c.name == name) & (table.c.value == value))
-        number = table.c.job  # sorting by this column lets the database use the label index
-    if kind is not None:
-        query = query.where(_jobs.c.kind == kind)
-    if state is not None:
-        query = query.where(_jobs.c.state == state)
-    if before:
-        query = query.where(number < before)
-    return query.order_by(number.desc())
+def _has_id(kind: str, id: str) -> ColumnElement[bool]:
+    """Matches one job. An invalid id matches none: MySQL would ignore trailing spaces, and PostgreSQL refuse NUL."""
+    return (_jobs.c.kind == kind) & (_jobs.c.id == id) if _ID.fullmatch(id) else false()
 
 
 def _get(connection: Connection, kind: str, id: str) -> Job:
-    row = connection.execute(select(*COLUMNS).where(_jobs.c.kind == kind, _jobs.c.id == id)).one_or_none()
+    row = connection.execute(select(*COLUMNS).where(_has_id(kind, id))).one_or_none()
     if row is None:
         raise UnknownJob(f"there is no job {id}")
     return job_of(row)

@@ -1,11 +1,25 @@
 """Defines the tables of the job database.
 
-There are no migrations yet. The first change to these tables needs a new VERSION and a migration.
+A change to these tables needs a step in migration.py, and also a new VERSION if earlier releases cannot work with it.
 """
 
+import json
 from typing import Any
 
-from sqlalchemy import JSON, BigInteger, Column, Index, Integer, MetaData, String, Table, Text, UniqueConstraint
+from sqlalchemy import (
+    JSON,
+    BigInteger,
+    Column,
+    Dialect,
+    Index,
+    Integer,
+    MetaData,
+    String,
+    Table,
+    Text,
+    TypeDecorator,
+    UniqueConstraint,
+)
 from sqlalchemy.dialects import mysql
 
 VERSION = 1
@@ -15,17 +29,32 @@ LABEL_MAX = 320  # the length of the longest email address
 
 metadata = MetaData()
 
+
+class _JsonText(TypeDecorator[Any]):
+    """Stores JSON as text on MySQL, whose own JSON type rounds numbers and reorders keys."""
+
+    impl = mysql.LONGTEXT
+    cache_ok = True
+
+    def process_bind_param(self, value: Any, dialect: Dialect) -> str | None:
+        return None if value is None else json.dumps(value)
+
+    def process_result_value(self, value: Any, dialect: Dialect) -> Any:
+        return None if value is None else json.loads(value)
+
+
 _number = BigInteger().with_variant(Integer, "sqlite")  # SQLite auto-increments only INTEGER columns
-_json = JSON(none_as_null=True)
+_json = JSON(none_as_null=True).with_variant(_JsonText(charset="utf8mb4"), "mysql")
+_message = Text().with_variant(mysql.TEXT(charset="utf8mb4"), "mysql")
 
 
 def _text(length: int) -> String:
     """Returns a string type that compares exactly. Most MySQL collations ignore case and accents."""
-    return String(length).with_variant(mysql.VARCHAR(length, charset="utf8mb4", collation="utf8mb4_bin"), *_MYSQL)
+    return String(length).with_variant(mysql.VARCHAR(length, charset="utf8mb4", collation="utf8mb4_bin"), "mysql")
 
 
-_MYSQL = ("mysql", "mariadb")
-_INNODB: dict[str, Any] = {"mysql_engine": "InnoDB", "mariadb_engine": "InnoDB", "mysql_charset": "utf8mb4"}
+# The older row formats cannot index a column as long as a label.
+_INNODB: dict[str, Any] = {"mysql_engine": "InnoDB", "mysql_row_format": "DYNAMIC", "mysql_charset": "utf8mb4"}
 
 schema = Table("lockd_jobs_schema", metadata, Column("version", Integer, primary_key=True), **_INNODB)
 
@@ -40,8 +69,8 @@ jobs = Table(
     Column("state", _text(16), nullable=False),
     Column("step", _text(64), nullable=False, default=""),
     Column("done", _json, nullable=False),  # the names of the finished steps
-    Column("message", Text, nullable=False, default=""),
-    Column("failure", Text),  # why the job failed or was cancelled; set before the rollback starts
+    Column("message", _message, nullable=False, default=""),
+    Column("failure", _message),  # why the job failed or was cancelled; set before the rollback starts
     Column("waits_for", _json, nullable=False),
     Column("progress_complete", Integer, nullable=False, default=0),
     Column("progress_total", Integer, nullable=False, default=0),
@@ -74,7 +103,7 @@ reports = Table(
     Column("id", _number, primary_key=True),
     Column("job", _number, nullable=False),
     Column("level", _text(8), nullable=False),
-    Column("message", Text, nullable=False),
+    Column("message", _message, nullable=False),
     Column("time_ms", BigInteger, nullable=False),
     Index("lockd_job_reports_job", "job", "id"),
     sqlite_autoincrement=True,

@@ -1,6 +1,8 @@
 """Claims jobs, runs each in the calling thread, and stops those that are cancelled or taken over."""
 
+import math
 import threading
+import time
 
 import structlog
 
@@ -42,6 +44,14 @@ class Worker:
         self._runs: dict[int, tuple[JobRun, int]] = {}  # maps a job's number to its run and fencing token
         self._mutex = threading.Lock()
         self._stopping = False
+        self.last_claim = -math.inf
+        """The monotonic time at which a job was last claimed, which takes both lockd and the job database."""
+
+    @property
+    def problem(self) -> str:
+        """The reason why a running job cannot store its progress, or an empty string if all can."""
+        with self._mutex:
+            return next(filter(None, (run.problem for run, _ in self._runs.values())), "")
 
     def work_on(self, ref: JobRef, slot: Slot) -> bool:
         """Runs a job until it ends or stop() is called. Returns False if another worker has it or it has ended.
@@ -60,6 +70,7 @@ class Worker:
                 return False
             claim = Claim(self._database, ref.number, token)
             job, failure = claim.take(highest)
+            self.last_claim = time.monotonic()
             run = JobRun(job, claim, locks, slot, self._prepare_report)
             with self._mutex:
                 self._runs[ref.number] = run, token

@@ -15,6 +15,7 @@ from prometheus_client.core import InfoMetricFamily as Info
 from prometheus_client.core import Metric
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector, CollectorRegistry
+from sqlalchemy.exc import DBAPIError
 
 from lockd import __version__
 from lockd.serving.caller import Caller
@@ -22,11 +23,13 @@ from lockd.serving.health import Checks
 from lockd.serving.metrics.calls import CallMetrics
 from lockd.serving.metrics.families import counter, dropped_log_lines, histogram
 from lockd.workflows.jobs import DatabaseDown, Jobs, State
+from lockd.workflows.jobs.retry import describe_error
 from lockd.workflows.serving.callers import Callers
 
 log = structlog.get_logger("lockd.workflows")
 
 POLL_S = 2.0
+STUCK_AFTER_S = 10.0  # A check of the job database that takes this long counts as failed until it ends.
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +57,7 @@ class ServiceHealth:
         self.count_shown: Callable[[], Mapping[str, int]] = dict
         """Counts the jobs by the states of the service's API, if those are not the job engine's. It may block."""
         self._status = _Status({}, {}, "it has not been checked yet", "")
+        self._check: asyncio.Future[_Status] | None = None
 
     async def watch(self) -> None:
         """Refreshes the health status every POLL_S seconds until it is cancelled."""
@@ -62,7 +66,15 @@ class ServiceHealth:
             await asyncio.sleep(POLL_S)
 
     async def refresh(self) -> None:
-        status = await asyncio.get_running_loop().run_in_executor(self._threads, self._poll)
+        """Checks the service's dependencies, or waits a while longer for a check that has not ended yet."""
+        self._check = self._check or asyncio.get_running_loop().run_in_executor(self._threads, self._poll)
+        await asyncio.wait([self._check], timeout=STUCK_AFTER_S)
+        if self._check.done():
+            status = self._check.result()
+            self._check = None
+        else:
+            uri = self._jobs.database.safe_uri
+            status = self._failed(f"the job database {uri} does not answer, or is locked by another transaction")
         if status.problem != self._status.problem:
             if status.problem:
                 log.warning("jobs are blocked", reason=status.problem)
@@ -73,9 +85,17 @@ class ServiceHealth:
     def _poll(self) -> _Status:
         try:
             counts, shown = self._jobs.counts(self._kind), self.count_shown()
+            self._jobs.check_writable()
         except DatabaseDown as error:
-            return replace(self._status, database=str(error), problem=str(error))
+            return self._failed(str(error))
+        except DBAPIError as error:  # For example, a table is missing while a backup is being restored.
+            return self._failed(
+                f"the job database {self._jobs.database.safe_uri} cannot be used: {describe_error(error)}"
+            )
         return _Status(counts, shown, "", self._problem())
+
+    def _failed(self, reason: str) -> _Status:
+        return replace(self._status, database=reason, problem=reason)
 
     @property
     def problem(self) -> str:

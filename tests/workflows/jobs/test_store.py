@@ -6,10 +6,9 @@ import stat
 import threading
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
-from sqlalchemy import Connection, Engine, event, update
+from sqlalchemy import update
 
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Refused
@@ -177,22 +176,3 @@ def test_an_unreachable_server_is_reported_without_its_password() -> None:
     with pytest.raises(DatabaseDown, match="does not answer") as caught:
         Database("postgresql://ada:s3cret@127.0.0.1:1/jobs")
     assert "s3cret" not in str(caught.value)
-
-
-@pytest.mark.parametrize("filters", [{}, {"states": [State.FAILED]}, {"labels": {"release": "100"}}])
-def test_job_listing_uses_an_index(local_jobs: Jobs, filters: dict[str, Any]) -> None:
-    """An index returns the jobs in order, so the query neither reads unwanted rows nor sorts."""
-    plans: list[str] = []
-
-    def explain(connection: Connection, _cursor: object, statement: str, parameters: Any, *_: object) -> None:
-        if statement.startswith("SELECT lockd_jobs"):
-            driver: Any = connection.connection.driver_connection
-            plans.extend(row[3] for row in driver.execute(f"EXPLAIN QUERY PLAN {statement}", parameters))
-
-    event.listen(Engine, "before_cursor_execute", explain)
-    try:
-        local_jobs.list(kind="handover", **filters)
-    finally:
-        event.remove(Engine, "before_cursor_execute", explain)
-    assert plans
-    assert not [plan for plan in plans if "TEMP B-TREE" in plan or plan.startswith("SCAN")]

@@ -1,0 +1,134 @@
+"""Configures each connection to the job database, so that its behaviour does not depend on the server's defaults.
+
+A process that is frozen, or whose host has died, closes no connections. So the server ends a transaction that has
+been idle for IDLE_S. Waits for row locks are shorter than that. Otherwise the waiting connections of a dead host would
+get the lock one after another, and each would keep it for IDLE_S.
+"""
+
+import codecs
+import sqlite3
+from contextlib import closing
+from typing import Any
+
+from pymysql.converters import escape_string
+from sqlalchemy import Connection, Engine, event
+from sqlalchemy.pool import ConnectionPoolEntry
+
+IDLE_S = 20
+LOCK_WAIT_S = 10
+
+_ENCODING = "lockd_encoding"  # the key in Connection.info for the encoding of a PostgreSQL database
+_PACKET_MAX = "lockd_packet_max"  # the key in Connection.info for MySQL's max_allowed_packet
+
+
+class TooLarge(ValueError):
+    """A value exceeds a limit of the job database's server. The message names the limit."""
+
+
+def configure(engine: Engine) -> None:
+    """Makes an engine prepare each of its connections and transactions."""
+    if engine.name == "sqlite":
+        event.listen(engine, "connect", _prepare_sqlite)
+        event.listen(engine, "begin", _begin_sqlite)
+    elif engine.name == "postgresql":
+        event.listen(engine, "connect", _prepare_postgresql)
+        event.listen(engine, "begin", _begin_postgresql)
+    else:
+        event.listen(engine, "connect", _prepare_mysql, insert=True)  # This runs before SQLAlchemy reads sql_mode.
+        event.listen(engine, "before_cursor_execute", _check_packet_size)
+
+
+def codec_of(connection: Connection) -> str:
+    """Returns the name of a Python codec whose characters the database can all store."""
+    if counts_bytes(connection):
+        return "utf-8"
+    try:
+        return codecs.lookup(connection.info.get(_ENCODING, "UTF8").replace("WIN", "CP")).name
+    except LookupError:
+        return "ascii"
+
+
+def counts_bytes(connection: Connection) -> bool:
+    """Returns whether the database has no encoding, so that the length of a column is measured in bytes."""
+    return connection.info.get(_ENCODING) == "SQL_ASCII"
+
+
+def _prepare_sqlite(connection: sqlite3.Connection, _entry: ConnectionPoolEntry) -> None:
+    """Configures SQLite so that readers do not wait for the writer, and commits survive a power failure."""
+    connection.isolation_level = None  # _begin_sqlite() starts transactions; the driver would wait for the first write
+    connection.execute("PRAGMA journal_mode=WAL")
+    connection.execute("PRAGMA synchronous=FULL")
+
+
+def _begin_sqlite(connection: Connection) -> None:
+    """Begins a transaction, and takes the write lock at once unless the connection is read-only.
+
+    SQLite refuses to upgrade a read transaction if another connection has written since it began.
+    """
+    connection.exec_driver_sql("BEGIN" if _only_reads(connection) else "BEGIN IMMEDIATE")
+
+
+def _prepare_postgresql(connection: Any, entry: ConnectionPoolEntry) -> None:
+    settings = {
+        "idle_in_transaction_session_timeout": IDLE_S * 1000,
+        # The others notice a host that dies while a statement or its result is in transit.
+        "tcp_user_timeout": IDLE_S * 1000,
+        "tcp_keepalives_idle": IDLE_S // 2,
+        "tcp_keepalives_interval": IDLE_S // 4,
+        "tcp_keepalives_count": 2,
+    }
+    with closing(connection.cursor()) as cursor:
+        for name, value in settings.items():  # An older server does not have all of them.
+            cursor.execute("SELECT set_config(name, %s, false) FROM pg_settings WHERE name = %s", (str(value), name))
+        cursor.execute("SHOW server_encoding")
+        entry.info[_ENCODING] = cursor.fetchone()[0]
+    connection.commit()
+
+
+def _begin_postgresql(connection: Connection) -> None:
+    """Limits a writer's waits for locks. A reader waits only for a rewrite of the table, however long that takes."""
+    if not _only_reads(connection) and connection.get_execution_options().get("isolation_level") != "AUTOCOMMIT":
+        connection.exec_driver_sql(f"SET LOCAL lock_timeout = '{LOCK_WAIT_S}s'")
+
+
+def _only_reads(connection: Connection) -> bool:
+    return bool(connection.get_execution_options().get("lockd_reads"))
+
+
+def _prepare_mysql(connection: Any, entry: ConnectionPoolEntry) -> None:
+    with closing(connection.cursor()) as cursor:
+        cursor.execute(
+            "SET SESSION sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', sql_safe_updates = 0,"
+            " sql_select_limit = 18446744073709551615, sql_big_selects = 1, completion_type = 'NO_CHAIN',"
+            f" innodb_lock_wait_timeout = {LOCK_WAIT_S}, net_read_timeout = {IDLE_S}, net_write_timeout = {IDLE_S}"
+        )
+        cursor.execute(
+            "SHOW VARIABLES WHERE Variable_name IN ('binlog_format',"
+            " 'idle_transaction_timeout', 'innodb_snapshot_isolation', 'log_bin', 'max_allowed_packet')"
+        )
+        variables = dict(cursor.fetchall())
+        # MySQL has only wait_timeout. That also closes the pool's idle connections, which the pool then replaces.
+        timeout = "idle_transaction_timeout" if "idle_transaction_timeout" in variables else "wait_timeout"
+        cursor.execute(f"SET SESSION {timeout} = {IDLE_S}")
+        if "innodb_snapshot_isolation" in variables:
+            cursor.execute("SET SESSION innodb_snapshot_isolation = OFF")
+        # A server that logs statements refuses to write under READ COMMITTED. Either level is correct, because a
+        # transaction locks a job's row before it reads it.
+        logs_statements = variables.get("log_bin") == "ON" and variables.get("binlog_format") == "STATEMENT"
+        level = "REPEATABLE READ" if logs_statements else "READ COMMITTED"
+        cursor.execute(f"SET SESSION TRANSACTION ISOLATION LEVEL {level}")
+    connection.commit()
+    entry.info[_PACKET_MAX] = int(variables["max_allowed_packet"])
+
+
+def _check_packet_size(
+    connection: Connection, _cursor: object, statement: str, parameters: Any, _context: object, is_many: bool
+) -> None:
+    """Raises TooLarge for a statement at which the server would disconnect, since that looks like an outage."""
+    if is_many or not parameters:
+        return
+    values = parameters.values() if isinstance(parameters, dict) else parameters
+    size = len(statement) + sum(len(escape_string(str(value)).encode()) for value in values)
+    limit = connection.info[_PACKET_MAX]
+    if size >= limit:
+        raise TooLarge(f"the job database cannot store {size} bytes at once: its max_allowed_packet is {limit}")

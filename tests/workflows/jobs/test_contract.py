@@ -1,0 +1,359 @@
+"""Tests that the job database behaves alike on every supported server, under every URI scheme."""
+
+import itertools
+import json
+import random
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from functools import cache, partial
+
+import pytest
+from sqlalchemy import Connection, delete, event, make_url, select
+
+from lockd.workflows.databases import Address
+from lockd.workflows.event.checks import EVENT_MAX
+from lockd.workflows.event.service import MARIADB_DEPTH_MAX
+from lockd.workflows.event.tracking import OUTPUT_MAX
+from lockd.workflows.jobs import (
+    Database,
+    DatabaseDown,
+    Jobs,
+    Level,
+    State,
+    Submission,
+    UnknownJob,
+    WorkerPool,
+    claims,
+    listing,
+    sessions,
+    tables,
+)
+from lockd.workflows.jobs.claims import Claim, Delivery, JobRef, NewReport
+from lockd.workflows.jobs.database import BUSY_S
+from lockd.workflows.jobs.erasure import erase_if_final
+from lockd.workflows.jobs.texts import MESSAGE_MAX
+from lockd.workflows.reports.outbox import Outbox
+from lockd.workflows.settings import CommonSettings, LockdSettings
+from lockd.workflows.steps import Run, Step, Workflow
+from tests.support import databases
+from tests.support.cluster import Cluster
+from tests.support.eventually import TIMEOUT_S, eventually
+from tests.workflows.jobs.empty import create_database
+from tests.workflows.jobs.history import add_finished_jobs
+
+pytestmark = pytest.mark.slow
+
+KIND = "event"
+MYSQL_SCHEMES = ("mysql", "mariadb", "mysql+pymysql", "mariadb+pymysql", "mysql+mysqldb")
+SCHEMES = {
+    "sqlite": ("sqlite", "sqlite+pysqlite"),
+    "postgresql": ("postgresql", "postgres", "postgresql+psycopg", "postgresql+psycopg2"),
+    "postgresql-latin1": ("postgresql",),
+    "postgresql-sql_ascii": ("postgresql",),
+    "mysql8": MYSQL_SCHEMES,
+    "mysql57": ("mysql",),
+    "mariadb": MYSQL_SCHEMES,
+    "mariadb-snapshots": MYSQL_SCHEMES,
+    "mariadb-old": ("mysql", "mariadb"),
+}
+CASES = [f"{server}-{scheme}" for server, schemes in SCHEMES.items() for scheme in schemes]
+ON_SERVERS = [f"{server}-{schemes[0]}" for server, schemes in SCHEMES.items() if server != "sqlite"]
+
+TEXTS = (
+    "a",
+    "A",
+    "a ",
+    "ä",
+    "a\u0308",
+    "魚 🐟",
+    "魚 🐸",
+    "'\"\\ %s %(a)s :a _",
+    "\r\n\t\x1a",
+    "a\0b",
+    "\udcff",
+    "null",
+)
+NUMBERS = (*(n / 255 for n in range(256)), -0.0, 5e-324, 1.7976931348623157e308, 1e22, 2**53, -(2**63) - 1, 10**30)
+
+
+@pytest.fixture(scope="module")
+def mariadb_snapshots() -> Iterator[str]:
+    with databases.mariadb(0, "--innodb-snapshot-isolation=ON") as url:
+        yield url
+
+
+@pytest.fixture(scope="module")
+def mariadb_old() -> Iterator[str]:
+    """Yields a server with the defaults of earlier versions, and some that administrators choose."""
+    options = (
+        "--character-set-server=latin1",
+        "--default-storage-engine=MyISAM",
+        "--innodb-default-row-format=compact",
+        "--log-bin=log",
+        "--binlog-format=STATEMENT",
+        "--max-allowed-packet=1M",
+        "--sql-mode=ANSI_QUOTES,NO_BACKSLASH_ESCAPES,EMPTY_STRING_IS_NULL",
+        "--sql-safe-updates",
+    )
+    with databases.mariadb(0, *options) as url:
+        yield url + "&charset=utf8"
+
+
+@pytest.fixture(scope="module")
+def uris(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], str]:
+    """Returns a function that returns the URI of a case's own database, which it creates on first use."""
+
+    @cache
+    def uri_of(case: str) -> str:
+        server, _, scheme = case.rpartition("-")
+        if server == "sqlite":
+            return f"{scheme}:///{tmp_path_factory.mktemp('jobs')}/jobs.db"
+        options = ""
+        if server.startswith("postgresql-"):
+            server, _, encoding = server.partition("-")
+            options = f"TEMPLATE template0 LOCALE 'C' ENCODING '{encoding}'"
+        found = request.getfixturevalue(server.replace("-", "_"))
+        uri = create_database(found.uri if isinstance(found, Address) else found, f"jobs_{CASES.index(case)}", options)
+        return make_url(uri).set(drivername=scheme).render_as_string(hide_password=False)
+
+    return uri_of
+
+
+@pytest.fixture(params=CASES)
+def case(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
+@pytest.fixture
+def jobs(uris: Callable[[str], str], case: str) -> Iterator[Jobs]:
+    with closing(Database(uris(case))) as database:
+        with database.writing() as connection:
+            for table in (tables.jobs, tables.labels, tables.reports, tables.deliveries):
+                connection.execute(delete(table))
+        yield Jobs(database)
+
+
+def claim_of(jobs: Jobs, id: str, token: int = 1) -> Claim:
+    claim = Claim(jobs.database, jobs.submit(KIND, Submission({}, id=id)).number, token)
+    claim.take(0)
+    return claim
+
+
+def test_json_keeps_every_text_and_number_and_the_order_of_its_keys(jobs: Jobs) -> None:
+    deep = json.loads("[" * MARIADB_DEPTH_MAX + "]" * MARIADB_DEPTH_MAX)
+    value = {"texts": {text: text for text in (*TEXTS, "")}, "numbers": NUMBERS, "deep": {"x": deep}, "a": None}
+    job = jobs.submit(KIND, Submission(value, id="a"))
+    assert jobs.submit(KIND, Submission(value, id="a")) == job
+    claim_of(jobs, "b").write({"memory": value}, [NewReport(Level.INFO, "", [Delivery("amqp", value)])])
+    [delivery] = Outbox(jobs.database, "amqp").due()
+    for stored in (job.spec, jobs.get(KIND, "b").memory, delivery.content):
+        assert json.dumps(stored) == json.dumps(value)
+
+
+def test_label_matches_only_its_exact_value(jobs: Jobs) -> None:
+    values = (*TEXTS, "🐟" * tables.LABEL_MAX)
+    submitted = jobs.submit_all(KIND, [Submission({}, {"genome": value}) for value in values])
+    for value, job in zip(values, submitted, strict=True):
+        assert job.labels == {"genome": value}
+        assert jobs.list(kind=KIND, labels={"genome": value}).jobs == (job,)
+        assert jobs.competitors(job.number + 1, "genome", value) == (job,)
+    assert not jobs.list(kind=KIND, labels={"genome": values[-1] + "x"}).jobs
+    with pytest.raises(ValueError, match="genome has 321 characters"):
+        jobs.submit(KIND, Submission({}, {"genome": values[-1] + "x"}))
+
+
+def test_id_matches_only_its_exact_value(jobs: Jobs) -> None:
+    longest = "x" * tables.ID_MAX
+    for id in ("a", longest):
+        assert jobs.submit(KIND, Submission({}, id=id)).id == id
+    for id, method in itertools.product((*TEXTS[1:], longest + "x"), (jobs.get, jobs.delete)):
+        with pytest.raises(UnknownJob):
+            method(KIND, id)
+
+
+def test_message_keeps_its_text_and_escapes_only_what_the_database_cannot_store(jobs: Jobs, case: str) -> None:
+    fish = "\\U0001f41f" if "latin1" in case else "🐟"
+    text = "ä 🐟 '\\ \0 \udcff "
+    claim_of(jobs, "a").write({"failure": text}, [NewReport(Level.INFO, "🐟" * 20_000), NewReport(Level.INFO, text)])
+    long, short = jobs.reports(KIND, "a")
+    assert short.message == f"ä {fish} '\\ \\x00 \\udcff "
+    assert jobs.get(KIND, "a").message == short.message
+    assert long.message.startswith(fish * 300)
+    assert len(long.message) == MESSAGE_MAX
+
+
+def test_largest_token_and_page_token_are_accepted(jobs: Jobs) -> None:
+    claim = claim_of(jobs, "a", token=2**63 - 1)
+    assert claims.last_token(jobs.database, claim.number) == 2**63 - 1
+    assert len(jobs.list(kind=KIND, before=10**18 - 1).jobs) == 1
+
+
+def test_job_with_the_largest_event_and_output_succeeds_and_is_listed(jobs: Jobs, case: str, cluster: Cluster) -> None:
+    output = '"' * (OUTPUT_MAX // 2 - 1)  # JSON doubles its size, and SQL does so again.
+
+    def work(run: Run) -> None:
+        run.show_output({"stdout": output})
+        run.remember(output=output)
+
+    jobs.submit(KIND, Submission({"event": "x" * EVENT_MAX}, {"process": "dump"}, id="a"))
+    common = CommonSettings(jobs_uri="", lockd=LockdSettings(endpoints=tuple(cluster.endpoints())))
+    workers = WorkerPool(
+        jobs, Workflow(KIND, (Step("work", work),)), common, prepare_report=lambda _job, report: report
+    )
+    workers.start()
+    try:
+        eventually(lambda: jobs.counts(KIND)[State.SUCCEEDED])
+    finally:
+        workers.stop()
+    jobs.submit_all(KIND, [Submission({}, {"process": "dump"}) for _ in range(10)])
+    jobs.database.rewrite_jobs()  # This also updates the statistics from which MySQL decides to sort.
+    for labels in ({}, {"process": "dump"}):
+        job = jobs.list(kind=KIND, labels=labels).jobs[-1]
+        assert job.memory["output"] == (None if "old" in case else output)
+    if "old" in case:
+        assert "max_allowed_packet is 1048576" in jobs.reports(KIND, "a")[0].message
+
+
+def test_pages_contain_exactly_the_matching_jobs(jobs: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listing, "SAMPLE", 3)
+    failed = set(random.Random(1).sample(range(1, 41), 12))
+    add_finished_jobs(jobs.database, 40, failed.__contains__)
+    even = set(range(2, 41, 2))
+    for states, expected in (
+        ([State.FAILED], even & failed),
+        ([State.SUCCEEDED], even - failed),
+        ([State.FAILED, State.SUCCEEDED, State.QUEUED], even),
+    ):
+        load = partial(jobs.list, kind=KIND, states=states, labels={"process": "dump"}, limit=6)
+        pages = [load()]
+        while pages[-1].before:
+            pages.append(load(before=pages[-1].before))
+        assert [job.number for page in pages for job in page.jobs] == sorted(expected, reverse=True)
+
+
+def test_concurrent_requests_all_take_effect(jobs: Jobs) -> None:
+    def live(number: int) -> None:
+        jobs.submit(KIND, Submission({}, id="shared"))
+        id = jobs.submit(KIND, Submission({}, {"genome": "fish"})).id
+        jobs.cancel(KIND, id)
+        jobs.retry(KIND, id)
+        if number % 2:
+            jobs.delete(KIND, id)
+
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(live, range(8)))
+    jobs.check_writable()
+    assert jobs.counts(KIND)[State.QUEUED] == 5
+
+
+class FreezingDatabase(Database):
+    """The database of a process that falls silent just before each commit, and keeps its connections open."""
+
+    def __init__(self, address: str) -> None:
+        super().__init__(address)
+        self.frozen = threading.Semaphore(0)
+        self.thawed = threading.Event()
+
+    @contextmanager
+    def writing(self) -> Iterator[Connection]:
+        with super().writing() as connection:
+            try:
+                yield connection
+            finally:
+                self.freeze()
+
+    def freeze(self) -> None:
+        self.frozen.release()
+        self.thawed.wait()
+
+
+def transactions(jobs: Jobs) -> list[Callable[[Database], object]]:
+    """Returns a function for each kind of transaction, and creates a job for each to work on."""
+    number = {
+        id: jobs.submit(KIND, Submission({}, id=id)).number for id in ("cancel", "delete", "take", "queue", "warn")
+    }
+    number |= {id: claim_of(jobs, id).number for id in ("write", "remove")}
+    for id, state in (("retry", State.FAILED), ("annotate", State.FAILED), ("erase", State.SUCCEEDED)):
+        claim = claim_of(jobs, id)
+        claim.write({"state": state, "ended_ms": 1}, [NewReport(Level.INFO, "ended", [Delivery("amqp", {})])])
+        number[id] = claim.number
+    leased, sent, refused = Outbox(jobs.database, "amqp").due()
+
+    def erase(database: Database) -> None:
+        with database.writing() as connection:
+            erase_if_final(connection, number["erase"])
+
+    return [
+        lambda database: Jobs(database).submit(KIND, Submission({}, id="submit")),
+        lambda database: Jobs(database).cancel(KIND, "cancel"),
+        lambda database: Jobs(database).delete(KIND, "delete"),
+        lambda database: Jobs(database).retry(KIND, "retry"),
+        lambda database: Jobs(database).annotate(KIND, "annotate", seen=True),
+        lambda database: Claim(database, number["take"], 1).take(0),
+        lambda database: Claim(database, number["write"], 1).write({}, [NewReport(Level.INFO, "once")]),
+        lambda database: Claim(database, number["remove"], 1).remove(),
+        lambda database: claims.queue_again(database, {number["queue"]: 1}),
+        lambda database: claims.warn_queued(database, JobRef(number["warn"], KIND, "warn"), "an outage"),
+        lambda database: Outbox(database, "amqp").lease(leased),
+        lambda database: Outbox(database, "amqp").remove(sent),
+        lambda database: Outbox(database, "amqp").set_aside(refused, "refused"),
+        erase,
+    ]
+
+
+@pytest.mark.parametrize("case", ON_SERVERS)
+def test_others_go_on_after_a_process_falls_silent_in_each_kind_of_transaction(
+    jobs: Jobs, uris: Callable[[str], str], case: str
+) -> None:
+    kinds = transactions(jobs)
+
+    def read(database: FreezingDatabase) -> None:
+        with database.reading() as connection:
+            try:
+                connection.execute(select(tables.jobs.c.id)).all()
+            finally:
+                database.freeze()
+            connection.execute(select(tables.jobs.c.id))
+
+    def succeeds(action: Callable[[], object]) -> bool:
+        with suppress(DatabaseDown):
+            action()
+            return True
+        return False
+
+    with closing(FreezingDatabase(uris(case))) as silent, ThreadPoolExecutor(len(kinds) + 1) as threads:
+        silent.close()  # Its next connections get the short timeout.
+        try:
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(sessions, "IDLE_S", 2)
+                frozen = [threads.submit(kind, silent) for kind in (*kinds, read)]
+                for _ in frozen:
+                    assert silent.frozen.acquire(timeout=TIMEOUT_S)
+            for kind in (*kinds, Database.rewrite_jobs):
+                eventually(partial(succeeds, partial(kind, jobs.database)))
+        finally:
+            silent.thawed.set()
+        for each in frozen:
+            assert isinstance(each.exception(TIMEOUT_S), DatabaseDown)
+        assert [report.message for report in Jobs(silent).reports(KIND, "write")] == ["once"]
+
+
+@pytest.mark.parametrize("case", ON_SERVERS)
+def test_waiting_transaction_gives_up_but_a_request_is_repeated(
+    jobs: Jobs, uris: Callable[[str], str], case: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If transactions waited for longer, those of a dead host would inherit a lock one after another."""
+    assert sessions.LOCK_WAIT_S < sessions.IDLE_S
+    assert 2 * sessions.LOCK_WAIT_S + sessions.IDLE_S < BUSY_S < 60
+    monkeypatch.setattr(sessions, "LOCK_WAIT_S", 1)
+    with closing(Database(uris(case))) as other, ThreadPoolExecutor(1) as threads:
+        refusals: list[object] = []
+        with other.reading() as connection:
+            event.listen(connection.engine, "handle_error", refusals.append)
+        with jobs.database.writing() as connection:
+            connection.execute(select(tables.schema).with_for_update())
+            submission = threads.submit(Jobs(other).submit, KIND, Submission({}, id="a"))
+            eventually(lambda: refusals)
+        assert submission.result(TIMEOUT_S).id == "a"

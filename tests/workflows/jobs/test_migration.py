@@ -1,0 +1,91 @@
+"""Tests that job databases which release 0.11 created on a server are converted, and still work with that release."""
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from sqlalchemy import create_engine
+from sqlalchemy.pool import NullPool
+from structlog.testing import capture_logs
+
+from lockd.workflows.databases import Address
+from lockd.workflows.jobs import Database, Jobs, Submission, database, migration
+from tests.compatibility.released import as_released, unpack_code
+from tests.workflows.jobs.empty import empty_database
+
+pytestmark = pytest.mark.external
+
+SPEC = {"fractions": [n / 255 for n in range(235, 255)], "a": "🐟"}
+PROGRAM = """
+import json, sys
+from lockd.workflows.jobs import Database, Jobs, Level, Submission
+from lockd.workflows.jobs.claims import Claim, Delivery, NewReport
+
+jobs = Jobs(Database(sys.argv[1]))
+for state in ("QUEUED", "RUNNING", "FAILED", "SUCCEEDED"):
+    job = jobs.submit("event", Submission({"name": "\\U0001f41f", "half": 0.5}, {"genome": "\\xe4"}))
+    claim = Claim(jobs.database, job.number, 1)
+    claim.take(0)
+    claim.write({"state": state, "memory": {"n": 1}}, [NewReport(Level.INFO, "\\xe4", [Delivery("mail", {})])])
+jobs.delete("event", job.id)
+print(json.dumps([[job.id, job.state, job.spec, job.memory, job.message] for job in jobs.list().jobs]))
+"""
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return unpack_code("44382b68", tmp_path_factory.mktemp("release"))
+
+
+@pytest.fixture(params=["mysql8", "mariadb"])
+def uri(request: pytest.FixtureRequest) -> Iterator[str]:
+    server: Address = request.getfixturevalue(request.param)
+    with empty_database(server.uri, "CHARACTER SET latin1") as made:
+        yield made.replace("mysql+", "mariadb+") if request.param == "mariadb" else made
+
+
+def run_release(release: Path, uri: str) -> object:
+    """Lets the release add jobs, and returns all jobs as it sees them."""
+    return json.loads(subprocess.check_output([*as_released(release), sys.executable, "-c", PROGRAM, uri]))
+
+
+def listed(jobs: Jobs) -> object:
+    return [[job.id, job.state, job.spec, job.memory, job.message] for job in jobs.list().jobs]
+
+
+def is_converted(opened: Database) -> bool:
+    with opened.reading() as connection:
+        return not migration.pending_statements(connection)
+
+
+def test_converted_database_keeps_its_jobs_and_is_shared_with_the_release(release: Path, uri: str) -> None:
+    before = run_release(release, uri)
+    with closing(Database(uri)) as opened:
+        jobs = Jobs(opened)
+        assert is_converted(opened)
+        assert listed(jobs) == before
+        assert len(jobs.list(labels={"genome": "ä"}).jobs) == 3
+        assert json.dumps(jobs.submit("event", Submission(SPEC, id="new")).spec) == json.dumps(SPEC)
+        assert "🐟" in jobs.cancel("event", "new", by="🐟").message
+        assert run_release(release, uri) == listed(jobs)
+
+
+def test_database_that_is_being_backed_up_works_and_is_converted_at_the_next_start(
+    release: Path, uri: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(database, "MIGRATION_WAIT_S", 1)
+    before = run_release(release, uri)
+    with create_engine(uri, poolclass=NullPool).begin() as backup, capture_logs() as logs:
+        backup.exec_driver_sql("SELECT id FROM lockd_jobs")
+        with closing(Database(uri)) as opened:
+            assert not is_converted(opened)
+            assert listed(Jobs(opened)) == before
+            assert Jobs(opened).submit("event", Submission({"n": 1})).spec == {"n": 1}
+    [warning] = [each for each in logs if each["log_level"] == "warning"]
+    assert warning["statement"].startswith("ALTER TABLE lockd_jobs MODIFY")
+    with closing(Database(uri)) as opened:
+        assert is_converted(opened)
