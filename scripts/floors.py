@@ -60,11 +60,11 @@ FLOORS = {
         tools=(*TOOLS, *DRIVERS, FOR_OLD_TOOZ, "apscheduler<4", "fixtures", "opentelemetry-sdk", "testtools<2.7"),
         tests=(
             *("backup", "cli", "config", "daemon", "diagnosis", "gateway", "logs", "metrics", "pki", "server"),
-            *("testing", "client/adapters", "client/fence"),
+            *("serving", "testing", "client/adapters", "client/fence"),
             *("client/frameworks/celery_in_process", "client/frameworks/test_django.py"),
         ),
         sample=(
-            *("cli/test_certs.py", "daemon/test_systemd.py", "gateway/test_api.py", "metrics/test_spans.py"),
+            *("cli/test_certs.py", "daemon/test_systemd.py", "gateway/test_api.py", "serving/test_spans.py"),
             *("client/adapters/test_redis_lock.py", "client/fence/test_sql.py", "client/frameworks/test_django.py"),
             "server/test_watch.py",
         ),
