@@ -18,7 +18,6 @@ from lockd_client import AsyncLockdClient
 from lockd_client import clock as lease_clock
 from lockd_client._engine import leases
 from tests.support.eventually import POLL_S, TIMEOUT_S, eventually
-from tests.support.tiers import is_quick
 
 LONG_TTL_S = 2 * TIMEOUT_S
 """A TTL that no test reaches."""
@@ -136,17 +135,17 @@ def stall_free_clock(client_clock: ClientClock) -> Iterator[None]:
 
 @pytest.fixture
 def system_clock() -> None:
-    """Leaves the clients on the system's clock, where a quick test would otherwise get `stall_free_clock`."""
+    """Leaves the clients on the system's clock, where a test would otherwise get `stall_free_clock`."""
 
 
 @pytest.fixture(autouse=True)
 def stall_free_by_default(request: pytest.FixtureRequest) -> None:
-    """Adds `stall_free_clock` to the quick tests of every module that imports FakeNode or a subclass of it.
+    """Adds `stall_free_clock` to the tests of every module that imports FakeNode or a subclass of it.
 
     After a stall of a few seconds, a client resends its request or moves to another node. Most of these tests would
     then fail, because they check which requests a node has received.
     """
-    if is_quick(request.node) and CLOCK_FIXTURES.isdisjoint(request.fixturenames) and has_fake_node(request.module):
+    if CLOCK_FIXTURES.isdisjoint(request.fixturenames) and has_fake_node(request.module):
         request.getfixturevalue("stall_free_clock")
 
 

@@ -1,0 +1,78 @@
+"""A pytest plugin that chooses the slow and external tests that every change must pass.
+
+`.ci/run` loads it with `-p tests.support.gate`, and `.ci/run --all` runs all tests without it. The gate has every slow
+test that FULL_RUN_ONLY does not list, and the external tests that EXTERNAL lists. Both contain patterns for the
+beginning of a test's ID below tests/, in which `*` stands for any text.
+"""
+
+from collections import Counter
+from fnmatch import fnmatchcase
+from typing import Any
+
+import pytest
+
+from tests.compatibility.released import NEWEST
+
+FULL_RUN_ONLY = (
+    "bench/",
+    "client/frameworks/",
+    "compatibility/test_programs.py",
+    "examples/test_demo.py",  # The gate runs `make demo` itself.
+    "suites/",  # The gate runs the simulations in a process of their own.
+    "*/test_schemathesis.py",
+)
+
+EXTERNAL = (
+    "cli/run/",
+    "cli/test_certs.py",
+    "cli/test_start_up_signals.py",
+    f"compatibility/*{NEWEST}",
+    "compatibility/test_downgrade.py",
+    "compatibility/test_pickles.py",
+    "compatibility/test_workflows.py",  # This includes a handover on MariaDB.
+    "conventions/",
+    "cron/",
+    "docs/test_links.py",
+    "gateway/console/test_jobs.py",
+    "integration/",
+)
+"""`.ci/run` installs only the programs that these need. They are in the gate even if FULL_RUN_ONLY lists their file."""
+
+_left_out: dict[str, int] = {}
+
+
+def matches(nodeid: str, patterns: tuple[str, ...]) -> bool:
+    return any(fnmatchcase(nodeid, f"tests/{pattern}*") for pattern in patterns)
+
+
+def is_in_gate(nodeid: str, *, is_external: bool) -> bool:
+    if matches(nodeid, EXTERNAL):
+        return True
+    return not is_external and not matches(nodeid, FULL_RUN_ONLY)
+
+
+@pytest.hookimpl(trylast=True)  # after -m has selected
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    kept = []
+    dropped = []
+    for item in items:
+        if is_in_gate(item.nodeid, is_external=item.get_closest_marker("external") is not None):
+            kept.append(item)
+        else:
+            dropped.append(item)
+    items[:] = kept
+    config.hook.pytest_deselected(items=dropped)
+    _left_out.update(Counter(str(item.path.parent.relative_to(config.rootpath)) for item in dropped))
+    if hasattr(config, "workeroutput"):
+        config.workeroutput["left_out"] = _left_out
+
+
+def pytest_testnodedown(node: Any) -> None:
+    """Takes the counts from a worker of pytest-xdist, whose main process collects no tests. A crashed one has none."""
+    _left_out.update(getattr(node, "workeroutput", {}).get("left_out", {}))
+
+
+def pytest_terminal_summary(terminalreporter: "pytest.TerminalReporter") -> None:
+    terminalreporter.section(f"{sum(_left_out.values())} tests are left to .ci/run --all", sep="-")
+    for folder, count in sorted(_left_out.items()):
+        terminalreporter.write_line(f"{count:5} {folder}")
