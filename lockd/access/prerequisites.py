@@ -60,7 +60,7 @@ async def enable_version(replica: ReplicaApi, version: int, timeout_s: float | N
 def _held_message(version: int, node: int, limit: int) -> str:
     feature = versions.VERSIONS[version].feature
     problem = f"machine version {version} is required for {feature}, but node {node} holds it at {limit}"
-    return f"{problem}: remove {versions.LIMIT_VARIABLE} from all nodes first; nothing was done"
+    return f"{problem}: remove {versions.LIMIT_VARIABLE} from all nodes, which rules out a rollback; nothing was done"
 
 
 def _older_nodes_message(version: int, outdated: list[int], silent: list[int]) -> str:

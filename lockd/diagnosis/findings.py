@@ -12,7 +12,7 @@ from lockd.diagnosis.health import (
     expiring,
     held_version,
     is_in_grace,
-    is_limit_too_low,
+    is_newest_in_force,
     pending_version,
     reported_problems,
     second_peer_secret,
@@ -318,15 +318,20 @@ def versions(statuses: Statuses) -> Iterator[Finding]:
     found = {status.version: status.node_id for status in statuses}
     if len(found) > 1:
         listed = ", ".join(f"{escaped(version)} on node {id}" for version, id in sorted(found.items()))
-        yield Finding("versions", f"the nodes run different versions of lockd: {listed}", "Upgrade the older nodes.")
+        do = "Upgrade the older nodes."
+        if len({status.machine_version for status in statuses}) > 1:
+            do += f" After that, no node can be downgraded, unless {LIMIT_VARIABLE} holds the machine version."
+        yield Finding("versions", f"the nodes run different versions of lockd: {listed}", do)
 
 
 def machine_version(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
     """Reports a machine version that some nodes support, but that cannot take effect yet."""
     if held := held_version(answers):
         do = f"remove {LIMIT_VARIABLE} and restart the nodes one at a time."
-        if is_limit_too_low(answers):
-            yield Finding("versions", held, f"The limit has no effect, so {do}")
+        if is_newest_in_force(answers):
+            yield Finding(
+                "versions", held, f"The limit would only hold back the next upgrade. Unless you plan one, {do}"
+            )
         else:
             yield Finding("versions", held, f"To finish the upgrade, {do} After that, no node can be downgraded.")
         return

@@ -129,18 +129,20 @@ def held_version(answers: tuple[StatusResult, ...]) -> str:
     limits = {status.node_id: status.max_machine_version for status in statuses if status.max_machine_version}
     if not limits:
         return ""
-    in_force, limit = max(status.version_in_force for status in statuses), min(limits.values())
+    in_force = max(status.version_in_force for status in statuses)
+    limit = min(limits.values())
     setting = f"{LIMIT_VARIABLE} on {named_nodes(limits)}"
-    if is_limit_too_low(answers):
+    if is_newest_in_force(answers):
         return f"machine version {in_force} is already in force, so {setting} cannot hold it at {limit}"
-    return f"the machine version is held at {limit} by {setting}, so the upgrade can still be rolled back"
+    held = max(limit, in_force)  # A limit below the version in force still keeps newer versions off.
+    return f"the machine version is held at {held} by {setting}, so you can roll back to a release that supports it"
 
 
-def is_limit_too_low(answers: tuple[StatusResult, ...]) -> bool:
-    """Returns whether a node limits the machine version to one below that in force, which has no effect."""
+def is_newest_in_force(answers: tuple[StatusResult, ...]) -> bool:
+    """Returns whether no node supports a newer machine version than that in force, so that none can be held back."""
     statuses = [answer.status for answer in answers if answer.status is not None]
     in_force = max((status.version_in_force for status in statuses), default=0)
-    return any(0 < status.max_machine_version < in_force for status in statuses)
+    return all(status.machine_version <= in_force for status in statuses)
 
 
 def second_peer_secret(answers: tuple[StatusResult, ...]) -> list[str]:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from lockd.cli.commands.status import _row
-from lockd.diagnosis.findings import machine_version, peer_secrets
+from lockd.diagnosis.findings import machine_version, peer_secrets, versions
 from lockd.diagnosis.health import StatusResult, expiring, health, pending_upgrade
 from lockd_client import Member
 from lockd_client._rpc.translate import status_of
@@ -105,17 +105,26 @@ def changed(answer: StatusResult, **fields: Any) -> StatusResult:
 @pytest.mark.parametrize(
     ("in_force", "line"),
     [
-        (8, "the machine version is held at 8 by {}, so the upgrade can still be rolled back"),
-        (9, "machine version 9 is already in force, so {} cannot hold it at 8"),
+        (8, "the machine version is held at 8 by {}, so you can roll back to a release that supports it"),
+        (9, "the machine version is held at 9 by {}, so you can roll back to a release that supports it"),
+        (10, "machine version 10 is already in force, so {} cannot hold it at 8"),
     ],
 )
 def test_status_and_doctor_name_the_nodes_that_hold_the_machine_version(in_force: int, line: str) -> None:
-    held = [changed(node(id, knows=9, in_force=in_force), max_machine_version=8) for id in (2, 3)]
-    answers = (node(1, knows=9, in_force=in_force, peers={2: 8, 3: 8}), *held)
+    held = [changed(node(id, knows=10, in_force=in_force), max_machine_version=8) for id in (2, 3)]
+    answers = (node(1, knows=10, in_force=in_force, peers={2: 8, 3: 8}), *held)
     (finding,) = machine_version(answers)
     assert pending_upgrade(answers) == [finding.what] == [line.format("LOCKD_MAX_MACHINE_VERSION on nodes 2, 3")]
     assert "remove LOCKD_MAX_MACHINE_VERSION" in finding.do
-    assert ("To finish the upgrade" in finding.do) == (in_force == 8)
+    assert ("no node can be downgraded" in finding.do) == (in_force < 10)
+
+
+@pytest.mark.parametrize("newer_knows", [9, 10])
+def test_doctor_says_when_upgrading_the_older_nodes_ends_a_rollback(newer_knows: int) -> None:
+    older = changed(node(1, knows=9, in_force=9), version="0.9.0")
+    newer = changed(node(2, knows=newer_knows, in_force=9), version="0.10.0")
+    (finding,) = versions([answer.status for answer in (older, newer) if answer.status])
+    assert ("no node can be downgraded" in finding.do) == (newer_knows == 10)
 
 
 def test_doctor_reports_an_unfinished_replacement_of_the_peer_secret() -> None:

@@ -13,16 +13,13 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.compatibility.released import as_released, unpack_code
+from tests.compatibility.released import NEWEST, as_released, unpack_code
 from tests.conventions.sources import ROOT
 from tests.docs.runbooks.machines import CURRENT, Machines, shell
 from tests.docs.runbooks.transcripts import Page
 from tests.suites.faults.network import INIT, OWN_NETWORK
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.examples import DOCS, blocks
-
-PREVIOUS = "f99b3903"
-"""The commit of the release from which docs/compatibility.md upgrades."""
 
 LOCKD = [sys.executable, "-m", "lockd"]
 HOSTS = ["db1", "db2", "db3"]
@@ -122,7 +119,7 @@ def kubernetes(folder: Path, rotations: int, *, rewrite: bool) -> Page:
 
 
 def upgrade(folder: Path, rotations: int, *, rewrite: bool) -> Page:
-    previous = [*as_released(unpack_code(PREVIOUS, folder / PREVIOUS)), *LOCKD]
+    previous = [*as_released(unpack_code(NEWEST, folder / NEWEST)), *LOCKD]
     machines = Machines(folder, HOSTS, {CURRENT: LOCKD, "OLD": previous}, active="OLD", columns=120)
     page = Page(DOCS / "compatibility.md", machines, rewrite=rewrite)
 
