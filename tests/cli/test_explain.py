@@ -12,8 +12,10 @@ import pytest
 
 from lockd_client import AsyncLockdClient, LockdClient, LockdError
 from tests.cli.command import run
+from tests.server.calls import waiting
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually
+from tests.support.node import running as running_node
 
 AUTH = {"tokens": ({"name": "admin", "role": "admin"}, {"name": "db", "role": "lock", "prefixes": ["db/"]})}
 
@@ -193,3 +195,17 @@ def test_unlock_of_one_name_under_a_tree_lock_suggests_releasing_the_whole_tree(
     assert code == 1
     assert "cannot be released in part" in stderr
     assert f"lockd unlock db/tree/ --token {fence}" in stderr
+
+
+async def test_explain_names_an_offer_that_its_node_has_not_claimed(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr("lockd.machine.transaction.Transaction.claim", lambda *_: False)
+    async with running_node() as node:
+        token = (await node.lock("a")).token
+        call = await waiting(node, "a", 1, owner="ann")
+        await node.unlock(token=token)
+        result = await asyncio.to_thread(run, f"127.0.0.1:{node.port}", "explain", "a")
+        call.cancel()
+    text = " ".join(result.stdout.split())
+    assert "a has been offered to ann, but node 1, which has its call, has not claimed it yet" in text
+    assert "a: the offer ends when its wait times out, or if node 1 stays silent for 10" in text
+    assert "nothing is blocking it" not in text

@@ -5,14 +5,15 @@ import asyncio
 import grpc
 import pytest
 
-from lockd.machine.versions import CLAIMS
+from lockd.machine.transaction import Transaction
+from lockd.machine.versions import BUSY_LOCKS, CLAIMS
 from lockd.raft.replica import Replica
 from lockd.server.api import METHODS
 from lockd.server.services import unary
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
-from tests.server.calls import waiting
+from tests.server.calls import WAIT_MS, waiting
 from tests.support.event_loops import on_stall_free_loop
 from tests.support.eventually import async_eventually
 from tests.support.node import Refusal, running, running_with_http
@@ -65,3 +66,58 @@ async def test_wait_that_reaches_its_deadline_can_be_told_from_an_outage(monkeyp
             await unary.answer(node.admission, METHODS["Lock"], request, Caller("test", timeout_s=0.3))
         assert raised.value.reason is reason
         await node.waiters("a", 0)
+
+
+@pytest.mark.parametrize("in_session", [False, True])
+async def test_grant_is_withdrawn_if_its_call_is_cancelled_during_the_claim(monkeypatch, in_session):
+    async with running() as node:
+        token = (await node.lock("a")).token
+        request = pb.LockRequest(name="a", wait_ms=-1, session_id=await node.open_session() if in_session else 0)
+        call = asyncio.ensure_future(unary.answer(node.admission, METHODS["Lock"], request, Caller("test")))
+        await node.waiters("a", 1)
+        claim = Transaction.claim
+
+        def cancel_and_claim(txn, waiter):
+            call.cancel()
+            return claim(txn, waiter)
+
+        monkeypatch.setattr(Transaction, "claim", cancel_and_claim)
+        await node.unlock(token=token)
+        assert (await node.lock("a", wait_ms=WAIT_MS)).token == token + 2
+
+
+@pytest.mark.parametrize(
+    ("version", "wait_ms", "is_followed", "leaves"),
+    [
+        (BUSY_LOCKS, -1, True, True),
+        (BUSY_LOCKS, 3_600_000, True, True),
+        (BUSY_LOCKS, 3_599_000, True, False),
+        (BUSY_LOCKS, -1, False, False),
+        (CLAIMS, -1, True, False),
+    ],
+)
+@on_stall_free_loop
+async def test_wait_that_would_outlast_its_call_makes_way_for_later_ones(
+    monkeypatch, version, wait_ms, is_followed, leaves
+):
+    """The cluster is made to seem so slow that an hour is too short for a grant."""
+    monkeypatch.setattr("lockd.raft.pending_calls.LEAVE_ROUNDS", 1e12)
+    monkeypatch.setattr("lockd.raft.pending_calls.LEAVE_MAX_S", 7200)
+    async with running(machine_version=version) as node:
+        token = (await node.lock("a")).token
+
+        def wait(caller):
+            request = pb.LockRequest(name="a", mode=pb.SHARED, wait_ms=wait_ms)
+            return unary.answer(node.admission, METHODS["Lock"], request, caller)
+
+        callers = [Caller("test", timeout_s=3600)] + [Caller("test")] * is_followed
+        calls = asyncio.gather(*map(wait, callers), return_exceptions=True)
+        await node.get("a")
+        await node.waiters("a", len(callers) - leaves)
+        await node.unlock(token=token)
+        first, *others = await calls
+        assert all(other.acquired for other in others)
+        if leaves:
+            assert first.reason is Reason.DEADLINE_REACHED
+        else:
+            assert first.acquired

@@ -232,7 +232,7 @@ async def test_lost_stream_withdraws_its_waiters_unless_they_have_a_session_and_
         assert not node.admission.caller_limits.in_flight
 
 
-async def test_lock_without_a_session_is_released_if_the_client_disconnects_before_the_response_is_sent():
+async def test_unsent_grant_is_released_at_a_disconnection_unless_it_has_a_session_and_a_request_id():
     """The client disconnected while the answer was still waiting to be sent."""
 
     class Connection:
@@ -252,9 +252,10 @@ async def test_lock_without_a_session_is_released_if_the_client_disconnects_befo
         connection.requests.put_nowait(pb.StreamRequest(operations=[lock(1, "sent")]))
         serving = asyncio.ensure_future(node.streams.Stream(connection.requests.get, Caller("peer"), connection.send))
         await connection.is_stuck.wait()
-        more = [lock(2, "unsent"), lock(3, "in session", session_id=session)]
+        more = [lock(2, "unsent"), lock(3, "in session", session_id=session, request=request_id(b"a" * 16))]
+        more.append(lock(4, "in session, without an id", session_id=session))
         connection.requests.put_nowait(pb.StreamRequest(operations=more))
-        await async_eventually(lambda: len(node.replica.state.holds) == 3)
+        await async_eventually(lambda: len(node.replica.state.holds) == 4)
         serving.cancel()
 
         async def held() -> Any:
