@@ -17,6 +17,7 @@ BENCHMARKS = {
     "many-locks": "Holding and expiring 100,000 locks. About 2 minutes.",
     "job-arrays": "Job arrays of 10,000 beside an unrelated client. About 1 minute.",
     "greedy": "How much a greedy caller slows down another. About 2 minutes.",
+    "overload": "How often a lock changes hands when it has too many requests. About 8 minutes.",
     "trees": "The cost of a tree request above many held locks.",
     "reports": "Reports on a night of 3 million holds. About 6 minutes.",
     "backups": "A backup of very many locks.",

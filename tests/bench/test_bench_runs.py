@@ -197,3 +197,11 @@ def test_profile_of_the_leader_is_printed_as_a_table():
 @pytest.mark.long_bench
 def test_budget_benchmark_prints_its_table():
     assert len(rows(printed("budget"))) > 2
+
+
+@pytest.mark.long_bench
+def test_overload_benchmark_prints_its_table(tmp_path):
+    text = printed("overload", "--rounds", "1", "--seconds", "0.2", "--wait", "0.2", "--folder", str(tmp_path))
+    table = rows(text)
+    assert all(len(table[kind]) == 5 for kind in ("gRPC with ids", "gRPC without ids", "Python client")), text
+    assert list(tmp_path.iterdir()) == []
