@@ -3,7 +3,7 @@
 #   lockd serve --cluster cluster.example.yml --id 1
 #
 # In production, run one node per host and give every host the same file. A node finds its own entry by its address, or
-# from --id or the environment variable LOCKD_ID. docs/configuration.md describes all fields.
+# from --id or the environment variable LOCKD_ID. docs/reference/configuration.md describes all fields.
 
 nodes:
   - id: 1
@@ -26,7 +26,7 @@ nodes:
 # container, or on Debian and Ubuntu, where a host's own name resolves to 127.0.1.1:
 #   - {id: 1, host: db1, listen: 0.0.0.0, peer_listen: 0.0.0.0}
 
-# To serve Redis lock libraries (docs/redis.md), add a port to each node, such as `redis_port: 6380`.
+# To serve Redis lock libraries (docs/clients/redis.md), add a port to each node, such as `redis_port: 6380`.
 
 # The data directory. The node's id is appended: ./lockd-data/1, …
 data_dir: ./lockd-data

@@ -2,7 +2,7 @@
 #   lockd certs init --cluster cluster.tls.example.yml
 # Then run this in three terminals, with --id 1, 2 and 3:
 #   lockd serve --cluster cluster.tls.example.yml --id 1
-# Clients need pki/ca.crt and an access token, such as pki/admin.token. See docs/security.md.
+# Clients need pki/ca.crt and an access token, such as pki/admin.token. See docs/operations/security.md.
 
 nodes:
   - {id: 1, host: 127.0.0.1, port: 2080, http_port: 2081, peer_port: 2082}

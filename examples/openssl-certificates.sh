@@ -1,5 +1,5 @@
 #!/bin/sh
-# Creates a CA, a node certificate and a client certificate in the current directory. See docs/security.md.
+# Creates a CA, a node certificate and a client certificate in the current directory. See docs/operations/security.md.
 set -eu
 
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3650 \

@@ -5,6 +5,7 @@ navigation, and the links that begin its list items or table rows are the pages.
 """
 
 import re
+import tomllib
 from pathlib import Path
 from posixpath import join, normpath
 from typing import TYPE_CHECKING
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 
 ROOT = Path(__file__).resolve().parents[2]
 CONTENTS = "docs/README"
-PAGES_OF_CONTENTS = (CONTENTS, "docs/adr/README", "docs/clients")
+PAGES_OF_CONTENTS = (CONTENTS, "docs/adr/README", "docs/clients/languages")
 
 project = "lockd"
 release = re.findall(r'^version = "(.+?)"', (ROOT / "pyproject.toml").read_text(), re.MULTILINE)[0]
@@ -34,7 +35,8 @@ include_patterns = [
     "packaging/**.md",
     "tests/compatibility/README.md",
 ]
-exclude_patterns = [".*", "build", "dist", "**/node_modules"]
+REDIRECTS = tomllib.loads((ROOT / "docs/site/redirects.toml").read_text())
+exclude_patterns = [".*", "build", "dist", "**/node_modules", *(f"{old}.md" for old in REDIRECTS)]
 
 extensions = ["myst_parser"]
 myst_heading_anchors = 4

@@ -29,7 +29,7 @@ MEANINGS = {
     CONFIG: "invalid configuration",
     INTERRUPTED: "interrupted",
 }
-"""The meaning of each exit code, as `lockd help` and docs/cli.md show it."""
+"""The meaning of each exit code, as `lockd help` and docs/reference/cli.md show it."""
 
 
 class Failure(click.ClickException):

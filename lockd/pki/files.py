@@ -108,7 +108,7 @@ def _how_to_replace(expiry: checks.Expiry, id: int, cluster: str) -> str:
     if expiry.field == CA:
         return (
             "All certificates that it issued expire with it. To create a new CA, run: lockd certs init next. "
-            "See docs/security.md for how to move nodes and clients to it"
+            "See docs/operations/security.md for how to move nodes and clients to it"
         )
     if expiry.position:
         return "Ask its issuer for a new one"

@@ -1,4 +1,4 @@
-"""Provides an in-process lockd for tests, with a clock that the test advances. See docs/testing.md.
+"""Provides an in-process lockd for tests, with a clock that the test advances. See docs/python/testing.md.
 
 pytest loads `lockd.testing.plugin` in every run where lockd is installed, so this package imports its contents only on
 first use.

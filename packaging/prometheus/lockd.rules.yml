@@ -1,4 +1,4 @@
-# Prometheus alert rules; see docs/monitoring.md. Each cluster needs its own job, with a name that starts with "lockd".
+# Prometheus alert rules; see docs/operations/monitoring.md. Each cluster needs its own job, with a name that starts with "lockd".
 # The severity is page (act now) or ticket (act this week). The runbook is the alert's section in lockd's manual, which
 # the Debian package installs in /usr/share/doc/lockd.
 groups:

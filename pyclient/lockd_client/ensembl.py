@@ -7,8 +7,8 @@
     locker.unlock(lock)
 
 A resource lock has no TTL, and is held until someone unlocks it by its id, which is its fencing token. Clients are the
-owners of holds and resources are lock names, and both have ids in the cluster's registry. docs/ensembl-clients.md lists
-the differences from the original library.
+owners of holds and resources are lock names, and both have ids in the cluster's registry. docs/workflows/ensembl.md
+lists the differences from the original library.
 """
 
 import os
@@ -212,7 +212,7 @@ def _not_lockd(scheme: str, source: str) -> str:
     what = "names a database" if database in _DATABASES else "is not a lockd URL"
     return (
         f"{source} begins with {scheme}:// and {what}: resource locks are kept by lockd. Start a node (`lockd serve`), "
-        f"set {source} to {SCHEME}://HOST:PORT, and acquire any held locks again: docs/ensembl-clients.md"
+        f"set {source} to {SCHEME}://HOST:PORT, and acquire any held locks again: docs/workflows/ensembl.md"
     )
 
 

@@ -7,7 +7,7 @@
     for job in started["processes"]:
         client.retrieve_job(job["process"], job["job"])["status"]
 
-An existing script needs only this import and the new URI. docs/ensembl-clients.md lists the other differences.
+An existing script needs only this import and the new URI. docs/workflows/ensembl.md lists the other differences.
 """
 
 import logging

@@ -10,7 +10,7 @@
     })
     client.retrieve_handover(token)[0]["message"]
 
-An existing script needs only this import and the new URI. docs/ensembl-clients.md lists the other differences.
+An existing script needs only this import and the new URI. docs/workflows/ensembl.md lists the other differences.
 """
 
 import logging

@@ -8,7 +8,7 @@
 
 If an application calls `redis.lock(...)` in many places, one line switches them all: `redis.lock = partial(Lock,
 LockdClient())`. AsyncLock replaces `redis.asyncio.lock.Lock`. The module requires the extra `lockd-client[redis]`, and
-docs/migrating.md lists the differences.
+docs/reference/adapters.md lists the differences.
 """
 
 import logging

@@ -5,8 +5,8 @@
     with coordinator.get_lock(b"nightly-report"):
         ...
 
-docs/migrating.md lists the driver's options and its differences from other drivers. Groups are not implemented.
-Elections work without them, because leading a group just means holding a lock.
+docs/reference/adapters.md lists the driver's options and its differences from other drivers. Groups are not
+implemented. Elections work without them, because leading a group just means holding a lock.
 """
 
 from __future__ import annotations  # older versions of tooz lack some of the names

@@ -1,4 +1,4 @@
-"""Generates docs/cli-reference.md from the commands' help."""
+"""Generates docs/reference/cli-reference.md from the commands' help."""
 
 from collections.abc import Iterator
 from pathlib import Path

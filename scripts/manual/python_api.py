@@ -210,7 +210,7 @@ def _linked(blocks: Sequence[str], targets: Mapping[str, str]) -> str:
         return f"[{found[0]}]({targets[name]})" if name[:1].isupper() and name in targets else found[0]
 
     text = re.sub(r"\]\(#(.+?)\)", lambda found: f"]({targets[found[1]]})", "\n\n".join(blocks))
-    return re.sub(r"\bdocs/([\w-]+\.md)", r"[\1](\1)", _CODE_OR_NAME.sub(link, text))
+    return re.sub(r"\bdocs/([\w/-]+\.md)", r"[\1](../\1)", _CODE_OR_NAME.sub(link, text))
 
 
 def pages() -> Iterator[tuple[Path, str]]:

@@ -1,4 +1,4 @@
-"""Generates the table of roles in docs/roles.md from the table of RPCs and the access rules."""
+"""Generates the table of roles in docs/reference/roles.md from the table of RPCs and the access rules."""
 
 import re
 from collections.abc import Iterator
@@ -33,6 +33,6 @@ def rows() -> Iterator[str]:
 
 
 def pages() -> Iterator[tuple[Path, str]]:
-    path = DOCS / "roles.md"
+    path = DOCS / "reference/roles.md"
     before, after = re.split(re.escape(HEAD) + r"(?:\|.*\n)*", path.read_text())
     yield path, "".join([before, HEAD, *rows(), after])

@@ -1,4 +1,4 @@
-"""Fills in the unit, default and range of each numeric setting that has a row in docs/configuration.md."""
+"""Fills in the unit, default and range of each numeric setting that has a row in docs/reference/configuration.md."""
 
 import re
 from collections.abc import Iterator
@@ -37,7 +37,7 @@ def numbers() -> Iterator[Number]:
 
 
 def pages() -> Iterator[tuple[Path, str]]:
-    path = DOCS / "configuration.md"
+    path = DOCS / "reference/configuration.md"
     text = path.read_text()
     for number in numbers():
         row = rf"(?m)^\| `{re.escape(number.name)}` \|([^|\n]*\|){{3}}"

@@ -1,4 +1,4 @@
-"""Checks that the table of roles in docs/roles.md matches the access rules and the behaviour of a real node."""
+"""Checks that docs/reference/roles.md matches the access rules and the behaviour of a real node."""
 
 import asyncio
 import re
@@ -73,7 +73,9 @@ OF_OTHERS = {"Stream"}
 
 def documented(*, prefixes: bool) -> dict[tuple[str, str], bool]:
     """Returns, for each role and call, whether the page says that it is allowed."""
-    rows = dict(re.findall(r"^\| `(read|lock|admin)` \| (.*) \|$", (DOCS / "roles.md").read_text(), re.MULTILINE))
+    rows = dict(
+        re.findall(r"^\| `(read|lock|admin)` \| (.*) \|$", (DOCS / "reference/roles.md").read_text(), re.MULTILINE)
+    )
     found: dict[tuple[str, str], bool] = {}
     allowed: set[str] = set()
     for role in ROLES:

@@ -123,7 +123,7 @@ def test_run_of_docker_neither_confirms_a_break_nor_claims_to_have_killed_the_wo
 
 @pytest.mark.slow
 def test_container_wrapper_of_the_manual_removes_its_container_when_its_lock_is_broken(sh, docker):
-    section = (DOCS / "lockd-run.md").read_text().partition("## Work that lockd cannot stop")[2].partition("\n## ")[0]
+    section = (DOCS / "jobs/run.md").read_text().partition("## Work that lockd cannot stop")[2].partition("\n## ")[0]
     wrapper, line = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
     (sh.folder / "in-container").write_text(wrapper)
     (sh.folder / "in-container").chmod(0o755)

@@ -1,4 +1,4 @@
-"""Checks that docs/capacity.md gives the sizes that a node counts for a lock."""
+"""Checks that docs/operations/capacity.md gives the sizes that a node counts for a lock."""
 
 import re
 
@@ -14,7 +14,7 @@ TTL_S = 300
 
 
 def documented_bytes(taken_with: str, in_session: bool) -> float:
-    page = (DOCS / "capacity.md").read_text()
+    page = (DOCS / "operations/capacity.md").read_text()
     ((with_session, with_ttl),) = re.findall(rf"\| {taken_with} \| ([\d.]+) kB \| ([\d.]+) kB \|", page)
     return 1000 * float(with_session if in_session else with_ttl)
 

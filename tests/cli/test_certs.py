@@ -466,7 +466,7 @@ def test_grpc_accepts_the_generated_certificates(folder: Path) -> None:
 
 
 def test_documented_ca_rotation_works(folder: Path) -> None:
-    """Rotates the CA as docs/security.md describes: trust both, reissue the certificates, drop the old CA."""
+    """Rotates the CA as the manual describes: trust both, reissue the certificates, drop the old CA."""
     init()
     pki = Path("pki")
     files = pki / "node-1.crt", pki / "node-1.key", pki / "ca.crt"

@@ -1,4 +1,4 @@
-"""Checks docs/cluster.md: `lockd certs init` creates every file that the reader copies, and each node accepts them."""
+"""Checks that each node accepts the files that a reader of docs/operations/cluster.md creates and copies."""
 
 import re
 import shutil
@@ -10,7 +10,7 @@ from lockd.cli import main
 from lockd.config import Flags, load
 from tests.support.examples import DOCS
 
-PAGE = (DOCS / "cluster.md").read_text().partition("## Production checklist")[0]
+PAGE = (DOCS / "operations/cluster.md").read_text().partition("## Production checklist")[0]
 
 
 def test_each_node_loads_its_config_from_the_files_copied_to_its_host(tmp_path: Path) -> None:

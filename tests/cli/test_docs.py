@@ -1,4 +1,4 @@
-"""Checks that docs/cli.md agrees with the commands' help, exit codes and JSON output."""
+"""Checks that docs/reference/cli.md agrees with the commands' help, exit codes and JSON output."""
 
 import re
 from dataclasses import fields
@@ -16,7 +16,7 @@ from lockd_client.proto import event_pb2, handover_pb2
 from scripts.manual.commands import WIDTH, help_texts
 from tests.cli.command import ROOT, run
 
-DOCS = ROOT / "docs" / "cli.md"
+DOCS = ROOT / "docs" / "reference/cli.md"
 TEXT = DOCS.read_text()
 
 

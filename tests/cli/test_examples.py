@@ -41,7 +41,7 @@ def commands(page: str) -> list[tuple[str, str]]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", ["capacity.md", "cli.md", "lockd-run.md"])
+@pytest.mark.parametrize("page", ["operations/capacity.md", "reference/cli.md", "jobs/run.md"])
 def test_documented_commands_print_the_documented_output(
     page: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,4 +1,4 @@
-"""Checks that docs/inspecting.md shows what `lockd explain` prints."""
+"""Checks that docs/locks/inspecting.md shows what `lockd explain` prints."""
 
 import re
 import threading
@@ -29,7 +29,7 @@ def test_explain_prints_the_documented_output(lockd_server: InProcessLockd) -> N
         waiting.start()
         lockd_server.until_waiting("nightly-report")
         lockd_server.advance(125)
-        name, shown = SHOWN.findall((ROOT / "docs" / "inspecting.md").read_text())[0]
+        name, shown = SHOWN.findall((ROOT / "docs" / "locks/inspecting.md").read_text())[0]
         said = run(lockd_server.endpoint, "explain", name).stdout
     reporting.join()
     waiting.join()

@@ -1,4 +1,4 @@
-"""Runs the Python leader election of docs/recipes.md, without its pause between steps."""
+"""Runs the Python leader election of docs/locks/recipes.md, without its pause between steps."""
 
 import socket
 from concurrent.futures import ThreadPoolExecutor
@@ -20,7 +20,7 @@ class Finished(Exception):
 
 @pytest.fixture
 def lead() -> Any:
-    (example,) = examples("recipes.md", "Leader election")
+    (example,) = examples("locks/recipes.md", "Leader election")
     page: dict[str, Any] = {}
     exec(example, page)
     page["PAUSE"] = 0
@@ -34,7 +34,7 @@ def test_program_publishes_its_host_name_and_resigns_when_it_ends(lockd_client: 
         assert (leader.value, leader.token) == (socket.gethostname(), token)
         raise Finished
 
-    (example,) = examples("recipes.md", "Leader election")
+    (example,) = examples("locks/recipes.md", "Leader election")
     with pytest.raises(Finished):
         exec(example, {"__name__": "__main__", "print": report})
     assert lockd_client.leader(NAME) is None

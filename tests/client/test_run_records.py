@@ -316,7 +316,7 @@ def test_scheduled_job_outlasts_an_outage_of_up_to_15_minutes(lockd_server, pool
 @pytest.mark.slow
 def test_documented_run_once_examples_run_once_per_key(lockd_server, capsys):
     page = {name: Mock() for name in ("remove_partial_index", "write_index", "migrate")}
-    decorators, block = examples("once.md", "In Python")
+    decorators, block = examples("jobs/once.md", "In Python")
     exec(decorators, page)
     with page["client"]:
         for _ in range(2):

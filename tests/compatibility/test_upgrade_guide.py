@@ -21,7 +21,7 @@ LOCAL_SSH = 'ssh() { sh -c "$(echo "$2" | sed s,/etc/default/lockd,$1,)"; }\n'
 
 def hold_version(cluster: Cluster) -> str:
     """Runs the guide's commands in the cluster's folder, and returns their output."""
-    (script,) = [each for each in blocks("compatibility.md", "", "sh step=hold") if LIMIT_VARIABLE in each]
+    (script,) = [each for each in blocks("operations/upgrading.md", "", "sh step=hold") if LIMIT_VARIABLE in each]
     env = {**cluster.environment(), "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     return subprocess.check_output(["sh", "-c", LOCAL_SSH + script], cwd=cluster.folder, env=env, text=True)
 

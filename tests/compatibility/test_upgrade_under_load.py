@@ -29,7 +29,7 @@ class Upgrade:
         self.cluster, self.load, self._released = cluster, load, released
 
     def change(self, *ids: int, to_released: bool) -> None:
-        """Restarts these nodes one by one with the other code, as docs/compatibility.md describes."""
+        """Restarts these nodes one by one with the other code, as docs/operations/upgrading.md describes."""
         for id in ids:
             assert self.cluster.stop(id) == [0]
             (self._released.add if to_released else self._released.discard)(id)

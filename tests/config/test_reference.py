@@ -1,4 +1,4 @@
-"""Checks that docs/configuration.md lists every field with its actual default and range."""
+"""Checks that docs/reference/configuration.md lists every field with its actual default and range."""
 
 import re
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ from lockd_client._config import settings
 from scripts.manual.settings import numbers
 from tests.cli.command import ROOT
 
-PAGE = (ROOT / "docs" / "configuration.md").read_text()
+PAGE = (ROOT / "docs" / "reference/configuration.md").read_text()
 
 
 def rows() -> Iterator[list[str]]:

@@ -7,10 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.conventions.sources import FENCED, PAGES, ROOT
+from scripts.manual.redirects import is_page
+from tests.conventions.sources import FENCED, PAGES, ROOT, product_files
 
 LINK = re.compile(r"\]\(([^()\s]+)\)")
 SOURCE = re.compile(r"`((?:lockd|pyclient|tests|bench|scripts)/[\w/]+\.py)\b")
+CITED = re.compile(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?")
 HEADING = re.compile(r"^#+ +(.+?)$", re.MULTILINE)
 
 
@@ -67,4 +69,12 @@ def test_every_docs_page_is_reachable_by_links_from_the_readme() -> None:
         if page not in reached:
             reached.add(page)
             todo += [file for file, _ in links(page) if file.suffix == ".md" and file.exists()]
-    assert not set(PAGES) - reached
+    assert not set(filter(is_page, PAGES)) - reached
+
+
+def test_pages_and_headings_that_the_source_cites_exist() -> None:
+    files = [*product_files(), ROOT / "packaging/prometheus/lockd.rules.yml"]
+    cited = {found for file in files for found in CITED.findall(file.read_text())}
+    assert cited
+    assert not [page for page, _ in cited if not is_page(ROOT / page)]
+    assert not [(page, anchor) for page, anchor in cited if anchor and anchor not in anchors(ROOT / page)]

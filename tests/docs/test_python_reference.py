@@ -1,4 +1,4 @@
-"""Checks that docs/python-api.md covers the client's public names, and that their docstrings explain every argument."""
+"""Checks that the reference covers the client's public names, and that their docstrings explain every argument."""
 
 import inspect
 import re
@@ -27,7 +27,7 @@ def explained(documented: object, heading: str) -> set[str]:
 
 
 def test_python_api_reference_lists_every_public_name_once() -> None:
-    listed = re.findall(r"^### (\w+)$", (ROOT / "docs" / "python-api.md").read_text(), re.M)
+    listed = re.findall(r"^### (\w+)$", (ROOT / "docs" / "reference/python-api.md").read_text(), re.M)
     assert sorted(listed) == sorted(lockd_client.__all__)
 
 

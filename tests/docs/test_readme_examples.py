@@ -1,4 +1,4 @@
-"""Runs the examples of both READMEs, the client's guide and docs/migrating.md against a real node."""
+"""Runs the examples of both READMEs, the client's guide and docs/clients/migrating.md against a real node."""
 
 import asyncio
 import doctest
@@ -14,8 +14,8 @@ from tests.support.cluster import ROOT, Cluster, running
 
 README, CLIENTS = ROOT / "README.md", ROOT / "pyclient" / "README.md"
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-GUIDE = ROOT / "docs" / "client.md"
-MIGRATING = ROOT / "docs" / "migrating.md"
+GUIDE = ROOT / "docs" / "python/client.md"
+MIGRATING = ROOT / "docs" / "clients/migrating.md"
 SHOWN = {CLIENTS: (0, 1), MIGRATING: (1, 7)}
 """The number of interpreter sessions and of code examples that each file must have."""
 

@@ -27,10 +27,10 @@ def reader(tmp_path: Path) -> Iterator[Reader]:
 @pytest.mark.parametrize(
     ("file", "page", "language"),
     [
-        ("workflows/handover.yml", "handover.md", "yaml"),
-        ("workflows/datachecks.yml", "handover.md", "yaml"),
-        ("workflows/event_lookup.json", "events.md", "json"),
-        ("workflows/process_lookup.json", "events.md", "json"),
+        ("workflows/handover.yml", "workflows/handover.md", "yaml"),
+        ("workflows/datachecks.yml", "workflows/handover.md", "yaml"),
+        ("workflows/event_lookup.json", "workflows/events.md", "json"),
+        ("workflows/process_lookup.json", "workflows/events.md", "json"),
     ],
 )
 def test_page_prints_the_example_as_it_is_after_its_opening_comment(file: str, page: str, language: str) -> None:
@@ -55,11 +55,11 @@ def test_first_event_and_first_handover_of_the_guides_each_dump_the_genes(reader
             shutil.copy(file, reader.home)
     settings, dump = reader.home / "handover.yml", reader.home / "homo_sapiens.txt"
     settings.write_text(reader.with_ports(settings.read_text()))
-    reader.follow(blocks("workflows.md", "Starting the services", "sh")[0])
+    reader.follow(blocks("workflows/services.md", "Starting the services", "sh")[0])
 
-    assert reader.follow(blocks("events.md", "Submit an event", "console")[0]) == GENES
+    assert reader.follow(blocks("workflows/events.md", "Submit an event", "console")[0]) == GENES
     dump.write_text("")
-    output = reader.follow(blocks("handover.md", "Submit a database", "console")[0])
+    output = reader.follow(blocks("workflows/handover.md", "Submit a database", "console")[0])
     assert "Datachecks passed" in output
     assert "has the new content; 1 event sent" in output
     eventually(lambda: dump.read_text() == GENES)

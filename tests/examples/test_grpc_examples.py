@@ -1,4 +1,4 @@
-"""Runs the programs of docs/grpc.md, unchanged, while the nodes of a real cluster fail.
+"""Runs the programs of docs/clients/grpc.md, unchanged, while the nodes of a real cluster fail.
 
 CI tries two of the faults. `make suite NAME=grpc-examples` tries all of them.
 """
@@ -268,7 +268,7 @@ def test_example_fails_if_its_lock_was_broken_after_the_last_renewal(language: s
 
 
 def test_python_code_in_the_guide_is_part_of_the_example():
-    guide = (ROOT / "docs" / "grpc.md").read_text()
+    guide = (ROOT / "docs" / "clients/grpc.md").read_text()
     (excerpt,) = re.findall(r"^```python\n(.*?)^```$", guide, re.M | re.S)
     assert excerpt in (EXAMPLES / "python" / "lock.py").read_text()
 

@@ -43,4 +43,4 @@ def test_go_lockd_python_example_runs_unchanged(tmp_path, size):
 
 
 def test_migration_guide_contains_the_go_lockd_python_example():
-    assert SAMPLE in (ROOT / "docs" / "migrating.md").read_text()
+    assert SAMPLE in (ROOT / "docs" / "clients/migrating.md").read_text()

@@ -1,5 +1,5 @@
 """Tests gRPC clients that know only a node's address: reflection, health checks, errors and the examples of
-docs/api.md.
+docs/reference/api.md.
 """
 
 import re
@@ -152,11 +152,11 @@ def test_grpc_error_carries_its_reason_in_the_trailers_and_status_details(client
     assert (info.reason, info.domain) == (reason, "lockd")
 
 
-# ---- docs/api.md
+# ---- docs/reference/api.md
 
 
 def test_grpcurl_describe_examples_name_existing_symbols(client):
-    text = (ROOT / "docs" / "api.md").read_text()
+    text = (ROOT / "docs" / "reference/api.md").read_text()
     for name in re.findall(r"2080 describe (\S+)", text):
         found = client.pool.FindFileContainingSymbol(name)
         assert name.rpartition(".")[2] in {*found.services_by_name, *found.message_types_by_name}

@@ -119,7 +119,7 @@ def await_replaced(cluster: Cluster, node: int) -> None:
 
 @pytest.mark.linux
 def test_every_node_reports_the_new_address_of_a_moved_member(tmp_path: Path) -> None:
-    """Follows docs/members.md. Every node must report the new address, and `lockd doctor` must accept it."""
+    """Follows docs/operations/cluster.md. Every node must report the new address, and `lockd doctor` must accept it."""
     with running(tmp_path, tls="none") as cluster:
         at_the_cluster = ("--cluster", str(cluster.file))
         moved = cluster.nodes[3]

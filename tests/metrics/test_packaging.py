@@ -76,7 +76,7 @@ def test_node_exports_every_metric_that_the_dashboard_and_alerts_use(told: str):
 
 
 def test_node_exports_every_metric_that_the_reference_names(told: str):
-    named = set(re.findall(r"`(lockd_\w+)`", (ROOT / "docs/metrics.md").read_text()))
+    named = set(re.findall(r"`(lockd_\w+)`", (ROOT / "docs/reference/metrics.md").read_text()))
     exported = {line.split()[2] for line in told.splitlines() if line.startswith("# TYPE lockd_")}
     assert named
     assert named - exported - FROM_SETTINGS == set()

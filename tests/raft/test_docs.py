@@ -1,4 +1,4 @@
-"""Checks that each fault in docs/engine.md names existing code and has tests."""
+"""Checks that each fault in docs/internals/engine.md names existing code and has tests."""
 
 import re
 from pathlib import Path
@@ -9,7 +9,7 @@ import lockd.raft
 from tests.support.cluster import ROOT
 
 RAFT, TESTS = Path(lockd.raft.__file__).parent, ROOT / "tests" / "raft"
-ROWS = re.findall(r"^\| (\d+) \|.*\| ([^|]+) \|$", (ROOT / "docs" / "engine.md").read_text(), re.MULTILINE)
+ROWS = re.findall(r"^\| (\d+) \|.*\| ([^|]+) \|$", (ROOT / "docs" / "internals/engine.md").read_text(), re.MULTILINE)
 TESTED = {
     int(number)
     for path in TESTS.glob("test_*.py")

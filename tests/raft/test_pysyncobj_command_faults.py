@@ -1,4 +1,4 @@
-"""Tests faults 11 to 13 and 15 to 19 of docs/engine.md, in which PySyncObj loses, delays or repeats commands.
+"""Tests faults 11 to 13 and 15 to 19 of docs/internals/engine.md, in which PySyncObj loses, delays or repeats commands.
 
 Each fault is shown with plain PySyncObj first, and then lockd runs the same schedule.
 """

@@ -1,4 +1,4 @@
-"""Tests faults 2, 5, 7, 8 and 9 of docs/engine.md, in which PySyncObj relies on data that is not on disk.
+"""Tests faults 2, 5, 7, 8 and 9 of docs/internals/engine.md, in which PySyncObj relies on data that is not on disk.
 
 Each fault is shown with plain PySyncObj first, and then lockd runs the same schedule.
 """

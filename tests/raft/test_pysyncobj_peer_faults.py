@@ -1,4 +1,4 @@
-"""Tests faults 1, 3, 4, 6, 10 and 14 of docs/engine.md, in which PySyncObj trusts its peers too much.
+"""Tests faults 1, 3, 4, 6, 10 and 14 of docs/internals/engine.md, in which PySyncObj trusts its peers too much.
 
 Each fault is shown with plain PySyncObj first, and then lockd runs the same schedule.
 """

@@ -1,4 +1,4 @@
-"""Tests followers that respond late (fault 20 of docs/engine.md), and slow disks."""
+"""Tests followers that respond late (fault 20 of docs/internals/engine.md), and slow disks."""
 
 import itertools
 

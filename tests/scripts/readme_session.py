@@ -1,8 +1,8 @@
 """Follows README.md with an installed lockd, in an empty folder.
 
 It runs the page's commands, with one node in place of `make run`. It also runs the commands in the first section of
-docs/inspecting.md and the interpreter session in docs/migrating.md. Then it restarts the node, which must still have
-its locks. With --workflows, it follows the page's handover instead, which needs the `workflows` extra.
+docs/locks/inspecting.md and the interpreter session in docs/clients/migrating.md. Then it restarts the node, which must
+still have its locks. With --workflows, it follows the page's handover instead, which needs the `workflows` extra.
 
     python3 -m tests.scripts.readme_session ENVIRONMENT [--workflows]
 
@@ -24,12 +24,12 @@ from tests.support.reader import Reader, commands
 README = "../README.md"
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 COMMAND = re.compile(r"^(?:\$ )?(lockd (?!serve).*?)(?: +#.*)?$", re.MULTILINE)
-HELD = "nightly-report"  # The commands of docs/inspecting.md ask about this lock.
+HELD = "nightly-report"  # The commands of docs/locks/inspecting.md ask about this lock.
 
 PYTHON = """
 import doctest, sys
 session = sys.argv[1]
-test = doctest.DocTestParser().get_doctest(session, {}, "migrating.md", "migrating.md", 0)
+test = doctest.DocTestParser().get_doctest(session, {}, "clients/migrating.md", "clients/migrating.md", 0)
 failed, tried = doctest.DocTestRunner().run(test, clear_globs=False)
 assert tried and not failed
 test.globs["lockd_client"].close()
@@ -59,14 +59,14 @@ def hand_over(reader: Reader) -> None:
 
 
 def inspect_locks(reader: Reader) -> None:
-    first = section("inspecting.md").split("\n## ")[1]
+    first = section("locks/inspecting.md").split("\n## ")[1]
     shown = [command for _, text in FENCED.findall(first) for command in COMMAND.findall(text)]
     for command in dict.fromkeys([f"lockd run {HELD} -- sleep 60", *shown]):
         reader.type(command)
 
 
 def run_python(reader: Reader) -> None:
-    (session,) = [text for _, text in FENCED.findall(section("migrating.md")) if text.startswith(">>> ")]
+    (session,) = [text for _, text in FENCED.findall(section("clients/migrating.md")) if text.startswith(">>> ")]
     reader.run(shlex.join(["python", "-c", PYTHON, session]))
 
 

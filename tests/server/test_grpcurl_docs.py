@@ -1,4 +1,4 @@
-"""Checks that the grpcurl examples in docs/api.md are valid requests, and runs them with grpcurl."""
+"""Checks that the grpcurl examples in docs/reference/api.md are valid requests, and runs them with grpcurl."""
 
 import base64
 import json
@@ -27,10 +27,10 @@ from lockd_client.proto import lockd_pb2 as pb
 from tests.support.cluster import new_secret, running
 from tests.support.eventually import TIMEOUT_S
 
-DOCS = Path(__file__).resolve().parents[2] / "docs" / "api.md"
+DOCS = Path(__file__).resolve().parents[2] / "docs" / "reference/api.md"
 COMMANDS = re.findall(r"^(?:\w+=\$\()?(grpcurl .* 127\.0\.0\.1:2080 \S+/\w+)", DOCS.read_text(), re.M)
 PLAIN, WITH_TLS, _ = re.findall(r"^```sh\n(.*?)^```$", DOCS.read_text(), re.M | re.S)
-PATH = os.pathsep.join([str(DOCS.parents[1] / ".grpcurl" / "bin"), os.environ["PATH"]])
+PATH = os.pathsep.join([str(DOCS.parents[2] / ".grpcurl" / "bin"), os.environ["PATH"]])
 DAY_S = 86_400
 
 SERVICES: tuple[Any, ...] = (

@@ -1,4 +1,4 @@
-"""Runs every example in docs/testing.md."""
+"""Runs every example in docs/python/testing.md."""
 
 import subprocess
 import sys
@@ -12,8 +12,8 @@ pytestmark = pytest.mark.slow
 
 pytest_plugins = ["pytester"]
 
-TESTS = [example for example in examples("testing.md") if "def test_" in example]
-PROGRAMS = [example for example in examples("testing.md") if "def test_" not in example]
+TESTS = [example for example in examples("python/testing.md") if "def test_" in example]
+PROGRAMS = [example for example in examples("python/testing.md") if "def test_" not in example]
 
 
 def test_example_tests_in_the_manual_pass(pytester):

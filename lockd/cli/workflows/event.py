@@ -139,7 +139,9 @@ def _field(text: str) -> tuple[str, Any]:
     name, equals, value = text.partition("=")
     if not equals or not name:
         raise click.UsageError(f"--field requires NAME=VALUE, not {escaped(text)}")
-    refuse_password(f"--field {escaped(name)}", value, "Send it with POST /jobs instead; see docs/workflows.md")
+    refuse_password(
+        f"--field {escaped(name)}", value, "Send it with POST /jobs instead; see docs/workflows/services.md"
+    )
     try:
         return name, json.loads(value, parse_int=partial(_exact_integer, name))
     except ValueError:

@@ -2,7 +2,7 @@
 
 PySyncObj provides elections, log replication and the commit rule. lockd replaces its sockets, clock, random numbers,
 pickles, files and snapshots. The replica ticks the engine, and collects its messages from an outbox. "Fault N" refers
-to the table in docs/engine.md, which explains what each replacement defends against.
+to the table in docs/internals/engine.md, which explains what each replacement defends against.
 """
 
 import math

@@ -1,7 +1,7 @@
 """Filters the peers' messages before PySyncObj sees them.
 
 PySyncObj 0.3.17 assumes that messages arrive in order, belong to its current term and match its log. Each filter names
-the fault in docs/engine.md that it defends against.
+the fault in docs/internals/engine.md that it defends against.
 """
 
 from dataclasses import dataclass, field

@@ -54,7 +54,7 @@ class _RandomProxy:
 
 
 class _NoPickle:
-    """Replaces `pickle` in PySyncObj, and stops the node if an engine ever uses it (docs/engine.md, fault 1)."""
+    """Replaces `pickle` in PySyncObj, and stops the node if it is ever used (docs/internals/engine.md, fault 1)."""
 
     def __getattr__(self, name: str) -> Any:
         if _active:

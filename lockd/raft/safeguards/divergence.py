@@ -326,7 +326,7 @@ class Divergence:
         for peer, mismatch in sorted(self.mismatches.items()):
             if mismatch.is_settled:
                 what = f"The state of node {peer} has diverged from that of node {me}"
-                message = f"{what}, although both applied the same log. {REPAIR} {peer} (docs/backup.md)."
+                message = f"{what}, although both applied the same log. {REPAIR} {peer} (docs/runbooks.md)."
             else:
                 what = f"The states of nodes {min(me, peer)} and {max(me, peer)} have diverged"
                 message = f"{what}, and {UNDECIDED}. {decide}"

@@ -14,7 +14,7 @@
       command: [./check_names.py, --strict]
       seconds: 600
 
-docs/handover.md describes the fields.
+docs/workflows/handover.md describes the fields.
 """
 
 import re

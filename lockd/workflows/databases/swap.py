@@ -7,7 +7,8 @@
 
 Each takes a token, such as a handover ID, to which the databases beside the target belong. Each can be called again
 after an interruption. The target always has either its former or its new content in full, with one exception that
-docs/copying.md describes: MySQL and MariaDB move tables atomically, but not views, routines, triggers and events.
+docs/workflows/copying.md describes: MySQL and MariaDB move tables atomically, but not views, routines, triggers and
+events.
 
 The caller's locks must keep others away from the target. `check` is called right before each action that cannot be
 undone, and periodically during long work. An exception from it ends the call.

@@ -137,7 +137,9 @@ def _read(path: Path, what: str) -> Mapping[str, Any]:
         text = files.text(path.read_bytes())
         content = json.loads(text, object_pairs_hook=_object)
     except FileNotFoundError:
-        raise ConfigError("the file", f"does not exist; it must define {what}, see docs/events.md", str(path)) from None
+        raise ConfigError(
+            "the file", f"does not exist; it must define {what}, see docs/workflows/events.md", str(path)
+        ) from None
     except OSError as error:
         raise ConfigError("the file", f"cannot be read: {error.strerror}", str(path)) from None
     except json.JSONDecodeError as error:

@@ -1,4 +1,4 @@
-"""Integrates lockd with Celery. It requires the extra `lockd-client[celery]`, and docs/celery.md is its guide."""
+"""Integrates lockd with Celery. It requires the extra `lockd-client[celery]`. See docs/python/celery.md."""
 
 from lockd_client._config.extras import install
 

@@ -1,4 +1,4 @@
-"""Integrates lockd with Django. It requires the extra `lockd-client[django]`, and docs/web.md is its guide.
+"""Integrates lockd with Django. It requires the extra `lockd-client[django]`, and docs/python/web.md is its guide.
 
 Adding `"lockd_client.django"` to `INSTALLED_APPS` makes `manage.py migrate` take a lock. The names in this package work
 without that.

@@ -20,7 +20,7 @@ def _here(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOCKD_ENDPOINTS", cluster.nodes[1].endpoint)
 
 
-@pytest.mark.parametrize(("page", "heading"), [("ensembl-clients.md", ""), ("migrating.md", "tooz")])
+@pytest.mark.parametrize(("page", "heading"), [("workflows/ensembl.md", ""), ("clients/migrating.md", "tooz")])
 def test_documented_adapter_examples_with_a_lockd_url_run_against_a_cluster(
     cluster: Cluster, client: LockdClient, page: str, heading: str
 ) -> None:
@@ -31,7 +31,7 @@ def test_documented_adapter_examples_with_a_lockd_url_run_against_a_cluster(
 
 
 def test_redis_py_example_holds_a_lockd_lock(client: LockdClient, one_redis: Peer) -> None:
-    (example,) = examples("migrating.md", "redis-py")
+    (example,) = examples("clients/migrating.md", "redis-py")
     example = example.replace("redis.Redis()", f"redis.Redis(port={one_redis.port})")
     seen: list[bool] = []
     given: dict[str, Any] = {"look": lambda: seen.append(client.is_locked("nightly-report"))}
@@ -44,7 +44,7 @@ def test_redis_py_example_holds_a_lockd_lock(client: LockdClient, one_redis: Pee
 def test_distributed_lock_example_runs_on_the_file_backend(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "locking.yml").write_text("[{type: file}]")
     monkeypatch.setenv("ISF_DISTRIBUTED_LOCK_CONFIG", str(tmp_path / "locking.yml"))
-    (example,) = examples("migrating.md", "distributed_lock")
+    (example,) = examples("clients/migrating.md", "distributed_lock")
     exec(example.replace("/data/", f"{tmp_path}/"), {})
     assert (tmp_path / ".results.lock").exists()
     CHOICE.forget()

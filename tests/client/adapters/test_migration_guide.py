@@ -1,4 +1,4 @@
-"""Runs the lockd examples in docs/migrating.md, and the kazoo example too."""
+"""Runs the lockd examples in docs/clients/migrating.md, and the kazoo example too."""
 
 import json
 import re
@@ -18,7 +18,7 @@ from tests.support.cluster import Cluster, running
 from tests.support.examples import examples, section
 from tests.support.ports import free_port
 
-PAGE = "migrating.md"
+PAGE = "clients/migrating.md"
 NODES = '"db1:2080", "db2:2080", "db3:2080"'
 
 

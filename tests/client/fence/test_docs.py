@@ -1,4 +1,4 @@
-"""Runs the examples in docs/fencing.md, with stand-ins for directories, SQL statements and missing libraries."""
+"""Runs the examples in docs/locks/fencing.md, with stand-ins for directories, SQL statements and missing libraries."""
 
 import asyncio
 import sys
@@ -18,7 +18,7 @@ from tests.client.fence.resources import put_to_asgi
 from tests.support.cluster import running
 from tests.support.examples import examples
 
-IMPORTS, SQL, FILE, REQUEST, SERVICE, STRICT, ERRORS, SLOT = examples("fencing.md")
+IMPORTS, SQL, FILE, REQUEST, SERVICE, STRICT, ERRORS, SLOT = examples("locks/fencing.md")
 
 
 async def answer(scope: Scope, receive: Receive, send: Send) -> None:

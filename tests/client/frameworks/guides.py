@@ -139,7 +139,7 @@ class Migration(migrations.Migration):
     operations = [create, migrations.RunPython(pause)]
 """,
 }
-"""The parts of a Django project that docs/web.md leaves to the reader."""
+"""The parts of a Django project that docs/python/web.md leaves to the reader."""
 
 
 class Project:

@@ -142,7 +142,7 @@ def celery(tmp_path: Path, endpoints: str, broker: str, request: pytest.FixtureR
         "base=UniqueTask": f"base=UniqueTask, lock_ttl={ttl}, lock_retry_delay=0.5",
         '"schedule": 600': '"schedule": 1',
     }
-    project = Project(tmp_path, "celery.md", endpoints, {"shop.py": SHOP, "send.py": SENDER}, faster)
+    project = Project(tmp_path, "python/celery.md", endpoints, {"shop.py": SHOP, "send.py": SENDER}, faster)
     project.append("tasks.py", f"app.conf.update(lockd_beat_ttl={ttl}, task_default_queue={uuid.uuid4().hex!r})")
     project.append("tasks.py", "app.conf.worker_enable_remote_control = False")
     if broker == "quorum queues":

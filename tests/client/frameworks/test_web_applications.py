@@ -38,14 +38,14 @@ def database() -> Iterator[str]:
 def django(tmp_path: Path, endpoints: str, database: str) -> Project:
     with create_engine(database, poolclass=NullPool).begin() as connection:
         connection.execute(text("DROP SCHEMA public CASCADE; CREATE SCHEMA public"))
-    project = Project(tmp_path, "web.md#Django", endpoints, DJANGO)
+    project = Project(tmp_path, "python/web.md#Django", endpoints, DJANGO)
     project.environment["POSTGRESQL"] = database.rpartition("=")[2]
     return project
 
 
 @pytest.fixture
 def fastapi(tmp_path: Path, endpoints: str) -> Project:
-    return Project(tmp_path, "web.md#FastAPI", endpoints, {"invoices.py": INVOICES})
+    return Project(tmp_path, "python/web.md#FastAPI", endpoints, {"invoices.py": INVOICES})
 
 
 def check_under_gunicorn(project: Project, observer: LockdClient, options: list[str], routes: list[str]) -> None:
@@ -103,7 +103,7 @@ def test_example_test_in_the_fastapi_guide_passes(fastapi: Project) -> None:
 
 
 def test_example_test_in_the_django_guide_passes_without_a_cluster(tmp_path: Path) -> None:
-    project = Project(tmp_path, "web.md#Django", f"127.0.0.1:{free_port()}", DJANGO)
+    project = Project(tmp_path, "python/web.md#Django", f"127.0.0.1:{free_port()}", DJANGO)
     assert "Ran 1 test" in project.run("django", "test")
 
 
@@ -143,7 +143,9 @@ Migration.operations.append(migrations.RunPython(lose))
 def test_example_command_in_the_django_guide_runs_once_when_started_twice(
     tmp_path: Path, endpoints: str, observer: LockdClient
 ) -> None:
-    project = Project(tmp_path, "web.md#Django", endpoints, DJANGO, {"lock_at_least = 50": "lock_at_least = 500"})
+    project = Project(
+        tmp_path, "python/web.md#Django", endpoints, DJANGO, {"lock_at_least = 50": "lock_at_least = 500"}
+    )
     assert [project.run("django", "send_reminders") for _ in range(2)] == ["", ""]
     assert project.records("sent") == [["ada"], ["bob"]]
     (holder,) = observer.holders("shop/command/send_reminders")

@@ -12,7 +12,7 @@ from tests.support.examples import examples
 
 
 def test_semaphore_examples_use_and_release_their_slots(client):
-    stated, stored, in_a_set, _ = examples("kinds.md", "Semaphores")
+    stated, stored, in_a_set, _ = examples("locks/kinds.md", "Semaphores")
     used = []
     names = {
         "client": client,
@@ -26,7 +26,7 @@ def test_semaphore_examples_use_and_release_their_slots(client):
 
 @pytest.mark.slow
 def test_dispatcher_example_gives_each_task_a_slot_and_releases_it(client):
-    *_, example = examples("kinds.md", "Semaphores")
+    *_, example = examples("locks/kinds.md", "Semaphores")
     used: dict[int, tuple[int, ...]] = {}
     with ThreadPoolExecutor(4) as pool:
         names = {"client": client, "pool": pool, "tasks": range(20)}
@@ -36,7 +36,7 @@ def test_dispatcher_example_gives_each_task_a_slot_and_releases_it(client):
 
 
 def test_handover_example_passes_the_lock_to_a_worker_only_once(client, other):
-    request, task = examples("kinds.md", "Handing a lock over")
+    request, task = examples("locks/kinds.md", "Handing a lock over")
     queue, written = list[int](), list[int]()
     web = {"client": client, "export": SimpleNamespace(delay=queue.append)}
     exec(request, web)
@@ -57,13 +57,13 @@ def test_documented_tree_lock_examples_lock_the_names_under_their_prefix(client)
     def work():
         seen.extend(holder.mode for holder in client.holders("db/staging/users"))
 
-    for example in examples("kinds.md", "Tree locks"):
+    for example in examples("locks/kinds.md", "Tree locks"):
         exec(example, {"client": client, "back_up": work, "refresh_staging": work, "swap_disks": work})
     assert (seen, list(client.list())) == ([Mode.SHARED, Mode.EXCLUSIVE, Mode.EXCLUSIVE], [])
 
 
 def test_release_request_examples_end_their_work_when_asked_for_the_lock(lockd_server, client, other, capsys):
-    loop, ask, callbacks = examples("kinds.md", "Asking for a lock")
+    loop, ask, callbacks = examples("locks/kinds.md", "Asking for a lock")
     steps = iter(range(10))
 
     def be_asked(*_):
@@ -81,7 +81,7 @@ def test_release_request_examples_end_their_work_when_asked_for_the_lock(lockd_s
 
 
 def test_lock_upgrade_and_conversion_examples_in_the_docs_hold_the_right_locks_at_each_step(client):
-    upgrade, convert = examples("kinds.md", "Upgrading and downgrading")
+    upgrade, convert = examples("locks/kinds.md", "Upgrading and downgrading")
     seen = []
 
     def work(*_, **__):

@@ -1,4 +1,4 @@
-"""Follows the transcripts of docs/runbooks.md, docs/security.md and docs/compatibility.md on emulated machines.
+"""Follows the transcripts of the runbooks, the security guide and the upgrade guide on emulated machines.
 
     python -m tests.docs.runbooks.run [--rewrite] [--rotations N] [SCENARIO...]
 
@@ -30,21 +30,21 @@ DIES_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
 
 
 def set_up_cluster(machines: Machines) -> None:
-    """Follows docs/cluster.md, and takes a lock that must survive everything."""
-    (cluster,) = blocks("cluster.md", "2. Write cluster.yml", "yaml")
+    """Follows docs/operations/cluster.md, and takes a lock that must survive everything."""
+    (cluster,) = blocks("operations/cluster.md", "2. Write cluster.yml", "yaml")
     (machines.home() / "cluster.yml").write_text(cluster)
     shutil.copy(ROOT / "packaging/debian/lockd.service", machines.home())
     for heading in ("3. Create and copy certificates and secrets", "5. Start the nodes"):
-        machines.run(*blocks("cluster.md", heading, ""))
+        machines.run(*blocks("operations/cluster.md", heading, ""))
     machines.run(f"lockd status --wait {TIMEOUT_S} --cluster cluster.yml")
     machines.run("lockd lock db/orders --owner ada@web1 --reason migration --cluster cluster.yml")
 
 
 def replace_secret_and_ca(machines: Machines) -> None:
-    """Follows docs/security.md, and checks that the operator's directory ends with the same files, but new ones."""
-    page, home = Page(DOCS / "security.md", machines, rewrite=False), machines.home()
+    """Follows the security guide, and checks that the operator's directory ends with the same files, but new ones."""
+    page, home = Page(DOCS / "operations/security.md", machines, rewrite=False), machines.home()
     before = {file.name: file.read_bytes() for file in home.iterdir() if file.is_file()}
-    (line,) = blocks("security.md", "Changing a running cluster", "yaml")
+    (line,) = blocks("operations/security.md", "Changing a running cluster", "yaml")
     (home / "cluster.yml").write_bytes(before["cluster.yml"] + line.encode())
     page.follow("accept-secret")
     eventually(lambda: "accepted by nodes 1, 2, 3" in machines.run("lockd status --cluster cluster.yml 2>&1"))
@@ -57,7 +57,7 @@ def replace_secret_and_ca(machines: Machines) -> None:
 
 
 def replace_secret_and_ca_of_pods(machines: Machines) -> None:
-    """Takes the steps of docs/security.md in the manifest's `secrets/`, and updates the pods as a kubelet would."""
+    """Follows the security guide in the manifest's `secrets/`, and updates the pods as a kubelet would."""
     home = machines.home()
     before = {file.name: file.read_bytes() for file in (home / "secrets").iterdir()}
 
@@ -121,7 +121,7 @@ def kubernetes(folder: Path, rotations: int, *, rewrite: bool) -> Page:
 def upgrade(folder: Path, rotations: int, *, rewrite: bool) -> Page:
     previous = [*as_released(unpack_code(NEWEST, folder / NEWEST)), *LOCKD]
     machines = Machines(folder, HOSTS, {CURRENT: LOCKD, "OLD": previous}, active="OLD", columns=120)
-    page = Page(DOCS / "compatibility.md", machines, rewrite=rewrite)
+    page = Page(DOCS / "operations/upgrading.md", machines, rewrite=rewrite)
 
     def nodes() -> list[tuple[str, int]]:
         statuses = json.loads(machines.run("lockd status --cluster cluster.yml -o json"))

@@ -25,7 +25,7 @@ def test_runbook_commands_print_the_documented_output(scenario: str, tmp_path: P
 
 
 def test_every_step_of_the_pages_belongs_to_a_scenario() -> None:
-    pages = ("runbooks.md", "security.md", "compatibility.md")
+    pages = ("runbooks.md", "operations/security.md", "operations/upgrading.md")
     steps = {block[2] for page in pages for block in BLOCK.finditer(section(page))}
     assert steps == set(re.findall(r'\.follow\("(.+?)"\)', Path(run.__file__).read_text()))
 

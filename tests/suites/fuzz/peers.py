@@ -1,8 +1,8 @@
 """Fuzzes the peer port, both without credentials and as a misbehaving node that knows the peer secret.
 
 Node 3 of three is stopped, and the fuzzer takes its place. It connects to the other nodes, and serves the snapshots
-that it offers them. It never acts as a leader with entries of its own; docs/simulation.md says what a lying node can
-break.
+that it offers them. It never acts as a leader with entries of its own; docs/internals/simulation.md says what a lying
+node can break.
 """
 
 import asyncio

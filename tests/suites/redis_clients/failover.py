@@ -1,8 +1,8 @@
 """Measures how soon each client takes a lock again after its node is killed, frozen or cut off from its peers.
 
-Each client is set up by its example in docs/redis.md, with only the addresses replaced. Its program speaks the protocol
-of `JsonProcess`. It answers the first request once it has started, and creates its client only at the second. From then
-on, each request takes and releases a new lock, and returns true or an error's text.
+Each client is set up by its example in docs/clients/redis.md, with only the addresses replaced. Its program speaks the
+protocol of `JsonProcess`. It answers the first request once it has started, and creates its client only at the second.
+From then on, each request takes and releases a new lock, and returns true or an error's text.
 
 The failed node is the leader and the one that the clients use. It stays away until all of them have a lock again.
 """
@@ -113,7 +113,7 @@ class Site:
 
     def example(self, language: str, containing: str) -> str:
         """Returns an example with this site's ports. Where it lists hosts for one port, it gets a list of ports."""
-        (code,) = [each for each in blocks("redis.md", "Failover", language) if containing in each]
+        (code,) = [each for each in blocks("clients/redis.md", "Failover", language) if containing in each]
         code = re.sub(r'"db(\d)", 6380', lambda host: f'"{HOST}", {self.ports[int(host[1]) - 1]}', code)
         code = re.sub(r"\bdb(\d):6380", lambda host: f"{HOST}:{self.ports[int(host[1]) - 1]}", code)
         code = re.sub(r"""["']db(\d)["']""", lambda host: str(self.ports[int(host[1]) - 1]), code)

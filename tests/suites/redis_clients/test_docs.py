@@ -1,4 +1,4 @@
-"""Runs the examples of docs/redis.md as they are printed, with only the addresses replaced."""
+"""Runs the examples of docs/clients/redis.md as they are printed, with only the addresses replaced."""
 
 import re
 import subprocess
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.external
 EXAMPLES = {
     f"{language}-{number}": (language, code)
     for language in ("python", "js", "php")
-    for number, code in enumerate(blocks("redis.md", "Libraries and frameworks", language), 1)
+    for number, code in enumerate(blocks("clients/redis.md", "Libraries and frameworks", language), 1)
 }
 """failover.py runs the examples for failover."""
 

@@ -1,1 +1,1 @@
-"""Simulates whole clusters deterministically, with faults. See docs/simulation.md."""
+"""Simulates whole clusters deterministically, with faults. See docs/internals/simulation.md."""

@@ -1,7 +1,7 @@
 """Simulates an operator who makes mistakes, and corrects each a little later as the manual describes.
 
-Some defences need a running peer to detect the mistake (docs/backup.md). Such mistakes are made during a *truce*, in
-which no other fault begins and the network loses nothing. The rest mix freely with all other faults.
+Some defences need a running peer to detect the mistake (docs/operations/backup.md). Such mistakes are made during a
+*truce*, in which no other fault begins and the network loses nothing. The rest mix freely with all other faults.
 
     mistake                                                 expected result
     a node starts on another cluster's directory            it grants nothing and changes nothing

@@ -1,7 +1,7 @@
 """Disables lockd's defences one at a time, to check that the simulator notices (`make suite NAME=mutants`).
 
-A numbered mutant disables all defences against that fault in docs/engine.md. Use only forms of `patch` that fail if
-their target is missing, or a mutant could silently disable nothing after a rename.
+A numbered mutant disables all defences against that fault in docs/internals/engine.md. Use only forms of `patch` that
+fail if their target is missing, or a mutant could silently disable nothing after a rename.
 
 Only the mutants of mutants_of_mistakes.py run with operators' mistakes. Those of this file, mutants_of_rules.py and
 mutants_of_members.py run on machine version 4, whose lack of pre-vote allows the elections that expose them. Python

@@ -1,4 +1,4 @@
-"""Simulates an operator who repairs diverged nodes as docs/backup.md describes."""
+"""Simulates an operator who repairs diverged nodes as docs/runbooks.md describes."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING

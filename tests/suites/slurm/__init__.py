@@ -1,1 +1,1 @@
-"""Runs the recipes of docs/batch.md on a real Slurm. See run.py."""
+"""Runs the recipes of docs/jobs/batch.md on a real Slurm. See run.py."""

@@ -1,4 +1,4 @@
-"""Lists the recipes of docs/batch.md, what can happen to a job, and the cells that combine them with a mode."""
+"""Lists the recipes of docs/jobs/batch.md, what can happen to a job, and the cells that combine them with a mode."""
 
 import re
 from dataclasses import dataclass
@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from tests.suites.slurm.scheduler import HOST, MODES
 from tests.support.examples import blocks
 
-PAGE = "batch.md"
+PAGE = "jobs/batch.md"
 
 
 @dataclass(frozen=True)

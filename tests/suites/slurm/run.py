@@ -1,4 +1,4 @@
-"""Runs each recipe of docs/batch.md on a real Slurm under each process tracking mode. It needs root.
+"""Runs each recipe of docs/jobs/batch.md on a real Slurm under each process tracking mode. It needs root.
 
 Each job is cancelled, requeued, suspended, timed out or has its lock broken, while another holder waits for that lock.
 Its program must get one SIGTERM, unfinished work must not count as done, and nothing may overlap unless lockd says so.

@@ -38,7 +38,7 @@ def use_newest_commands(hosts: Hosts) -> None:
 
 
 def try_upgrade(hosts: Hosts) -> None:
-    """Follows "Trying an upgrade" in docs/compatibility.md, up to the point where all nodes run the new release."""
+    """Follows "Trying an upgrade" in docs/operations/upgrading.md, until all nodes run the new release."""
     for variables in hosts.variables.values():
         variables.append(f"{LIMIT_VARIABLE}={OLD_VERSION}")
     install(hosts, is_old=False)
@@ -77,7 +77,7 @@ def upgrade_for_good(hosts: Hosts) -> None:
 
 
 def replace_peer_secret(hosts: Hosts) -> None:
-    """Follows docs/security.md. No node may refuse another meanwhile."""
+    """Follows docs/operations/security.md. No node may refuse another meanwhile."""
     hosts.configure(next_peer_secret_file=NEXT_SECRET)
     hosts.lockd("certs", "init")
     for id in hosts.nodes:
@@ -111,7 +111,7 @@ def return_with_old_secret(hosts: Hosts) -> None:
 
 
 def repair_diverged_node(hosts: Hosts) -> None:
-    """Damages the state of node 3, and follows docs/backup.md."""
+    """Damages the state of node 3, and follows docs/runbooks.md."""
     hosts.stop(3)
     add_stray_record(hosts, 3)
     hosts.start(3)

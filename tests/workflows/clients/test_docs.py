@@ -1,4 +1,4 @@
-"""Runs the examples in docs/ensembl-clients.md against real services."""
+"""Runs the examples in docs/workflows/ensembl.md against real services."""
 
 import doctest
 import re
@@ -14,7 +14,7 @@ from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa:
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import started
 
-PAGE = DOCS / "ensembl-clients.md"
+PAGE = DOCS / "workflows/ensembl.md"
 
 
 @pytest.mark.timeout(300)

@@ -195,7 +195,7 @@ def test_database_copy_fails_if_the_target_server_alters_a_value(mariadb, mysql8
 
 def documented_privileges(user: str) -> str:
     """Returns the privileges on a database that the manual's table lists for the source's or the target's user."""
-    manual = (Path(__file__).parents[3] / "docs" / "workflow-rules.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs" / "reference/workflow-rules.md").read_text()
     cells = re.findall(rf"(?m)^\| {user}\b[^|]*\|([^|]*)\| the ", manual)
     return ", ".join(dict.fromkeys(re.findall(r"`([A-Z ]+)`", "".join(cells))))
 

@@ -1,4 +1,4 @@
-"""Adds, removes, moves and replaces members, as docs/members.md describes."""
+"""Adds, removes, moves and replaces members, as docs/operations/cluster.md describes."""
 
 from tests.cli.command import run
 from tests.suites.faults.control import Operator, nodes

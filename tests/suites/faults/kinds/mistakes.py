@@ -1,6 +1,6 @@
 """Makes the mistakes of a careless operator. Each function checks the outcome, and then repairs the node.
 
-The outcomes and repairs are those of docs/backup.md.
+The outcomes and repairs are those of docs/runbooks.md.
 """
 
 import shutil

@@ -1,4 +1,4 @@
-"""A workload in which redis-py, set up as in docs/redis.md, competes with the Python client for one lock."""
+"""A workload in which redis-py, set up as in docs/clients/redis.md, competes with the Python client for one lock."""
 
 import time
 from collections.abc import AsyncIterator

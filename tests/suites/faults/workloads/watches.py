@@ -64,7 +64,7 @@ def _watch_asyncio(host: ClientHost, revision: int, record: Record) -> None:
 
 
 def _watch_http(host: ClientHost, revision: int, record: Record) -> None:
-    """Follows docs/http.md: whenever the stream ends or is silent, it resumes on the next node with Last-Event-ID."""
+    """Follows the manual: whenever the stream ends or is silent, it resumes on the next node with Last-Event-ID."""
     scheme, verify = ("https", ssl.create_default_context(cafile=host.cacert)) if host.cacert else ("http", False)
     headers = {"Authorization": f"Bearer {host.token}"} if host.token else {}
     answered_at = time.monotonic()
