@@ -4,7 +4,7 @@ A step may be restarted at any time: after a crash, on another worker, or after 
 idempotent, and use Run.recall() to find out what an earlier attempt has done.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
@@ -37,6 +37,15 @@ def duration(seconds: float) -> str:
     if seconds < 120:
         return f"{max(seconds, 1):.0f} s"
     return f"{seconds / 60:.0f} min" if seconds < 7200 else f"{seconds / 3600:.1f} h"
+
+
+class Mark(NamedTuple):
+    """A job leaves a mark to tell older jobs that it has changed something. The mark stays if the job is deleted."""
+
+    subject: str
+    """What the job has changed, as one word of up to 32 characters."""
+    note: str
+    """Details for the jobs that read the mark, in up to 128 characters."""
 
 
 class Run(Protocol):
@@ -79,6 +88,14 @@ class Run(Protocol):
 
     def progress(self, complete: int, total: int) -> None:
         """Stores how many parts of the job are complete. Call it before the report that announces the progress."""
+        ...
+
+    def set_mark(self, name: str, mark: Mark | None) -> None:
+        """Durably stores or replaces the job's mark of this name, or removes it if `mark` is None. Raises Stopped."""
+        ...
+
+    def newer_marks(self, subject: str) -> Sequence[tuple[str, Mark]]:
+        """Returns the marks of the jobs that were submitted later, newest first, with their ids. Raises Stopped."""
         ...
 
     def lock(
@@ -177,7 +194,7 @@ class Place(NamedTuple):
 
 
 PlaceOf = Callable[[str, Mapping[str, Any], Mapping[str, Any]], Place]
-"""A function that returns a job's place, given its id, its spec and its memory. It does no I/O, and never raises."""
+"""A function that returns a job's place, given its id, its spec and its memory. It must not block or raise."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,6 +23,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from lockd_client._ensembl.http import TIMEOUT_S, Access, Conflict, NoAnswer, NotFound, NotTaken, Service, ServiceError
+from lockd_client._ensembl.uris import with_absolute_paths
 from lockd_client.errors import InvalidArgument
 
 __all__ = ["Conflict", "HandoverClient", "NoAnswer", "NotFound", "NotTaken", "ServiceError"]
@@ -74,6 +75,7 @@ class HandoverClient:
         Raises InvalidArgument, with the reason, if the service rejects the request.
         """
         _check(spec)
+        spec = with_absolute_paths(spec)
         body = {"token": str(uuid.uuid4()), **spec}
         _log.info("Submitting %s for handover", _without_password(spec["src_uri"]))
         try:
@@ -91,6 +93,7 @@ class HandoverClient:
         Raises InvalidArgument for a request that submit_handover() would refuse.
         """
         _check(spec)
+        spec = with_absolute_paths(spec)
         body = {name: spec[name] for name in ("src_uri", "tgt_uri", "contact", "comment") if spec.get(name)}
         service = Service(self.uri, timeout, self._access, attempts=1)
         found: dict[str, Any] = service.post("v1", "dry-runs", body=body)

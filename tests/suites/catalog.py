@@ -152,6 +152,13 @@ SUITES = [
         setting="ALL_RETRIES=1",
     ),
     Suite(
+        "handover-order",
+        "The last handover wins, whatever fails, is retried or restarts.",
+        3,
+        ("pytest tests/workflows/handover/test_order.py",),
+        setting="ORDER_SEEDS=100",
+    ),
+    Suite(
         "event-order",
         "10,000 events run in order while their processes are killed.",
         40,

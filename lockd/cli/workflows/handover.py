@@ -128,6 +128,8 @@ def submit_command(
       lockd handover submit mysql://ann@db1/mus_musculus_core_100_39 -p --follow \\
         --contact ann@example.org --comment "new assembly"
     """
+    from lockd_client._ensembl.uris import with_absolute_paths
+
     refuse_password("URI", uri, _USE_THE_PROMPT.format("-p"))
     refuse_password("--target", target, _USE_THE_PROMPT.format("--target-password"))
     if password and "@" not in uri:
@@ -138,7 +140,7 @@ def submit_command(
         uri = _with_password(uri, "Password")
     if target_password:
         target = _with_password(target, "Target's password")
-    fields: dict[str, Any] = {"src_uri": uri, "tgt_uri": target, "contact": contact, "comment": comment}
+    fields = with_absolute_paths({"src_uri": uri, "tgt_uri": target, "contact": contact, "comment": comment})
     fields |= {"token": new_request_id(), "drop_unreadable": drop_unreadable}
     if dry_run:
         _dry_run(fields, output, access)

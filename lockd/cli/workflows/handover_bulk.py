@@ -120,6 +120,7 @@ def _submit(service: Connection, line: Line, drop_unreadable: bool) -> tuple[Any
 def _read(file: Path, defaults: Mapping[str, str]) -> Iterator[Line]:
     """Yields the handovers in a file, with `defaults` for any fields that they lack. Exits if a line is invalid."""
     from lockd_client._config import files
+    from lockd_client._ensembl.uris import with_absolute_paths
 
     try:
         content = sys.stdin.buffer.read() if str(file) == "-" else file.read_bytes()
@@ -146,4 +147,4 @@ def _read(file: Path, defaults: Mapping[str, str]) -> Iterator[Line]:
                     exits.fail(f"line {number} does not start with a URI; {advice}. Nothing was submitted", exits.DATA)
                 option = f": pass --{name}" if name in defaults else ""
                 exits.fail(f"line {number} has no {name}{option}; nothing was submitted", exits.DATA)
-        yield Line(number, fields)
+        yield Line(number, with_absolute_paths(fields))

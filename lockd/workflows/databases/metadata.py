@@ -117,6 +117,17 @@ def would_supersede(store: Address, target: Address, source: Address, release: i
         return [row.name for row in _related(connection, target, release, species)]
 
 
+def other_assemblies(store: Address, target: Address, content: Address, release: int) -> list[str]:
+    """Returns the databases that the target would supersede or be superseded by, depending on which came later.
+
+    The target's species are read from `content`. Raises Failed or TryAgain.
+    """
+    species = {genome.species for genome in _read(content, target.name)[0]}
+    with writing(store) as connection:
+        siblings = _siblings(connection, target, release)
+    return [row.name for row, theirs in siblings if theirs <= species or species <= theirs]
+
+
 def place_since(store: Address, name: str, token: str) -> str | None:
     """Returns a server or folder that has got a database of this name since the handover `token` was recorded.
 
@@ -229,13 +240,17 @@ def _superseded(connection: Connection, database: Address, token: str | None = N
 
 def _related(connection: Connection, database: Address, release: int, species: set[str]) -> list[Any]:
     """Returns the records of other databases of the same family and release whose species are all among these."""
+    return [row for row, theirs in _siblings(connection, database, release) if theirs <= species]
+
+
+def _siblings(connection: Connection, database: Address, release: int) -> list[tuple[Any, set[str]]]:
+    """Returns the record and the species of each other database of the same family and release."""
     return [
-        row
+        (row, {genome.species for genome in _genomes(connection, row.load_id)})
         for name, row in sorted(_latest(connection, database).items())
         if name != database.name
         and (row.family, row.release) == (family_of(database.name)[0], release)
         and _is_in_place(row, database)
-        and {genome.species for genome in _genomes(connection, row.load_id)} <= species
     ]
 
 

@@ -9,6 +9,7 @@ from sqlalchemy import text
 
 from lockd.workflows.databases import Address, connected, exists, meta, tables
 from lockd.workflows.databases.connections import quoted
+from lockd.workflows.handover import required_checks
 from lockd.workflows.handover.access import SOURCE, TARGET, check_allowed, check_not_own, check_prefixes, is_covered
 from lockd.workflows.handover.errors import rejecting
 from lockd.workflows.handover.names import BadName, DatabaseName
@@ -19,6 +20,7 @@ from lockd.workflows.handover.targets import check_target, requested_target, sta
 from lockd.workflows.jobs.tables import ID_MAX
 from lockd.workflows.jobs.values import Rejected
 from lockd.workflows.steps import Failed, TryAgain
+from lockd_client._ensembl.uris import is_relative
 
 TEXT_MAX = 2000  # characters of a field
 MAIL_MAX = 320
@@ -45,6 +47,13 @@ def fields_of(given: Mapping[str, Any]) -> dict[str, str]:
     """Returns the fields of a request, validated and stripped. Optional ones may be empty. Raises Rejected."""
     fields = {name: _field(given, name) for name in ("src_uri", "contact", "comment")}
     fields |= {name: _field(given, name, needed=False) for name in ("tgt_uri", "token")}
+    for name in (SOURCE, TARGET):
+        if is_relative(fields[name]):
+            raise Rejected(
+                name,
+                "has a relative path, and the service does not know your working directory; "
+                "write the absolute path, with four slashes: sqlite:////PATH",
+            )
     contact = fields["contact"]
     if not _MAIL.fullmatch(contact) or len(contact) > MAIL_MAX or not contact.isprintable():
         raise Rejected("contact", "is not a valid email address")
@@ -100,6 +109,7 @@ def build_spec(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[
         "db_type": name.type,
         "db_division": _division(settings, source, target, name, prefixes),
         "GRCh37": grch37,
+        required_checks.FIELD: required_checks.describe(settings),
         **({"prefixes": list(prefixes)} if prefixes else {}),
         **({"drop_unreadable": True} if drops_unreadable(given) else {}),
     }

@@ -15,7 +15,7 @@ from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps import datachecks
 from lockd.workflows.handover.steps.drop_superseded import would_drop
-from lockd.workflows.steps import Failed, Run, Stopped, TryAgain
+from lockd.workflows.steps import Failed, Mark, Run, Stopped, TryAgain
 from lockd.workflows.subprocesses import KEEPALIVE_TIMEOUT_S
 
 
@@ -103,6 +103,11 @@ class _TransientRun:
     def notify(self, message: str, level: str | None) -> None: ...
 
     def progress(self, complete: int, total: int) -> None: ...
+
+    def set_mark(self, name: str, mark: Mark | None) -> None: ...
+
+    def newer_marks(self, subject: str) -> Sequence[tuple[str, Mark]]:
+        return ()
 
     def lock(
         self,

@@ -4,31 +4,32 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from lockd.workflows.databases import Address
+from lockd.workflows.handover import order
 from lockd.workflows.handover.ensembl_services import reset_jobs
+from lockd.workflows.handover.spec import LOADED
 from lockd.workflows.handover.steps import copy, datachecks, metadata
 from lockd.workflows.handover.steps.drop_superseded import RETRY_PREFIXES
-from lockd.workflows.handover.workflow import place_of
-from lockd.workflows.jobs import Job, Jobs, State, WrongState
+from lockd.workflows.jobs import Job, Jobs, State, WrongState, marks
 
 
 def check_order(jobs: Jobs, job: Job) -> None:
-    """Checks that a retry would not replace a newer handover's content with an older source. Raises WrongState."""
-    if job.damage or job.memory.get(metadata.LOADED) or job.state not in (State.FAILED, State.CANCELLED):
+    """Refuses a retry at once if it is bound to fail order.check_not_overtaken(). Raises WrongState."""
+    if job.damage or job.memory.get(LOADED) or job.state not in (State.FAILED, State.CANCELLED):
         return
-    queue = place_of(job.id, job.spec, job.memory).queue
-    for other in reversed(jobs.competitors(job.number, "database", job.labels.get("database", ""))):
-        has_replaced = other.state is State.SUCCEEDED or other.memory.get(metadata.LOADED)
-        if other.number > job.number and has_replaced and place_of(other.id, other.spec, other.memory).queue == queue:
-            if _source_of(other) == _source_of(job):
+    target = Address.parse(job.spec["tgt_uri"])
+    own = order.Copied.between(Address.parse(job.spec["src_uri"]), target)
+    subject = order.subject_of(target)
+    with jobs.database.reading() as connection:
+        newer = marks.newer_than(connection, job, subject)
+    for id, mark in newer:
+        theirs = order.Copied.read(mark)
+        if theirs.address == own.address:
+            if theirs.source == own.source:
                 return
             raise WrongState(
-                f"the newer handover {other.id} has since replaced the target from another source, which a retry "
-                "would undo. If you want the older source there, submit it again"
+                f"the newer handover {id} has since replaced the target from another source, which a retry "
+                f"would undo. {order.ADVICE}"
             )
-
-
-def _source_of(job: Job) -> str:
-    return Address.parse(job.spec["src_uri"]).resource
 
 
 def rewind(job: Job, *, recheck: bool = False, prefixes: Sequence[str] = ()) -> Job:
@@ -41,7 +42,7 @@ def rewind(job: Job, *, recheck: bool = False, prefixes: Sequence[str] = ()) -> 
     Raises WrongState if `recheck` comes too late.
     """
     memory = {**job.memory, RETRY_PREFIXES: list(prefixes)}
-    if memory.get(metadata.LOADED):
+    if memory.get(LOADED):
         if recheck:
             raise WrongState(
                 f"the target of handover {job.id} already has the new content, so its datachecks cannot be repeated. "

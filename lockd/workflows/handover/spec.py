@@ -8,6 +8,9 @@ from lockd.workflows.databases import Address
 from lockd.workflows.handover.names import DatabaseName
 from lockd.workflows.handover.settings import Settings
 
+LOADED = "loaded"
+"""The key in a job's memory that is set once the target keeps its new content, whatever happens next."""
+
 
 @dataclass(frozen=True, slots=True)
 class Plan:

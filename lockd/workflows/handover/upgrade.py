@@ -1,33 +1,40 @@
-"""Keeps the events that the failed and cancelled handovers of earlier releases have not sent.
-
-Those releases stored events only with the job, where a resubmission cannot find them and a deletion would lose them.
-"""
+"""Adds what earlier releases did not record about their handovers, when a service or a worker starts."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from typing import Any
+
+from sqlalchemy import Connection, select, update
 
 from lockd.workflows.databases import announcements
 from lockd.workflows.databases.interruption import interrupting
+from lockd.workflows.handover import order, required_checks
 from lockd.workflows.handover.settings import Settings
-from lockd.workflows.handover.spec import Plan
-from lockd.workflows.handover.steps.metadata import LOADED, announcement_of
+from lockd.workflows.handover.spec import LOADED, Plan
+from lockd.workflows.handover.steps import copy
+from lockd.workflows.handover.steps.metadata import announcement_of
 from lockd.workflows.handover.workflow import KIND
-from lockd.workflows.jobs import Job, Jobs, State
+from lockd.workflows.jobs import Job, Jobs, State, UnknownJob, marks, tables
 from lockd.workflows.jobs.store import PAGE_MAX
-from lockd.workflows.steps import Failed, TryAgain
+from lockd.workflows.steps import Failed, Mark, TryAgain
 
 TIMEOUT_S = 30.0  # A blocked metadata database must not keep the service from starting.
+BATCH = 100  # jobs per transaction
 
 
 def record_unsent_events(settings: Settings, jobs: Jobs) -> list[str]:
-    """Copies such events into the metadata database, and returns a warning if that fails. It sends nothing.
+    """Copies the unsent events of failed and cancelled handovers into the metadata database, or returns a warning.
 
+    Earlier releases stored events only with the job, where a resubmission cannot find them and a deletion loses them.
     A handover is left out if its target has been handed over again since, because its events are then out of date.
     """
     end = time.monotonic() + TIMEOUT_S
     try:
         with interrupting(lambda: time.monotonic() > end):
-            for job in _ended_after_loading(jobs):
+            for job in _readable(jobs, (State.FAILED, State.CANCELLED)):
+                if not job.memory.get(LOADED):
+                    continue
                 plan = Plan.of(settings, job.spec)
                 if plan.has_metadata:
                     remembered = announcement_of(job.id, plan, job.memory.get)
@@ -37,11 +44,50 @@ def record_unsent_events(settings: Settings, jobs: Jobs) -> list[str]:
     return []
 
 
-def _ended_after_loading(jobs: Jobs) -> Iterator[Job]:
+def record_order(settings: Settings, jobs: Jobs) -> None:
+    """Leaves the marks for the copies that releases up to 0.11 have made, so that no older handover undoes them."""
+    with jobs.database.reading() as connection:
+        ids = marks.unmarked(connection, KIND)
+    for start in range(0, len(ids), BATCH):
+        found: list[tuple[Job, str, Mark]] = []
+        for id in ids[start : start + BATCH]:
+            with suppress(UnknownJob, KeyError, ValueError):  # The job has just been deleted, or is damaged.
+                found += _marks_of(settings, jobs.get(KIND, id))
+        with jobs.database.writing() as connection:
+            for job, key, mark in found:
+                if _locked_spec(connection, job):  # Another process may be starting too.
+                    marks.put(connection, job, key, mark)
+
+
+def record_required_checks(settings: Settings, jobs: Jobs) -> None:
+    """Requires the service's datachecks for the handovers that releases up to 0.11 accepted, and that may still run."""
+    required = {required_checks.FIELD: required_checks.describe(settings)}
+    for job in _readable(jobs, set(State) - {State.SUCCEEDED}):
+        if required_checks.FIELD in job.spec:
+            continue
+        with jobs.database.writing() as connection:
+            if spec := _locked_spec(connection, job):
+                values = {"spec": required | spec, "revision": tables.jobs.c.revision + 1}
+                connection.execute(update(tables.jobs).where(tables.jobs.c.number == job.number).values(values))
+
+
+def _marks_of(settings: Settings, job: Job) -> Iterator[tuple[Job, str, Mark]]:
+    plan = Plan.of(settings, job.spec)
+    for key, target in ((copy.COPY, plan.target), (copy.DISPATCH, plan.dispatch)):
+        if target and copy.is_final(job.memory.get, key):
+            yield job, key, order.Copied.between(plan.source, target).as_mark(target)
+
+
+def _locked_spec(connection: Connection, job: Job) -> dict[str, Any] | None:
+    """Locks a job's row, and returns its present spec, or None if the job is gone."""
+    return connection.scalar(select(tables.jobs.c.spec).where(tables.jobs.c.number == job.number).with_for_update())
+
+
+def _readable(jobs: Jobs, states: Collection[State]) -> Iterator[Job]:
     before = 0
     while True:
-        page = jobs.list(kind=KIND, states=(State.FAILED, State.CANCELLED), before=before, limit=PAGE_MAX)
-        yield from (job for job in page.jobs if job.memory.get(LOADED) and not job.damage)
+        page = jobs.list(kind=KIND, states=states, before=before, limit=PAGE_MAX)
+        yield from (job for job in page.jobs if not job.damage)
         if not page.before:
             return
         before = page.before

@@ -9,15 +9,16 @@ from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.databases.interruption import interrupting
 from lockd.workflows.databases.preflight import check_copy
 from lockd.workflows.databases.stalls import reporting_stalls
+from lockd.workflows.handover import order, required_checks
 from lockd.workflows.handover.checks import check_access
 from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.settings import Settings
-from lockd.workflows.handover.spec import Plan
+from lockd.workflows.handover.spec import LOADED, Plan
 from lockd.workflows.handover.steps.announce import send_events
 from lockd.workflows.handover.steps.copy import DISPATCH, copy_to_target, dispatch, roll_back
-from lockd.workflows.handover.steps.datachecks import check_data
+from lockd.workflows.handover.steps.datachecks import CHECKED, check_data
 from lockd.workflows.handover.steps.drop_superseded import drop_superseded
-from lockd.workflows.handover.steps.metadata import LOADED, abandon, keep_if_loaded, load_metadata, roll_back_target
+from lockd.workflows.handover.steps.metadata import abandon, keep_if_loaded, load_metadata, roll_back_target
 from lockd.workflows.handover.steps.verify_legacy import verify_earlier_copies
 from lockd.workflows.steps import Place, Run, Step, TryAgain, Workflow
 
@@ -26,6 +27,7 @@ KIND = "handover"
 
 def _check(settings: Settings, run: Run) -> None:
     """Runs the datachecks, which may take hours, once the checks and the rehearsal have passed."""
+    required_checks.enforce(settings, run.spec)
     plan = Plan.of(settings, run.spec)
     run.lock(shared=[plan.source.resource])
     check_access(settings, plan)
@@ -76,21 +78,34 @@ _STEPS: Mapping[str, Callable[[Settings, Run], None]] = {
 STEP_NAMES = tuple(_STEPS)
 
 
-def build_workflow(settings: Settings) -> Workflow:
+def build_workflow(settings: Settings, *, is_worker: bool = False) -> Workflow:
+    """Returns the workflow for a service or, with `is_worker`, for one of its separate workers."""
     steps = tuple(Step(name, partial(_run_step, act, settings)) for name, act in _STEPS.items())
-    return Workflow(KIND, steps, rollback=lambda run, _reason: _run_step(_roll_back, settings, run), place_of=place_of)
+    return Workflow(
+        KIND,
+        steps,
+        rollback=lambda run, _reason: _run_step(_roll_back, settings, run),
+        place_of=partial(_place_with_obstacle, settings, is_worker),
+    )
+
+
+def _place_with_obstacle(
+    settings: Settings, is_worker: bool, id: str, spec: Mapping[str, Any], memory: Mapping[str, Any]
+) -> Place:
+    place = place_of(id, spec, memory)
+    if memory.get(CHECKED):
+        return place
+    return place._replace(obstacle=required_checks.obstacle(settings, spec, is_worker=is_worker))
 
 
 def place_of(id: str, spec: Mapping[str, Any], memory: Mapping[str, Any]) -> Place:
-    """Queues a handover behind the earlier ones to its target, so that the target ends up with the newest content."""
+    """Queues a handover behind the earlier ones that it would replace or supersede."""
     try:
         target = Address.parse(spec["tgt_uri"])
     except (KeyError, BadAddress):  # Its first step fails.
         return Place()
-    # The lock name of a file would be read from the file system, which can hang.
-    queue = target.path if target.engine == "sqlite" else target.resource
     # A handover that has loaded its metadata reports its success without another look at its target.
-    return Place(queue=queue, name=f"{KIND}:{id}", is_under_way=bool(memory.get(LOADED)))
+    return Place(queue=order.queue_of(target), name=f"{KIND}:{id}", is_under_way=bool(memory.get(LOADED)))
 
 
 def _run_step(action: Callable[[Settings, Run], None], settings: Settings, run: Run) -> None:

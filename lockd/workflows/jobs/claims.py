@@ -11,12 +11,13 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import Connection, insert, select, update
 
-from lockd.workflows.jobs import tables
+from lockd.workflows.jobs import marks, tables
 from lockd.workflows.jobs.database import Database
 from lockd.workflows.jobs.rows import CANCEL_REQUESTED, COLUMNS, HAS_ENDED, job_of
 from lockd.workflows.jobs.store import MAIL, add_report, change_columns, now_ms, remove, update_job
 from lockd.workflows.jobs.texts import stored_message
 from lockd.workflows.jobs.values import Job, Level, State
+from lockd.workflows.steps import Mark
 
 CANNOT_START = "Waiting to start: "  # the start of the message of a queued job that a worker has failed to claim
 
@@ -161,6 +162,17 @@ class Claim:
             revision = row.revision if is_done else row.revision + 1
         self._revision, self._in_doubt = revision, None
         return is_deleted
+
+    def set_mark(self, job: Job, name: str, mark: Mark | None) -> None:
+        """Replaces or removes one of the job's marks. Raises ClaimLost or DatabaseDown."""
+        with self._database.writing() as connection:
+            self._locked_row(connection)
+            marks.put(connection, job, name, mark)
+
+    def newer_marks(self, job: Job, subject: str) -> list[tuple[str, Mark]]:
+        """Returns the marks of the jobs that were submitted after this one. Raises DatabaseDown."""
+        with self._database.reading() as connection:
+            return marks.newer_than(connection, job, subject)
 
     def remove(self) -> None:
         """Removes the rows of a deleted job after its rollback. Raises ClaimLost or DatabaseDown."""

@@ -3,10 +3,10 @@
 import json
 import threading
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from enum import Enum
-from typing import Any
+from typing import Any, TypeVar
 
 from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost, NewReport, PrepareReport
 from lockd.workflows.jobs.database import DatabaseDown
@@ -19,12 +19,14 @@ from lockd.workflows.jobs.texts import fit_message
 from lockd.workflows.jobs.trace import Trace, join
 from lockd.workflows.jobs.values import Job, Level, State
 from lockd.workflows.passwords import mask_passwords
-from lockd.workflows.steps import OUTPUT, Failed, Step, Stopped
+from lockd.workflows.steps import OUTPUT, Failed, Mark, Step, Stopped
 from lockd_client.errors import LockdError
 
 DATABASE_BACKOFF_MAX_S = 10.0  # the longest delay between two attempts to write to the job database
 CRASHES = "crashes"  # the key in a job's memory for the count that crashes.py keeps
 STABLE_S = 60.0  # a run that is still polling after this long has got past whatever killed its predecessors
+
+_T = TypeVar("_T")
 
 
 class Halt(Enum):
@@ -100,6 +102,12 @@ class JobRun:
 
     def progress(self, complete: int, total: int) -> None:
         self.write({"progress_complete": complete, "progress_total": total})
+
+    def set_mark(self, name: str, mark: Mark | None) -> None:
+        self._until_answered(lambda: self._claim.set_mark(self._job, name, mark))
+
+    def newer_marks(self, subject: str) -> Sequence[tuple[str, Mark]]:
+        return self._until_answered(lambda: self._claim.newer_marks(self._job, subject))
 
     def lock(
         self,
@@ -234,11 +242,16 @@ class JobRun:
         Returns True if the job has been deleted. That can only happen during a rollback; before it, a deletion stops
         the run.
         """
+        also_cancelled = Halt.DELETED in self._ignored
+        return self._until_answered(lambda: self._claim.write(values, reports, also_cancelled=also_cancelled))
+
+    def _until_answered(self, call: Callable[[], _T]) -> _T:
+        """Calls a method of the claim, and repeats it for as long as the job database is down. Raises Stopped."""
         self.check()
         tries = 0
         while True:
             try:
-                is_deleted = self._claim.write(values, reports, also_cancelled=Halt.DELETED in self._ignored)
+                result = call()
             except DatabaseDown as error:
                 self.problem = str(error)
                 tries += 1
@@ -251,7 +264,7 @@ class JobRun:
                 raise Stopped(Halt.LOST.value) from error
             else:
                 self.problem = ""
-                return is_deleted
+                return result
 
     def new_report(self, message: str, level: Level) -> NewReport:
         """Builds a report with its passwords masked, and logs it. Pass the result to write() to store it."""

@@ -8,6 +8,7 @@ from lockd.workflows.jobs.values import Level
 from lockd.workflows.passwords import mask_passwords
 
 SUBJECT_MAX = 120
+_INTERNAL_FIELDS = ("required_checks",)
 
 
 PROCESSES = {"event": "event_processing"}
@@ -47,7 +48,9 @@ def for_mail(*, kind: str, id: str, spec: Mapping[str, Any], to: str, message: s
 def _params(spec: Mapping[str, Any]) -> dict[str, Any]:
     """Returns a job's input with passwords masked. For an event, that is its fields plus the process and job id."""
     event = _event(spec)
-    return dict(mask_passwords({"process": spec["process"], "job": spec["job"], **event} if event else dict(spec)))
+    if event:
+        return dict(mask_passwords({"process": spec["process"], "job": spec["job"], **event}))
+    return dict(mask_passwords({name: value for name, value in spec.items() if name not in _INTERNAL_FIELDS}))
 
 
 def _event(spec: Mapping[str, Any]) -> Mapping[str, Any] | None:

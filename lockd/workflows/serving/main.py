@@ -6,9 +6,11 @@ at the next start.
 """
 
 import asyncio
+import fcntl
 import os
 import signal
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, nullcontext
 from difflib import get_close_matches
 from functools import partial
 from pathlib import Path
@@ -58,6 +60,10 @@ def names(kind: Kind) -> dict[str, str]:
     return {**own, **settings.NAMES, **listen_settings.NAMES}
 
 
+class _DirectoryInUse(Exception):
+    """Another service is running on the default data directory."""
+
+
 class _Components(NamedTuple):
     """The components that both a service and its separate workers need. `make` builds the service's API."""
 
@@ -74,7 +80,9 @@ def serve(kind: Kind, config: Path | None, options: Mapping[str, Any], data_dir:
         values, folder = _read_settings(kind, config, options, data_dir)
         listen = ListenSettings.of(values, PORTS[kind])
         _warn(listen.warnings)
-        asyncio.run(_serve(kind, _build(kind, values, folder), listen))
+        has_default_jobs = data_dir is None and "jobs_uri" not in values
+        with _only_service(kind, folder) if has_default_jobs else nullcontext():
+            asyncio.run(_serve(kind, _build(kind, values, folder, is_worker=False), listen))
 
     return _exit_code(run)
 
@@ -83,7 +91,7 @@ def worker(kind: Kind, config: Path | None, options: Mapping[str, Any], data_dir
     """Runs a worker for a service on another machine until SIGTERM or SIGINT, and returns the exit code."""
 
     def run() -> None:
-        components = _build(kind, *_read_settings(kind, config, options, data_dir))
+        components = _build(kind, *_read_settings(kind, config, options, data_dir), is_worker=True)
         if components.common.jobs_uri.startswith("sqlite"):
             raise BadSetting(
                 "jobs_uri is a SQLite file, which workers on other machines cannot share: give the service and all "
@@ -105,7 +113,7 @@ def _exit_code(run: Callable[[], None]) -> int:
     except CannotListen as error:
         log.error(f"{error} (see --listen and --http)")
         return EXIT_UNAVAILABLE
-    except DatabaseDown as error:
+    except (DatabaseDown, _DirectoryInUse) as error:
         log.error(str(error))
         return EXIT_UNAVAILABLE
     return EXIT_OK
@@ -132,7 +140,28 @@ def _read_settings(
     return values, folder
 
 
-def _build(kind: Kind, values: Mapping[str, Any], folder: Path) -> _Components:
+@contextmanager
+def _only_service(kind: Kind, folder: Path) -> Iterator[None]:
+    """Locks a data directory, so that two services do not run each other's jobs by accident."""
+    path = folder / "serve.lock"
+    try:
+        file = path.open("a")
+    except OSError as error:
+        raise BadSetting(f"{path}: {error.strerror}; choose another directory with --data-dir") from None
+    with file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise _DirectoryInUse(
+                f"another `lockd {kind} serve` is using {folder}, and the two would run each other's jobs; "
+                "stop it, or give this one a directory of its own with --data-dir"
+            ) from None
+        except OSError as error:  # Some network file systems have no locks.
+            log.warning(f"{path} cannot be locked ({error.strerror}), so a second service would go unnoticed")
+        yield
+
+
+def _build(kind: Kind, values: Mapping[str, Any], folder: Path, *, is_worker: bool) -> _Components:
     """Validates the settings, opens the job database, and builds the workflow."""
     common = CommonSettings.of(values, folder)
     if kind == "handover":
@@ -140,7 +169,10 @@ def _build(kind: Kind, values: Mapping[str, Any], folder: Path) -> _Components:
         _warn(own.warnings)
         jobs = Jobs(Database(common.jobs_uri))
         _warn(handover.record_unsent_events(own, jobs))
-        return _Components(common, jobs, handover.build_workflow(own), handover_service(own))
+        handover.record_order(own, jobs)
+        if not is_worker:
+            handover.record_required_checks(own, jobs)
+        return _Components(common, jobs, handover.build_workflow(own, is_worker=is_worker), handover_service(own))
     lookups = event.Settings.of(values)
     _warn(lookups.warnings)
     _warn(secret_warnings(lookups.lookups, os.environ))

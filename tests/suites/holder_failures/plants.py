@@ -23,12 +23,13 @@ PLANTS = {
 
 def python_arguments(plant: str | None, *, is_service: bool) -> list[str]:
     """Returns the arguments that make Python run `lockd`, with the named fault if there is one."""
+    module = "tests.workflows.short_ttl" if is_service else "lockd"
     if plant is None:
-        return ["-m", "lockd"]
+        return ["-m", module]
     statements = PLANTS[plant].in_run
     if is_service:
         start = f"{PLANTS[plant].in_runner}; main()"
         statements = (
             f"from lockd.workflows import subprocesses as s; s._SUPERVISOR = s._SUPERVISOR.replace('main()', {start!r})"
         )
-    return ["-c", f"{statements}; import runpy; runpy.run_module('lockd', run_name='__main__')"]
+    return ["-c", f"{statements}; import runpy; runpy.run_module({module!r}, run_name='__main__')"]

@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
-from lockd.workflows.steps import Stopped
+from lockd.workflows.steps import Mark, Stopped
 from lockd_client import LockdClient
 from lockd_client.locks import Lock
 
@@ -59,6 +59,12 @@ class SmallRun:
 
     def progress(self, complete: int, total: int) -> None:
         self.progressed.append((complete, total))
+
+    def set_mark(self, name: str, mark: Mark | None) -> None:
+        """Stores nothing. test_order.py covers marks, with the real engine."""
+
+    def newer_marks(self, subject: str) -> list[tuple[str, Mark]]:
+        return []
 
     def lock(
         self,

@@ -48,6 +48,7 @@ def test_sqlite_handover_target_defaults_to_the_source_file_name_in_the_staging_
         "db_type": "core",
         "db_division": "vertebrates",
         "GRCh37": False,
+        "required_checks": None,
     }
 
 

@@ -11,6 +11,7 @@ from lockd.workflows.databases import Address, identity, metadata
 from lockd.workflows.databases.identity import identity_of, is_same_database
 from lockd.workflows.handover import Settings, check
 from lockd.workflows.handover.locking import IDENTITY_PREFIX
+from lockd.workflows.handover.order import assemblies_lock
 from lockd.workflows.handover.workflow import KIND
 from lockd.workflows.jobs import State
 from lockd.workflows.jobs.worker import job_lock_prefix
@@ -141,7 +142,12 @@ def test_target_stays_locked_after_a_source_with_the_same_identity_is_released(s
     eventually(lambda: gate.came)
     held = {holder.name: holder.mode.name for holder in service.client.list()}
     gate.opens.set()
-    expected = ["job:handover:only", service.target.resource, f"{IDENTITY_PREFIX}clone/{CORE}"]
+    expected = [
+        "job:handover:only",
+        service.target.resource,
+        assemblies_lock(service.target),
+        f"{IDENTITY_PREFIX}clone/{CORE}",
+    ]
     assert held == dict.fromkeys(expected, "EXCLUSIVE")
 
 

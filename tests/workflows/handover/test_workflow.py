@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from lockd.workflows import databases
+from lockd.workflows.handover.order import assemblies_lock
 from lockd.workflows.steps import Failed, Stopped
 from tests.workflows.handover import samples
 from tests.workflows.handover.samples import CORE, genes
@@ -45,7 +46,8 @@ def test_handover_steps_hold_a_shared_lock_on_the_source_and_an_exclusive_lock_o
     site.work(run, on_step)
     shared, exclusive = (source.resource, "SHARED"), (target.resource, "EXCLUSIVE")
     assert seen["copy"] == {frozenset({shared, exclusive})}
-    assert seen["metadata"] == {frozenset({shared, exclusive})}
+    assemblies = (assemblies_lock(site.target()), "EXCLUSIVE")
+    assert seen["metadata"] == {frozenset({shared, exclusive, assemblies})}
     assert seen["dispatch"] == {frozenset({shared, (web.resource, "EXCLUSIVE")})}
     assert genes(web) == genes(target) == 3
 

@@ -1,11 +1,12 @@
 """Runs `lockd handover serve` as a user would, hands a database over, and stops the service cleanly."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import httpx
@@ -13,6 +14,7 @@ import pytest
 from click.testing import CliRunner
 
 from lockd.cli import main
+from tests.suites.handover_crashes.world import Program
 from tests.support.cluster import ROOT, Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.log_collector import Collector
@@ -102,3 +104,23 @@ def test_service_exits_with_the_reason_for_an_invalid_setting(
     assert done.returncode == code, done.stderr
     assert said in done.stderr
     assert "s3cret" not in done.stderr
+
+
+@pytest.mark.slow
+def test_second_service_on_the_default_data_directory_is_refused_until_the_first_is_gone(tmp_path: Path) -> None:
+    environment = {"HOME": str(tmp_path), "LOCKD_ENDPOINTS": f"127.0.0.1:{free_port()}"}
+
+    def serve(name: str, *options: str) -> Program:
+        words = ["handover", "serve", "--listen", f"127.0.0.1:{free_port(beside=1)}", *options]
+        program = Program(tmp_path, name, words, environment)
+        program.start()
+        stack.callback(program.kill)
+        eventually(lambda: re.search('"serving"|--data-dir', program.log.read_text()))
+        return program
+
+    with ExitStack() as stack:
+        first = serve("first")
+        assert "a directory of its own with --data-dir" in serve("second").log.read_text()
+        assert '"serving"' in serve("separate", "--data-dir", str(tmp_path / "own")).log.read_text()
+        first.kill()
+        assert '"serving"' in serve("successor").log.read_text()

@@ -11,6 +11,7 @@ from lockd.workflows import databases
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.fingerprint import SourceChanged, digest
 from lockd.workflows.databases.preflight import check_copy, check_losses
+from lockd.workflows.handover import order
 from lockd.workflows.handover.checks import check_replacement
 from lockd.workflows.handover.copy_progress import CopyProgress
 from lockd.workflows.handover.copy_slots import copy_slots
@@ -66,6 +67,7 @@ def dispatch(settings: Settings, run: Run) -> None:
         _copy_and_swap(settings, run, DISPATCH, plan.source, plan.dispatch)
     except SourceChanged:
         raise _changed_before_dispatch(plan) from None
+    order.leave_mark(run, DISPATCH, plan.source, plan.dispatch)
     make_final(run, DISPATCH, plan.dispatch)
     run.unlock(plan.dispatch.resource, plan.source.resource)
     run.progress(4, plan.total)
@@ -84,6 +86,7 @@ def _copy_and_swap(settings: Settings, run: Run, key: str, source: Address, targ
     if run.recall(_begun(key), False) and run.recall(_content(key)) != digest(state):
         _discard(settings, run, key, source, target)
     if not databases.is_swapped_in(target, token):
+        order.check_not_overtaken(settings, run, target)  # This saves a copy that may take hours.
         check_replacement(source, target)
         may_drop = Plan.of(settings, run.spec).drop_unreadable
         # lockd's own copy needs no rehearsal, because it creates the whole schema before it copies a row.
@@ -106,6 +109,7 @@ def _copy_and_swap(settings: Settings, run: Run, key: str, source: Address, targ
                 )
         if not may_drop:  # The target may have gained objects during the copy.
             check_losses(source, target)
+    order.check_not_overtaken(settings, run, target)
     databases.replace(target, token, run.check)
 
 
@@ -136,6 +140,7 @@ def roll_back(
     was_swapped_in = databases.is_swapped_in(target, run.job_id)
     if was_swapped_in:
         withdraw()
+        run.set_mark(key, None)
     databases.restore(target, run.job_id, run.check)
     if was_swapped_in:
         run.report(f"{target} was restored to its former content", "WARN")
@@ -150,6 +155,11 @@ def make_final(run: Run, key: str, target: Address) -> None:
 def was_attempted(run: Run, key: str) -> bool:
     """Returns whether this handover has ever started the copy with this key."""
     return run.recall(_begun(key)) is not None
+
+
+def is_final(recall: Callable[[str, Any], Any], key: str) -> bool:
+    """Returns whether make_final() has been called for a handover's copy with this key."""
+    return recall(_begun(key), None) is False
 
 
 def is_verified(run: Run, key: str) -> bool:

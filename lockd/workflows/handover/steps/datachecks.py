@@ -6,6 +6,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from lockd.workflows.databases import datachecks
+from lockd.workflows.handover import required_checks
 from lockd.workflows.handover.checks import check_access, check_source
 from lockd.workflows.handover.ensembl_services import (
     IN_PROGRESS,
@@ -58,6 +59,7 @@ def check_content(settings: Settings, run: Run, plan: Plan) -> str:
 
 def run_checks(settings: Settings, run: Run, plan: Plan) -> str:
     """Runs the configured datachecks and describes the outcome. Raises Failed if they find a problem."""
+    required_checks.enforce(settings, run.spec)
     if settings.datachecks:
         _check_with_service(settings, run, plan)
     elif settings.datachecks_file:

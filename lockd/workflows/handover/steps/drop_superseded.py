@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from lockd.workflows import databases
 from lockd.workflows.databases import Address, metadata
+from lockd.workflows.handover import order
 from lockd.workflows.handover.access import check_not_own, is_covered
 from lockd.workflows.handover.checks import is_loaded
 from lockd.workflows.handover.locking import lock_databases
@@ -33,6 +34,8 @@ def drop_superseded(settings: Settings, run: Run) -> None:
         elif reason := _reason_to_keep(settings, run, plan, old):
             run.report(f"Kept {old}: {reason}", "WARN")
         else:
+            order.check_not_overtaken(settings, run, plan.target)
+            databases.restore_all(old, run.check)  # The rollback of an interrupted handover would bring it back.
             if databases.drop(old, run.check):
                 run.report(f"Dropped {old}, which {plan.target.name} supersedes")
             metadata.forget(settings.metadata_store, old)

@@ -14,6 +14,7 @@ from typing import Any
 from lockd.workflows import databases
 from lockd.workflows.databases import announcements, metadata
 from lockd.workflows.databases.announcements import Announcement
+from lockd.workflows.handover import order
 from lockd.workflows.handover.ensembl_services import (
     IN_PROGRESS,
     Service,
@@ -27,13 +28,12 @@ from lockd.workflows.handover.ensembl_services import (
 from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.names import BadName, DatabaseName
 from lockd.workflows.handover.settings import Settings
-from lockd.workflows.handover.spec import Plan
+from lockd.workflows.handover.spec import LOADED, Plan
 from lockd.workflows.handover.steps import copy
 from lockd.workflows.passwords import mask_passwords
-from lockd.workflows.steps import Failed, Run
+from lockd.workflows.steps import Failed, Run, TryAgain
 
 KEY = "metadata"
-LOADED = "loaded"  # set once the target keeps its new content, whatever happens next
 
 
 def load_metadata(settings: Settings, run: Run) -> None:
@@ -51,11 +51,22 @@ def load_metadata(settings: Settings, run: Run) -> None:
             # A job in the metadata service cannot be stopped. If there is one, verify_legacy checks the copy later.
             roll_back_target(settings, run, plan)
             _start_over(settings, run, plan, f"An earlier version of lockd did not verify its copy to {plan.target}")
+        _lock_assemblies(run, plan)
+        order.check_not_overtaken(settings, run, plan.target)
         _load_and_keep(settings, run, plan)
-    run.unlock(plan.target.resource)
+    run.unlock(order.assemblies_lock(plan.target), plan.target.resource)
     if plan.has_metadata:
         run.progress(3, plan.total)
         run.report("Metadata load complete")
+
+
+def _lock_assemblies(run: Run, plan: Plan) -> None:
+    """Keeps the handover of another assembly from being recorded between this one's check and its own record."""
+    lock = order.assemblies_lock(plan.target)
+    run.lock(exclusive=[lock])
+    if not databases.is_swapped_in(plan.target, run.job_id):  # A run that waits gives up its locks on identities.
+        run.unlock(lock)
+        raise TryAgain(f"another handover has used {plan.target} in the meantime")
 
 
 def roll_back_target(settings: Settings, run: Run, plan: Plan) -> None:
@@ -109,6 +120,7 @@ def keep_if_loaded(settings: Settings, run: Run, plan: Plan) -> None:
 
 
 def _load_and_keep(settings: Settings, run: Run, plan: Plan) -> None:
+    order.leave_mark(run, copy.COPY, plan.source, plan.target)
     run.remember(**_load(settings, run, plan))
     if settings.metadata and plan.has_metadata:
         announcements.record(settings.metadata_store, run.job_id, announcement_of(run.job_id, plan, run.recall))

@@ -1,0 +1,73 @@
+"""Runs handovers with the real job engine in the test's thread, in any order, and disturbs them at chosen places."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from lockd.workflows import databases
+from lockd.workflows.databases import metadata
+from lockd.workflows.handover import build_workflow, rewind
+from lockd.workflows.handover.workflow import KIND, STEP_NAMES
+from lockd.workflows.jobs import Job
+from lockd.workflows.jobs.claims import JobRef
+from lockd.workflows.jobs.slots import Slots
+from lockd.workflows.jobs.worker import Worker
+from lockd.workflows.steps import Failed, Run, Step, Stopped
+from tests.workflows.handover.engine import Service
+from tests.workflows.jobs.progress import take
+
+_CALLS = {"copied": (databases, "copy"), "swapped": (databases, "replace"), "recorded": (metadata, "load")}
+PLACES = (*STEP_NAMES, *_CALLS)
+"""A handover can be disturbed before each step, and after each of these calls."""
+
+
+def fail() -> None:
+    raise Failed("the test says so")
+
+
+def restart() -> None:
+    """Ends a run without a rollback, as the death of its process would."""
+    raise Stopped("the worker is gone")
+
+
+def retry(service: Service, token: str) -> None:
+    """Queues a handover again, without the service's early refusal."""
+    service.jobs.retry(KIND, token, rewind=rewind)
+
+
+def work(service: Service, token: str, place: str = "", disturb: Callable[[], object] = fail) -> Job:
+    """Runs a handover whether or not it has its turn, and calls `disturb` once at this place."""
+    pending = [place]
+
+    def reach(here: str) -> None:
+        if here in pending:
+            pending.clear()
+            disturb()
+
+    def watched(step: Step) -> Step:
+        def action(run: Run) -> None:
+            reach(step.name)
+            step.action(run)
+
+        return Step(step.name, action)
+
+    workflow = build_workflow(service.settings)
+    workflow = replace(workflow, steps=tuple(map(watched, workflow.steps)))
+    worker = Worker(
+        service.jobs.database, service.client, workflow, outage_max=0, prepare_report=lambda _job, report: report
+    )
+    with pytest.MonkeyPatch.context() as patch:
+        if place in _CALLS:
+            module, name = _CALLS[place]
+            function = getattr(module, name)
+
+            def call(*arguments: Any, **options: Any) -> Any:
+                result = function(*arguments, **options)
+                reach(place)
+                return result
+
+            patch.setattr(module, name, call)
+        assert worker.work_on(JobRef(service.job(token).number, KIND, token), take(Slots(1, {})))
+    return service.job(token)

@@ -1,0 +1,83 @@
+"""Tests that a handover which was accepted with datachecks is not copied without them."""
+
+import json
+from contextlib import closing
+
+import pytest
+
+from lockd.workflows import databases
+from lockd.workflows.handover import Settings, build_workflow, record_required_checks
+from lockd.workflows.jobs import State
+from tests.workflows.handover import samples
+from tests.workflows.handover.engine import Service
+from tests.workflows.handover.stepwise import restart, retry, work
+
+pytestmark = pytest.mark.slow
+
+FEW = {"name": "Genes", "expects": "few genes", "value": "SELECT COUNT(*) FROM gene", "at_most": 4}
+LAX = {**FEW, "at_most": 100}
+
+
+def written(path, *checks):
+    path.write_text(json.dumps(checks))
+    return str(path)
+
+
+@pytest.fixture
+def service(tmp_path, lockd_client):
+    service = Service(tmp_path, lockd_client, dc_uri=written(tmp_path / "checks.yml", FEW))
+    with closing(service.jobs.database):
+        service.submit(service.source(3), "job")
+        yield service
+        assert service.workers.stop()
+
+
+def other_settings(service, *checks):
+    return Settings.of({"dc_uri": written(service.folder / "other.yml", *checks)} if checks else {}, service.folder)
+
+
+def is_left_by_worker(service, settings):
+    job = service.job("job")
+    return bool(build_workflow(settings, is_worker=True).place_of(job.id, job.spec, job.memory).obstacle)
+
+
+@pytest.mark.parametrize("checks", [[], [LAX]])
+def test_process_without_the_datachecks_does_not_copy_until_they_are_restored(service, checks):
+    original = service.settings
+    service.settings = other_settings(service, *checks)
+    assert is_left_by_worker(service, service.settings)
+    assert f"accepted with the datachecks of {original.datachecks_file}" in work(service, "job").message
+    assert not databases.exists(service.target)
+    service.settings = original
+    retry(service, "job")
+    assert work(service, "job").state is State.SUCCEEDED
+
+
+def test_process_without_datachecks_does_not_copy_a_source_that_has_changed_since_they_passed(service):
+    work(service, "job", "copy", restart)
+    samples.sqlite(service.folder / "from-3" / f"{samples.CORE}.db", genes=9)
+    service.settings = other_settings(service)
+    assert "dc_uri is not set" in work(service, "job").message
+    assert not databases.exists(service.target)
+
+
+def test_worker_may_keep_the_datachecks_under_another_path(service):
+    service.settings = other_settings(service, FEW, {**LAX, "name": "Additional"})
+    assert not is_left_by_worker(service, service.settings)
+    assert work(service, "job").state is State.SUCCEEDED
+
+
+def test_file_of_datachecks_may_be_edited_after_a_submission(service):
+    written(service.folder / "checks.yml", LAX)
+    assert work(service, "job").state is State.SUCCEEDED
+
+
+@pytest.mark.parametrize("has_checks", [False, True])
+def test_handover_of_an_earlier_release_needs_the_datachecks_of_the_upgraded_service(service, has_checks):
+    samples.execute(service.folder / "jobs.db", "UPDATE lockd_jobs SET spec = json_remove(spec, '$.required_checks')")
+    without = other_settings(service)
+    assert is_left_by_worker(service, without)
+    assert not is_left_by_worker(service, service.settings)
+    record_required_checks(service.settings if has_checks else without, service.jobs)
+    record_required_checks(without, service.jobs)
+    assert is_left_by_worker(service, without) is has_checks
