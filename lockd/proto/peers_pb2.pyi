@@ -56,54 +56,54 @@ class LogEntry(_message.Message):
     def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
 
 class Envelope(_message.Message):
-    __slots__ = ("term", "sequence", "machine_version", "disk", "append_entries", "next_node_idx", "request_vote", "response_vote", "timeout_now", "propose", "ask", "report", "manifest", "gone", "pre_vote", "pre_vote_grant", "status", "wanted_version", "cluster_id", "cluster_since", "life", "writes", "writes_at_start")
+    __slots__ = ("term", "sequence", "machine_version", "storage_id", "append_entries", "next_node_idx", "request_vote", "response_vote", "timeout_now", "propose", "log_query", "report", "manifest", "removal_notice", "pre_vote", "pre_vote_grant", "status", "wanted_version", "cluster_id", "cluster_since", "incarnation", "writes", "writes_at_start")
     TERM_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     MACHINE_VERSION_FIELD_NUMBER: _ClassVar[int]
-    DISK_FIELD_NUMBER: _ClassVar[int]
+    STORAGE_ID_FIELD_NUMBER: _ClassVar[int]
     APPEND_ENTRIES_FIELD_NUMBER: _ClassVar[int]
     NEXT_NODE_IDX_FIELD_NUMBER: _ClassVar[int]
     REQUEST_VOTE_FIELD_NUMBER: _ClassVar[int]
     RESPONSE_VOTE_FIELD_NUMBER: _ClassVar[int]
     TIMEOUT_NOW_FIELD_NUMBER: _ClassVar[int]
     PROPOSE_FIELD_NUMBER: _ClassVar[int]
-    ASK_FIELD_NUMBER: _ClassVar[int]
+    LOG_QUERY_FIELD_NUMBER: _ClassVar[int]
     REPORT_FIELD_NUMBER: _ClassVar[int]
     MANIFEST_FIELD_NUMBER: _ClassVar[int]
-    GONE_FIELD_NUMBER: _ClassVar[int]
+    REMOVAL_NOTICE_FIELD_NUMBER: _ClassVar[int]
     PRE_VOTE_FIELD_NUMBER: _ClassVar[int]
     PRE_VOTE_GRANT_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
     WANTED_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_SINCE_FIELD_NUMBER: _ClassVar[int]
-    LIFE_FIELD_NUMBER: _ClassVar[int]
+    INCARNATION_FIELD_NUMBER: _ClassVar[int]
     WRITES_FIELD_NUMBER: _ClassVar[int]
     WRITES_AT_START_FIELD_NUMBER: _ClassVar[int]
     term: int
     sequence: int
     machine_version: int
-    disk: int
+    storage_id: int
     append_entries: AppendEntries
     next_node_idx: NextNodeIdx
     request_vote: RequestVote
     response_vote: ResponseVote
     timeout_now: TimeoutNow
     propose: Propose
-    ask: Ask
+    log_query: Ask
     report: Report
     manifest: Manifest
-    gone: Gone
+    removal_notice: Gone
     pre_vote: PreVote
     pre_vote_grant: PreVoteGrant
     status: PeerStatus
     wanted_version: int
     cluster_id: int
     cluster_since: int
-    life: int
+    incarnation: int
     writes: int
     writes_at_start: int
-    def __init__(self, term: _Optional[int] = ..., sequence: _Optional[int] = ..., machine_version: _Optional[int] = ..., disk: _Optional[int] = ..., append_entries: _Optional[_Union[AppendEntries, _Mapping]] = ..., next_node_idx: _Optional[_Union[NextNodeIdx, _Mapping]] = ..., request_vote: _Optional[_Union[RequestVote, _Mapping]] = ..., response_vote: _Optional[_Union[ResponseVote, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., propose: _Optional[_Union[Propose, _Mapping]] = ..., ask: _Optional[_Union[Ask, _Mapping]] = ..., report: _Optional[_Union[Report, _Mapping]] = ..., manifest: _Optional[_Union[Manifest, _Mapping]] = ..., gone: _Optional[_Union[Gone, _Mapping]] = ..., pre_vote: _Optional[_Union[PreVote, _Mapping]] = ..., pre_vote_grant: _Optional[_Union[PreVoteGrant, _Mapping]] = ..., status: _Optional[_Union[PeerStatus, _Mapping]] = ..., wanted_version: _Optional[int] = ..., cluster_id: _Optional[int] = ..., cluster_since: _Optional[int] = ..., life: _Optional[int] = ..., writes: _Optional[int] = ..., writes_at_start: _Optional[int] = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., sequence: _Optional[int] = ..., machine_version: _Optional[int] = ..., storage_id: _Optional[int] = ..., append_entries: _Optional[_Union[AppendEntries, _Mapping]] = ..., next_node_idx: _Optional[_Union[NextNodeIdx, _Mapping]] = ..., request_vote: _Optional[_Union[RequestVote, _Mapping]] = ..., response_vote: _Optional[_Union[ResponseVote, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., propose: _Optional[_Union[Propose, _Mapping]] = ..., log_query: _Optional[_Union[Ask, _Mapping]] = ..., report: _Optional[_Union[Report, _Mapping]] = ..., manifest: _Optional[_Union[Manifest, _Mapping]] = ..., removal_notice: _Optional[_Union[Gone, _Mapping]] = ..., pre_vote: _Optional[_Union[PreVote, _Mapping]] = ..., pre_vote_grant: _Optional[_Union[PreVoteGrant, _Mapping]] = ..., status: _Optional[_Union[PeerStatus, _Mapping]] = ..., wanted_version: _Optional[int] = ..., cluster_id: _Optional[int] = ..., cluster_since: _Optional[int] = ..., incarnation: _Optional[int] = ..., writes: _Optional[int] = ..., writes_at_start: _Optional[int] = ...) -> None: ...
 
 class AppendEntries(_message.Message):
     __slots__ = ("commit_index", "prev_index", "prev_term", "entries")
@@ -162,9 +162,9 @@ class PreVoteGrant(_message.Message):
     def __init__(self, round: _Optional[int] = ...) -> None: ...
 
 class PeerStatus(_message.Message):
-    __slots__ = ("commit_index", "heard_life", "rolled_back", "restoring", "digest_index", "digest", "voters", "health", "fitness", "testimony", "grace_ms", "in_sync")
+    __slots__ = ("commit_index", "seen_incarnation", "rolled_back", "restoring", "digest_index", "digest", "voters", "health", "fitness", "testimony", "grace_ms", "in_sync")
     COMMIT_INDEX_FIELD_NUMBER: _ClassVar[int]
-    HEARD_LIFE_FIELD_NUMBER: _ClassVar[int]
+    SEEN_INCARNATION_FIELD_NUMBER: _ClassVar[int]
     ROLLED_BACK_FIELD_NUMBER: _ClassVar[int]
     RESTORING_FIELD_NUMBER: _ClassVar[int]
     DIGEST_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -176,7 +176,7 @@ class PeerStatus(_message.Message):
     GRACE_MS_FIELD_NUMBER: _ClassVar[int]
     IN_SYNC_FIELD_NUMBER: _ClassVar[int]
     commit_index: int
-    heard_life: int
+    seen_incarnation: int
     rolled_back: bool
     restoring: bool
     digest_index: int
@@ -187,7 +187,7 @@ class PeerStatus(_message.Message):
     testimony: Testimony
     grace_ms: int
     in_sync: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, commit_index: _Optional[int] = ..., heard_life: _Optional[int] = ..., rolled_back: bool = ..., restoring: bool = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ..., health: _Optional[bytes] = ..., fitness: _Optional[_Union[Fitness, _Mapping]] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ..., grace_ms: _Optional[int] = ..., in_sync: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, commit_index: _Optional[int] = ..., seen_incarnation: _Optional[int] = ..., rolled_back: bool = ..., restoring: bool = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ..., health: _Optional[bytes] = ..., fitness: _Optional[_Union[Fitness, _Mapping]] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ..., grace_ms: _Optional[int] = ..., in_sync: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Testimony(_message.Message):
     __slots__ = ("sources", "copied_at", "confirmed_at", "outvoted", "disputed", "wanted_checkpoint")
@@ -258,10 +258,10 @@ class Report(_message.Message):
     def __init__(self, blank: bool = ..., last_index: _Optional[int] = ..., listed: bool = ..., members: _Optional[_Iterable[int]] = ..., restored: _Optional[_Union[Manifest, _Mapping]] = ...) -> None: ...
 
 class Gone(_message.Message):
-    __slots__ = ("disk",)
-    DISK_FIELD_NUMBER: _ClassVar[int]
-    disk: int
-    def __init__(self, disk: _Optional[int] = ...) -> None: ...
+    __slots__ = ("storage_id",)
+    STORAGE_ID_FIELD_NUMBER: _ClassVar[int]
+    storage_id: int
+    def __init__(self, storage_id: _Optional[int] = ...) -> None: ...
 
 class Manifest(_message.Message):
     __slots__ = ("commit_index", "index", "term", "size", "sha256", "sources")

@@ -162,13 +162,13 @@ def encode(envelope: Envelope) -> bytes:
     message = pb.Envelope()
     message.term = envelope.term
     message.sequence = envelope.sequence
-    message.disk = envelope.storage_id
+    message.storage_id = envelope.storage_id
     message.machine_version = envelope.machine_version
     message.wanted_version = envelope.wanted_version
     origin = envelope.origin
     message.cluster_id = origin.cluster_id
     message.cluster_since = origin.cluster_since
-    message.life = origin.incarnation
+    message.incarnation = origin.incarnation
     message.writes = origin.writes
     message.writes_at_start = origin.writes_at_start
     if isinstance(envelope.content, RaftMessage):
@@ -210,10 +210,10 @@ def _encode_other(message: pb.Envelope, content: Content) -> None:
             for command, credential in commands:
                 message.propose.proposals.add(command=command, credential=credential)
         case LogQuery(wants_admission, connected, commit_index, term):
-            ask = pb.Ask(
+            query = pb.Ask(
                 applies=wants_admission, reaches=sorted(connected), committed=commit_index, committed_term=term
             )
-            message.ask.CopyFrom(ask)
+            message.log_query.CopyFrom(query)
         case LogReport(blank, last_index, restored, listed, members):
             message.report.CopyFrom(
                 pb.Report(blank=blank, last_index=last_index, listed=listed, members=sorted(members))
@@ -221,14 +221,14 @@ def _encode_other(message: pb.Envelope, content: Content) -> None:
             if restored:
                 message.report.restored.CopyFrom(_encode_manifest(restored))
         case RemovalNotice(storage_id):
-            message.gone.CopyFrom(pb.Gone(disk=storage_id))
+            message.removal_notice.CopyFrom(pb.Gone(storage_id=storage_id))
         case SnapshotManifest():
             message.manifest.CopyFrom(_encode_manifest(content))
         case PeerStatus() as status:
             message.status.CopyFrom(
                 pb.PeerStatus(
                     commit_index=status.commit,
-                    heard_life=status.seen_incarnation,
+                    seen_incarnation=status.seen_incarnation,
                     rolled_back=status.is_rolled_back,
                     restoring=status.is_restoring,
                     grace_ms=status.grace_ms,
@@ -283,8 +283,12 @@ def decode(data: bytes) -> Envelope:
     body = getattr(message, kind)
     _check_numbers(term, sequence)
     content = _decode_content(kind, term, body)
-    origin = Origin(message.cluster_id, message.cluster_since, message.life, message.writes, message.writes_at_start)
-    return Envelope(term, sequence, content, message.machine_version, message.disk, message.wanted_version, origin)
+    origin = Origin(
+        message.cluster_id, message.cluster_since, message.incarnation, message.writes, message.writes_at_start
+    )
+    return Envelope(
+        term, sequence, content, message.machine_version, message.storage_id, message.wanted_version, origin
+    )
 
 
 def _check_numbers(*numbers: int) -> None:
@@ -302,20 +306,20 @@ def _decode_content(kind: str, term: int, body: Any) -> Content:
             return AppendResponse(body.next_index, success=body.success, reset=body.reset)
         case "propose":
             return Propose([(each.command, each.credential) for each in body.proposals])
-        case "ask":
+        case "log_query":
             return LogQuery(body.applies, frozenset(body.reaches), body.committed, body.committed_term)
         case "report":
             _check_numbers(body.last_index)
             restored = _decode_restored(term, body.restored) if body.HasField("restored") else None
             return LogReport(body.blank, body.last_index, restored, body.listed, frozenset(body.members))
-        case "gone":
-            return RemovalNotice(body.disk)
+        case "removal_notice":
+            return RemovalNotice(body.storage_id)
         case "manifest":
             return _decode_manifest(term, body)
         case "status":
             return PeerStatus(
                 body.commit_index,
-                body.heard_life,
+                body.seen_incarnation,
                 body.rolled_back,
                 body.restoring,
                 body.digest_index,

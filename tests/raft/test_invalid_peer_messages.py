@@ -17,8 +17,8 @@ def envelope(term: int = 5, sequence: int = 1, **content: object) -> bytes:
 @pytest.mark.parametrize(
     "data",
     [
-        envelope(term=TOO_LARGE, ask=pb.Ask()),
-        envelope(sequence=2**64 - 1, ask=pb.Ask()),
+        envelope(term=TOO_LARGE, log_query=pb.Ask()),
+        envelope(sequence=2**64 - 1, log_query=pb.Ask()),
         envelope(report=pb.Report(last_index=TOO_LARGE)),
         envelope(next_node_idx=pb.NextNodeIdx(next_index=TOO_LARGE)),
         envelope(request_vote=pb.RequestVote(last_index=TOO_LARGE)),

@@ -67,7 +67,7 @@ _contents: st.SearchStrategy[dict[str, Any]] = weighted(
     (1, fields(peers_pb2.RequestVote.DESCRIPTOR).map(lambda content: {"request_vote": content})),
     (1, st.just({"response_vote": {}})),
     (2, fields(peers_pb2.Report.DESCRIPTOR).map(lambda content: {"report": content})),
-    (1, st.just({"ask": {}})),
+    (1, st.just({"log_query": {}})),
     (2, fields(peers_pb2.Manifest.DESCRIPTOR).map(lambda content: {"manifest": content})),
     (
         2,
