@@ -24,8 +24,11 @@ from lockd.raft.version_gate import VersionGate
 
 log = structlog.get_logger("lockd.raft.leading")
 
-FRESH_HOLD_MS, HELD_BACK_MAX = 50, 16
-"""Up to this many requests for locks that were granted this recently wait for the next entry. See awaits_release()."""
+FRESH_HOLD_MS = 50
+"""A request for a lock that was granted this recently waits for the next entry. See awaits_release()."""
+
+HELD_BACK_MAX = 16
+"""The maximum number of requests that wait in this way."""
 
 
 class Leader:

@@ -54,7 +54,9 @@ class Outbox:
 
     def send(self) -> None:
         """Sends all buffered messages. Call this after the sync."""
-        messages, self.appends, self.held = [*self.appends, *self.held], [], []
+        messages = [*self.appends, *self.held]
+        self.appends = []
+        self.held = []
         self._send(messages)
 
     def _send(self, messages: list[tuple[int, int, Content]]) -> None:

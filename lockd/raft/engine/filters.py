@@ -36,7 +36,8 @@ class VoteTracker:
 
     def admits(self, peer: int, term: int) -> bool:
         if term != self.term:
-            self.term, self.voters = term, set()
+            self.term = term
+            self.voters = set()
         if peer in self.voters:
             return False
         self.voters.add(peer)

@@ -25,7 +25,9 @@ class PreVote:
     """Tracks this node's own pre-vote round, and answers the pre-vote requests of its peers."""
 
     def __init__(self, me: int, journal: Journal, timing: Timing) -> None:
-        self._me, self._journal, self._timing = me, journal, timing
+        self._me = me
+        self._journal = journal
+        self._timing = timing
         self._round = 0
         self._grants = set[int]()
         self._requests: dict[int, _Request] = {}
@@ -55,7 +57,8 @@ class PreVote:
 
     def note_leader(self, now: float) -> None:
         """Records that a leader is alive, which ends this node's own round."""
-        self._leader_heard_at, self.is_running = now, False
+        self._leader_heard_at = now
+        self.is_running = False
 
     def forget_leader(self) -> None:
         """Records that the leader's process is dead, so that no election timeout has to pass first."""

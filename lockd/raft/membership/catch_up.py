@@ -30,9 +30,15 @@ class CatchUp:
         tasks: Tasks,
         now: float,
     ) -> None:
-        self._members, self._engine, self._journal = members, members.engine, members.journal
-        self._joiner, self._snapshots, self._divergence = joiner, compaction.snapshots, divergence
-        self._link, self._send, self._tasks = link, send, tasks
+        self._members = members
+        self._engine = members.engine
+        self._journal = members.journal
+        self._joiner = joiner
+        self._snapshots = compaction.snapshots
+        self._divergence = divergence
+        self._link = link
+        self._send = send
+        self._tasks = tasks
         self.restore_bootstrap = RestoreBootstrap(members, joiner.reports, compaction, monitor, now)
         self.fetched: LoadedSnapshot | None = None
         """A fetched snapshot that is waiting for the replica to install it."""
