@@ -150,8 +150,9 @@ def test_leader_in_dispute_does_not_hand_over_to_a_rival_that_has_not_noticed():
 
     def hide_digests(_source: int, target: int, envelope: Envelope) -> Content:
         content = envelope.content
-        is_hidden = target == damaged.id and isinstance(content, PeerStatus)
-        return replace(content, digest_index=0, digest=b"") if is_hidden else content  # type: ignore[type-var]
+        if target == damaged.id and isinstance(content, PeerStatus):
+            return replace(content, digest_index=0, digest=b"")
+        return content
 
     cluster.taps.append(hide_digests)
     set_owner(damaged, WRONG_OWNER)

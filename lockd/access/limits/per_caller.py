@@ -6,14 +6,14 @@ limit by as many commands as the caller may have in flight.
 
 from collections.abc import Container
 from time import monotonic
-from typing import Any, Protocol
+from typing import Any
 
 from lockd.access.limits.memory import MemoryLimit, runs_full
 from lockd.access.rules import RULES, Rule
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine.constants import DAY_MS, MARK_RANGES_MAX, RECORD_KEEP_MS
-from lockd.machine.state import State
+from lockd.raft.api import ReplicaApi
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Refused
 from lockd.serving.limits.slots import check_limit, check_share, limit_reached
@@ -39,14 +39,10 @@ _RECORDS_PER_MARK_MAX = 1 + MARK_RANGES_MAX
 """One client's mark counts as at most this many request records."""
 
 
-class _Replica(Protocol):
-    state: State
-
-
 class CallerLimits:
     """Counts what each caller uses, and refuses commands that would exceed a per-caller limit."""
 
-    def __init__(self, replica: _Replica, limits: Limits) -> None:
+    def __init__(self, replica: ReplicaApi, limits: Limits) -> None:
         self._replica, self._limits = replica, limits
         self.in_flight: dict[str, int] = {}
         """The total weight of each caller's calls in flight on this node, not counting those that wait for a lock. Idle
