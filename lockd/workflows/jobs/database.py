@@ -4,7 +4,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import wraps
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
@@ -98,7 +98,8 @@ class Database:
         if self._is_sqlite:
             options |= {"connect_args": {"timeout": TIMEOUT_S, "check_same_thread": False}}
         elif url.get_backend_name() == "postgresql":
-            options |= {"connect_args": {**_POSTGRESQL, "client_encoding": "utf8"}, "isolation_level": "READ COMMITTED"}
+            session = {"client_encoding": "utf8", "fallback_application_name": sessions.APPLICATION_NAME}
+            options |= {"connect_args": _POSTGRESQL | session, "isolation_level": "READ COMMITTED"}
         else:
             options |= {"connect_args": {**_MYSQL, "charset": "utf8mb4"}}
         self._engine = create_engine(
@@ -126,6 +127,10 @@ class Database:
         try:
             with _translating_errors(self.safe_uri), self._engine.begin() as connection:
                 yield connection
+        except DatabaseBusy:
+            with suppress(DBAPIError, PoolTimeout):  # The next writer that is blocked tries again.
+                sessions.end_silent_sessions(self._engine)
+            raise
         finally:
             self._writers.release()
 

@@ -11,11 +11,12 @@ from contextlib import closing
 from typing import Any
 
 from pymysql.converters import escape_string
-from sqlalchemy import Connection, Engine, event
+from sqlalchemy import Connection, Engine, event, text
 from sqlalchemy.pool import ConnectionPoolEntry
 
 IDLE_S = 20
 LOCK_WAIT_S = 10
+APPLICATION_NAME = "lockd-jobs"  # identifies the sessions of services and workers in PostgreSQL
 
 _ENCODING = "lockd_encoding"  # the key in Connection.info for the encoding of a PostgreSQL database
 _PACKET_MAX = "lockd_packet_max"  # the key in Connection.info for MySQL's max_allowed_packet
@@ -36,6 +37,21 @@ def configure(engine: Engine) -> None:
     else:
         event.listen(engine, "connect", _prepare_mysql, insert=True)  # This runs before SQLAlchemy reads sql_mode.
         event.listen(engine, "before_cursor_execute", _check_packet_size)
+
+
+def end_silent_sessions(engine: Engine) -> None:
+    """Ends lockd's own PostgreSQL sessions that have fallen silent in the middle of a statement.
+
+    PostgreSQL counts such a session as active, so its idle timeout does not apply. MySQL's network timeouts do.
+    """
+    if engine.name == "postgresql":
+        statement = text(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = current_database()"
+            " AND usename = session_user AND application_name = :name AND state = 'active'"
+            " AND wait_event_type = 'Client' AND state_change < now() - make_interval(secs => :idle)"
+        )
+        with engine.connect() as connection:
+            connection.execute(statement, {"name": APPLICATION_NAME, "idle": IDLE_S})
 
 
 def codec_of(connection: Connection) -> str:

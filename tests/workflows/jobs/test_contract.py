@@ -8,7 +8,9 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from functools import cache, partial
+from typing import Any
 
+import psycopg
 import pytest
 from sqlalchemy import Connection, delete, event, make_url, select
 
@@ -357,3 +359,20 @@ def test_waiting_transaction_gives_up_but_a_request_is_repeated(
             submission = threads.submit(Jobs(other).submit, KIND, Submission({}, id="a"))
             eventually(lambda: refusals)
         assert submission.result(TIMEOUT_S).id == "a"
+
+
+@pytest.mark.parametrize("case", ["postgresql-postgresql"])
+def test_others_go_on_after_a_process_falls_silent_in_the_middle_of_a_statement(
+    jobs: Jobs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with jobs.database.reading(), jobs.database.reading():
+        pass  # The pool now has two connections, whose own idle timeout stays long.
+    monkeypatch.setattr(sessions, "IDLE_S", 1)
+    monkeypatch.setattr(sessions, "LOCK_WAIT_S", 1)
+    with jobs.database.reading() as silent:
+        driver: Any = silent.connection.driver_connection
+        with suppress(psycopg.OperationalError), driver.pipeline():  # It sends the statement, but no Sync message.
+            driver.execute("SELECT * FROM lockd_jobs_schema FOR UPDATE").fetchall()
+            jobs.submit(KIND, Submission({}, id="a"))
+        silent.invalidate()
+    assert jobs.get(KIND, "a").state is State.QUEUED
