@@ -24,6 +24,7 @@ BENCHMARKS = {
     "startup": "The time that `lockd run x -- true` takes.",
     "crontab": "The start and the memory of 50 jobs that are due at once. About 2 minutes.",
     "event-backlog": "The event service with 1,000 jobs in eHive and 10,000 queued. About 7 minutes.",
+    "job-lists": "Lists of jobs in histories of 1,000 and 100,000. About 1 minute.",
     "database-copy": "A database copy beside `mysqldump | mysql`. About 3 minutes.",
 }
 """What each benchmark measures. Its module has the same name, with underscores."""

@@ -185,6 +185,12 @@ def test_event_backlog_benchmark_prints_its_table(tmp_path):
 
 
 @pytest.mark.long_bench
+def test_job_lists_benchmark_prints_its_table():
+    table = rows(printed("job_lists", "--jobs", "1000", "--rounds", "1"))
+    assert all(float(cell) > 0 for cell in table["a process's failed jobs"])
+
+
+@pytest.mark.long_bench
 def test_crontab_benchmark_prints_its_table():
     assert len(rows(printed("crontab", "--jobs", "2", "--rounds", "1"))) > 2
 

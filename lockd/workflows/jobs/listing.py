@@ -6,9 +6,10 @@ nothing about single values. Only numbers are sorted, because one row can exceed
 """
 
 from collections.abc import Collection, Mapping, Sequence
+from functools import lru_cache
 from typing import Any
 
-from sqlalchemy import Connection, Select, func, select, true, union_all
+from sqlalchemy import Connection, Select, bindparam, func, select, true, union_all
 
 from lockd.workflows.jobs import tables
 from lockd.workflows.jobs.rows import COLUMNS, job_of
@@ -17,6 +18,7 @@ from lockd.workflows.jobs.values import Job, State
 
 SAMPLE = 500  # This many entries of an index show how rare its condition is.
 
+_NUMBER_MAX = 2**63 - 1
 _jobs = tables.jobs
 
 
@@ -33,17 +35,29 @@ def newest(
     unknown = _unknown_states(connection, kind) if State.FAILED in states else ()
     # Each state gets its own walk, because the index returns jobs in order only within one state.
     by_state = [_in_state(kind, state) for state in sorted({*states, *unknown})] or [_in_state(kind, None)]
-    by_label = [_with_label(name, label_key(connection, value)) for name, value in labels.items()]
-    reach = _sample(connection, [*by_label, *by_state], before) if labels else dict.fromkeys(by_state, 0)
-    walks = []
-    for in_state in by_state:
-        rarest, *others = sorted([*by_label, in_state], key=reach.__getitem__)
-        walks.append(select(_descending(_intersect(rarest, others), before).limit(limit).subquery()))
-    page = _descending(select(union_all(*walks).subquery()), 0).limit(limit).subquery()
-    rows = connection.execute(select(*COLUMNS).join_from(page, _jobs, _jobs.c.number == page.c[0]))
+    by_label = [_with_label(name) for name in labels]
+    values: dict[str, Any] = {f"label_{name}": label_key(connection, value) for name, value in labels.items()}
+    values |= {"before": before or _NUMBER_MAX, "sample": SAMPLE, "limit": limit}
+    conditions = (*by_label, *by_state)
+    reach = dict(zip(conditions, connection.execute(_sample(conditions), values).one(), strict=True)) if labels else {}
+    walks = tuple(tuple(sorted([*by_label, in_state], key=lambda each: reach.get(each) or 0)) for in_state in by_state)
+    rows = connection.execute(_page(walks), values)
     return sorted(map(job_of, rows), key=lambda job: job.number, reverse=True)
 
 
+# The queries are cached, because building one takes SQLAlchemy longer than running it takes the database.
+
+
+@lru_cache
+def _page(walks: tuple[tuple[Select[Any], ...], ...]) -> Select[Any]:
+    """Selects the newest jobs that meet all conditions of any walk. Each walk lists its rarest condition first."""
+    found = [_descending(_intersect(rarest, others)).limit(bindparam("limit")).subquery() for rarest, *others in walks]
+    merged = union_all(*(each.select() for each in found)).subquery()
+    page = select(merged).order_by(merged.c[0].desc()).limit(bindparam("limit")).subquery()
+    return select(*COLUMNS).join_from(page, _jobs, _jobs.c.number == page.c[0])
+
+
+@lru_cache
 def _in_state(kind: str | None, state: str | None) -> Select[Any]:
     query = select(_jobs.c.number)
     if kind is not None:
@@ -53,21 +67,21 @@ def _in_state(kind: str | None, state: str | None) -> Select[Any]:
     return query
 
 
-def _with_label(name: str, key: str) -> Select[Any]:
+@lru_cache
+def _with_label(name: str) -> Select[Any]:
     labels = tables.labels.alias()
-    return select(labels.c.job).where(labels.c.name == name, labels.c.value == key)
+    return select(labels.c.job).where(labels.c.name == name, labels.c.value == bindparam(f"label_{name}"))
 
 
-def _descending(numbers: Select[Any], before: int) -> Select[Any]:
+@lru_cache
+def _sample(conditions: tuple[Select[Any], ...]) -> Select[Any]:
+    """Selects the job number that each condition reaches after SAMPLE matches. The rarest has the lowest, or none."""
+    return select(*(_descending(each).offset(bindparam("sample")).limit(1).scalar_subquery() for each in conditions))
+
+
+def _descending(numbers: Select[Any]) -> Select[Any]:
     number = numbers.selected_columns[0]
-    return numbers.where(number < before if before else true()).order_by(number.desc())
-
-
-def _sample(connection: Connection, conditions: Sequence[Select[Any]], before: int) -> dict[Select[Any], int]:
-    """Returns the job number that each condition reaches after SAMPLE matches, or 0. The rarest has the lowest."""
-    probes = [_descending(each, before).offset(SAMPLE).limit(1).scalar_subquery() for each in conditions]
-    numbers = connection.execute(select(*probes)).one()
-    return {condition: number or 0 for condition, number in zip(conditions, numbers, strict=True)}
+    return numbers.where(number < bindparam("before")).order_by(number.desc())
 
 
 def _intersect(numbers: Select[Any], others: Sequence[Select[Any]]) -> Select[Any]:
