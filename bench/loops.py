@@ -167,13 +167,24 @@ async def measure(service: Service, tasks: int, seconds: float, name_of: NameOf)
 async def in_rounds(
     services: Sequence[Service | Elsewhere], tasks: Sequence[int], rounds: int, seconds: float, name_of: NameOf
 ) -> Rows:
-    """Measures the services one after another, in a new random order each time."""
-    rows: Rows = {(service.title, count): Row() for service in services for count in tasks}
+    """Measures the services one after another, in a new random order each time.
+
+    A service is measured in all its placements. For each number of tasks, the one with the highest median rate counts.
+    """
+    placed: list[Service | Elsewhere] = []
+    for service in services:
+        placed.extend(service.placements() if isinstance(service, Service) else [service])
+    results = {count: [(service, Row()) for service in placed] for count in tasks}
     for _ in range(rounds):
         for count in tasks:
-            for service in random.sample(services, len(services)):
+            for service, row in random.sample(results[count], len(placed)):
                 run = partial(measure, service) if isinstance(service, Service) else service.measure
-                rows[service.title, count].windows.append(await run(count, seconds, name_of))
+                row.windows.append(await run(count, seconds, name_of))
+    rows: Rows = {}
+    for count in tasks:
+        for service in services:
+            candidates = [row for each, row in results[count] if each.title == service.title]
+            rows[service.title, count] = max(candidates, key=lambda row: statistics.median(row.rates))
     return rows
 
 

@@ -60,6 +60,10 @@ class Service(ABC):
     def pids(self) -> Mapping[str, int]:
         """Returns the process IDs of the service's servers, by role."""
 
+    def placements(self) -> Sequence["Service"]:
+        """Returns this service once for each way of placing its clients on its nodes. The fastest one is reported."""
+        return [self]
+
 
 def _lock_options(*, waits: bool) -> dict[str, Any]:
     """Returns no option for a release that waits, so that the clients of earlier releases can be measured too."""
@@ -207,16 +211,27 @@ class LockdSingleCalls(Service):
         return Lockd(self._cluster, is_shared=False).pids()
 
 
-class EtcdService(Service):
+class _EtcdBase(Service):
     """An etcd cluster as a benchmarked service. Its clients spread over all nodes, unless `only_leader` is set."""
-
-    title = "etcd, 3 nodes"
 
     def __init__(self, etcd: Etcd, *, only_leader: bool = False) -> None:
         self._etcd, self._only_leader = etcd, only_leader
 
+    def placements(self) -> Sequence[Service]:
+        return [type(self)(self._etcd, only_leader=only_leader) for only_leader in (True, False)]
+
     def _endpoints(self) -> list[str]:
         return self._etcd.endpoints(eventually(self._etcd.leader)) if self._only_leader else self._etcd.endpoints()
+
+    def pids(self) -> Mapping[str, int]:
+        leader = self._etcd.leader()
+        return {"leader" if name == leader else name: process.pid for name, process in self._etcd.processes.items()}
+
+
+class EtcdService(_EtcdBase):
+    """An etcd cluster whose callers are asyncio tasks, with a client each."""
+
+    title = "etcd, 3 nodes"
 
     @asynccontextmanager
     async def lockers(self, count: int) -> AsyncIterator[list[EtcdClient]]:
@@ -242,27 +257,17 @@ class EtcdService(Service):
         with suppress(grpc.RpcError):  # The lease may have expired.
             await client.close()
 
-    def pids(self) -> Mapping[str, int]:
-        leader = self._etcd.leader()
-        return {"leader" if name == leader else name: process.pid for name, process in self._etcd.processes.items()}
 
-
-class BlockingEtcd(Service):
-    """An etcd cluster whose callers are threads, with a blocking client each. They spread over all nodes."""
+class BlockingEtcd(_EtcdBase):
+    """An etcd cluster whose callers are threads, with a blocking client each."""
 
     title, is_blocking = "etcd, blocking clients", True
 
-    def __init__(self, etcd: Etcd) -> None:
-        self._etcd = etcd
-
     @asynccontextmanager
     async def lockers(self, count: int) -> AsyncIterator[list[BlockingEtcdClient]]:
-        endpoints = islice(cycle(self._etcd.endpoints()), count)
+        endpoints = islice(cycle(self._endpoints()), count)
         with ExitStack() as stack:
             yield [stack.enter_context(closing(BlockingEtcdClient(endpoint))) for endpoint in endpoints]
-
-    def pids(self) -> Mapping[str, int]:
-        return EtcdService(self._etcd).pids()
 
 
 class RedisLocker:
