@@ -9,6 +9,8 @@ from lockd.workflows.steps import Place
 
 UNDER_WAY: Final = "under_way"
 """The key in a job's memory that is true while its process runs, false afterwards, and absent before."""
+WAS_UNDER_WAY: Final = "was_under_way"
+"""The key in a job's memory for the value that UNDER_WAY had when the job was retried."""
 OUT_OF_ORDER: Final = "out_of_order"
 """The key in a job's memory that is true if an operator has let it run after a newer job."""
 OVERTAKEN_BY: Final = "overtaken_by"
@@ -52,12 +54,17 @@ def overtaker_of(job: Job, others: Iterable[Job]) -> str:
 
 
 def has_started(job: Job) -> bool:
-    return bool(job.done) or UNDER_WAY in job.memory
+    """Returns whether a job has started its process. A run does not count while a retry is about to repeat it."""
+    return bool(job.done) or UNDER_WAY in job.memory or (job.ended is not None and WAS_UNDER_WAY in job.memory)
 
 
 def is_untracked(job: Job) -> bool:
-    """Returns whether a job has ended without having seen its end in eHive, where it may therefore still run."""
-    return job.ended is not None and bool(job.spec.get("hive") and job.memory.get(UNDER_WAY))
+    """Returns whether a job has ended or been retried without having seen its end in eHive, where it may still run."""
+    if not job.spec.get("hive"):
+        return False
+    if UNDER_WAY in job.memory:
+        return job.ended is not None and bool(job.memory[UNDER_WAY])
+    return bool(job.memory.get(WAS_UNDER_WAY))
 
 
 def will_run_again(job: Job) -> bool:

@@ -28,6 +28,17 @@ def portable(value: Any, depth_max: int = _MESSAGE_LEVELS) -> Any:
     return _convert(value, depth_max, _MESSAGE_LEVELS)
 
 
+def is_same_json(one: Any, other: Any) -> bool:
+    """Compares two values, but ignores the last digit of a fraction, which MySQL's JSON type may have changed."""
+    if isinstance(one, dict) and isinstance(other, dict):
+        return one.keys() == other.keys() and all(is_same_json(each, other[key]) for key, each in one.items())
+    if isinstance(one, list) and isinstance(other, list):
+        return len(one) == len(other) and all(map(is_same_json, one, other))
+    if isinstance(one, float) and isinstance(other, float):
+        return math.isclose(one, other, rel_tol=1e-15)
+    return bool(one == other)
+
+
 def _convert(value: Any, depth_left: int, levels_left: int) -> Any:
     match value:
         case str():

@@ -4,7 +4,7 @@ import json
 import re
 import uuid
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import cached_property, partial
@@ -33,6 +33,7 @@ from lockd.workflows.event.values import (
     view_of_foreign,
 )
 from lockd.workflows.jobs import Backlog, Job, Jobs, Page, UnknownJob, WrongState
+from lockd.workflows.jobs.backlog import EXPLAIN_AGE_S
 from lockd.workflows.jobs.store import RETRY_REQUEST
 from lockd.workflows.jobs.tables import ID_MAX as TASK_MAX
 from lockd.workflows.jobs.values import FINAL, Rejected
@@ -50,7 +51,7 @@ UNFINISHED: Final = frozenset(EngineState) - FINAL
 
 _ID: Final = re.compile(rf"[A-Za-z0-9._@:+-]{{1,{ID_MAX}}}")
 _NUMBER: Final = re.compile(r"[1-9][0-9]{0,17}")  # an id that fits into eHive's job table
-_UNSUCCESSFUL: Final = (EngineState.FAILED, EngineState.CANCELLED)
+_UNSUCCESSFUL: Final = (State.FAILED, State.CANCELLED)
 # for ids that are derived from an event's content
 _NAMESPACE: Final = uuid.UUID("5d0e6a38-2f0c-4f4d-9f37-6d1b1c0f7a52")
 
@@ -122,7 +123,7 @@ class Events:
         """
         if found := self._newest(process, id):
             return replace(
-                self.view(found), overtaken_by=self._overtaker(found) if found.state in _UNSUCCESSFUL else ""
+                self.view(found), overtaken_by=self._overtaker(found) if state_of(found) in _UNSUCCESSFUL else ""
             )
         hive = self._process(process).hive
         if hive is None or not _NUMBER.fullmatch(id):
@@ -135,7 +136,15 @@ class Events:
     def view(self, job: Job) -> EventJob:
         """Returns a stored job as callers see it. The jobs that it waits for are named like `dump_dna 21`."""
         found = view_of(self._backlog.explain(job))
-        return replace(found, waits_for=tuple(map(self._owner_name, found.waits_for)))
+        message = found.message + self._trouble_ahead(job)
+        return replace(found, message=message, waits_for=tuple(map(self._owner_name, found.waits_for)))
+
+    def knows(self, process: str) -> bool:
+        """Returns whether a process is defined, or has stored jobs from the time when it was."""
+        if process in self.settings.lookups.processes:
+            return True
+        is_valid = len(process) <= PROCESS_MAX and process.isprintable()
+        return is_valid and bool(self.jobs.list(kind=KIND, labels={"process": process}, limit=1).jobs)
 
     def list(self, *, states: Collection[State], labels: Mapping[str, str], before: int, limit: int) -> Page:
         """Returns a page of stored jobs like Jobs.list(), but selects them by the states that callers see."""
@@ -193,14 +202,13 @@ class Events:
             raise WrongState(f"{process} {id} was not started by an event; reset it with eHive's beekeeper.pl")
         if request_id and job.memory.get(RETRY_REQUEST) == request_id:
             return self.view(job)
-        state = view_of(job).state
-        if state not in (State.FAILED, State.CANCELLED):
+        if state_of(job) not in _UNSUCCESSFUL:
             raise WrongState(f"{process} {id} has not failed; only a failed or cancelled job can be retried")
-        if not job.state.is_final:
-            raise WrongState(f"{process} {id} still has jobs in eHive that may run; retry it when they have ended")
         try:
             if not job.damage and not job.done:
                 check_runnable(job.spec, self.settings.lookups)
+            if not job.state.is_final:
+                self._check_no_worker_runs(job)
         except Failed as error:
             raise WrongState(f"{process} {id} cannot be retried: {error}") from None
         if not out_of_order and (newer := self._overtaker(job)):
@@ -211,52 +219,76 @@ class Events:
             )
         memory = {RETRY_REQUEST: request_id, order.OUT_OF_ORDER: out_of_order}
         memory[order.OVERTAKEN_BY] = job.memory.get(order.OVERTAKEN_BY, "")
-        return self.view(self.jobs.retry(KIND, job.id, by=by, rewind=partial(_rewind, memory)))
+        return self.view(self.jobs.retry(KIND, job.id, by=by, rewind=partial(_rewind, memory), has_failed=_has_failed))
 
     def delete(self, process: str, id: str) -> None:
         """Deletes one job, but not its descendants in eHive.
 
-        Raises UnknownJob, or AlreadyRunning while eHive runs it.
+        Raises UnknownJob, or AlreadyRunning if eHive has started it and has work left.
         """
         found = self._newest(process, id)
         if found is None:
             self._delete_foreign(process, id)
             return
-        self._withdraw_from_ehive(found, id)
+        self._withdraw_from_ehive(found, ehive.remove)
         for other in order.competitors_of(self.jobs, found) if order.has_started(found) else ():
             if other.number < found.number:
                 self.jobs.annotate(KIND, other.id, **{order.OVERTAKEN_BY: id})
         self.jobs.delete(KIND, found.id)
-        self._withdraw_again(found, id)
+        self._withdraw_again(found)
 
     def cancel(self, process: str, id: str, *, by: str = "") -> EventJob:
         """Stops a job as delete() does, but keeps its record. `by` names the caller in the job's reports.
 
-        Raises UnknownJob, AlreadyRunning while eHive runs the job, or WrongState if it has succeeded or failed.
+        Raises UnknownJob, AlreadyRunning like delete(), or WrongState if it has succeeded or failed.
         """
         found = self._newest(process, id)
         if found is None:
             self.get(process, id)
             raise WrongState(f"{process} {id} was not started by an event, so it has no record to keep; delete it")
         if view_of(found).state in (State.COMPLETE, State.FAILED):
-            how = "ended" if found.state.is_final else "failed, and ends when its other jobs in eHive have"
-            raise WrongState(f"{process} {id} has already {how}, so it cannot be cancelled")
-        self._withdraw_from_ehive(found, id)
+            refusal = f"{process} {id} has already {'ended' if found.state.is_final else 'failed'}"
+            details = "" if found.state.is_final else f": {found.message}"
+            raise WrongState(f"{refusal}, so it cannot be cancelled{details}")
+        self._withdraw_from_ehive(found, ehive.cancel)
         cancelled = self.jobs.cancel(KIND, found.id, by=by)
-        self._withdraw_again(found, id)
+        self._withdraw_again(found)
         return self.view(cancelled)
 
-    def _withdraw_again(self, found: Job, id: str) -> None:
-        """Removes the eHive job that the worker of a retry may have created just before its job was stopped."""
-        if found.memory.get(RESET_FAILED):
-            with suppress(AlreadyRunning, TryAgain):  # The genome's next job waits for it.
-                self._withdraw_from_ehive(found, id)
+    def _check_no_worker_runs(self, job: Job) -> None:
+        """Raises Failed if eHive's workers are running any of a failed job's other eHive jobs.
 
-    def _withdraw_from_ehive(self, found: Job, id: str) -> None:
-        """Removes a job from its eHive pipeline, if it has one. Raises AlreadyRunning if it may still be running."""
+        Ready jobs are no obstacle to a retry, because a `wait_for` rule may block them until the failed ones are reset.
+        """
+        if hive := hive_of(job.spec, self.settings.lookups):
+            remote = ehive.read_state(hive, int(job.spec["job"]), origin_of(job.spec, self.settings.lookups))
+            if remote.working:
+                raise Failed(f"it still has jobs in eHive that may run. {remote.remaining}")
+
+    def _trouble_ahead(self, job: Job) -> str:
+        """Returns a further sentence for the message of a job that is queued behind a failed one, or else ""."""
+        if job.state is not EngineState.QUEUED or not job.spec.get("hive"):
+            return ""
+        snapshot = self._backlog.read(EXPLAIN_AGE_S)
+        entry = snapshot.entries.get(job.number)
+        first = snapshot.ahead_of(entry) if entry else None
+        if first and first.place.stage == State.FAILED:
+            with suppress(UnknownJob):
+                return f". It has failed: {view_of(self.jobs.get(KIND, first.ref.id)).message}"
+        return ""
+
+    def _withdraw_again(self, found: Job) -> None:
+        """Removes the eHive job that a worker may have created just before its job was stopped."""
+        with suppress(AlreadyRunning, TryAgain):  # The genome's next job waits for it.
+            self._withdraw_from_ehive(found, ehive.cancel)
+
+    def _withdraw_from_ehive(self, found: Job, withdraw: Callable[[Address, int, ehive.Origin], None]) -> None:
+        """Cancels or removes a job in its eHive pipeline, if it has one. Raises AlreadyRunning if it may still run."""
         try:
             if hive := hive_of(found.spec, self.settings.lookups):
-                _remove_from_ehive(hive, id, origin_of(found.spec, self.settings.lookups))
+                withdraw(hive, int(found.spec["job"]), origin_of(found.spec, self.settings.lookups))
+        except ehive.JobInProgress as error:
+            raise AlreadyRunning(str(error)) from None
         except ehive.NoSuchJob:
             pass
         except Failed as error:  # the job's pipeline is no longer configured, or cannot be read
@@ -270,7 +302,9 @@ class Events:
         try:
             if ehive.read_state(known.hive, int(id)).analysis != known.analysis:
                 raise _unknown(process, id)
-            _remove_from_ehive(known.hive, id)
+            ehive.remove(known.hive, int(id))
+        except ehive.JobInProgress as error:
+            raise AlreadyRunning(str(error)) from None
         except ehive.NoSuchJob:
             raise _unknown(process, id) from None
 
@@ -320,7 +354,7 @@ class Events:
         for number in count(2):
             found = jobs_of_event(self.jobs, event_id, event, processes)
             is_complete = len(found) == len(processes)
-            if not found or (is_complete and not any(job.state in _UNSUCCESSFUL for job in found)):
+            if not found or (is_complete and not any(state_of(job) in _UNSUCCESSFUL for job in found)):
                 return event_id, found
             event_id = f"{event_id.partition('.')[0]}.{number}"
         raise AssertionError  # count() is endless
@@ -361,7 +395,9 @@ def _rewind(memory: Mapping[str, Any], job: Job) -> Job:
     A failed process starts over; after a successful one, only follow-up events remain.
     """
     if not job.done and order.FOLLOW_UP_SEED not in job.memory:
-        job = replace(job, memory={RESET_FAILED: True}, progress_complete=0)
+        was_under_way = job.memory.get(order.UNDER_WAY, job.memory.get(order.WAS_UNDER_WAY))
+        kept = {} if was_under_way is None else {order.WAS_UNDER_WAY: was_under_way}
+        job = replace(job, memory={RESET_FAILED: True, **kept}, progress_complete=0)
     return replace(job, memory={**job.memory, **memory})
 
 
@@ -369,11 +405,8 @@ def _locks(event: Mapping[str, Any], processes: Sequence[Process]) -> tuple[str,
     return tuple(lock_of(process.name, event["genome"]) for process in processes)
 
 
-def _remove_from_ehive(hive: Address, id: str, origin: ehive.Origin | None = None) -> None:
-    try:
-        ehive.remove(hive, int(id), origin)
-    except ehive.JobInProgress as error:
-        raise AlreadyRunning(str(error)) from None
+def _has_failed(job: Job) -> bool:
+    return state_of(job) is State.FAILED
 
 
 def _unknown(process: str, id: str) -> UnknownJob:

@@ -17,6 +17,7 @@ import structlog
 from lockd.workflows.databases import Address
 from lockd.workflows.event import ehive
 from lockd.workflows.event.lookups import Lookups, Process
+from lockd.workflows.event.portable import is_same_json
 from lockd.workflows.event.values import KIND
 from lockd.workflows.jobs import DatabaseDown, IdConflict, Job, Jobs, Submission, UnknownJob
 from lockd.workflows.jobs.values import Rejected
@@ -130,7 +131,7 @@ def origin_of(spec: Mapping[str, Any], lookups: Lookups) -> ehive.Origin:
 
 def _is_of(event: Mapping[str, Any], job: Job) -> bool:
     """Returns whether a job was created for this event. Its passwords may have been erased since."""
-    return job.spec.get("event") in (event, mask_passwords(event))
+    return any(is_same_json(job.spec.get("event"), each) for each in (event, mask_passwords(event)))
 
 
 def _task(id: str, process: Process) -> str:

@@ -1,8 +1,13 @@
-"""Starts an event's job in its eHive pipeline, and follows it until none of its eHive jobs can run any more."""
+"""Starts an event's job in its eHive pipeline, and follows it until none of its eHive jobs can run any more.
+
+A failure or a time limit does not stop eHive. The event's job is then shown as failed, but it keeps its lock and its
+turn for as long as eHive may run more of it.
+"""
 
 import json
 import math
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -20,16 +25,17 @@ from lockd.workflows.event.service import RESET_FAILED
 from lockd.workflows.event.values import State, label_of
 from lockd.workflows.jobs import Job
 from lockd.workflows.jobs.values import Rejected
-from lockd.workflows.steps import Failed, Run, TryAgain, duration
+from lockd.workflows.steps import Failed, Run, Stopped, TryAgain, duration
 
 OUTPUT_MAX: Final = 1_000_000  # bytes as JSON
 POLL_MIN_S: Final = 0.5
 POLL_MAX_S: Final = 30.0
-GIVE_UP_S: Final = 300.0
-"""After a failure, the job waits this long for eHive to claim its remaining ready jobs before it gives them up."""
+ALERT_AFTER_S: Final = 300.0
+"""A failure is reported as an error when the job ends, or once its other eHive jobs have not changed for this long."""
 RECHECK_S: Final = 5.0
 
 _BEGAN: Final = "began"  # the key in a job's memory for the Unix time at which eHive could first claim it
+_ALERTED: Final = "alerted"  # the key in a job's memory that is true once its failure has been reported as an error
 _TIMED_OUT: Final = "timed_out"  # the key in a job's memory for its reason to fail, once its time limit has passed
 
 
@@ -40,13 +46,18 @@ class Success(NamedTuple):
     reused: int
 
 
-def run_in_ehive(run: Run, process: Process, origin: ehive.Origin, poller: Poller, depth_max: int) -> Success:
-    """Starts the eHive job and waits for its end. Raises Failed if it has failed."""
+def run_in_ehive(
+    run: Run, process: Process, origin: ehive.Origin, poller: Poller, depth_max: int, on_blocked: Callable[[], None]
+) -> Success:
+    """Starts the eHive job and waits for its end. Raises Failed if it has failed.
+
+    `on_blocked` is called whenever `wait_for` rules begin to hold the job up.
+    """
     try:
         if not run.recall(_BEGAN):
             with reporting_stalls(run):
                 _start(run, poller.address, origin)
-        remote = _follow(run, process, origin, poller)
+        remote = _follow(run, process, origin, poller, on_blocked)
     except ehive.NoSuchJob:
         run.pause(RECHECK_S)  # Delete and Cancel remove the eHive job first, so give them time to stop this job too
         raise
@@ -55,29 +66,31 @@ def run_in_ehive(run: Run, process: Process, origin: ehive.Origin, poller: Polle
     if size > OUTPUT_MAX:
         output = None
         run.report(f"its output has {size} bytes and is stored only in eHive's table result", "WARN")
-    if run.recall(_TIMED_OUT) or remote.status is ehive.Status.FAILED:
+    if remote.skipped:
+        run.report(
+            f"eHive jobs that were marked as done by hand, and that no worker finished: {remote.skipped}", "WARN"
+        )
+    if failure := _failure(run, remote):
         run.remember(output=output, **{UNDER_WAY: False})
-        raise Failed(run.recall(_TIMED_OUT) or remote.message)
+        raise Failed(failure)
     return Success(output, remote.reused)
 
 
-def wait_for_untracked(run: Run, other: Job, origin: ehive.Origin, poller: Poller) -> None:
-    """Waits until eHive cannot run any more of a job that has ended early, as it does if its pipeline was missing."""
-    id, wait = int(other.spec["job"]), POLL_MIN_S
+def wait_for_untracked(
+    run: Run, other: Job, origin: ehive.Origin, poller: Poller, check_turn: Callable[[], object]
+) -> None:
+    """Waits until eHive cannot run any more of a job that has ended early, as it does if its pipeline was missing.
+
+    `check_turn` must raise Stopped if that job has been retried and goes first, since it then needs the lock.
+    """
+    wait = POLL_MIN_S
     run.pause(0)  # The first answer can take a while, in which the worker may start another job.
     with suppress(ehive.NoSuchJob):
-        while not _give_up(poller.read(run, id, origin), poller.address, id, origin, "its event has ended"):
-            run.status(f"Waiting for {label_of(other)}, which has ended but is still running in eHive")
+        while (remote := poller.read(run, int(other.spec["job"]), origin)).may_run:
+            run.status(f"Waiting for the remaining eHive jobs of {label_of(other)}. {remote.remaining}")
             run.pause(wait)
+            check_turn()
             wait = min(wait * 1.5, POLL_MAX_S)
-
-
-def _give_up(remote: ehive.JobState, hive: Address, id: int, origin: ehive.Origin, reason: str) -> bool:
-    """Keeps eHive from starting more of a job, and returns whether none of it is running either.
-
-    A ready job that was left behind could run later, beside or after the next event's job.
-    """
-    return (not remote.waiting or ehive.abandon(hive, id, origin, reason)) and not remote.working
 
 
 def _start(run: Run, hive: Address, origin: ehive.Origin) -> None:
@@ -91,42 +104,69 @@ def _start(run: Run, hive: Address, origin: ehive.Origin) -> None:
     run.remember(**{UNDER_WAY: True})
     if run.recall(RESET_FAILED):
         run.check()
-        timestamp = origin.timestamp or datetime.now(UTC).isoformat(timespec="microseconds")
-        if ehive.restore(hive, id, replace(origin, timestamp=timestamp)):
-            run.report(f"job {id} was created again in eHive")
-        elif count := ehive.reset_failed(hive, id, origin):
+        count = 0 if _restore(run, hive, origin) else ehive.reset_failed(hive, id, origin)
+        if count:
             run.report(f"failed jobs reset in eHive: {count}")
         run.remember(**{RESET_FAILED: False})
-    ehive.start(hive, id, origin)
+    try:
+        ehive.start(hive, id, origin)
+    except ehive.NoSuchJob:
+        if ehive.can_queue(hive, origin.analysis) or not _restore(run, hive, origin):
+            raise
+        ehive.start(hive, id, origin)
     run.remember(**{_BEGAN: time.time()})
 
 
-def _follow(run: Run, process: Process, origin: ehive.Origin, poller: Poller) -> ehive.JobState:
+def _restore(run: Run, hive: Address, origin: ehive.Origin) -> bool:
+    """Creates the eHive job if it was cancelled, or only had its id reserved. Returns False if that id is in use."""
+    id = int(run.spec["job"])
+    timestamp = origin.timestamp or datetime.now(UTC).isoformat(timespec="microseconds")
+    if not ehive.restore(hive, id, replace(origin, timestamp=timestamp)):
+        return False
+    try:
+        run.report(f"job {id} was created in eHive")
+    except Stopped:  # A cancellation may have come just too early to remove the job.
+        ehive.withdraw(hive, {id: origin})
+        raise
+    return True
+
+
+def _follow(
+    run: Run, process: Process, origin: ehive.Origin, poller: Poller, on_blocked: Callable[[], None]
+) -> ehive.JobState:
     """Polls the eHive job until it is complete, or has failed and nothing of it can run. Returns its last state."""
     id = int(run.spec["job"])
     limit_at = run.recall(_BEGAN) + (process.time_limit or math.inf)
-    last, changed, wait = None, time.monotonic(), POLL_MIN_S
+    last: ehive.JobState | None = None
+    changed = time.monotonic()
+    wait = POLL_MIN_S
     run.pause(0)  # The job has started, which lets the worker start another.
     while True:
         try:
             remote = poller.read(run, id, origin)
         except TryAgain as error:
-            if time.time() >= limit_at:
+            if time.time() >= limit_at and not run.recall(_TIMED_OUT):
                 raise Failed(f"{_overdue(process)}, and its pipeline cannot be read: {error}") from None
             raise
+        # A worker marks a job as done before it releases the job's funnel, so one reading without work is not enough.
+        if remote == last and not remote.may_run and _failure(run, remote):
+            return remote
         wait = min(wait * 1.5, POLL_MAX_S)
         if remote != last:
+            if remote.is_blocked and not (last and last.is_blocked):
+                on_blocked()
             _report_state(run, remote, last)
-            last, changed, wait = remote, time.monotonic(), POLL_MIN_S
+            last = remote
+            changed = time.monotonic()
+            wait = POLL_MIN_S
         if remote.status is ehive.Status.COMPLETE:
             return remote
         if time.time() >= limit_at and not run.recall(_TIMED_OUT):
-            _time_out(run, process, remote)
-        is_idle = not remote.working and (not remote.waiting or time.monotonic() - changed > GIVE_UP_S)
-        if run.recall(_TIMED_OUT) or (remote.status is ehive.Status.FAILED and is_idle):
-            reason = run.recall(_TIMED_OUT) or "another job of its event had failed"
-            if _give_up(remote, poller.address, id, origin, reason):
-                return remote
+            run.remember(**{_TIMED_OUT: _overdue(process)})
+            run.status(_failure(run, remote))  # A watcher stops at the first failed state, so the reason comes first.
+            run.remember(state=State.FAILED)
+        if run.recall(_TIMED_OUT) or remote.is_blocked or time.monotonic() - changed > ALERT_AFTER_S:
+            _alert(run, remote)
         until_limit = limit_at - time.time()
         run.pause(min(wait, until_limit) if until_limit > 0 else wait)
 
@@ -135,21 +175,38 @@ def _overdue(process: Process) -> str:
     return f"{process.name} has exceeded its time limit of {duration(process.time_limit or 0)}"
 
 
-def _time_out(run: Run, process: Process, remote: ehive.JobState) -> None:
-    reason = _overdue(process)
-    run.remember(state=State.FAILED, **{_TIMED_OUT: reason})
-    if remote.working:  # The job may never end by itself, so its contact is told now.
-        run.report(f"{reason}. eHive starts no more of its jobs, but is still running {remote.working}", "ERROR")
+def _failure(run: Run, remote: ehive.JobState) -> str:
+    """Returns why the job has failed and what remains of it in eHive, or "" if it has not failed."""
+    reasons = [run.recall(_TIMED_OUT)] if run.recall(_TIMED_OUT) else []
+    if remote.status is ehive.Status.FAILED:
+        reasons.append(remote.message)
+    failure = "; ".join(reasons)
+    if failure and remote.may_run:
+        return f"{failure}. eHive goes on, and the genome's next event waits. {remote.remaining}"
+    if failure and remote.status is ehive.Status.COMPLETE:
+        return f"{failure}. eHive has since finished, so a retry records the success without repeating any work"
+    return failure
+
+
+def _alert(run: Run, remote: ehive.JobState) -> None:
+    """Tells the contact of a job that has failed, but may not end for a long time. This happens only once."""
+    failure = _failure(run, remote)
+    if failure and remote.may_run and not run.recall(_ALERTED):
+        run.report(failure, "ERROR")
+        run.remember(**{_ALERTED: True})
 
 
 def _report_state(run: Run, remote: ehive.JobState, last: ehive.JobState | None) -> None:
-    """Stores the eHive job's progress, and adds a report if its status or message has changed."""
+    """Stores the eHive job's progress and message, and adds a report if its status or eHive's message has changed."""
     run.progress(remote.complete, remote.total)
-    is_unchanged = last and (remote.status, remote.message) == (last.status, last.message)
-    if remote.status is ehive.Status.COMPLETE or is_unchanged or run.recall(_TIMED_OUT):
-        return
-    if remote.status is ehive.Status.FAILED:
-        run.report(f"{remote.message}; {remote.working + remote.waiting} of its other jobs may still run", "WARN")
-    else:
-        run.report(remote.message or f"job {run.spec['job']} of {remote.analysis} is {remote.status} in eHive")
-    run.remember(state=State[remote.status.name])
+    failure = _failure(run, remote)
+    if remote.status is ehive.Status.COMPLETE or (failure and not remote.may_run):
+        return  # The job is about to end with a report of its own.
+    message = failure or remote.message or f"job {run.spec['job']} of {remote.analysis} is {remote.status} in eHive"
+    if remote.is_blocked and not failure:
+        message = f"{message}. {remote.remaining}"
+    if last is None or (remote.status, remote.message, remote.may_run) != (last.status, last.message, last.may_run):
+        run.report(message, "WARN" if failure else "INFO")
+    elif failure or remote.is_blocked or last.is_blocked:
+        run.status(message)
+    run.remember(state=State.FAILED if failure else State[remote.status.name])

@@ -15,7 +15,8 @@ from functools import partial
 from typing import Any, Final
 
 from lockd.workflows import subprocesses
-from lockd.workflows.event import order
+from lockd.workflows.databases import Address
+from lockd.workflows.event import ehive, order
 from lockd.workflows.event.client import post
 from lockd.workflows.event.lookups import Process
 from lockd.workflows.event.order import COMMANDS, FOLLOW_UP_SEED, OUT_OF_ORDER, UNDER_WAY
@@ -26,6 +27,7 @@ from lockd.workflows.event.tracking import run_in_ehive, wait_for_untracked
 from lockd.workflows.event.values import KIND, STEP_NAMES, State, label_of, lock_of
 from lockd.workflows.jobs import IdConflict, Job, UnknownJob
 from lockd.workflows.jobs.values import Rejected
+from lockd.workflows.jobs.values import State as EngineState
 from lockd.workflows.passwords import mask_passwords, secret_variables
 from lockd.workflows.steps import Failed, Place, Run, Step, Stopped, TryAgain, Workflow, duration
 
@@ -72,8 +74,11 @@ def _process(events: Events, pollers: Pollers, run: Run) -> None:
         poller = pollers.of(hive)
         for other in others:
             if order.is_untracked(other) and other.spec["hive"] == hive.resource and not run.recall(UNDER_WAY):
-                wait_for_untracked(run, other, origin_of(other.spec, lookups), poller)
-        output, reused = run_in_ehive(run, process, origin_of(run.spec, lookups), poller, events.depth_max)
+                wait_for_untracked(
+                    run, other, origin_of(other.spec, lookups), poller, partial(_check_turn, events, run)
+                )
+        on_blocked = partial(_withdraw_queued, events, run, hive, process)
+        output, reused = run_in_ehive(run, process, origin_of(run.spec, lookups), poller, events.depth_max, on_blocked)
         note = f"; eHive reused {reused} of its jobs from an earlier run with the same input" if reused else ""
     run.remember(output=output, **{UNDER_WAY: False, FOLLOW_UP_SEED: str(uuid.uuid4())})
     run.report(f"{process.name} has succeeded{note}")
@@ -100,6 +105,24 @@ def _check_turn(events: Events, run: Run) -> list[Job]:
             "Retry it only if it should run nevertheless"
         )
     return others
+
+
+def _withdraw_queued(events: Events, run: Run, hive: Address, process: Process) -> None:
+    """Removes the eHive jobs of the genome's queued events if they deadlock the pipeline. Each returns in its turn.
+
+    Such jobs exist only if they are older than the pipeline's `wait_for` rule, or than release 0.12.
+    """
+    if ehive.can_queue(hive, process.analysis):
+        return
+    labels = {"process": process.name, "genome": run.spec["event"]["genome"]}
+    before = 0
+    while True:
+        page = events.jobs.list(kind=KIND, labels=labels, states={EngineState.QUEUED}, before=before)
+        specs = [job.spec for job in page.jobs if job.spec.get("hive") == hive.resource]
+        ehive.withdraw(hive, {int(spec["job"]): origin_of(spec, events.settings.lookups) for spec in specs})
+        before = page.before
+        if not before:
+            return
 
 
 def _run_command(process: Process, run: Run) -> dict[str, Any]:

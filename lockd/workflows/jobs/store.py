@@ -26,6 +26,7 @@ TRIES_MAX = 10
 RETRY_REQUESTED = "Retry requested"  # the start of the report that a retry adds
 RETRIES = "retries"  # the key in a job's memory that counts calls of Jobs.retry()
 RETRY_REQUEST = "retry_request"  # the key in a job's memory for the request_id of its latest retry
+REVOKED = -1  # the fence of a job that was taken from its worker; 0 would mean that it never had one
 MAIL = "mail"  # the delivery channel for email; unsent mail is deleted with its job
 
 _ID = re.compile(rf"[A-Za-z0-9._@:+-]{{1,{ID_MAX}}}")
@@ -203,13 +204,23 @@ class Jobs:
             return _get(connection, kind, id)
 
     @retried_while_busy
-    def retry(self, kind: str, id: str, *, by: str = "", rewind: Callable[[Job], Job] = lambda job: job) -> Job:
+    def retry(
+        self,
+        kind: str,
+        id: str,
+        *,
+        by: str = "",
+        rewind: Callable[[Job], Job] = lambda job: job,
+        has_failed: Callable[[Job], bool] = lambda _job: False,
+    ) -> Job:
         """Queues a failed or cancelled job again. It resumes at its first unfinished step and keeps its reports.
 
         `by` names the caller in the report. `rewind` receives the job and returns it with the `done`, `memory` and
         `progress_complete` to resume from, for example without the id of a remote job that failed. It runs inside the
         transaction, so it must not block, and it may raise WrongState. Steps find the number of retries in
         `run.recall(RETRIES, 0)`.
+
+        `has_failed` says whether an unfinished job already counts as failed. Such a job is taken from its worker.
 
         Raises UnknownJob, or WrongState if the job has not failed or been cancelled, or cannot be read.
         """
@@ -218,7 +229,7 @@ class Jobs:
             job = _get(connection, kind, id)
             if job.damage:
                 raise WrongState(f"{kind} {id} cannot be retried: {job.damage}. Delete it and submit it again")
-            if not row.has_ended or job.state is State.SUCCEEDED:
+            if not (row.has_ended or has_failed(job)) or job.state is State.SUCCEEDED:
                 phrases = {State.CANCELLED: "is being deleted", State.SUCCEEDED: "has succeeded"}
                 state = phrases.get(job.state, f"is {job.state.lower()}")
                 raise WrongState(f"{kind} {id} {state}; only a failed or cancelled {kind} can be retried")
@@ -232,6 +243,7 @@ class Jobs:
                 job.number,
                 state=State.QUEUED,
                 failure=None,
+                fence=row.fence if row.has_ended else REVOKED,
                 ended_ms=None,
                 waits_for=[],
                 message=message,

@@ -91,7 +91,7 @@ class EventService:
 
     async def List(self, message: pb.ListRequest, caller: Caller) -> pb.ListResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.READ)
-        if message.process and message.process not in self._events.settings.lookups.processes:
+        if message.process and not await self._api.run(partial(self._events.knows, message.process)):
             raise Refused(Reason.NOT_FOUND, f"there is no process {message.process[:200]}")
         names = {_STATE_NAMES.get(number, str(number)) for number in message.states}
         if unknown := names - set(event.State):

@@ -53,7 +53,7 @@ def events(settings: Settings, jobs: Jobs, lockd_client: LockdClient) -> Events:
 @pytest.fixture
 def serve(jobs: Jobs, lockd_client: LockdClient, monkeypatch) -> Iterator[Callable[..., WorkerPool]]:
     """Yields a function that starts a worker pool for an event service. eHive is polled at short intervals."""
-    for name in ("POLL_MIN_S", "POLL_MAX_S", "RECHECK_S", "GIVE_UP_S"):
+    for name in ("POLL_MIN_S", "POLL_MAX_S", "RECHECK_S"):
         monkeypatch.setattr(tracking, name, 0.05)
     for name in ("REST_MAX_S", "HALT_CHECK_S"):
         monkeypatch.setattr(polling, name, 0.02)

@@ -1,4 +1,7 @@
-"""A small eHive pipeline for tests, with the tables that lockd uses and lookup files that refer to it."""
+"""A small eHive pipeline for tests, with the tables that lockd uses and lookup files that refer to it.
+
+tests/suites/ehive compares it with a real eHive.
+"""
 
 import json
 import os
@@ -37,7 +40,7 @@ CREATE TABLE job (
     job_id INTEGER PRIMARY KEY {counts}, prev_job_id INTEGER, analysis_id INTEGER NOT NULL, input_id CHAR(255) NOT NULL,
     param_id_stack CHAR(64) NOT NULL DEFAULT '', accu_id_stack CHAR(64) NOT NULL DEFAULT '',
     status VARCHAR(20) NOT NULL DEFAULT 'READY', retry_count INTEGER NOT NULL DEFAULT 0,
-    when_completed TIMESTAMP NULL, controlled_semaphore_id INTEGER,
+    when_completed TIMESTAMP NULL, controlled_semaphore_id INTEGER, role_id INTEGER,
     UNIQUE (input_id, param_id_stack, accu_id_stack, analysis_id)
 );
 CREATE TABLE semaphore (
@@ -50,6 +53,12 @@ CREATE TABLE analysis_data (
 CREATE TABLE log_message (
     log_message_id INTEGER PRIMARY KEY {counts}, job_id INTEGER, msg TEXT, message_class VARCHAR(20) DEFAULT 'INFO'
 );
+CREATE TABLE role (role_id INTEGER PRIMARY KEY {counts}, worker_id INTEGER NOT NULL, when_finished TIMESTAMP NULL);
+CREATE TABLE analysis_ctrl_rule (condition_analysis_url VARCHAR(255) NOT NULL, ctrled_analysis_id INTEGER NOT NULL);
+CREATE TABLE dataflow_rule (dataflow_rule_id INTEGER PRIMARY KEY, from_analysis_id INTEGER NOT NULL);
+CREATE TABLE dataflow_target (source_dataflow_rule_id INTEGER NOT NULL, to_analysis_url VARCHAR(255) NOT NULL);
+INSERT INTO dataflow_rule VALUES (1, 1), (2, 1);
+INSERT INTO dataflow_target VALUES (1, 'part'), (2, 'merge');
 CREATE TABLE result (job_id INTEGER PRIMARY KEY, output TEXT);
 CREATE TABLE job_progress (job_progress_id INTEGER PRIMARY KEY {counts}, job_id INTEGER NOT NULL, message TEXT)
 """
@@ -62,7 +71,10 @@ ALTER TABLE log_message ADD FOREIGN KEY (job_id) REFERENCES job(job_id) ON DELET
 
 
 class Hive:
-    """An eHive pipeline, whose tables are created in an existing empty database."""
+    """An eHive pipeline, whose tables are created in an existing empty database.
+
+    The analysis `dump_dna` flows into the fan `part` and the funnel `merge`.
+    """
 
     def __init__(self, address: Address) -> None:
         self.address = address
@@ -96,10 +108,25 @@ class Hive:
         return {row.job_id: row.status for row in self.execute("SELECT job_id, status FROM job ORDER BY job_id")}
 
     def set(self, id: int, status: str) -> None:
-        ended = "CURRENT_TIMESTAMP" if status == "DONE" else "NULL"
+        ended = _time_of_completion(status)
         self.execute(
             f"UPDATE job SET status = :status, when_completed = {ended} WHERE job_id = :id", status=status, id=id
         )
+
+    def claim(self, id: int, worker: int) -> None:
+        """Lets the worker with this id run a job."""
+        role = self.execute("INSERT INTO role (worker_id) VALUES (:worker)", worker=worker)
+        self.execute("UPDATE job SET status = 'RUN', role_id = :role WHERE job_id = :id", role=role, id=id)
+
+    def wait_for(self, analysis: str, awaited: str) -> None:
+        """Adds a rule that blocks an analysis until all jobs of `awaited` are done."""
+        values = {"awaited": awaited, "id": ANALYSES.index(analysis) + 1}
+        self.execute("INSERT INTO analysis_ctrl_rule VALUES (:awaited, :id)", **values)
+
+    def sync(self) -> None:
+        """Updates the status of each analysis, like `beekeeper.pl -sync`."""
+        with connected(self.address, write=True) as connection:
+            sync(connection)
 
     def job(self, analysis: str, status: str, led_by: int | None = None, controls: int | None = None) -> int:
         """Inserts a job and returns its id."""
@@ -108,8 +135,9 @@ class Hive:
             return int(
                 _say(
                     connection,
-                    "INSERT INTO job (analysis_id, prev_job_id, controlled_semaphore_id, input_id, status)"
-                    " VALUES (:analysis, :led_by, :controls, :input, :status)",
+                    "INSERT INTO job (analysis_id, prev_job_id, controlled_semaphore_id, input_id, status,"
+                    " when_completed)"
+                    f" VALUES (:analysis, :led_by, :controls, :input, :status, {_time_of_completion(status)})",
                     {
                         "analysis": ANALYSES.index(analysis) + 1,
                         "led_by": led_by,
@@ -125,7 +153,10 @@ class Hive:
 
         Returns the ids of the funnel and the fan.
         """
-        funnel = self.job("merge", "SEMAPHORED", led_by=factory)
+        (parent,) = self.execute("SELECT controlled_semaphore_id AS outer_id FROM job WHERE job_id = :id", id=factory)
+        funnel = self.job("merge", "SEMAPHORED", led_by=factory, controls=parent.outer_id)
+        count = "UPDATE semaphore SET local_jobs_counter = local_jobs_counter + 1 WHERE semaphore_id = :id"
+        self.execute(count, id=parent.outer_id)  # The funnel of a nested fan holds up the outer funnel.
         parts = list(parts)
         semaphore = self.execute(
             "INSERT INTO semaphore (local_jobs_counter, dependent_job_id) VALUES (:count, :funnel)",
@@ -133,6 +164,35 @@ class Hive:
             funnel=funnel,
         )
         return funnel, [self.job("part", part, led_by=factory, controls=semaphore) for part in parts]
+
+
+def sync(connection: Connection) -> None:
+    """Derives the status of each analysis from its jobs and its `wait_for` rules, with eHive's default options."""
+    names = dict(_say(connection, "SELECT analysis_id, logic_name FROM analysis_base ORDER BY analysis_id", {}))
+    jobs = _say(connection, "SELECT DISTINCT analysis_id, status FROM job", {})
+    rules = _say(connection, "SELECT * FROM analysis_ctrl_rule", {})
+    statuses = {name: _status_of({row.status for row in jobs if row.analysis_id == id}) for id, name in names.items()}
+    for id, name in names.items():
+        if any(statuses[rule.condition_analysis_url] != "DONE" for rule in rules if rule.ctrled_analysis_id == id):
+            statuses[name] = "BLOCKED"
+        values = {"id": id, "status": statuses[name]}
+        _say(connection, "UPDATE analysis_stats SET status = :status WHERE analysis_id = :id", values)
+
+
+def _status_of(jobs: set[str]) -> str:
+    """Returns the status of an unblocked analysis whose jobs have these statuses."""
+    unfinished = jobs - {"DONE", "PASSED_ON", "FAILED"}
+    if not jobs:
+        return "EMPTY"
+    if not unfinished:
+        return "FAILED" if "FAILED" in jobs else "DONE"
+    if "READY" not in unfinished:
+        return "ALL_CLAIMED"
+    return "WORKING" if unfinished - {"READY", "SEMAPHORED"} else "READY"
+
+
+def _time_of_completion(status: str) -> str:
+    return "CURRENT_TIMESTAMP" if status in ("DONE", "PASSED_ON") else "NULL"
 
 
 def _say(connection: Connection, statement: str, values: Mapping[str, Any]) -> Any:

@@ -6,7 +6,7 @@ from typing import Any
 from lockd.workflows.event import EventJob, Events, State
 from lockd.workflows.event.lookups import Process
 from lockd.workflows.jobs import Jobs
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
 
 def define(events: Events, name: str, script: str = "", /, **fields: Any) -> None:
@@ -30,6 +30,21 @@ def is_now(events: Events, job: EventJob, state: State) -> EventJob:
     found = eventually(lambda: now if (now := events.get(job.process, job.id)).state is state else None)
     assert found
     return found
+
+
+def says(events: Events, job: EventJob, words: str, timeout_s: float = TIMEOUT_S) -> str:
+    """Waits until a job's message contains these words, and returns that message."""
+
+    def matching_message() -> str:
+        message = events.get(job.process, job.id).message
+        return message if words in message else ""
+
+    return eventually(matching_message, timeout_s, every_s=0.05)
+
+
+def alerts(jobs: Jobs, job: EventJob) -> list[str]:
+    """Returns the reports that are mailed to a job's contact."""
+    return [report.message for report in jobs.reports("event", job.task) if report.level == "ERROR"]
 
 
 def has_ended(jobs: Jobs, job: EventJob) -> None:

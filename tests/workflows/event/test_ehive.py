@@ -163,7 +163,7 @@ def test_running_ehive_job_cannot_be_deleted(hive, status):
     root = hive.job("dump_dna", status)
     hive.fan_out(root, ["READY"])
     with pytest.raises(
-        ehive.JobInProgress, match=f"job {root} of dump_dna is running in eHive; it can be deleted once it has ended"
+        ehive.JobInProgress, match=f"job {root} of dump_dna cannot be cancelled or deleted .* Ready in eHive: job 3"
     ):
         ehive.remove(hive.address, root)
     assert len(hive.jobs()) == 3

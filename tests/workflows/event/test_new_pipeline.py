@@ -18,7 +18,7 @@ OLD = Origin("dump_dna", EVENT, None)
 @pytest.mark.parametrize("action", [ehive.read_state, ehive.start, ehive.reset_failed, ehive.remove])
 @pytest.mark.parametrize("status", ["SEMAPHORED", "FAILED"])
 def test_ehive_job_of_another_event_counts_as_missing_and_is_not_changed(either_hive, action, status):
-    (id,) = ehive.add(either_hive.address, [("dump_dna", {**OURS.input, "event": EVENT | {"genome": "toad"}})])
+    (id,) = ehive.add(either_hive.address, [("dump_dna", {"event": EVENT, "timestamp": "another submission"})])
     either_hive.set(id, status)
     with pytest.raises(ehive.NoSuchJob, match=f"job {id} of .* no longer belongs to this event"):
         action(either_hive.address, id, OURS)
@@ -41,6 +41,13 @@ def test_ehive_job_of_another_event_counts_as_missing_and_is_not_changed(either_
 )
 def test_origin_matches_only_the_job_that_was_created_for_it(origin, analysis, input, is_ours):
     assert origin.matches(analysis, input) is is_ours
+
+
+@pytest.mark.parametrize("timestamp", [OURS.timestamp, None])
+def test_origin_matches_its_job_after_mysql_has_changed_the_last_digit_of_a_fraction(timestamp):
+    stored = Origin("dump_dna", EVENT | {"coverage": [0.9254901960784314]}, timestamp)
+    assert stored.matches("dump_dna", {**OURS.input, "event": EVENT | {"coverage": [0.9254901960784315]}})
+    assert not stored.matches("dump_dna", {"event": EVENT | {"coverage": [0.92549019607]}})
 
 
 def test_origin_matches_its_job_after_conversion_to_perl_and_masking_of_passwords():

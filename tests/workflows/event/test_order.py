@@ -12,7 +12,7 @@ from lockd.workflows.jobs import WrongState
 from lockd.workflows.jobs.claims import Claim
 from tests.support.eventually import eventually
 from tests.workflows.event.hives import Hive
-from tests.workflows.event.progress import define, has_ended, is_now, submit
+from tests.workflows.event.progress import define, has_ended, is_now, says, submit
 
 
 @pytest.fixture
@@ -150,12 +150,52 @@ def test_job_waits_for_one_that_has_failed_while_ehive_was_running_it(events, hi
     leave_as(jobs, failed, EngineState.FAILED, memory={"under_way": True}, ended_ms=1)
     hive.set(1, "RUN")
     serve(events)
-    waiting = "Waiting for dump_dna 1, which has ended but is still running in eHive"
-    eventually(lambda: events.get(following.process, following.id).message == waiting)
-    assert hive.jobs()[2] == "SEMAPHORED"
+    says(events, following, "Waiting for the remaining eHive jobs of dump_dna 1. Running in eHive: job 1 of dump_dna")
     child = hive.job("part", "READY", led_by=1)
     hive.set(1, "DONE")
-    eventually(lambda: hive.jobs() == {1: "DONE", 2: "READY", child: "FAILED"})
+    says(events, following, f"Ready in eHive: job {child} of part")
+    assert hive.jobs() == {1: "DONE", 2: "SEMAPHORED", child: "READY"}
+    hive.set(child, "DONE")
+    eventually(lambda: hive.jobs()[2] == "READY")
+
+
+@pytest.mark.slow
+def test_job_that_waits_for_the_ehive_jobs_of_a_failed_one_gives_way_to_its_retry(events, hive, serve, jobs):
+    failed, following = (submit(events, "assembled") for _ in range(2))
+    leave_as(jobs, failed, EngineState.FAILED, memory={"under_way": True}, ended_ms=1)
+    _, (broken, _) = hive.fan_out(1, ["FAILED", "READY"])
+    hive.set(1, "DONE")
+    serve(events)
+    says(events, following, "Waiting for the remaining eHive jobs")
+    events.retry(failed.process, failed.id)
+    eventually(lambda: hive.jobs()[broken] == "READY")
+    assert hive.jobs()[2] == "SEMAPHORED"
+
+
+@pytest.mark.slow
+def test_older_retry_waits_for_the_ehive_jobs_of_a_newer_job_that_is_retried_too(events, hive, serve, jobs):
+    older, newer = (submit(events, "assembled") for _ in range(2))
+    events.cancel(older.process, older.id)
+    leave_as(jobs, newer, EngineState.FAILED, memory={"under_way": True}, ended_ms=1)
+    hive.set(2, "RUN")
+    for job in (newer, older):
+        events.retry(job.process, job.id)
+    serve(events)
+    says(events, older, "Waiting for the remaining eHive jobs of dump_dna 2")
+    assert hive.jobs() == {2: "RUN"}
+
+
+@pytest.mark.slow
+def test_job_whose_retry_was_cancelled_still_counts_as_having_run(events, serve, jobs):
+    older, newer = (submit(events, "listed", id=id) for id in "12")
+    events.cancel(older.process, older.id)
+    leave_as(jobs, newer, EngineState.FAILED, memory={"under_way": False}, ended_ms=1)
+    events.retry(newer.process, newer.id)
+    events.cancel(newer.process, newer.id)
+    serve(events)
+    has_ended(jobs, newer)
+    with pytest.raises(WrongState, match="list 1 is older than job 2"):
+        events.retry(older.process, older.id)
 
 
 @pytest.mark.slow

@@ -198,7 +198,7 @@ def test_deleting_one_job_of_an_event_keeps_its_other_jobs(events, hive, jobs):
     dna, peptide = events.submit(EVENT)
     hive.set(int(peptide.id), "RUN")
     events.delete("dump_dna", dna.id)
-    with pytest.raises(event.AlreadyRunning, match="job 2 of dump_peptide is running in eHive"):
+    with pytest.raises(event.AlreadyRunning, match="Running in eHive: job 2 of dump_peptide"):
         events.delete("dump_peptide", peptide.id)
     assert (hive.jobs(), [job.id for job in jobs.list().jobs]) == ({2: "RUN"}, [peptide.task])
 

@@ -6,12 +6,11 @@ import pytest
 
 from lockd.workflows import subprocesses
 from lockd.workflows.event import State, ehive
-from lockd.workflows.jobs import State as EngineState
 from lockd.workflows.jobs import WrongState, erasure
 from lockd.workflows.jobs.claims import Claim
 from lockd.workflows.steps import TryAgain
 from tests.support.eventually import eventually
-from tests.workflows.event.progress import define, has_ended, is_now, messages, submit
+from tests.workflows.event.progress import define, is_now, submit
 
 
 def test_command_fails_at_its_time_limit_even_if_it_then_exits_with_0(events, serve):
@@ -30,51 +29,6 @@ def test_running_and_cancelled_command_shows_its_latest_output(events, serve, mo
     assert shown == {"stdout": "from ftp://ada:***@x/\n", "stderr": ""}
     events.cancel(job.process, job.id)
     assert is_now(events, job, State.CANCELLED).output == shown | {"stderr": "stopped\n"}
-
-
-@pytest.mark.slow
-def test_ehive_job_at_its_time_limit_starts_nothing_more_and_keeps_its_turn_while_workers_run(
-    events, hive, serve, jobs
-):
-    define(events, "dump_dna", time_limit=0.01)
-    job = submit(events, "assembled")
-    funnel, (running, ready) = hive.fan_out(1, ["RUN", "READY"])
-    hive.set(1, "DONE")
-    serve(events)
-    assert (
-        "time limit of 1 s. eHive starts no more"
-        in eventually(lambda: [m for m in messages(jobs, job) if "limit" in m])[0]
-    )
-    eventually(lambda: hive.jobs()[ready] == "FAILED")
-    assert events.get(job.process, job.id).state is State.FAILED
-    assert jobs.get("event", job.task).state is EngineState.RUNNING
-    hive.set(running, "DONE")
-    has_ended(jobs, job)
-    assert events.get(job.process, job.id).message == "Event failed: dump_dna has exceeded its time limit of 1 s"
-    define(events, "dump_dna", time_limit=None)
-    events.retry(job.process, job.id)
-    eventually(lambda: hive.jobs() == {1: "DONE", funnel: "SEMAPHORED", running: "DONE", ready: "READY"})
-
-
-@pytest.mark.slow
-def test_failed_ehive_job_leaves_no_ready_job_that_could_run_after_the_next_event(either_hive, events, serve, jobs):
-    define(events, "dump_dna", hive=either_hive.address)
-    job = submit(events, "assembled")
-    _, (_, ready) = either_hive.fan_out(1, ["FAILED", "READY"])
-    either_hive.set(1, "DONE")
-    foreign = either_hive.job("part", "READY")
-    serve(events)
-    has_ended(jobs, job)
-    assert (either_hive.jobs()[ready], either_hive.jobs()[foreign]) == ("FAILED", "READY")
-
-
-@pytest.mark.slow
-def test_deleting_a_failed_job_leaves_no_ready_job_in_ehive(events, hive):
-    job = submit(events, "assembled")
-    _, (_, ready) = hive.fan_out(1, ["FAILED", "READY"])
-    hive.set(1, "DONE")
-    events.delete(job.process, job.id)
-    assert hive.jobs()[ready] == "FAILED"
 
 
 @pytest.mark.slow

@@ -2,9 +2,7 @@
 
 import itertools
 import json
-import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 from unittest.mock import ANY
 
@@ -31,26 +29,8 @@ DNA = "event:dump_dna:homo_sapiens"
 @pytest.fixture
 def done(hive: Hive) -> Iterator[list[int]]:
     """Runs a fake eHive worker, and yields the ids of the jobs that it has started, in order."""
-    with working(hive) as began:
+    with worker.working(hive.address) as began:
         yield began
-
-
-@contextmanager
-def working(hive: Hive) -> Iterator[list[int]]:
-    began: list[int] = []
-    stops = threading.Event()
-
-    def hear(line: str) -> None:
-        if " runs: " in line:
-            began.append(int(line.split()[1]))
-
-    thread = threading.Thread(target=worker.work, args=(hive.address, stops, hear))
-    thread.start()
-    try:
-        yield began
-    finally:
-        stops.set()
-        thread.join(60)
 
 
 def test_ehive_job_is_tracked_until_it_completes(events, hive, serve, jobs, lockd_client):
@@ -96,8 +76,8 @@ def test_event_job_fails_with_the_error_of_a_nested_ehive_child_job(events, hive
     )
     hive.set(lost, "FAILED")
     hive.set(1, "DONE")
-    assert is_now(events, job, State.FAILED).message == (
-        f"job {lost} of part failed: disk full; 2 of its other jobs may still run"
+    assert is_now(events, job, State.FAILED).message.startswith(
+        f"job {lost} of part failed: disk full. eHive goes on, and the genome's next event waits. Running in eHive: "
     )
     assert lockd_client.is_locked(DNA)  # the remaining jobs may write to the same files as the next run
     for id in (3, 4, other):
@@ -128,7 +108,7 @@ def test_job_of_a_duplicate_event_is_queued_behind_the_earlier_job_until_that_on
 def test_event_job_reports_the_output_or_error_of_its_ehive_pipeline(either_hive, jobs, lockd_client, serve, tmp_path):
     events = Events(write_lookups(tmp_path, either_hive), jobs, lockd_client)
     serve(events)
-    with working(either_hive):
+    with worker.working(either_hive.address):
         (good,) = events.submit(EVENT | {"parts": 3, "comment": "é" * 300})
         (bad,) = events.submit(EVENT | {"parts": 3, "fails": 3, "genome": "mus_musculus"})
         assert is_now(events, good, State.COMPLETE).output == {"done_by": ANY}

@@ -9,22 +9,49 @@ the part whose child job fails, and `seconds` is the duration of each job.
 import json
 import sys
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 from sqlalchemy import Connection, text
 
 from lockd.workflows.databases import Address, connected
 from lockd.workflows.event.ehive import perl
+from tests.workflows.event.hives import ANALYSES, sync
 
 LOOK_S = 0.2
+NEXT_JOB = """
+SELECT job.* FROM job JOIN analysis_stats USING (analysis_id)
+WHERE job.status = 'READY' AND analysis_stats.status != 'BLOCKED' ORDER BY job_id LIMIT 1
+"""
+
+
+@contextmanager
+def working(address: Address) -> Iterator[list[int]]:
+    """Runs a worker in a thread, and yields the ids of the jobs that it has started, in order."""
+    began: list[int] = []
+    stops = threading.Event()
+
+    def hear(line: str) -> None:
+        if " runs: " in line:
+            began.append(int(line.split()[1]))
+
+    thread = threading.Thread(target=work, args=(address, stops, hear))
+    thread.start()
+    try:
+        yield began
+    finally:
+        stops.set()
+        thread.join(60)
 
 
 def work(address: Address, stops: threading.Event, tell: Callable[[str], object] = lambda _: None) -> None:
     """Runs ready jobs until `stops` is set, and passes a line about each one to `tell`."""
     while not stops.is_set():
         with connected(address, write=True) as connection:
-            job = _say(connection, "SELECT * FROM job WHERE status = 'READY' ORDER BY job_id LIMIT 1", {}).first()
+            sync(connection)
+        with connected(address, write=True) as connection:
+            job = _say(connection, NEXT_JOB, {}).first()
             if job:
                 _set(connection, job.job_id, "RUN")
                 input = _input(connection, job.input_id)
@@ -34,7 +61,11 @@ def work(address: Address, stops: threading.Event, tell: Callable[[str], object]
         tell(f"job {job.job_id} runs: {input}")
         stops.wait(input.get("event", input).get("seconds", 0))
         with connected(address, write=True) as connection:
-            tell(f"job {job.job_id} is {_do(connection, job, input)}")
+            status = _do(connection, job, input)
+        if status == "DONE":  # eHive releases the funnel in a transaction of its own.
+            with connected(address, write=True) as connection:
+                _count(connection, job.controlled_semaphore_id, -1)
+        tell(f"job {job.job_id} is {status}")
 
 
 def _do(connection: Connection, job: Any, input: Mapping[str, Any]) -> str:
@@ -44,9 +75,10 @@ def _do(connection: Connection, job: Any, input: Mapping[str, Any]) -> str:
         message = {"id": job.job_id, "text": f"cannot open part {input['part']}: No space left on device"}
         _say(
             connection,
-            "INSERT INTO log_message (job_id, msg, message_class) VALUES (:id, :text, 'PIPELINE_ERROR')",
+            "INSERT INTO log_message (job_id, msg, message_class) VALUES (:id, :text, 'WORKER_ERROR')",
             message,
         )
+        _say(connection, "UPDATE job SET retry_count = retry_count + 1 WHERE job_id = :id", {"id": job.job_id})
         return _set(connection, job.job_id, "FAILED")
     if input.get("fails"):
         _add(connection, job, {**input, "fails": "now"}, controls=job.controlled_semaphore_id)
@@ -69,7 +101,6 @@ def _do(connection: Connection, job: Any, input: Mapping[str, Any]) -> str:
         if of:
             values = {"id": of, "output": json.dumps({"done_by": job.job_id})}
             _say(connection, "INSERT INTO result (job_id, output) VALUES (:id, :output)", values)
-    _count(connection, job.controlled_semaphore_id, -1)
     return _set(connection, job.job_id, "DONE")
 
 
@@ -79,7 +110,7 @@ def _add(
     """Creates a child of this job and returns its id."""
     values = {
         "by": job.job_id,
-        "analysis": job.analysis_id,
+        "analysis": ANALYSES.index("merge" if status == "SEMAPHORED" else "part") + 1,
         "input": perl.write(input),
         "status": status,
         "controls": controls,

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -155,6 +156,18 @@ def test_ehive_jobs_created_outside_lockd_are_listed_after_lockds_own_jobs(
         ):
             answer = (await service.http.get("/v1/jobs", params=query)).json()
             assert ([int(job["id"]) for job in answer["jobs"]], answer["missing"]) == (expected, ""), query
+
+    run(test)
+
+
+@pytest.mark.slow
+def test_jobs_of_a_removed_process_are_still_listed(run: Callable[..., None], events: Events) -> None:  # noqa: F811
+    events.submit({"type": "assembled", "genome": "homo_sapiens"})
+    events.settings = replace(events.settings, lookups=replace(events.settings.lookups, types={}, processes={}))
+
+    async def test(service: Service) -> None:
+        assert [job["id"] for job in (await service.http.get("/jobs/dump_dna")).json()] == [1]
+        assert (await service.http.get("/jobs/dump_peptide")).status_code == 404
 
     run(test)
 

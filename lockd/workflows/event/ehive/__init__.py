@@ -3,6 +3,8 @@
 pipeline       creates, starts, resets and removes jobs
 status         reads the overall status of a job and its dependencies
 dependencies   finds those dependencies
+remaining      describes those that have yet to end
+rules          reads which analyses wait for which
 origin         recognises the job that was created for an event
 connections    opens connections, and isolates a pipeline that does not answer
 perl           writes and parses a job's input
@@ -13,8 +15,9 @@ tables         declares the eHive tables and job statuses that lockd uses
 from lockd.workflows.event.ehive.origin import Origin
 from lockd.workflows.event.ehive.pipeline import (
     JobInProgress,
-    abandon,
     add,
+    can_queue,
+    cancel,
     check,
     remove,
     reset_failed,
@@ -30,8 +33,9 @@ __all__ = [
     "NoSuchJob",
     "Origin",
     "Status",
-    "abandon",
     "add",
+    "can_queue",
+    "cancel",
     "check",
     "newest",
     "own_state",

@@ -37,20 +37,27 @@ _STACKS: Final[list[ColumnClause[Any]]] = [column("param_id_stack"), column("acc
 
 @dataclass(slots=True)
 class JobSet:
-    """A summary of a job and its dependencies. `sample` has the first ids, and `reused` counts the reused jobs."""
+    """A summary of a job and its dependencies. `sample` has the first ids, and `reused` counts the reused jobs.
+
+    `ready` and `working` map the ids of jobs to those of their analyses. `skipped` counts the jobs that are done but
+    have no time of completion, which is how the beekeeper leaves those that it discards or forgives.
+    """
 
     ids: set[int] = field(default_factory=set)
     statuses: Counter[str] = field(default_factory=Counter)
     sample: list[int] = field(default_factory=list)
     failed: list[int] = field(default_factory=list)
     semaphored: list[int] = field(default_factory=list)
+    ready: dict[int, int] = field(default_factory=dict)
+    working: dict[int, int] = field(default_factory=dict)
     reused: int = 0
+    skipped: int = 0
     completed: str | None = None
 
     def add(self, rows: Iterable[Sequence[Any]]) -> list[int]:
         """Adds jobs, and returns the ids of those that were not in the set."""
         new = []
-        for id, status, when_completed, *_ in rows:
+        for id, status, when_completed, analysis, *_ in rows:
             if id in self.ids:
                 continue
             new.append(id)
@@ -60,6 +67,12 @@ class JobSet:
                 self.failed.append(id)
             elif status == tables.SEMAPHORED:
                 self.semaphored.append(id)
+            elif status == tables.READY:
+                self.ready[id] = analysis
+            elif status not in tables.ENDED:
+                self.working[id] = analysis
+            elif not when_completed:
+                self.skipped += 1
             if when_completed:
                 self.completed = max(self.completed or "", str(when_completed)[:19])
         self.sample += new[: BATCH - len(self.sample)]
@@ -91,15 +104,6 @@ class Dependencies:
             funnels, funnels_seen = jobs.semaphored[funnels_seen:], len(jobs.semaphored)
             pending += jobs.add(self._blockers.rows(self._semaphores(funnels)))
         return jobs
-
-    def descendants(self, id: int) -> Iterator[Row[Any]]:
-        """Yields the rows of a job and its descendants, without the jobs that other events have created."""
-        rows = list(self._rows(job.c.job_id == id))
-        seen = {id}
-        while rows:
-            yield from rows
-            rows = [row for row in self._children.rows([row.job_id for row in rows]) if row.job_id not in seen]
-            seen.update(row.job_id for row in rows)
 
     def _rows(self, where: ColumnElement[bool]) -> Sequence[Row[Any]]:
         return self._connection.execute(_jobs_query().where(where)).all()
@@ -149,7 +153,7 @@ class Dependencies:
         wanted = [(emitter, analysis, extended.get(input, input)) for emitter, analysis, input in collisions]
         emitters = select(job.c.job_id, *_STACKS).where(job.c.job_id.in_({emitter for emitter, _, _ in wanted}))
         stacks = {row.job_id: (row.param_id_stack, row.accu_id_stack) for row in self._connection.execute(emitters)}
-        query = _jobs_query().add_columns(job.c.analysis_id, job.c.input_id, job.c.prev_job_id, *_STACKS)
+        query = _jobs_query().add_columns(job.c.input_id, job.c.prev_job_id, *_STACKS)
         query = query.where(job.c.input_id.in_({input for _, _, input in wanted}))
         own, existing = set(), {}
         for row in self._connection.execute(query):
@@ -216,7 +220,7 @@ def batches(values: Sequence[T]) -> Iterator[Sequence[T]]:
 
 
 def _jobs_query() -> Select[Any]:
-    return select(job.c.job_id, job.c.status, job.c.when_completed)
+    return select(job.c.job_id, job.c.status, job.c.when_completed, job.c.analysis_id)
 
 
 def _comparable(connection: Connection, input: str) -> str:

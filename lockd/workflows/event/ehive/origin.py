@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from lockd.workflows.event.ehive import perl
+from lockd.workflows.event.portable import is_same_json
 from lockd.workflows.passwords import mask_passwords
 
 
@@ -27,14 +28,13 @@ class Origin:
 
     def matches(self, analysis: str, input: Any) -> bool:
         """Returns whether a job with this analysis and this parsed input is the one that was created for the event."""
-        if not isinstance(input, dict) or not _is_same(self.event, input.get("event")):
+        if not isinstance(input, dict):
             return False
-        # The timestamp still identifies the job if its process has been given another analysis since.
-        return analysis == self.analysis if self.timestamp is None else input.get("timestamp") == self.timestamp
+        if self.timestamp is not None:
+            return bool(input.get("timestamp") == self.timestamp)
+        return analysis == self.analysis and is_same_json(_comparable(self.event), _comparable(input.get("event")))
 
 
-def _is_same(event: Mapping[str, Any], found: Any) -> bool:
-    """Compares events as Perl sees them. The passwords of a finished job's event have been masked."""
-    return perl.write(event) == perl.write(found) or (
-        perl.write(mask_passwords(event)) == perl.write(mask_passwords(found))
-    )
+def _comparable(event: Any) -> Any:
+    """Returns an event as Perl sees it, and with its passwords masked like those of a finished job."""
+    return perl.read(perl.write(mask_passwords(event)))

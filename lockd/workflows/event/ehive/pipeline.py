@@ -1,7 +1,8 @@
-"""Creates, starts, resets, abandons and removes jobs in an eHive pipeline.
+"""Creates, starts, resets and removes jobs in an eHive pipeline.
 
 A new job is blocked by a semaphore of its own, like an eHive job that waits for jobs in another database. No worker
-claims it until start() opens that semaphore.
+claims it until start() opens that semaphore. The jobs that eHive creates from it are eHive's own, and only
+reset_failed() changes their status.
 
 A function that is given an `origin` changes a job only if it matches, and otherwise treats it as missing.
 
@@ -23,7 +24,8 @@ from lockd.workflows.event.ehive.connections import open_hive
 from lockd.workflows.event.ehive.dependencies import Dependencies, batches
 from lockd.workflows.event.ehive.encoding import undecoded
 from lockd.workflows.event.ehive.origin import Origin
-from lockd.workflows.event.ehive.status import JobReplaced, NoSuchJob, Status, read_input, read_state
+from lockd.workflows.event.ehive.rules import queueing_deadlocks
+from lockd.workflows.event.ehive.status import JobReplaced, JobState, NoSuchJob, Status, read_input, read_state
 from lockd.workflows.event.ehive.tables import (
     EXTENDED,
     INPUT_MAX,
@@ -50,7 +52,7 @@ _COUNTED: Final = {  # the column of analysis_stats that counts each status, bes
 
 
 class JobInProgress(Failed):
-    """The job cannot be removed, because an eHive worker is running it or one of its dependencies."""
+    """The job cannot be removed, because eHive has started it, and it or its dependencies may still run."""
 
 
 def check(address: Address, analyses: Sequence[str]) -> None:
@@ -59,17 +61,30 @@ def check(address: Address, analyses: Sequence[str]) -> None:
         _pipeline(connection, address, analyses)
 
 
+def can_queue(address: Address, analysis: str) -> bool:
+    """Returns whether blocked jobs can wait for their turn in an analysis without deadlocking the pipeline."""
+    with open_hive(address) as connection:
+        return not queueing_deadlocks(connection, _pipeline(connection, address).tables, analysis)
+
+
 def add(address: Address, inputs: Sequence[tuple[str, Mapping[str, Any]]], *, above: int = 0) -> tuple[int, ...]:
     """Creates a blocked job for each (analysis, input) pair in one transaction, and returns their ids.
 
     The ids are greater than `above`, even if the database has been created anew since it issued that id.
+    Where can_queue() is false, only the id is reserved, and restore() must create the job once it has its turn.
     """
     with open_hive(address, write=True) as connection:
         pipeline = _pipeline(connection, address, [analysis for analysis, _ in inputs])
         if (connection.scalar(select(func.max(job.c.job_id))) or 0) < above:
             # Submissions that skip ahead take turns, because they could deadlock.
             connection.execute(select(analysis_base).order_by(analysis_base.c.analysis_id).limit(1).with_for_update())
-        return tuple(_add(connection, pipeline, pipeline.analyses[name], input, above) for name, input in inputs)
+        ids = []
+        for analysis, input in inputs:
+            id = _add(connection, pipeline, pipeline.analyses[analysis], input, above)
+            if queueing_deadlocks(connection, pipeline.tables, analysis):
+                _remove(connection, pipeline, _job(connection, address, id, None))
+            ids.append(id)
+        return tuple(ids)
 
 
 def restore(address: Address, id: int, origin: Origin) -> bool:
@@ -118,30 +133,6 @@ def reset_failed(address: Address, id: int, origin: Origin | None = None) -> int
     return reset.total()
 
 
-def abandon(address: Address, id: int, origin: Origin, reason: str) -> bool:
-    """Marks a job and its descendants as failed if they are ready, so that no worker claims them until they are reset.
-
-    Returns False if a worker is running one of them, which may create further jobs. Raises NoSuchJob.
-    """
-    with open_hive(address, write=True) as connection:
-        _job(connection, address, id, origin)
-        own = list(Dependencies(connection).descendants(id))
-        ready = [row.job_id for row in own if row.status == tables.READY]
-        message = {"msg": f"lockd gave this job up, because {reason}", "message_class": "PIPELINE_ERROR"}
-        failed: Counter[int] = Counter()
-        for ids in batches(ready):
-            is_ready = job.c.job_id.in_(ids) & (job.c.status == tables.READY)
-            rows = connection.execute(select(job.c.job_id, job.c.analysis_id).where(is_ready).with_for_update()).all()
-            if rows:
-                connection.execute(update(job).where(is_ready).values(status=tables.FAILED))
-                connection.execute(insert(log_message), [{"job_id": row.job_id, **message} for row in rows])
-            failed.update(row.analysis_id for row in rows)
-        pipeline = _pipeline(connection, address)
-        for analysis, count in failed.items():
-            _count(connection, pipeline, analysis, {tables.READY: -count, tables.FAILED: count})
-    return failed.total() == len(ready) and all(row.status in tables.IDLE for row in own)
-
-
 def withdraw(address: Address, jobs: Mapping[int, Origin | None]) -> None:
     """Removes those of the jobs that no eHive worker has claimed yet. `jobs` maps their ids to their origins."""
     with open_hive(address, write=True) as connection:
@@ -152,22 +143,42 @@ def withdraw(address: Address, jobs: Mapping[int, Origin | None]) -> None:
                     _remove(connection, _pipeline(connection, address), found)
 
 
-def remove(address: Address, id: int, origin: Origin | None = None) -> None:
-    """Removes one job with its result and messages, but not its descendants. Raises NoSuchJob or JobInProgress.
+def cancel(address: Address, id: int, origin: Origin) -> None:
+    """Makes sure that nothing more of a job runs. Raises NoSuchJob or JobInProgress.
 
-    If the job of an event has failed, its descendants that are ready are abandoned, since nothing tracks them any more.
+    An unclaimed job is removed. One that has ended stays, so that a retry can build on its finished work.
     """
     state = read_state(address, id, origin)
-    if origin and state.status is Status.FAILED and state.waiting and not state.working:
-        abandon(address, id, origin, "its event was deleted")
-        state = read_state(address, id, origin)
+    if state.is_unclaimed:
+        _remove_if_idle(address, id, origin, state)
+    elif state.may_run:
+        raise _in_progress(id, state)
+
+
+def remove(address: Address, id: int, origin: Origin | None = None) -> None:
+    """Removes one job with its result and messages, but not its descendants. Raises NoSuchJob or JobInProgress."""
+    state = read_state(address, id, origin)
+    is_foreign_and_idle = origin is None and not state.working and state.status is not Status.RUNNING
+    if state.may_run and not state.is_unclaimed and not is_foreign_and_idle:  # No event waits for a foreign job.
+        raise _in_progress(id, state)
+    _remove_if_idle(address, id, origin, state)
+
+
+def _remove_if_idle(address: Address, id: int, origin: Origin | None, state: JobState) -> None:
+    """Removes a job, or raises JobInProgress if a worker has claimed it since `state` was read."""
+    expected = (tables.SEMAPHORED, tables.READY) if state.is_unclaimed else tables.IDLE
     with open_hive(address, write=True) as connection:
         found = _job(connection, address, id, origin)
-        if state.working or state.status is Status.RUNNING or found.status not in tables.IDLE:
-            raise JobInProgress(
-                f"job {id} of {state.analysis} is running in eHive; it can be deleted once it has ended"
-            )
+        if found.status not in expected:
+            raise JobInProgress(f"an eHive worker has just started job {id} of {state.analysis}")
         _remove(connection, _pipeline(connection, address), found)
+
+
+def _in_progress(id: int, state: JobState) -> JobInProgress:
+    return JobInProgress(
+        f"job {id} of {state.analysis} cannot be cancelled or deleted while its work in eHive is unfinished. "
+        f"{state.remaining}"
+    )
 
 
 # ---- helpers that run inside a transaction

@@ -21,6 +21,7 @@ from lockd.workflows.event.ehive.connections import open_hive
 from lockd.workflows.event.ehive.dependencies import Dependencies, JobSet
 from lockd.workflows.event.ehive.encoding import decode, undecoded
 from lockd.workflows.event.ehive.origin import Origin
+from lockd.workflows.event.ehive.remaining import RemainingJobs
 from lockd.workflows.event.ehive.tables import (
     EXTENDED,
     analysis_base,
@@ -65,7 +66,9 @@ class JobState:
     """The state of a job at one moment.
 
     The counts cover the job and its dependencies: `working` are claimed by workers, `waiting` are ready to be claimed,
-    and `reused` existed before and were not created again. `completed` is when the last one ended, in UTC.
+    `reused` existed before and were not created again, and `skipped` were marked as done by an operator. `completed` is
+    when the last one ended, in UTC. `remaining` describes those that have yet to end, and `is_blocked` says whether
+    `wait_for` rules hold them all back.
     """
 
     analysis: str
@@ -79,6 +82,19 @@ class JobState:
     reused: int
     output: Any
     completed: str | None
+    skipped: int = 0
+    remaining: str = ""
+    is_blocked: bool = False
+
+    @property
+    def may_run(self) -> bool:
+        """Whether eHive is running any of the jobs, or may do so without anyone starting or resetting one."""
+        return bool(self.working or self.waiting) or self.status is Status.RUNNING
+
+    @property
+    def is_unclaimed(self) -> bool:
+        """Whether the job is still waiting for a worker, and has no dependencies."""
+        return self.status is Status.SUBMITTED and self.total == 1
 
 
 def read_state(address: Address, id: int, origin: Origin | None = None) -> JobState:
@@ -106,9 +122,10 @@ def read_states(address: Address, ids: Iterable[int]) -> Mapping[int, JobState]:
             job, analysis_base, analysis_base.c.analysis_id == job.c.analysis_id
         )
         dependencies = Dependencies(connection)
+        remaining = RemainingJobs(connection, address, table_names)
         own = {id: connection.execute(query.where(job.c.job_id == id)).one_or_none() for id in ids}
         return {
-            id: _job_state(connection, row, dependencies.of(id), table_names)
+            id: _job_state(connection, row, dependencies.of(id), table_names, remaining)
             for id, row in own.items()
             if row is not None
         }
@@ -134,12 +151,9 @@ def status_of(own: str, counts: Counter[str]) -> Status:
     return Status.SUBMITTED if own in (tables.READY, tables.SEMAPHORED) else Status.RUNNING
 
 
-def working(counts: Counter[str]) -> int:
-    """Returns the number of jobs that eHive workers are running."""
-    return sum(count for status, count in counts.items() if status not in tables.IDLE)
-
-
-def _job_state(connection: Connection, own: Any, jobs: JobSet, table_names: Collection[str]) -> JobState:
+def _job_state(
+    connection: Connection, own: Any, jobs: JobSet, table_names: Collection[str], remaining: RemainingJobs
+) -> JobState:
     status = status_of(own.status, jobs.statuses)
     message, output = "", None
     if status is Status.FAILED:
@@ -157,11 +171,14 @@ def _job_state(connection: Connection, own: Any, jobs: JobSet, table_names: Coll
         message=message,
         complete=sum(jobs.statuses[each] for each in tables.ENDED),
         total=jobs.statuses.total(),
-        working=working(jobs.statuses),
-        waiting=jobs.statuses[tables.READY],
+        working=len(jobs.working),
+        waiting=len(jobs.ready),
         reused=jobs.reused,
         output=output,
         completed=jobs.completed if status is Status.COMPLETE else None,
+        skipped=jobs.skipped,
+        remaining=remaining.describe(jobs),
+        is_blocked=remaining.are_blocked(jobs),
     )
 
 

@@ -21,12 +21,19 @@ hive_meta = table("hive_meta", *_columns("meta_key meta_value"))
 job = table(
     "job",
     *_columns("job_id prev_job_id analysis_id input_id status retry_count when_completed controlled_semaphore_id"),
+    column("role_id"),
 )
 log_message = table("log_message", *_columns("log_message_id job_id msg message_class"))
 semaphore = table(
     "semaphore",
     *_columns("semaphore_id local_jobs_counter remote_jobs_counter dependent_job_id dependent_semaphore_url"),
 )
+
+# These tables only show why a job waits and who runs it, so lockd also works for a user who may not read them.
+analysis_ctrl_rule = table("analysis_ctrl_rule", *_columns("condition_analysis_url ctrled_analysis_id"))
+dataflow_rule = table("dataflow_rule", *_columns("dataflow_rule_id from_analysis_id"))
+dataflow_target = table("dataflow_target", *_columns("source_dataflow_rule_id to_analysis_url"))
+role = table("role", *_columns("role_id worker_id when_finished"))
 
 # Only some pipelines have these two tables, so their presence is checked before each use.
 job_progress = table("job_progress", *_columns("job_progress_id job_id message"))
