@@ -166,6 +166,12 @@ SUITES = [
         "--seed",
     ),
     Suite(
+        "ehive",
+        "Events run in a real eHive pipeline. Needs a checkout in EHIVE_ROOT_DIR.",
+        10,
+        (f"{PYTEST} -v tests/suites/ehive/scenarios.py",),
+    ),
+    Suite(
         "database-copies",
         "Random rows and definitions survive copies between MariaDB and MySQL.",
         45,
