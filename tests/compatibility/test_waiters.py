@@ -19,7 +19,6 @@ from tests.support.eventually import TIMEOUT_S, eventually
 
 pytestmark = pytest.mark.external
 
-RELEASE = "44382b68"
 HOUR_MS = 3_600_000
 
 
@@ -69,10 +68,11 @@ def wait_for_version(cluster: Cluster, version: int) -> None:
     eventually(lambda: [each.version_in_force for each in cluster.statuses().values()] == [version] * 3)
 
 
+@pytest.mark.parametrize("commit", ["44382b68"])
 def test_waiters_keep_their_order_through_an_upgrade_a_rollback_and_another_upgrade(
-    tmp_path: Path, code_of: Callable[[str], Path]
+    commit: str, tmp_path: Path, code_of: Callable[[str], Path]
 ):
-    released = as_released(code_of(RELEASE))
+    released = as_released(code_of(commit))
     held_back = ["env", f"{LIMIT_VARIABLE}={CLAIMS}"]
     wrappers = dict.fromkeys((1, 2, 3), released)
     with Cluster(tmp_path, under=wrappers.__getitem__) as cluster:

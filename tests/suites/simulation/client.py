@@ -32,6 +32,7 @@ RETRIED = {
     Reason.WAITS_ELSEWHERE,
     Reason.LIMIT_REACHED,
     Reason.SUPERSEDED,
+    Reason.DEADLINE_REACHED,
 }
 NOT_ACQUIRED = {Reason.SESSION_ENDED, Reason.WITHDRAWN, Reason.QUOTA_REACHED}
 """These refusals are the final answer to a lock request."""
@@ -117,6 +118,8 @@ class Hold:
 
 class SimClient:
     """A client process. Its threads share a clock, request ids and, if it uses one, a session."""
+
+    session_ttls_ms: tuple[int, ...] = (2_000, 3_000, 6_000)
 
     def __init__(self, world: World, network: Network, referee: Referee, name: str) -> None:
         self._world, self._network, self._referee, self.name = world, network, referee, name
@@ -216,7 +219,7 @@ class SimClient:
         if not self._uses_session:
             return None
         if self._session is None or not self._session.stands():
-            ask = pb.OpenSessionRequest(ttl_ms=self._rng.choice((2_000, 3_000, 6_000)), owner=self.name)
+            ask = pb.OpenSessionRequest(ttl_ms=self._rng.choice(self.session_ttls_ms), owner=self.name)
             ask.request.CopyFrom(self._request())
             self._tell(ask.request)
             answer = await self._ask("OpenSession", ask)

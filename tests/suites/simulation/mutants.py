@@ -41,6 +41,7 @@ from tests.suites.simulation.mutants_of_modes import MODES
 from tests.suites.simulation.mutants_of_rules import RULES
 from tests.suites.simulation.mutants_of_runs import RUNS
 from tests.suites.simulation.mutants_of_stops import STOPS
+from tests.suites.simulation.mutants_of_waits import WAITS
 
 Mutant = Callable[[], AbstractContextManager[None]]
 Mutants = Mapping[str, tuple[Mutant, int]]
@@ -312,6 +313,7 @@ MUTANTS: Mutants = {
     **MODES,
     **RUNS,
     **STOPS,
+    **WAITS,
     **CLIENT,
 }
 

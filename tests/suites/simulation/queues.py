@@ -36,11 +36,10 @@ class Queues:
         taken: Taken = [(name, mode) for hold in state.holds.values() for name, mode in hold.wants]
         taken += [(delay.name, delay.mode) for delay in state.delays.values()]
         for waiter in sorted(state.waiters.values(), key=lambda waiter: waiter.arrival):
-            if waiter.session:
-                is_alive = not state.has_lapsed(waiter.session)
-            else:
-                is_alive = not state.nodes[NodeKey(*waiter.call[:2])].ending
-            if is_alive and compatible(waiter.wants, taken):
+            is_alive = not (waiter.session and state.has_lapsed(waiter.session))
+            if waiter.ends_with_call:
+                is_alive &= not state.nodes[NodeKey(*waiter.call[:2])].ending
+            if is_alive and not waiter.is_offered and compatible(waiter.wants, taken):
                 return f"waiter {waiter.arrival} could be granted and waits"
             taken += _places(waiter)
         return ""

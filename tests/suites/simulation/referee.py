@@ -82,6 +82,8 @@ class Referee:
         self.stops = Stops(world)
         self.reference: Reference | None = None
         """The model that checks the queues instead of `_queues`, if the seed uses slots, trees or stops."""
+        self.has_plain_locks = True
+        """Whether the seed uses neither slots nor trees, which `_queues` does not understand."""
         self.taint = Taint(self.counts)
 
     # -- what replicas apply
@@ -138,8 +140,9 @@ class Referee:
                 self.counts["releases across a failover"] += self._unconfirmed.pop(event.token, epochs) < epochs
         self.counts["entries out of steps"] += state.scalars.has_backlog
         self.counts["passing waiters"] += sum(bool(waiter.passes) for waiter in state.waiters.values())
-        problem = "" if self.reference else self._queues.problem(applied, state) or self._quotas.problem(applied, state)
-        if problem:
+        if self.reference or not self.has_plain_locks:
+            return
+        if problem := self._queues.problem(applied, state) or self._quotas.problem(applied, state):
             raise Violation(f"entry {index}: {problem}")
 
     def _carry_over(self, old: int, new: int) -> None:

@@ -35,6 +35,7 @@ from tests.suites.simulation.mutants_of_mistakes import MISTAKES
 from tests.suites.simulation.mutants_of_modes import MODES
 from tests.suites.simulation.mutants_of_runs import RUNS
 from tests.suites.simulation.mutants_of_stops import STOPS
+from tests.suites.simulation.mutants_of_waits import WAITS
 from tests.suites.simulation.network import Network
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.python_client import PythonClient, PythonProcess
@@ -43,6 +44,7 @@ from tests.suites.simulation.referee import Referee, Violation
 from tests.suites.simulation.reference import Reference, tiny_limits
 from tests.suites.simulation.runs_client import Ledger, RunsClient
 from tests.suites.simulation.steering import STEERING
+from tests.suites.simulation.stock_callers import Calm, Crowd, StockClient
 from tests.suites.simulation.stops_client import StopOperator, StopsClient
 from tests.suites.simulation.world import Process, World
 
@@ -55,6 +57,10 @@ and half of them run records.
 """
 WITH_STOPS = 2 * WITHOUT_MODES
 """In one of this many seeds, operators tell the holders of plain locks to stop."""
+WITH_OVERLOAD = WITH_QUOTAS
+"""One of this many seeds overloads a lock. It is never one with quotas, which would turn the crowd away."""
+RECOVERY_S, CALM_S = 7.0, 5.0
+"""The last pauses and delayed messages take this long to wear off, and progress is then checked for this long."""
 
 WITHOUT_PRE_VOTE = IDENTITY - 1
 """The search for a fault of Raft uses this machine version, which clusters run until their last node is upgraded.
@@ -171,10 +177,12 @@ class Simulation:
             operators.append(QuotaOperator(self.world, self.network, self.referee))
         if self.uses_model and (self.uses_modes or self.uses_stops):
             self.referee.reference = Reference()
+        self.referee.has_plain_locks = not self.uses_modes
         if self.uses_modes:
             operators.append(SizeOperator(self.world, self.network, self.referee))
         if self.uses_stops:
             operators.append(StopOperator(self.world, self.network, self.referee))
+        operators += self._further_clients()
         self.world.later(2.0, self._begin_faults)
         self.world.run(self.faults_s)
         self._end_faults()
@@ -185,6 +193,10 @@ class Simulation:
         self._stop_time()
         self.referee.check_settled(self.dead)
         return self.referee.counts
+
+    def _further_clients(self) -> list[SimClient]:
+        """Starts the clients that a subclass adds. Like operators, they are never killed or paused."""
+        return []
 
     def _new_client(self) -> None:
         parts = self.world, self.network, self.referee, f"client{len(self.clients) + 1}"
@@ -508,6 +520,24 @@ class SimulationWithMistakes(Simulation):
         Mistakes(self)
 
 
+def is_overloaded(seed: int) -> bool:
+    return seed % WITH_OVERLOAD == 1
+
+
+class FullSimulation(SimulationWithMistakes):
+    """Adds callers without request IDs, sometimes an overloaded lock, and a calm period in which both are checked."""
+
+    settle_s = RECOVERY_S + CALM_S
+
+    def _further_clients(self) -> list[SimClient]:
+        parts = self.world, self.network, self.referee
+        calm = Calm(since=self.faults_s + RECOVERY_S, until=self.faults_s + self.settle_s)
+        clients: list[SimClient] = [StockClient(*parts, "stock", calm)]
+        if is_overloaded(self.seed):
+            clients.append(Crowd(*parts, calm, uses_modes=self.uses_modes))
+        return clients
+
+
 @dataclass
 class Result:
     seed: int
@@ -534,7 +564,8 @@ def mutated(mutants: Mutants, name: str, *, is_control: bool) -> Iterator[None]:
 def simulate(seed: int, nodes: int = 3, mutant: str = "", *, is_control: bool = False) -> Result:
     """Runs one seed, with the defence that `mutant` names disabled.
 
-    Operators' mistakes take time from the other faults, so they are left out when searching for any other mutant.
+    Operators' mistakes take time from the other faults, so they are left out when searching for most other mutants.
+    Those of waits get the ordinary seeds, but without the model, which would merely report that a rule differs.
     """
     with mutated({**MUTANTS, **HARMLESS}, mutant, is_control=is_control):
         if mutant in MODES or mutant in RUNS:
@@ -545,12 +576,15 @@ def simulate(seed: int, nodes: int = 3, mutant: str = "", *, is_control: bool = 
             return run_simulation(Simulation, seed, nodes)
         if mutant in MISTAKES:
             return run_simulation(SimulationWithMistakes, seed, nodes, uses_python=False)
-        if mutant:
+        if mutant and mutant not in WAITS:
             return run_simulation(Simulation, seed, nodes, WITHOUT_PRE_VOTE, uses_python=False)
+        uses_model = not (mutant or is_overloaded(seed))  # The model takes minutes over a long queue.
         if seed % WITH_STOPS == 0:
-            return run_simulation(SimulationWithMistakes, seed, nodes, uses_stops=True)
+            return run_simulation(FullSimulation, seed, nodes, uses_stops=True, uses_model=uses_model)
         workload = seed % WITHOUT_MODES
-        return run_simulation(SimulationWithMistakes, seed, nodes, uses_modes=workload > 0, uses_runs=workload > 1)
+        return run_simulation(
+            FullSimulation, seed, nodes, uses_modes=workload > 0, uses_runs=workload > 1, uses_model=uses_model
+        )
 
 
 @contextlib.contextmanager

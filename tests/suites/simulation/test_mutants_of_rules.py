@@ -29,6 +29,8 @@ FIRST_SEEDS = {
     "stopping-hold-renewed": 1,
     "any-release-confirms": 1,
     "closed-session-confirms": 3,
+    "offer-times-out": 1,
+    "session-keeps-failed-call": 2,
 }
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 

@@ -39,6 +39,7 @@ def test_invariants_hold_in_three_node_simulations() -> None:
     stops = ("notices", "stops confirmed", "stops unconfirmed", "holders that worked on")
     assert min(totals[what] for what in stops) > 0
     assert min(totals[what] for what in ("Python grants", "releases without waiting")) > 200
+    assert min(totals[what] for what in ("grants without an id", "failed stock calls", "grants under overload")) > 100
     python = ("Python LockLost", "Python OutcomeUnknown", "Python re-entries", "releases across a failover")
     assert min(totals[what] for what in python) > 0
 
