@@ -1,7 +1,7 @@
 """Measures how the event service's lists depend on the number of finished jobs in SQLite.
 
 Two processes take turns, and each job has 1 KB of output. In both histories 20 jobs of the first process have failed,
-at even distances. The two are measured in turn, without the network.
+at even distances. The two are measured in turn, in CPU time and without the network.
 """
 
 import argparse
@@ -46,9 +46,9 @@ def service(folder: Path, count: int) -> Iterator[Events]:
 
 
 def milliseconds_of(events: Events, states: list[State], labels: Mapping[str, str]) -> float:
-    began = time.perf_counter()
+    began = time.thread_time()
     events.list(states=states, labels=labels, before=0, limit=100)
-    return 1000 * (time.perf_counter() - began)
+    return 1000 * (time.thread_time() - began)
 
 
 def main() -> None:
