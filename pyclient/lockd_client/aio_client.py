@@ -231,7 +231,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         Raises:
             InvalidArgument: An argument is invalid.
         """
-        wants = LockSpec(
+        spec = LockSpec(
             names=(checked_tree(Tree(name, shared), "name") if tree else (name, shared),),
             ttl=ttl,
             owner=owner,
@@ -241,10 +241,10 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
             reentrant=reentrant,
         )
         if at_least != 0:
-            wants.hold_at_least(at_least, has_session=session is not None)
+            spec.hold_at_least(at_least, has_session=session is not None)
         if wait_for_release is not True:
-            wants.set_wait_for_release(wait_for_release)
-        return self._lock(wants, wait, auto_renew, progress_within, session, independent)
+            spec.set_wait_for_release(wait_for_release)
+        return self._lock(spec, wait, auto_renew, progress_within, session, independent)
 
     @explaining_keywords
     def lock_all(
@@ -286,7 +286,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         Raises:
             InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
         """
-        wants = LockSpec(
+        spec = LockSpec(
             names=lock_items(names),
             ttl=ttl,
             owner=owner,
@@ -295,10 +295,10 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
             lock_delay=lock_delay,
         )
         if at_least != 0:
-            wants.hold_at_least(at_least, has_session=session is not None)
+            spec.hold_at_least(at_least, has_session=session is not None)
         if wait_for_release is not True:
-            wants.set_wait_for_release(wait_for_release)
-        return self._lock(wants, wait, auto_renew, progress_within, session, independent)
+            spec.set_wait_for_release(wait_for_release)
+        return self._lock(spec, wait, auto_renew, progress_within, session, independent)
 
     @explaining_keywords
     def semaphore(
@@ -346,7 +346,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         Raises:
             InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
         """
-        wants = LockSpec(
+        spec = LockSpec(
             names=(checked_slots(Slots(name, slots, take)),),
             ttl=ttl,
             owner=owner,
@@ -355,8 +355,8 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
             lock_delay=lock_delay,
         )
         if wait_for_release is not True:
-            wants.set_wait_for_release(wait_for_release)
-        return self._lock(wants, wait, auto_renew, progress_within, session, independent)
+            spec.set_wait_for_release(wait_for_release)
+        return self._lock(spec, wait, auto_renew, progress_within, session, independent)
 
     def take_over(
         self,
@@ -396,7 +396,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         Raises:
             InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
         """
-        wants = LockSpec(
+        spec = LockSpec(
             names=(),
             ticket=checked_ticket(ticket),
             ttl=ttl,
@@ -406,10 +406,10 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
             lock_delay=lock_delay,
         )
         check_type(name, str, "name")
-        wants.expected_name = name
-        if not wants.ttl and session is None:
+        spec.expected_name = name
+        if not spec.ttl and session is None:
             raise InvalidArgument("ttl must be more than 0 seconds, because a lock that is taken over needs a lease")
-        return self._lock(wants, 0, auto_renew, progress_within, session, independent)
+        return self._lock(spec, 0, auto_renew, progress_within, session, independent)
 
     # ---- elections
 
@@ -429,7 +429,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         """
         check_type(value, str, "value")
         lock = self.lock(name, ttl, metadata={VALUE: value}, **options)
-        lock._holding.wants.aliases["metadata"] = "value (stored as metadata)"
+        lock._holding.spec.aliases["metadata"] = "value (stored as metadata)"
         return lock
 
     async def leader(self, name: str) -> Leader | None:
@@ -571,8 +571,8 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
             RequestTooOld: The cluster no longer remembers `request`.
         """
         item = checked_tree(Tree(name, shared), "name") if tree else (name, shared)
-        wants = LockSpec(names=(item,), ttl=ttl, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay)
-        return self._issued.record(await self._transport.run(try_lock_flow(wants, self._agents.label(), request)))
+        spec = LockSpec(names=(item,), ttl=ttl, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay)
+        return self._issued.record(await self._transport.run(try_lock_flow(spec, self._agents.label(), request)))
 
     async def unlock(
         self, token: int, *, name: str = "", request: RequestId | None = None, stop_within: float | timedelta = 0.0
@@ -724,15 +724,15 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
 
     def _lock(
         self,
-        wants: LockSpec,
+        spec: LockSpec,
         wait: float | timedelta | None,
         auto_renew: bool,
         progress_within: float | timedelta | None,
         session: aio_locks.AsyncSession | None,
         independent: bool,
     ) -> aio_locks.AsyncLock:
-        arguments = (wants, wait, auto_renew, progress_within, session, independent)
-        if wants.has_slots and all(isinstance(item, Slots) for item in wants.items):
+        arguments = (spec, wait, auto_renew, progress_within, session, independent)
+        if spec.has_slots and all(isinstance(item, Slots) for item in spec.items):
             from lockd_client._api.aio_semaphores import AsyncSemaphore  # Most programs start faster without it.
 
             return AsyncSemaphore(partial(self._single_lock, *arguments), self._agents.label)
@@ -740,7 +740,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
 
     def _single_lock(
         self,
-        wants: LockSpec,
+        spec: LockSpec,
         wait: float | timedelta | None,
         auto_renew: bool,
         progress_within: float | timedelta | None,
@@ -748,25 +748,25 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         independent: bool,
     ) -> aio_locks.AsyncLock:
         check_type(session, aio_locks.AsyncSession, "session")
-        if independent and wants.reentrant:
+        if independent and spec.reentrant:
             raise InvalidArgument("independent and reentrant cannot be combined: a re-entrant lock belongs to its task")
         held_in = None
         if session is not None:
             held_in = session.hold.get
-        elif wants.reentrant:
-            held_in = partial(self._sessions.get, wants.ttl)
+        elif spec.reentrant:
+            held_in = partial(self._sessions.get, spec.ttl)
         if not auto_renew and held_in is None:
-            wants.is_ticket = True
+            spec.is_ticket = True
         lock = self._lock_class(
             self._transport,
-            wants,
+            spec,
             agent=independent_label if independent else self._agents.label,
             wait=wait,
             auto_renew=auto_renew,
             session=held_in,
-            progress_within=checked_progress(progress_within, renews=auto_renew and wants.ttl > 0 and held_in is None),
+            progress_within=checked_progress(progress_within, renews=auto_renew and spec.ttl > 0 and held_in is None),
         )
         lock.in_session = session
         lock._lifetime = self._agents.lifetime
-        lock._recipe = self, (wants, wait, auto_renew, progress_within, session, independent)
+        lock._recipe = self, (spec, wait, auto_renew, progress_within, session, independent)
         return lock

@@ -68,7 +68,7 @@ class AsyncLock(_Lock):
     def __init__(
         self,
         transport: AioTransport,
-        wants: LockSpec,
+        spec: LockSpec,
         *,
         agent: Callable[[], str],
         wait: float | timedelta | None,
@@ -82,10 +82,10 @@ class AsyncLock(_Lock):
         self._wait = time_limit(wait, "wait")
         self._transport = transport
         self._agent = agent
-        self._reentrant = wants.reentrant
-        self._holding = state_class(wants)(
+        self._reentrant = spec.reentrant
+        self._holding = state_class(spec)(
             transport,
-            wants,
+            spec,
             auto_renew=auto_renew,
             signal=lost.notify,
             session=session,

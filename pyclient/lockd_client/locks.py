@@ -132,7 +132,7 @@ class Lock(_Lock):
     def __init__(
         self,
         transport: Transport,
-        wants: LockSpec,
+        spec: LockSpec,
         *,
         agent: Callable[[], str],
         wait: float | timedelta | None,
@@ -145,10 +145,10 @@ class Lock(_Lock):
         self._wait = time_limit(wait, "wait")
         self._transport = transport
         self._agent = agent
-        self._reentrant = wants.reentrant
-        self._holding = state_class(wants)(
+        self._reentrant = spec.reentrant
+        self._holding = state_class(spec)(
             transport,
-            wants,
+            spec,
             auto_renew=auto_renew,
             signal=self.lost.notify,
             session=session,
@@ -206,7 +206,7 @@ class Lock(_Lock):
         with defer_signals:
             token = self.token  # It is 0 after `detach()`.
             self._release(succeeded=succeeded, wait=wait)
-            stays_held = self._holding.wants.at_least or (self._reentrant and reentrant_holds.has_token(token))
+            stays_held = self._holding.spec.at_least or (self._reentrant and reentrant_holds.has_token(token))
             if token and not stays_held:
                 warn_if_before_commit(self._first_name())
 
@@ -229,7 +229,7 @@ class Lock(_Lock):
 
     def __enter__(self) -> Self:
         """Acquire the lock, or raise `LockTimeout` after `wait` seconds."""
-        if (run := self._holding.wants.run) and run.ends_with_block and (alias := database_in_transaction()):
+        if (run := self._holding.spec.run) and run.ends_with_block and (alias := database_in_transaction()):
             raise InvalidArgument(_RUN_IN_TRANSACTION.format(alias))
         before: list[tuple[int, int]] = []
         try:

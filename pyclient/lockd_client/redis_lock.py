@@ -241,10 +241,10 @@ class _BaseLock(Generic[ClientT]):
         """Acquires the lock, and appends the hold to `taken`, so that an interrupted caller can roll it back."""
         metadata = {} if given is None else {_TOKEN: quote(_bytes(given), safe="")}
         ttl = seconds(self.timeout or self.renewed_ttl, "timeout")
-        wants = LockSpec(names=((self._key, False),), ttl=ttl, metadata=metadata)
+        spec = LockSpec(names=((self._key, False),), ttl=ttl, metadata=metadata)
         driver = self.client._transport
-        wants.aliases = {"ttl": "timeout", "wait": "blocking_timeout", "metadata": "token (stored as metadata)"}
-        holding = LockState(driver, wants, auto_renew=not self.timeout, signal=_nothing)
+        spec.aliases = {"ttl": "timeout", "wait": "blocking_timeout", "metadata": "token (stored as metadata)"}
+        holding = LockState(driver, spec, auto_renew=not self.timeout, signal=_nothing)
         if not (yield from holding.acquire("", now() + wait)):
             return False
         if self.timeout and holding.lease is not None:

@@ -79,8 +79,8 @@ sys.stdout.buffer.write(pickle.dumps(lock))
 def test_lock_that_a_release_pickled_keeps_its_configured_options(lockd_server, code_of):
     command = [*as_released(code_of("a9a92fbf")), sys.executable, "-c", CONFIGURED, lockd_server.endpoint]
     lock = pickle.loads(subprocess.check_output(command, timeout=TIMEOUT_S))
-    assert lock._holding.wants.outlasts_outages
-    assert not lock._holding.wants.needs_contact
+    assert lock._holding.spec.outlasts_outages
+    assert not lock._holding.spec.needs_contact
 
     lock.configure(outlast_outages=False)
-    assert not pickle.loads(pickle.dumps(lock))._holding.wants.outlasts_outages
+    assert not pickle.loads(pickle.dumps(lock))._holding.spec.outlasts_outages

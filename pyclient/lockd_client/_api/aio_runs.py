@@ -262,12 +262,12 @@ class _Runs:
         )
         run.has_default_ttl = ttl is None
         lease = run.default_ttl if ttl is None else ttl
-        wants = LockSpec(
+        spec = LockSpec(
             names=((name, False),), ttl=lease, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay
         )
-        wants.run = run
-        wants.needs_contact = run.schedule is None or self._timeout is not DEFAULT_TIMEOUT
-        return self._lock(wants, wait, True, progress_within, None, independent)
+        spec.run = run
+        spec.needs_contact = run.schedule is None or self._timeout is not DEFAULT_TIMEOUT
+        return self._lock(spec, wait, True, progress_within, None, independent)
 
     async def record_failure(self, token: int, cause: FailureCause, code: int = 0, *, final: bool = False) -> bool:
         """Record why the work under a `run_lock()` has failed, before you release the lock.

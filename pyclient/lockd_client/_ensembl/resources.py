@@ -126,8 +126,8 @@ def acquire_lock(
     resource_uri = resource_uri_of("resource_uri", resource_uri)
     created = _utc_now()
     names = ((resource_uri, MODES[lock_type] is Mode.SHARED),)
-    wants = LockSpec(names=names, ttl=0, owner=client_name, metadata={CREATED: created.isoformat()})
-    answer: LockAnswer = yield lock(wants, on_abandon=OnAbandon.CANCEL)
+    spec = LockSpec(names=names, ttl=0, owner=client_name, metadata={CREATED: created.isoformat()})
+    answer: LockAnswer = yield lock(spec, on_abandon=OnAbandon.CANCEL)
     if not answer.acquired:
         raise LockException(_conflict_message(resource_uri, lock_type, answer))
     try:

@@ -24,11 +24,11 @@ def freeze(
 
     It appends the call that ends the freeze to `undo`, for a caller that is interrupted before it returns.
     """
-    wants = LockSpec(names=(checked_tree(Tree(prefix), "prefix"),), ttl=0, owner=owner, reason=reason)
-    wants.aliases["name"] = "prefix"
+    spec = LockSpec(names=(checked_tree(Tree(prefix), "prefix"),), ttl=0, owner=owner, reason=reason)
+    spec.aliases["name"] = "prefix"
     if not reason:
         raise InvalidArgument("reason must not be empty, because it tells the callers who are blocked why")
-    state = LockState(driver, wants, auto_renew=False, signal=lambda _is_inherited: None)
+    state = LockState(driver, spec, auto_renew=False, signal=lambda _is_inherited: None)
     yield from state.acquire(agent, now() + time_limit(wait, "wait"), must_succeed=True)
     undo.append(calls.unlock(state.token).issued_at(now()))
     return state.disown()

@@ -47,7 +47,7 @@ class ChangeableLockState(RecordingLockState):
             if self.run:
                 raise InvalidArgument("a lock with a run record cannot be converted")
             target = change(self.items)
-            if self.wants.reentrant and not _differ_only_in_mode(self.items, target):
+            if self.spec.reentrant and not _differ_only_in_mode(self.items, target):
                 raise InvalidArgument("a re-entrant lock can only be upgraded or downgraded")
             return lockd_pb2.ConvertRequest(wants=map(want_message, target)), target
 
@@ -69,7 +69,7 @@ class ChangeableLockState(RecordingLockState):
 
         It appends the call that releases the ticket to `tickets`, for a caller that is interrupted before it returns.
         """
-        message = _take_over_request(self.wants.message())
+        message = _take_over_request(self.spec.message())
         message.ttl_ms = milliseconds(seconds(ttl, "ttl", allow_zero=False))
         message.in_use, message.by_holder = False, True
         message.heir = build(lockd_pb2.TakeOverRequest, heir=heir).heir
@@ -164,9 +164,9 @@ class TicketState(ChangeableLockState):
         if self.monitor is not None:
             self.monitor.reset()
         session = None if self._session is None else (yield from self._session())
-        message = _take_over_request(self.wants.message(0 if session is None else session.id, agent))
-        message.token, message.in_use = self.wants.ticket, message.in_use or must_succeed
-        name = self.wants.expected_name  # A token's names never change, so it is enough to check them beforehand.
+        message = _take_over_request(self.spec.message(0 if session is None else session.id, agent))
+        message.token, message.in_use = self.spec.ticket, message.in_use or must_succeed
+        name = self.spec.expected_name  # A token's names never change, so it is enough to check them beforehand.
         if name is not None and not (yield calls.check_token(name, message.token)):
             raise LockLost(f"The ticket {message.token} does not hold {name!r}.", reason="INVALID_TICKET")
         answer = yield from if_supported(

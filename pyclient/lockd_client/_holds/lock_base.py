@@ -134,7 +134,7 @@ class _Lock(_WithCallbacks):
     @property
     def ttl(self) -> float:
         """The TTL in seconds that this object asks for. A scheduled job's default is fitted to the cluster's limits."""
-        return self._holding.wants.ttl
+        return self._holding.spec.ttl
 
     @property
     def asked(self) -> Asked | None:
@@ -269,11 +269,11 @@ class _Lock(_WithCallbacks):
 
     def _set_outage_policy(self, *, outlast_outages: bool | None, needs_contact: bool | None = None) -> None:
         """Sets how a wait behaves while the cluster is down (see `LockSpec`). None leaves an option as it is."""
-        wants = self._holding.wants
+        spec = self._holding.spec
         if outlast_outages is not None:
-            wants.outlasts_outages = outlast_outages
+            spec.outlasts_outages = outlast_outages
         if needs_contact is not None:
-            wants.needs_contact = needs_contact
+            spec.needs_contact = needs_contact
 
     def _set_run_options(
         self,
@@ -286,7 +286,7 @@ class _Lock(_WithCallbacks):
         extra_run: str = "",
     ) -> None:
         """Sets the given options of a scheduled run (see `RunSpec`). It does nothing for a plain lock."""
-        run = self._holding.wants.run
+        run = self._holding.spec.run
         if run is None:
             return
         if fit_ttl is not None:
@@ -336,7 +336,7 @@ class _Lock(_WithCallbacks):
         token = holding.token
         if not holder or holding.state() is not State.LOST or self._discard_if_given_up(agent, wait):
             return
-        if agent == holder and (wait or holding.wants.reentrant):
+        if agent == holder and (wait or holding.spec.reentrant):
             advice = "leave its block" if self._is_block else _RELEASE_FIRST
             raise holding.lost_error(token, f"Before you acquire {self._first_name()!r} again, {advice}.")
         if not self._is_block and self._warned_token != token:
@@ -352,7 +352,7 @@ class _Lock(_WithCallbacks):
         token = self._holding.token
         is_running = self._is_holder_running
         if agent == self._mutex.agent:  # A holder that waits for its own object cannot expect anyone to release it.
-            has_moved_on = not self._holding.wants.reentrant and (wait > 0 or is_running is not None)
+            has_moved_on = not self._holding.spec.reentrant and (wait > 0 or is_running is not None)
         else:
             has_moved_on = is_running is not None and not is_running()
         if not has_moved_on or self._is_block or self._has_threads() or self._holding.state() is not State.LOST:

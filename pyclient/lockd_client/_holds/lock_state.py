@@ -65,7 +65,7 @@ TRIES_MAX = 3
 
 
 def lock(
-    wants: LockSpec,
+    spec: LockSpec,
     *,
     session_id: int = 0,
     agent: str = "",
@@ -75,7 +75,7 @@ def lock(
     on_abandon: OnAbandon = OnAbandon.DROP,
 ) -> Call[LockAnswer]:
     check_type(request, RequestId, "request")
-    message = wants.message(session_id=session_id, agent=agent, wait=wait)
+    message = spec.message(session_id=session_id, agent=agent, wait=wait)
     return Call(
         method=methods.LOCK,
         message=message,
@@ -125,15 +125,15 @@ class Grant:
 
 
 def acquire_call(
-    wants: LockSpec, session_id: int, agent: str, wait: float, is_block: bool = False
+    spec: LockSpec, session_id: int, agent: str, wait: float, is_block: bool = False
 ) -> Call[Grant | LockAnswer | RunRecord]:
     """Returns the Lock call for a lock object. Its result is a Grant, or else says why the lock was not granted."""
-    message = wants.message(session_id, agent, wait)
-    if is_block and wants.is_ticket:
+    message = spec.message(session_id, agent, wait)
+    if is_block and spec.is_ticket:
         message.in_use = True
-    if wants.run:
+    if spec.run:
         decode = _run_grant
-    elif wants.has_slots:
+    elif spec.has_slots:
         decode = detailed_grant
     else:
         decode = _grant
@@ -162,15 +162,15 @@ def _run_grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnsw
     return detailed_grant(message, sent)
 
 
-def try_lock_flow(wants: LockSpec, agent: str, request: RequestId | None) -> Flow[LockAnswer]:
+def try_lock_flow(spec: LockSpec, agent: str, request: RequestId | None) -> Flow[LockAnswer]:
     """Tries to acquire a lock without waiting.
 
     Pass the `request` id of an earlier call to learn that call's outcome.
     """
-    wants.is_ticket, tries = True, 1
+    spec.is_ticket, tries = True, 1
     while True:
         try:
-            answer: LockAnswer = yield lock(wants, agent=agent, request=request)
+            answer: LockAnswer = yield lock(spec, agent=agent, request=request)
             return answer
         except LockdError as error:
             if error.reason != WITHDRAWN or request is not None or tries == TRIES_MAX:
@@ -204,7 +204,7 @@ class LockState(LeaseOwner, TruthTestCheck):
     """Whether the hold was handed over, and `release()` has not been called since."""
     run: RunRecord | None = None
     """The run record of the hold, as it was when the hold was granted."""
-    _items: Items | None = None  # What is held, if that is not what `wants` asked for.
+    _items: Items | None = None  # What is held, if that is not what `spec` asked for.
     _slots: HeldSlots = NO_SLOTS
     _is_lost_by_close = False
     _taken: Mapping[int, TakenHold] = {}  # This is the engine's record, once a hold has been granted.
@@ -212,7 +212,7 @@ class LockState(LeaseOwner, TruthTestCheck):
     def __init__(
         self,
         driver: Driver,
-        wants: LockSpec,
+        spec: LockSpec,
         *,
         auto_renew: bool,
         signal: Callable[[bool], object],
@@ -220,7 +220,7 @@ class LockState(LeaseOwner, TruthTestCheck):
         progress_within: float = math.inf,
     ) -> None:
         super().__init__(driver, signal)
-        self.wants = wants
+        self.spec = spec
         self.token = 0
         self._first_token = 0  # identifies the acquisition, because a conversion changes `token`
         self.count = 0  # unreleased re-entrant acquisitions
@@ -241,7 +241,7 @@ class LockState(LeaseOwner, TruthTestCheck):
     def items(self) -> Items:
         """The locks that are held or will be acquired. During a conversion, only those that both outcomes share."""
         replacement = self.replacement  # It is read first, because it is cleared last.
-        items = self.wants.items if self._items is None else self._items
+        items = self.spec.items if self._items is None else self._items
         return items if replacement is None or replacement.target is None else common_items(items, replacement.target)
 
     @property
@@ -317,8 +317,8 @@ class LockState(LeaseOwner, TruthTestCheck):
                 raise HoldBusy("Another call is converting or detaching it.")
         elif self.monitor is not None:
             self.monitor.reset()
-        refusal, retry_window = None, RetryWindow(end, is_requested=self.wants.outlasts_outages)
-        retry_window.needs_contact = self.wants.needs_contact
+        refusal, retry_window = None, RetryWindow(end, is_requested=self.spec.outlasts_outages)
+        retry_window.needs_contact = self.spec.needs_contact
         may_wait = True
         for tries in count(1):
             session = None
@@ -328,7 +328,7 @@ class LockState(LeaseOwner, TruthTestCheck):
                     retry_window.session = session.lease
                 left = math.inf if end == math.inf else max(0.0, end - now())
                 call = acquire_call(
-                    self.wants, session.id if session else 0, agent, left if may_wait else 0.0, must_succeed
+                    self.spec, session.id if session else 0, agent, left if may_wait else 0.0, must_succeed
                 )
                 call.retry_window = retry_window
                 call.is_essential = is_in_decorated_call()
@@ -338,7 +338,7 @@ class LockState(LeaseOwner, TruthTestCheck):
                         return True
                 elif isinstance(answer, RunRecord):
                     raise runs.refusal_by(answer)
-                elif not _should_retry(answer, self.wants.items):
+                elif not _should_retry(answer, self.spec.items):
                     refusal = answer
                     break
             except LockdError as error:
@@ -347,21 +347,21 @@ class LockState(LeaseOwner, TruthTestCheck):
                     continue
                 if error.reason != WITHDRAWN and not self._may_replace_session(error, session, retry_window):
                     raise_if_unsupported(error)
-                    rename(error, **{"wait": "wait" if must_succeed else "timeout"} | self.wants.aliases)
+                    rename(error, **{"wait": "wait" if must_succeed else "timeout"} | self.spec.aliases)
                     raise
             if tries >= TRIES_MAX and now() >= end:
                 break
         if not may_wait:
             raise WaitCancelled(self._names())
         if must_succeed:
-            raise lock_timeout(self.wants.names, refusal)
+            raise lock_timeout(self.spec.names, refusal)
         return False
 
     def waits_for_release(self, wait: bool | None) -> bool:
         """Returns whether `release(wait=wait)` waits for the cluster's response, or raises InvalidArgument."""
         if wait is None:
-            return self.wants.wait_for_release
-        self.wants.check_release(wait, "wait", has_run=self.run is not None)
+            return self.spec.wait_for_release
+        self.spec.check_release(wait, "wait", has_run=self.run is not None)
         return wait
 
     def release(self, *, wait: bool = True) -> Flow[None]:
@@ -509,7 +509,7 @@ class LockState(LeaseOwner, TruthTestCheck):
     def _follow(self) -> None:
         """Points the monitor, if there is one, at the current hold. The engine must be locked."""
         if self.monitor is not None and self.lease is not None and self.state() is not State.LOST:
-            self.monitor.follow(self.token, self._items or self.wants.items, self.lease.opened)
+            self.monitor.follow(self.token, self._items or self.spec.items, self.lease.opened)
 
     def _on_token_ended(self, engine: Engine, token: int) -> None:
         """Reports the hold as lost if the cluster no longer knows its token. The engine must be locked."""
@@ -548,7 +548,7 @@ class LockState(LeaseOwner, TruthTestCheck):
         """
         call, time = calls.unlock(self.token).issued_at(lease.opened), now()
         call.timeout = math.inf if lease.session_id else max(engine.timeout, lease.remaining(time))
-        call.is_idempotent = not self.wants.reentrant
+        call.is_idempotent = not self.spec.reentrant
         engine.release(call, self._names(), time)
 
     def _may_replace_session(self, error: LockdError, session: SessionState | None, retry_window: RetryWindow) -> bool:
@@ -566,8 +566,8 @@ class LockState(LeaseOwner, TruthTestCheck):
                 lease = session.require_open()
             else:
                 lease = Lease(
-                    self.wants.ttl,
-                    deadline=answer.deadline if self.wants.ttl else NO_DEADLINE,
+                    self.spec.ttl,
+                    deadline=answer.deadline if self.spec.ttl else NO_DEADLINE,
                     sent=answer.sent,
                     token=answer.token,
                     renews=self._auto_renew,
@@ -587,7 +587,7 @@ class LockState(LeaseOwner, TruthTestCheck):
                 if lease.is_lost:
                     raise SessionLost
                 if answer.token in engine.leases.taken:
-                    if self.wants.reentrant:
+                    if self.spec.reentrant:
                         raise self.lost_error(answer.token, self._names())
                     engine.background(calls.give_back(answer.token).issued_at(answer.sent), now())
                     return False

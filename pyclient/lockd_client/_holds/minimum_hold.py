@@ -20,7 +20,7 @@ from lockd_client.values import State
 
 
 class MinimumHoldState(ChangeableLockState):
-    """The state of a lock object whose holds last for at least `wants.at_least` seconds."""
+    """The state of a lock object whose holds last for at least `spec.at_least` seconds."""
 
     _until = 0.0
 
@@ -34,11 +34,11 @@ class MinimumHoldState(ChangeableLockState):
             return False
         lease, token = self.lease, self.token
         assert lease is not None
-        self._until = now() + self.wants.at_least
-        if self.wants.at_least <= self.wants.ttl:
+        self._until = now() + self.spec.at_least
+        if self.spec.at_least <= self.spec.ttl:
             return True
         try:
-            answer = yield calls.renew(token, self.wants.at_least).issued_at(lease.opened)
+            answer = yield calls.renew(token, self.spec.at_least).issued_at(lease.opened)
             with self.driver.locked_engine() as engine:
                 is_held = lease.renewed(answer, now())
                 if is_held:
@@ -63,7 +63,7 @@ class MinimumHoldState(ChangeableLockState):
             return
         names, (name, _) = self._names(), pair_of(self.items[0])
         token = self.disown()
-        timer = Lease(self.wants.at_least, deadline=until, sent=lease.opened, token=token, renews=False)
+        timer = Lease(self.spec.at_least, deadline=until, sent=lease.opened, token=token, renews=False)
         with self.driver.locked_engine() as engine:
             timer.listen(partial(_unlock, engine, timer))
             engine.leases.keep(timer)
@@ -89,10 +89,10 @@ def _unlock(engine: Engine, timer: Lease, _state: State) -> None:
         engine.background(calls.unlock(timer.token).issued_at(timer.opened), now())
 
 
-def state_class(wants: LockSpec) -> type[ChangeableLockState]:
+def state_class(spec: LockSpec) -> type[ChangeableLockState]:
     """Returns the class that keeps the state of a lock object with these arguments."""
-    if wants.ticket:
+    if spec.ticket:
         return TicketState
-    if wants.run and wants.run.schedule:
+    if spec.run and spec.run.schedule:
         return PeriodicState
-    return MinimumHoldState if wants.at_least else ChangeableLockState
+    return MinimumHoldState if spec.at_least else ChangeableLockState

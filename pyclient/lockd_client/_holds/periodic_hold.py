@@ -40,7 +40,7 @@ class PeriodicState(ChangeableLockState):
 
     def acquire(self, agent: str, end: float, *, must_succeed: bool = False) -> Flow[bool]:
         """Acquires the lock with the key of the current period, and gives up when that period ends."""
-        run, self.missed = self._spec, ""
+        run, self.missed = self._run_spec, ""
         period = run.enter_period()
         began = unix_time()
         self._warn_of_unknown_zone(period)
@@ -86,20 +86,20 @@ class PeriodicState(ChangeableLockState):
         return True
 
     @property
-    def _spec(self) -> RunSpec:
-        assert self.wants.run is not None
-        return self.wants.run
+    def _run_spec(self) -> RunSpec:
+        assert self.spec.run is not None
+        return self.spec.run
 
     @property
     def _schedule(self) -> "Schedule | CronSchedule":
-        assert self._spec.schedule is not None
-        return self._spec.schedule
+        assert self._run_spec.schedule is not None
+        return self._run_spec.schedule
 
     def _queued_by(self, end: float) -> float:
         """Returns the time at which a caller whose wait ends at `end` gives up on a cluster that does not respond."""
-        if self._spec.outage_limit is not None:
-            return now() + self._spec.outage_limit
-        return math.inf if end < math.inf or self.wants.outlasts_outages else now() + OUTAGE_S
+        if self._run_spec.outage_limit is not None:
+            return now() + self._run_spec.outage_limit
+        return math.inf if end < math.inf or self.spec.outlasts_outages else now() + OUTAGE_S
 
     def _acquire_period(self, period: Period, agent: str, end: float, queued_by: float) -> Flow[bool]:
         """Acquires the lock with the period's key, or with another if that was used earlier in a zone further east."""
@@ -113,7 +113,7 @@ class PeriodicState(ChangeableLockState):
                 self._warn_of_other_zone(refusal.record)
             if not other_zones.is_for_earlier_time(schedule, period, refusal.record):
                 raise
-        self._spec.key = other_zones.key_in_this_zone(schedule, period)
+        self._run_spec.key = other_zones.key_in_this_zone(schedule, period)
         return (yield from self._acquire_in_steps(agent, end, queued_by))
 
     def _acquire_in_steps(self, agent: str, end: float, queued_by: float) -> Flow[bool]:
@@ -122,7 +122,7 @@ class PeriodicState(ChangeableLockState):
         while True:
             until = min(end, now() + step)
             retry_window = RetryWindow(until)
-            retry_window.needs_contact, retry_window.queued_by = self.wants.needs_contact, queued_by
+            retry_window.needs_contact, retry_window.queued_by = self.spec.needs_contact, queued_by
             try:
                 return (yield from retry_window.apply_to(super().acquire(agent, until, must_succeed=True)))
             except LockTimeout:
@@ -137,10 +137,10 @@ class PeriodicState(ChangeableLockState):
 
     def _fit_ttl(self, refusal: InvalidArgument) -> bool:
         """Brings a default TTL within the limits that a node has named, and returns whether that has changed it."""
-        limits, before = _TTL_LIMITS.search(refusal.last_error), self.wants.ttl
-        if limits and self._spec.has_default_ttl:
-            self.wants.set_ttl(min(max(before, int(limits[1]) / 1000), int(limits[2]) / 1000))
-        return self.wants.ttl != before
+        limits, before = _TTL_LIMITS.search(refusal.last_error), self.spec.ttl
+        if limits and self._run_spec.has_default_ttl:
+            self.spec.set_ttl(min(max(before, int(limits[1]) / 1000), int(limits[2]) / 1000))
+        return self.spec.ttl != before
 
     def _success_before_edit(self, began: float) -> Flow[RunRecord | None]:
         """Returns the success under another schedule that a late start at the Unix time `began` would repeat, if any.
@@ -174,7 +174,9 @@ class PeriodicState(ChangeableLockState):
         if others and own.key == period.key and other_zones.is_from_other_zone(schedule, others[0]):
             self._warn_of_other_zone(others[0])
         rivals = other_zones.for_same_time(schedule, period, others)
-        return next((other for other in rivals if other_zones.has_taken_turn(other, own, self._spec.attempts)), None)
+        return next(
+            (other for other in rivals if other_zones.has_taken_turn(other, own, self._run_spec.attempts)), None
+        )
 
     def _period_blocked_by(self, age: float) -> str:
         """Returns the key of the first period that has begun and ended during a hold of this age, if there is one."""
@@ -224,4 +226,4 @@ class PeriodicState(ChangeableLockState):
 
         name = self._names()
         words = [*([] if key else ["--job"]), *(["--"] if name.startswith("-") else []), name, *([key] if key else [])]
-        return f"{self._spec.forget_command} {shlex.join(words)}"
+        return f"{self._run_spec.forget_command} {shlex.join(words)}"

@@ -184,7 +184,7 @@ class Delivery:
             wait=0,
             reason=fitted(self._label),
         )
-        if spec := run._holding.wants.run:
+        if spec := run._holding.spec.run:
             spec.ends_with_block = False  # A base class may have opened a transaction, which ends before finish().
         try:
             require_records(self._client)

@@ -49,7 +49,7 @@ class ModesClient(PythonClient):
 
     async def _acquire(self, lock: AsyncLock, *, is_nested: bool) -> AsyncLock | None:
         acquired = await super()._acquire(lock, is_nested=is_nested)
-        if ticket := lock._holding.wants.ticket:
+        if ticket := lock._holding.spec.ticket:
             self._referee.counts["tickets taken" if acquired else "tickets refused"] += 1
             if acquired and not lock.names:
                 raise Violation(f"{self.name} took over token {ticket}, and was not told its locks")

@@ -199,7 +199,7 @@ class PythonClient(PythonProcess):
 
     async def _use(self, belief: LockBelief, held: tuple[str, ...]) -> None:
         """Perhaps takes another lock or re-enters this one, and then works for a while."""
-        spec = belief.lock._holding.wants
+        spec = belief.lock._holding.spec
         if spec.reentrant and self._rng.random() < 0.5:
             await self._reenter(belief)
         elif self._rng.random() < 0.3 and len(held) < 2 and not self.stopping:
@@ -255,7 +255,7 @@ class PythonClient(PythonProcess):
     async def _release(self, belief: LockBelief) -> None:
         """Releases a lock with or without waiting, and sometimes checks that the client's next call sees that."""
         lock = belief.lock
-        names = [] if lock._holding.wants.reentrant else _plain_names(lock)
+        names = [] if lock._holding.spec.reentrant else _plain_names(lock)
         waits = bool(lock.key) or self._rng.random() < 0.5
         self._stall(0.02)
         async with self._trying(0.01, 20, 20, 20):
