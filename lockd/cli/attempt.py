@@ -21,6 +21,7 @@ from lockd.escape import escaped
 
 if TYPE_CHECKING:
     from lockd_client import CycleLink, Holder, Lock, LockdClient, LockInfo, RunRecord
+    from lockd_client._schedules.run_spec import RunSpec
 
 _DEADLOCK_ADVICE = (
     "Pass all names to one `lockd run`, or nest them in the same order everywhere.\n"
@@ -65,7 +66,7 @@ class Attempt:
         ticket: int | None,
         ttl: float,
         wait: float,
-        once: Mapping[str, Any] | None = None,
+        once: "RunSpec | None" = None,
     ) -> None:
         self.wants, self.ticket, self.ttl, self.once = wants, ticket, ttl, once
         self.record: RunRecord | None = None
@@ -80,22 +81,32 @@ class Attempt:
     def names(self) -> tuple[str, ...]:
         return tuple(want.name for want in self.wants)
 
-    def new_lock(self, client: "LockdClient", **options: Any) -> "Lock":
-        """Creates the lock object for `acquire()`. The options are those of the client's `lock_all()`."""
+    def new_lock(self, client: "LockdClient", *, auto_renew: bool = True, **options: Any) -> "Lock":
+        """Creates the lock object for `acquire()`. The options are those of the client's `LockSpec`."""
+        from lockd_client._holds.lock_items import lock_items
+        from lockd_client._holds.lock_spec import LockSpec, checked_ticket
+
         if self.ticket:
-            return client.take_over(self.ticket, self.ttl, name=next(iter(self.names), None), **options)
-        if self.once:
-            return client.run_lock(self.names[0], ttl=self.ttl, **self.once, **options)
-        return client.lock_all([want.for_client() for want in self.wants], self.ttl, **options)
+            name = next(iter(self.names), None)
+            spec = LockSpec(names=(), ttl=self.ttl, ticket=checked_ticket(self.ticket), expected_name=name, **options)
+        else:
+            asks_to_wait = is_given("wait") and self.wait > 0
+            is_scheduled = self.once is not None and self.once.schedule is not None
+            spec = LockSpec(
+                names=lock_items([want.for_client() for want in self.wants]),
+                ttl=self.ttl,
+                run=self.once,
+                outlasts_outages=asks_to_wait,
+                needs_contact=is_given("timeout") or not (asks_to_wait or is_scheduled),
+                **options,
+            )
+        return client._lock(spec, auto_renew=auto_renew)
 
     def acquire(self, client: "LockdClient", lock: "Lock") -> None:
         """Tries to acquire the lock. While it waits, it shows the current holder if stderr is a terminal."""
         from lockd_client import AlreadyDone, AttemptsExhausted, DeadlockError, LockdError, LockLost, TooFewSlots
 
         timeout = -1 if self.wait in (0, math.inf) else self.wait
-        outlasts_outage = is_given("wait") and self.wait > 0
-        if outlasts_outage:
-            lock._set_outage_policy(outlast_outages=True, needs_contact=None if is_given("timeout") else False)
         shows_status = self.wait > 0 and is_terminal(sys.stderr)
         try:
             with showing_wait_status(client, self.wants, lock.agent) if shows_status else nullcontext():

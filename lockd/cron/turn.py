@@ -21,6 +21,8 @@ from lockd.run.scripts import main_program
 from lockd.supervision.child import exit_code
 from lockd.wording import duration, shorten_grpc_error
 from lockd_client import AlreadyDone, AsyncLockdClient, AttemptsExhausted, LockdError, OutcomeUnknown
+from lockd_client._holds.lock_spec import LockSpec
+from lockd_client._schedules.run_spec import RunSpec
 from lockd_client.aio_locks import AsyncLock
 from lockd_client.clock import unix_time
 
@@ -148,26 +150,8 @@ class Turn:
 
     async def _acquire(self, client: AsyncLockdClient) -> AsyncLock | None:
         """Returns the lock once it is held, or logs why it was not granted."""
-        options, wait = self._job.options, self._job.options.longest_wait
-        arguments = options.record_arguments
-        assert arguments is not None
-        if options.attempts:
-            arguments["attempts"] += self._wasted_attempts
-        lock = client.run_lock(
-            self.name,
-            **arguments,
-            ttl=options.ttl,
-            owner=options.owner,
-            reason=self._reason,
-            independent=True,
-        )
-        lock._set_outage_policy(outlast_outages=bool(options.wait))
-        lock._set_run_options(
-            scheduled_at=self._time.moment,
-            overlap=self._job.overlaps,
-            extra_run=self._extra_run,
-            forget_command=self._services.suggest("runs forget"),
-        )
+        wait = self._job.options.longest_wait
+        lock = client._lock(self._lock_spec(), independent=True)
         try:
             if await lock.acquire(blocking=wait > 0, timeout=wait if 0 < wait < math.inf else -1):
                 return lock
@@ -176,6 +160,30 @@ class Turn:
         else:
             self._say(await self._explain_timeout(client))
         return None
+
+    def _lock_spec(self) -> LockSpec:
+        options = self._job.options
+        arguments = options.record_arguments
+        assert arguments is not None
+        if options.attempts:
+            arguments["attempts"] += self._wasted_attempts
+        run = RunSpec(
+            **arguments,
+            has_default_ttl=options.ttl is None,
+            scheduled_at=self._time.moment,
+            overlaps=self._job.overlaps,
+            extra_run=self._extra_run,
+            forget_command=self._services.suggest("runs forget"),
+        )
+        return LockSpec(
+            names=((self.name, False),),
+            ttl=options.lease,
+            owner=options.owner,
+            reason=self._reason,
+            run=run,
+            outlasts_outages=bool(options.wait),
+            needs_contact=False,
+        )
 
     async def _explain_timeout(self, client: AsyncLockdClient) -> str:
         holders = []

@@ -81,7 +81,6 @@ class Execution:
         """Prepares to run under this lock. If the block raises, it ends the command and releases the lock."""
         options = self._options
         self._client, self._lock = client, lock
-        self.nesting.apply_to(lock)
         self._notices = Notices(lock, options.when_wanted, options.when_asked)
         self._minimum = MinimumHold(
             client, lock, options.at_least, self._signals, self._messages.console, may_expire=not options.lock_delay

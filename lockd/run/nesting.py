@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from lockd_client import Holder, Lock
+    from lockd_client import Holder
 
 VARIABLE = "LOCKD_PARENT_RUN"
 
@@ -36,10 +36,6 @@ class Nesting:
         self.agent = self._outer_holds[-1][0] if self._borrowed else f"run/{unique}"
         self.holds_nothing = False
         """The caller sets this once the cluster has confirmed that the lock was refused or released."""
-
-    def apply_to(self, lock: "Lock") -> None:
-        """Makes a lock object send this run's agent instead of the label of the calling thread."""
-        lock._set_agent(self.agent)
 
     @property
     def has_other_agents_around(self) -> bool:

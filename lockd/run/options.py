@@ -96,7 +96,7 @@ class RunOptions:
 
     @property
     def record_arguments(self) -> dict[str, Any] | None:
-        """The arguments for the client's `run_lock()`, or None for a plain lock."""
+        """The arguments for the client's `RunSpec`, or None for a plain lock."""
         if not self.record_option:
             return None
         return {"key" if name == "once" else name: getattr(self, name) for name in _RECORD_OPTIONS}

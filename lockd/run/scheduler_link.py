@@ -8,6 +8,7 @@ themselves, and pass a ticket.
 """
 
 import json
+import math
 import os
 import signal
 import threading
@@ -70,6 +71,11 @@ class SchedulerLink:
     def variables(self) -> dict[str, str]:
         return self._order.variables if self._order else {}
 
+    @property
+    def scheduled_at(self) -> float:
+        """The Unix time for which a scheduler has started this run to wait for its lock, or minus infinity."""
+        return -math.inf if self._order is None or self._order.due is None else self._order.due
+
     def report(self, event: Event, detail: str = "") -> bool:
         """Tells the scheduler of an event, and returns whether there is a scheduler."""
         if self._order:
@@ -92,7 +98,6 @@ class SchedulerLink:
             if not lock.token:
                 raise _WaitEnded
 
-        lock._set_run_options(scheduled_at=self._order.due)
         try:
             try:
                 signal.signal(signal.SIGIO, end_wait)

@@ -140,6 +140,13 @@ def build(message_type: Callable[P, T], /, *args: P.args, **fields: P.kwargs) ->
         raise
 
 
+def replaced(spec: T, **fields: object) -> T:
+    """Returns a copy of frozen options with other values. Unlike `dataclasses.replace()`, it skips the constructor."""
+    copy = object.__new__(type(spec))
+    vars(copy).update(vars(spec), **fields)
+    return copy
+
+
 def restate(error: InvalidArgument, details: str) -> None:
     """Sets the message of an error to a node's explanation, translated to Python's argument names and to seconds.
 

@@ -90,6 +90,7 @@ class AsyncLock(_Lock):
             signal=lost.notify,
             session=session,
             progress_within=progress_within,
+            is_ticket=not auto_renew and session is None,
         )
         self._finalizer = Finalizer(self._holding.abandon)
         self._mutex: TaskMutex = TaskMutex()  # held by the task that holds or is acquiring the lock

@@ -2,6 +2,7 @@
 
 """Defines the blocking client, which is the entry point for all calls to a cluster."""
 
+import math
 import weakref
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
@@ -20,15 +21,15 @@ from lockd_client._api.options import (
 from lockd_client._api.queries import _Queries
 from lockd_client._api.running_calls import RunningCalls
 from lockd_client._api.runs import _Runs
-from lockd_client._arguments import DEFAULT_TIMEOUT, check_type, seconds
+from lockd_client._arguments import DEFAULT_TIMEOUT, check_type, replaced, seconds
 from lockd_client._compat import Self, Unpack
 from lockd_client._config.settings import ClientArguments
 from lockd_client._engine.request_ids import cancel
 from lockd_client._holds import freezes
 from lockd_client._holds.elections import VALUE, concerns, leader_in
-from lockd_client._holds.hold_changes import checked_ticket, convert_token
+from lockd_client._holds.hold_changes import convert_token
 from lockd_client._holds.lock_items import checked_slots, checked_tree, lock_items
-from lockd_client._holds.lock_spec import LockSpec
+from lockd_client._holds.lock_spec import LockSpec, checked_ticket
 from lockd_client._holds.lock_state import checked_progress, try_lock_flow
 from lockd_client._holds.session_state import ManagedSessions, cancel_waits
 from lockd_client._rpc import asks, calls, methods
@@ -241,11 +242,10 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
             metadata=metadata,
             lock_delay=lock_delay,
             reentrant=reentrant,
+            has_session=session is not None,
+            at_least=at_least,
+            wait_for_release=wait_for_release,
         )
-        if at_least != 0:
-            spec.hold_at_least(at_least, has_session=session is not None)
-        if wait_for_release is not True:
-            spec.set_wait_for_release(wait_for_release)
         return self._lock(spec, wait, auto_renew, progress_within, session, independent)
 
     @explaining_keywords
@@ -295,11 +295,10 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
             reason=reason,
             metadata=metadata,
             lock_delay=lock_delay,
+            has_session=session is not None,
+            at_least=at_least,
+            wait_for_release=wait_for_release,
         )
-        if at_least != 0:
-            spec.hold_at_least(at_least, has_session=session is not None)
-        if wait_for_release is not True:
-            spec.set_wait_for_release(wait_for_release)
         return self._lock(spec, wait, auto_renew, progress_within, session, independent)
 
     @explaining_keywords
@@ -355,9 +354,8 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
             reason=reason,
             metadata=metadata,
             lock_delay=lock_delay,
+            wait_for_release=wait_for_release,
         )
-        if wait_for_release is not True:
-            spec.set_wait_for_release(wait_for_release)
         return self._lock(spec, wait, auto_renew, progress_within, session, independent)
 
     def take_over(
@@ -401,6 +399,7 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
         spec = LockSpec(
             names=(),
             ticket=checked_ticket(ticket),
+            expected_name=name,
             ttl=ttl,
             owner=owner,
             reason=reason,
@@ -408,7 +407,6 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
             lock_delay=lock_delay,
         )
         check_type(name, str, "name")
-        spec.expected_name = name
         if not spec.ttl and session is None:
             raise InvalidArgument("ttl must be more than 0 seconds, because a lock that is taken over needs a lease")
         return self._lock(spec, 0, auto_renew, progress_within, session, independent)
@@ -431,7 +429,7 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
         """
         check_type(value, str, "value")
         lock = self.lock(name, ttl, metadata={VALUE: value}, **options)
-        lock._holding.spec.aliases["metadata"] = "value (stored as metadata)"
+        lock._replace_spec(replaced(lock._holding.spec, aliases={"metadata": "value (stored as metadata)"}))
         return lock
 
     def leader(self, name: str) -> Leader | None:
@@ -725,12 +723,13 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
     def _lock(
         self,
         spec: LockSpec,
-        wait: float | timedelta | None,
-        auto_renew: bool,
-        progress_within: float | timedelta | None,
-        session: locks.Session | None,
-        independent: bool,
+        wait: float | timedelta | None = None,
+        auto_renew: bool = True,
+        progress_within: float | timedelta | None = None,
+        session: locks.Session | None = None,
+        independent: bool = False,
     ) -> locks.Lock:
+        """Creates a lock object. Pickles call this, and so do lockd's commands, whose specs have further options."""
         arguments = (spec, wait, auto_renew, progress_within, session, independent)
         if spec.has_slots and all(isinstance(item, Slots) for item in spec.items):
             from lockd_client._api.semaphores import Semaphore  # Most programs start faster without it.
@@ -747,28 +746,30 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
         session: locks.Session | None,
         independent: bool,
     ) -> locks.Lock:
-        check_type(session, locks.Session, "session")
         if independent and spec.reentrant:
             raise InvalidArgument(
                 "independent and reentrant cannot be combined: a re-entrant lock belongs to its thread"
             )
         held_in = None
         if session is not None:
+            check_type(session, locks.Session, "session")
             held_in = session.hold.get
         elif spec.reentrant:
             held_in = partial(self._sessions.get, spec.ttl)
-        if not auto_renew and held_in is None:
-            spec.is_ticket = True
+        progress_limit = math.inf
+        if progress_within is not None:
+            progress_limit = checked_progress(progress_within, renews=auto_renew and spec.ttl > 0 and held_in is None)
+        caller = independent_label if independent else self._agents.label
         lock = self._lock_class(
             self._transport,
             spec,
-            agent=independent_label if independent else self._agents.label,
+            agent=(lambda: spec.agent) if spec.agent else caller,
             wait=wait,
             auto_renew=auto_renew,
             session=held_in,
-            progress_within=checked_progress(progress_within, renews=auto_renew and spec.ttl > 0 and held_in is None),
+            progress_within=progress_limit,
         )
         lock.in_session = session
         lock._lifetime = self._agents.lifetime
-        lock._recipe = self, (spec, wait, auto_renew, progress_within, session, independent)
+        lock._recipe = self, (wait, auto_renew, progress_within, session, independent)
         return lock

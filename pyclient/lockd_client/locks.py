@@ -153,6 +153,7 @@ class Lock(_Lock):
             signal=self.lost.notify,
             session=session,
             progress_within=progress_within,
+            is_ticket=not auto_renew and session is None,
         )
         self._finalizer = Finalizer(self._holding.abandon)
         self._mutex: FifoMutex = FifoMutex()  # held by the thread that holds or is acquiring the lock

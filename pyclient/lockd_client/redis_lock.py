@@ -241,9 +241,9 @@ class _BaseLock(Generic[ClientT]):
         """Acquires the lock, and appends the hold to `taken`, so that an interrupted caller can roll it back."""
         metadata = {} if given is None else {_TOKEN: quote(_bytes(given), safe="")}
         ttl = seconds(self.timeout or self.renewed_ttl, "timeout")
-        spec = LockSpec(names=((self._key, False),), ttl=ttl, metadata=metadata)
         driver = self.client._transport
-        spec.aliases = {"ttl": "timeout", "wait": "blocking_timeout", "metadata": "token (stored as metadata)"}
+        aliases = {"ttl": "timeout", "wait": "blocking_timeout", "metadata": "token (stored as metadata)"}
+        spec = LockSpec(names=((self._key, False),), ttl=ttl, metadata=metadata, aliases=aliases)
         holding = LockState(driver, spec, auto_renew=not self.timeout, signal=_nothing)
         if not (yield from holding.acquire("", now() + wait)):
             return False

@@ -5,6 +5,7 @@ from datetime import datetime, timedelta, timezone
 import pytest
 
 from lockd_client import AlreadyDone, AttemptsExhausted
+from lockd_client._arguments import replaced
 from lockd_client._holds import periodic_hold
 from lockd_client._schedules import run_spec
 
@@ -19,7 +20,8 @@ def lock_at(lockd_client, monkeypatch):
             monkeypatch.setattr(module, "unix_time", lambda: START + 3600 * hours)
         zone = timezone(timedelta(hours=offset), "Host")
         lock = lockd_client.run_lock("a", cron=cron, timezone=zone, independent=True, **options)
-        lock._set_run_options(overlap=overlap)
+        spec = lock._holding.spec
+        lock._replace_spec(replaced(spec, run=replaced(spec.run, overlaps=overlap)))
         return lock
 
     return lock_at

@@ -43,7 +43,9 @@ sys.stdout.buffer.write(pickle.dumps(objects))
 """
 
 
-@pytest.mark.parametrize(("release", "runs"), [("c17a54af", 0), ("fbe5396d", 2), ("f99b3903", 3), ("a9a92fbf", 3)])
+@pytest.mark.parametrize(
+    ("release", "runs"), [("c17a54af", 0), ("fbe5396d", 2), ("f99b3903", 3), ("a9a92fbf", 3), ("44382b68", 3)]
+)
 async def test_objects_that_a_release_pickled_can_be_used(lockd_server, code_of, release, runs):
     command = [*as_released(code_of(release)), sys.executable, "-c", PROGRAM, lockd_server.endpoint]
     objects = pickle.loads(subprocess.check_output(command, timeout=TIMEOUT_S))
@@ -76,11 +78,42 @@ sys.stdout.buffer.write(pickle.dumps(lock))
 """
 
 
-def test_lock_that_a_release_pickled_keeps_its_configured_options(lockd_server, code_of):
-    command = [*as_released(code_of("a9a92fbf")), sys.executable, "-c", CONFIGURED, lockd_server.endpoint]
+@pytest.mark.parametrize("release", ["a9a92fbf", "44382b68"])
+def test_lock_that_a_release_pickled_keeps_its_configured_options(lockd_server, code_of, release):
+    command = [*as_released(code_of(release)), sys.executable, "-c", CONFIGURED, lockd_server.endpoint]
     lock = pickle.loads(subprocess.check_output(command, timeout=TIMEOUT_S))
     assert lock._holding.spec.outlasts_outages
     assert not lock._holding.spec.needs_contact
 
     lock.configure(outlast_outages=False)
     assert not pickle.loads(pickle.dumps(lock))._holding.spec.outlasts_outages
+
+
+WITH_OPTIONS = """
+import pickle, sys
+from lockd_client import LockdClient
+
+client = LockdClient(sys.argv[1])
+locks = [client.lock("ticket", auto_renew=False), client.lock("kept", at_least=60)]
+locks.append(client.run_lock("job", cron="@yearly"))
+sys.stdout.buffer.write(pickle.dumps((client, *locks)))
+"""
+USES_OPTIONS = """
+import pickle, sys
+
+client, ticket, kept, job = pickle.load(sys.stdin.buffer)
+ticket.acquire()
+with client.take_over(ticket.token), kept, job:
+    print(job.ttl)
+print(*map(client.is_locked, ("ticket", "kept", "job")))
+"""
+
+
+@pytest.mark.parametrize("is_rollback", [False, True], ids=["upgrade", "rollback"])
+def test_options_of_pickled_locks_pass_between_this_release_and_0_11(lockd_server, code_of, is_rollback):
+    old = as_released(code_of("44382b68"))
+    writer, reader = ([], old) if is_rollback else (old, [])
+    command = [*writer, sys.executable, "-c", WITH_OPTIONS, lockd_server.endpoint]
+    pickled = subprocess.check_output(command, timeout=TIMEOUT_S)
+    output = subprocess.check_output([*reader, sys.executable, "-c", USES_OPTIONS], input=pickled, timeout=TIMEOUT_S)
+    assert output.split() == [b"300.0", b"False", b"True", b"False"]

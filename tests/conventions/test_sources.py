@@ -100,11 +100,11 @@ def test_only_the_client_and_its_test_server_read_the_state_behind_a_lock_object
     assert readers == [], "add an accessor to _Lock"
 
 
-def test_commands_use_only_the_listed_private_methods_of_a_lock_and_never_configure():
+def test_commands_call_neither_private_methods_of_a_lock_nor_configure():
     """The import contracts cannot see these calls. An option that is added to `configure()` would become public."""
     files = [path for path in python_files("lockd") if not path.is_relative_to(ROOT / "lockd" / "testing")]
     used = {name for path in files for name in re.findall(r"lock\.(_[a-z]\w*|configure\b)", path.read_text())}
-    assert used == {"_set_agent", "_set_outage_policy", "_set_run_options"}
+    assert used == set(), "pass the option to LockSpec or RunSpec"
 
 
 def test_no_catch_all_exception_handler_swallows_the_error():

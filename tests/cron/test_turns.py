@@ -94,12 +94,14 @@ def test_waiting_host_starts_no_process(hosts, lockd_server, lockd_client):
 def test_run_that_dies_before_its_job_has_started_is_tried_again_even_with_one_attempt(hosts):
     with (hosts.clock.folder / "sitecustomize.py").open("a") as file:
         file.write(
-            "import os, lockd.run.nesting as nesting\n"
-            "def die_once(*_):\n"
+            "import os, lockd.run.execution as execution\n"
+            "guarding = execution.Execution.guarding\n"
+            "def die_once(*arguments):\n"
             "    if not os.path.exists('died'):\n"
             "        os.mkdir('died')\n"
             "        os.kill(os.getpid(), 9)\n"
-            "nesting.Nesting.apply_to = die_once\n"
+            "    return guarding(*arguments)\n"
+            "execution.Execution.guarding = die_once\n"
         )
     hosts.write(**{"a --attempts 1": "echo ran >> runs"})
     scheduler = hosts.start()
@@ -114,8 +116,8 @@ def test_host_that_cannot_start_a_run_leaves_the_only_attempt_to_another(hosts, 
     customization = hosts.clock.folder / "sitecustomize.py"
     healthy = customization.read_text()
     customization.write_text(
-        f"{healthy}import os, lockd.run.nesting as nesting\n"
-        "nesting.Nesting.apply_to = lambda *_: os.kill(os.getpid(), 9)\n"
+        f"{healthy}import os, lockd.run.execution as execution\n"
+        "execution.Execution.guarding = lambda *_: os.kill(os.getpid(), 9)\n"
     )
     hosts.write(**{"a --attempts 1": "echo $LOCKD_ATTEMPT >> runs"})
     sick = hosts.start()

@@ -23,7 +23,7 @@ from lockd.cli.output.terminal import is_terminal, print_stderr
 from lockd.cli.output.text import duration
 from lockd.cli.params import DURATION, NAME, SIGNAL, TEXT, WAIT
 from lockd.cli.run.command import WithCommand, check_executable, find_command, own_arguments, script_option
-from lockd.cli.run.once import check_once_arguments, configure_run, once_options
+from lockd.cli.run.once import check_once_arguments, once_options, run_spec
 from lockd.cli.wants import MODE_PARAMETERS, mode_options
 from lockd.escape import escaped
 from lockd.run import redirection
@@ -245,14 +245,16 @@ def run_command(
     if options.is_scheduled:
         redirection.warn_before_run(console)
     scheduler = SchedulerLink()
-    attempt = Attempt(wants, ticket, options.lease, options.longest_wait, options.record_arguments)
+    once = run_spec(options, timeout, scheduler.scheduled_at)
+    attempt = Attempt(wants, ticket, options.lease, options.longest_wait, once)
     execution = Execution(command, options, console, scheduler.variables, has_ticket=bool(ticket))
     with execution, connected(cluster, timeout) as client:
         nesting = execution.nesting
         prepare_cluster_check(client)
         reason = _reason(command, options.at_least) if options.reason is None else options.reason
-        lock = attempt.new_lock(client, owner=options.owner, reason=reason, lock_delay=options.lock_delay)
-        configure_run(lock, timeout)
+        lock = attempt.new_lock(
+            client, owner=options.owner, reason=reason, lock_delay=options.lock_delay, agent=nesting.agent
+        )
         with execution.guarding(client, lock):
             if attempt.wait and nesting.has_other_agents_around:
                 attempt.check_enclosing_runs(client, nesting.outer_holders)

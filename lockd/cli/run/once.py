@@ -11,10 +11,10 @@ from lockd.cli.params import CRON_FIELDS, DURATION, PERIOD, TEXT
 from lockd.cli.wants import MODE_PARAMETERS
 from lockd.durations import parse_units
 from lockd.escape import escaped
-from lockd.run.options import option_name
+from lockd.run.options import RunOptions, option_name
 
 if TYPE_CHECKING:
-    from lockd_client import Lock
+    from lockd_client._schedules.run_spec import RunSpec
 
 _ONE_LOCK = "a run record needs one exclusive lock"
 _CONFLICTS = {
@@ -112,12 +112,17 @@ def _check_key_is_no_option(key: str) -> None:
         raise click.UsageError(f"--once requires a key, but is followed by the option {escaped(key)}")
 
 
-def configure_run(lock: "Lock", timeout: float) -> None:
-    """Tells a run with a record which options were given, and how to suggest commands that reach the same cluster."""
-    if (is_given("every") or is_given("cron")) and not is_given("timeout"):
-        lock._set_outage_policy(outlast_outages=None, needs_contact=False)
-    lock._set_run_options(
-        fit_ttl=not is_given("ttl"),
+def run_spec(options: RunOptions, timeout: float, scheduled_at: float) -> "RunSpec | None":
+    """Returns the client's options for the run record, or None for a plain lock."""
+    arguments = options.record_arguments
+    if arguments is None:
+        return None
+    from lockd_client._schedules.run_spec import RunSpec
+
+    return RunSpec(
+        **arguments,
+        has_default_ttl=options.ttl is None,
         outage_limit=timeout if is_given("timeout") else None,
+        scheduled_at=scheduled_at,
         forget_command=command_line("runs forget"),
     )

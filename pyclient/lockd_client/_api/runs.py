@@ -259,15 +259,25 @@ class _Runs:
             InvalidArgument: An argument is invalid.
         """
         run = RunSpec(
-            key, every=every, cron=cron, timezone=timezone, overdue_after=overdue_after, keep=keep, attempts=attempts
+            key,
+            every=every,
+            cron=cron,
+            timezone=timezone,
+            overdue_after=overdue_after,
+            keep=keep,
+            attempts=attempts,
+            has_default_ttl=ttl is None,
         )
-        run.has_default_ttl = ttl is None
-        lease = run.default_ttl if ttl is None else ttl
         spec = LockSpec(
-            names=((name, False),), ttl=lease, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay
+            names=((name, False),),
+            ttl=run.default_ttl if ttl is None else ttl,
+            owner=owner,
+            reason=reason,
+            metadata=metadata,
+            lock_delay=lock_delay,
+            run=run,
+            needs_contact=run.schedule is None or self._timeout is not DEFAULT_TIMEOUT,
         )
-        spec.run = run
-        spec.needs_contact = run.schedule is None or self._timeout is not DEFAULT_TIMEOUT
         return self._lock(spec, wait, True, progress_within, None, independent)
 
     def record_failure(self, token: int, cause: FailureCause, code: int = 0, *, final: bool = False) -> bool:

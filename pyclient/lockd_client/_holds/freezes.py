@@ -24,8 +24,9 @@ def freeze(
 
     It appends the call that ends the freeze to `undo`, for a caller that is interrupted before it returns.
     """
-    spec = LockSpec(names=(checked_tree(Tree(prefix), "prefix"),), ttl=0, owner=owner, reason=reason)
-    spec.aliases["name"] = "prefix"
+    spec = LockSpec(
+        names=(checked_tree(Tree(prefix), "prefix"),), ttl=0, owner=owner, reason=reason, aliases={"name": "prefix"}
+    )
     if not reason:
         raise InvalidArgument("reason must not be empty, because it tells the callers who are blocked why")
     state = LockState(driver, spec, auto_renew=False, signal=lambda _is_inherited: None)

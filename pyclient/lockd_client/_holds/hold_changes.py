@@ -6,7 +6,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
-from lockd_client._arguments import build, check_type, milliseconds, seconds, wrong_type
+from lockd_client._arguments import build, check_type, milliseconds, seconds
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.leases import Lease
 from lockd_client._holds.lock_items import HeldSlots, Items, kept_slots, pair_of, want_message
@@ -22,19 +22,8 @@ from lockd_client.errors import CallFailed, HoldBusy, InvalidArgument, LockLost,
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import LockAnswer, Outcome, RequestId, Slots
 
-TOKEN_MAX = 2**53 - 1
-
 Prepare = Callable[[], tuple[lockd_pb2.ConvertRequest | lockd_pb2.TakeOverRequest, Items | None]]
 """A function that returns a request without its token, and the items that it asks for if it is a conversion."""
-
-
-def checked_ticket(ticket: int) -> int:
-    """Returns a ticket that a cluster may have issued, or raises InvalidArgument."""
-    if not isinstance(ticket, int) or isinstance(ticket, bool):
-        raise wrong_type("ticket", "an int", ticket)
-    if not 1 <= ticket <= TOKEN_MAX:
-        raise InvalidArgument(f"ticket must be from 1 to {TOKEN_MAX}, not {ticket}")
-    return ticket
 
 
 class ChangeableLockState(RecordingLockState):
@@ -165,7 +154,8 @@ class TicketState(ChangeableLockState):
             self.monitor.reset()
         session = None if self._session is None else (yield from self._session())
         message = _take_over_request(self.spec.message(0 if session is None else session.id, agent))
-        message.token, message.in_use = self.spec.ticket, message.in_use or must_succeed
+        message.token = self.spec.ticket
+        message.in_use = must_succeed or not self._is_ticket
         name = self.spec.expected_name  # A token's names never change, so it is enough to check them beforehand.
         if name is not None and not (yield calls.check_token(name, message.token)):
             raise LockLost(f"The ticket {message.token} does not hold {name!r}.", reason="INVALID_TICKET")

@@ -7,10 +7,11 @@ from collections.abc import Callable, Mapping
 from datetime import timedelta
 from typing import Any, NoReturn, Protocol
 
-from lockd_client._arguments import seconds
+from lockd_client._arguments import replaced, seconds
 from lockd_client._engine.engine import Engine
 from lockd_client._holds.hold_changes import ChangeableLockState
 from lockd_client._holds.lock_items import pair_of
+from lockd_client._holds.lock_spec import LockSpec
 from lockd_client._holds.periodic_hold import PeriodicState
 from lockd_client._holds.session_state import SessionState
 from lockd_client._holds.wanted import WantedMonitor
@@ -26,6 +27,10 @@ def shallow_copy(original: object) -> Any:
     copy = object.__new__(type(original))
     vars(copy).update(vars(original))
     return copy
+
+
+def _given(**options: object) -> dict[str, object]:
+    return {name: value for name, value in options.items() if value is not None}
 
 
 _RELEASE_FIRST = "call release() even if `owned` is false, or use a with block"
@@ -60,7 +65,7 @@ class _Lock(_WithCallbacks):
     _warned_token = 0
     _ways_to_acquire = "`with lock:` or `if lock.acquire(blocking=False):`"
     _recipe: tuple[Any, tuple[Any, ...]]
-    """The client that created this object, and the arguments of its `_lock()` method."""
+    """The client that created this object, and the arguments of its `_lock()` method that follow the spec."""
 
     @property
     def owned(self) -> bool:
@@ -255,52 +260,25 @@ class _Lock(_WithCallbacks):
             forget_command: The command that warnings suggest instead of `lockd runs forget`.
         """
         if agent:
-            self._set_agent(agent)
-        self._set_outage_policy(outlast_outages=outlast_outages, needs_contact=needs_contact)
-        self._set_run_options(
-            fit_ttl=fit_ttl, outage_limit=outage_limit, scheduled_at=scheduled_at, forget_command=forget_command
-        )
-
-    # `lockd run` and `lockd cron` call the next three methods. They ship with this client, so the methods can change.
-
-    def _set_agent(self, agent: str) -> None:
-        """Makes all callers of this object count as one agent with this label."""
-        self._agent = lambda: agent
-
-    def _set_outage_policy(self, *, outlast_outages: bool | None, needs_contact: bool | None = None) -> None:
-        """Sets how a wait behaves while the cluster is down (see `LockSpec`). None leaves an option as it is."""
+            self._agent = lambda: agent
         spec = self._holding.spec
-        if outlast_outages is not None:
-            spec.outlasts_outages = outlast_outages
-        if needs_contact is not None:
-            spec.needs_contact = needs_contact
+        run = spec.run
+        if run is not None:
+            if outage_limit is not None:
+                outage_limit = seconds(outage_limit, "outage_limit", allow_infinity=True)
+            run_options = _given(
+                has_default_ttl=fit_ttl,
+                outage_limit=outage_limit,
+                scheduled_at=scheduled_at,
+                forget_command=forget_command or None,
+            )
+            run = replaced(run, **run_options)
+        options = _given(outlasts_outages=outlast_outages, needs_contact=needs_contact)
+        self._replace_spec(replaced(spec, run=run, **options))
 
-    def _set_run_options(
-        self,
-        *,
-        fit_ttl: bool | None = None,
-        outage_limit: float | timedelta | None = None,
-        scheduled_at: float | None = None,
-        forget_command: str = "",
-        overlap: bool | None = None,
-        extra_run: str = "",
-    ) -> None:
-        """Sets the given options of a scheduled run (see `RunSpec`). It does nothing for a plain lock."""
-        run = self._holding.spec.run
-        if run is None:
-            return
-        if fit_ttl is not None:
-            run.has_default_ttl = fit_ttl
-        if outage_limit is not None:
-            run.outage_limit = seconds(outage_limit, "outage_limit", allow_infinity=True)
-        if scheduled_at is not None:
-            run.scheduled_at = scheduled_at
-        if forget_command:
-            run.forget_command = forget_command
-        if overlap is not None:
-            run.overlaps = overlap
-        if extra_run:
-            run.extra_run = extra_run
+    def _replace_spec(self, spec: LockSpec) -> None:
+        """Makes later acquisitions use other options."""
+        self._holding.spec = spec
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickles a lock that is not held as its settings and its client, without its callbacks."""
@@ -311,7 +289,7 @@ class _Lock(_WithCallbacks):
             )
         self._holding.was_used = True
         client, arguments = self._recipe
-        return client._lock, arguments
+        return client._lock, (self._holding.spec, *arguments)
 
     def __bool__(self) -> bool:
         self._holding.note_truth_test(self._ways_to_acquire)

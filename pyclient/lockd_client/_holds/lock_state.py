@@ -38,6 +38,7 @@ from lockd_client._rpc.old_nodes import raise_if_unsupported
 from lockd_client._rpc.retry import WAIT_REFUSED, WITHDRAWN, Repeat
 from lockd_client._rpc.retry_window import RetryWindow
 from lockd_client._runtime.decorated import is_in_decorated_call
+from lockd_client._schedules.run_spec import ScheduledRun
 from lockd_client._usage_checks import TruthTestCheck
 from lockd_client.clock import deadline_of, now
 from lockd_client.errors import (
@@ -73,9 +74,10 @@ def lock(
     request: RequestId | None = None,
     timeout: float | None = None,
     on_abandon: OnAbandon = OnAbandon.DROP,
+    in_use: bool = True,
 ) -> Call[LockAnswer]:
     check_type(request, RequestId, "request")
-    message = spec.message(session_id=session_id, agent=agent, wait=wait)
+    message = spec.message(session_id=session_id, agent=agent, wait=wait, in_use=in_use)
     return Call(
         method=methods.LOCK,
         message=message,
@@ -125,13 +127,12 @@ class Grant:
 
 
 def acquire_call(
-    spec: LockSpec, session_id: int, agent: str, wait: float, is_block: bool = False
+    spec: LockSpec, session_id: int, agent: str, wait: float, in_use: bool, scheduled: ScheduledRun | None
 ) -> Call[Grant | LockAnswer | RunRecord]:
     """Returns the Lock call for a lock object. Its result is a Grant, or else says why the lock was not granted."""
-    message = spec.message(session_id, agent, wait)
-    if is_block and spec.is_ticket:
-        message.in_use = True
+    message = spec.message(session_id, agent, wait, in_use=in_use)
     if spec.run:
+        spec.run.write(message, scheduled)
         decode = _run_grant
     elif spec.has_slots:
         decode = detailed_grant
@@ -167,10 +168,10 @@ def try_lock_flow(spec: LockSpec, agent: str, request: RequestId | None) -> Flow
 
     Pass the `request` id of an earlier call to learn that call's outcome.
     """
-    spec.is_ticket, tries = True, 1
+    tries = 1
     while True:
         try:
-            answer: LockAnswer = yield lock(spec, agent=agent, request=request)
+            answer: LockAnswer = yield lock(spec, agent=agent, request=request, in_use=False)
             return answer
         except LockdError as error:
             if error.reason != WITHDRAWN or request is not None or tries == TRIES_MAX:
@@ -179,10 +180,8 @@ def try_lock_flow(spec: LockSpec, agent: str, request: RequestId | None) -> Flow
         tries += 1
 
 
-def checked_progress(within: float | timedelta | None, *, renews: bool) -> float:
+def checked_progress(within: float | timedelta, *, renews: bool) -> float:
     """Validates `progress_within` and returns it in seconds. `renews` says whether the lock renews its own lease."""
-    if within is None:
-        return math.inf
     if not renews:
         raise InvalidArgument("progress_within requires auto_renew and a ttl, and no session or reentrant")
     return seconds(within, "progress_within", allow_zero=False, allow_infinity=True)
@@ -192,6 +191,7 @@ class LockState(LeaseOwner, TruthTestCheck):
     """The state of one lock object, which has at most one hold at a time.
 
     `session` is a flow that returns the session in which to hold the lock. Without it, each hold has its own lease.
+    With `is_ticket`, the token of a hold that did not begin with a `with` block can be passed to `take_over()`.
     `hold_changes.py` adds conversions and takeovers.
     """
 
@@ -205,6 +205,7 @@ class LockState(LeaseOwner, TruthTestCheck):
     run: RunRecord | None = None
     """The run record of the hold, as it was when the hold was granted."""
     _items: Items | None = None  # What is held, if that is not what `spec` asked for.
+    _scheduled: ScheduledRun | None = None  # The run that a scheduled job is asking for.
     _slots: HeldSlots = NO_SLOTS
     _is_lost_by_close = False
     _taken: Mapping[int, TakenHold] = {}  # This is the engine's record, once a hold has been granted.
@@ -218,6 +219,7 @@ class LockState(LeaseOwner, TruthTestCheck):
         signal: Callable[[bool], object],
         session: Callable[[], Flow[SessionState]] | None = None,
         progress_within: float = math.inf,
+        is_ticket: bool = False,
     ) -> None:
         super().__init__(driver, signal)
         self.spec = spec
@@ -228,6 +230,7 @@ class LockState(LeaseOwner, TruthTestCheck):
         self._auto_renew = auto_renew
         self._progress_within = progress_within
         self._session = session
+        self._is_ticket = is_ticket
         self._in_managed_session = False
         self._has_ended = False  # the hold has ended, although its session may be alive
         self._unwatch: Callable[[], None]  # removes the lease listener; set while the lock is held
@@ -328,7 +331,12 @@ class LockState(LeaseOwner, TruthTestCheck):
                     retry_window.session = session.lease
                 left = math.inf if end == math.inf else max(0.0, end - now())
                 call = acquire_call(
-                    self.spec, session.id if session else 0, agent, left if may_wait else 0.0, must_succeed
+                    self.spec,
+                    session.id if session else 0,
+                    agent,
+                    left if may_wait else 0.0,
+                    must_succeed or not self._is_ticket,
+                    self._scheduled,
                 )
                 call.retry_window = retry_window
                 call.is_essential = is_in_decorated_call()
@@ -347,7 +355,7 @@ class LockState(LeaseOwner, TruthTestCheck):
                     continue
                 if error.reason != WITHDRAWN and not self._may_replace_session(error, session, retry_window):
                     raise_if_unsupported(error)
-                    rename(error, **{"wait": "wait" if must_succeed else "timeout"} | self.spec.aliases)
+                    rename(error, **{"wait": "wait" if must_succeed else "timeout", **self.spec.aliases})
                     raise
             if tries >= TRIES_MAX and now() >= end:
                 break

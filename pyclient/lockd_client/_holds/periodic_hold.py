@@ -11,7 +11,7 @@ from lockd_client._rpc.calls import Flow
 from lockd_client._rpc.retry_window import RetryWindow
 from lockd_client._schedules import other_schedules, other_zones
 from lockd_client._schedules.periods import DAY_S, HOUR_S, Period, Schedule
-from lockd_client._schedules.run_spec import PUNCTUAL_S, RunSpec
+from lockd_client._schedules.run_spec import PUNCTUAL_S, RunSpec, ScheduledRun
 from lockd_client.clock import now, unix_time
 from lockd_client.errors import AlreadyDone, AttemptsExhausted, InvalidArgument, LockTimeout
 from lockd_client.runs import RunRecord
@@ -40,12 +40,13 @@ class PeriodicState(ChangeableLockState):
 
     def acquire(self, agent: str, end: float, *, must_succeed: bool = False) -> Flow[bool]:
         """Acquires the lock with the key of the current period, and gives up when that period ends."""
-        run, self.missed = self._run_spec, ""
-        period = run.enter_period()
+        self.missed = ""
+        scheduled = self._run_spec.current_run()
+        period = scheduled.period
         began = unix_time()
         self._warn_of_unknown_zone(period)
         try:
-            yield from self._acquire_period(period, agent, min(end, run.due), self._queued_by(end))
+            yield from self._acquire_period(scheduled, agent, min(end, scheduled.due), self._queued_by(end))
         except AlreadyDone as done:
             if self._starts_after(period, done.record.began + ZONES_APART_S + AHEAD_MAX_S):
                 self._warn(period, "was run more than a day before its start, by a host whose clock may be wrong")
@@ -60,7 +61,7 @@ class PeriodicState(ChangeableLockState):
                 self._warn_of_shared_name(period, done.record)
             raise
         except LockTimeout as error:
-            if run.due < end:
+            if scheduled.due < end:
                 self.missed = f"the period {period.key} ended during the wait"
                 error.last_error += f" The period {period.key} has ended."
             elif error.holders and (blocked := self._period_blocked_by(error.holders[0].age)):
@@ -74,7 +75,7 @@ class PeriodicState(ChangeableLockState):
             if self._starts_after(period, self.run.began + AHEAD_MAX_S):
                 self._warn(period, "starts more than an hour ahead of the cluster's clock. Check this host's clock")
             # These checks follow the grant, so they see every run that began before this one.
-            if not run.extra_run:
+            if not self._run_spec.extra_run:
                 if self.run.attempts == 1 and (success := (yield from self._success_before_edit(began))):
                     self._warn_of_edit(period, success)
                     raise runs.refusal_by(success)
@@ -101,9 +102,11 @@ class PeriodicState(ChangeableLockState):
             return now() + self._run_spec.outage_limit
         return math.inf if end < math.inf or self.spec.outlasts_outages else now() + OUTAGE_S
 
-    def _acquire_period(self, period: Period, agent: str, end: float, queued_by: float) -> Flow[bool]:
+    def _acquire_period(self, scheduled: ScheduledRun, agent: str, end: float, queued_by: float) -> Flow[bool]:
         """Acquires the lock with the period's key, or with another if that was used earlier in a zone further east."""
         schedule = self._schedule
+        period = scheduled.period
+        self._scheduled = scheduled
         try:
             return (yield from self._acquire_in_steps(agent, end, queued_by))
         except (AlreadyDone, AttemptsExhausted) as refusal:
@@ -113,7 +116,7 @@ class PeriodicState(ChangeableLockState):
                 self._warn_of_other_zone(refusal.record)
             if not other_zones.is_for_earlier_time(schedule, period, refusal.record):
                 raise
-        self._run_spec.key = other_zones.key_in_this_zone(schedule, period)
+        self._scheduled = scheduled._replace(key=other_zones.key_in_this_zone(schedule, period))
         return (yield from self._acquire_in_steps(agent, end, queued_by))
 
     def _acquire_in_steps(self, agent: str, end: float, queued_by: float) -> Flow[bool]:
@@ -121,8 +124,7 @@ class PeriodicState(ChangeableLockState):
         step = float(DAY_S)  # This is the nodes' default limit.
         while True:
             until = min(end, now() + step)
-            retry_window = RetryWindow(until)
-            retry_window.needs_contact, retry_window.queued_by = self.spec.needs_contact, queued_by
+            retry_window = RetryWindow(until, needs_contact=self.spec.needs_contact, queued_by=queued_by)
             try:
                 return (yield from retry_window.apply_to(super().acquire(agent, until, must_succeed=True)))
             except LockTimeout:
@@ -137,9 +139,10 @@ class PeriodicState(ChangeableLockState):
 
     def _fit_ttl(self, refusal: InvalidArgument) -> bool:
         """Brings a default TTL within the limits that a node has named, and returns whether that has changed it."""
-        limits, before = _TTL_LIMITS.search(refusal.last_error), self.spec.ttl
+        limits = _TTL_LIMITS.search(refusal.last_error)
+        before = self.spec.ttl
         if limits and self._run_spec.has_default_ttl:
-            self.spec.set_ttl(min(max(before, int(limits[1]) / 1000), int(limits[2]) / 1000))
+            self.spec = self.spec.with_ttl(min(max(before, int(limits[1]) / 1000), int(limits[2]) / 1000))
         return self.spec.ttl != before
 
     def _success_before_edit(self, began: float) -> Flow[RunRecord | None]:

@@ -26,11 +26,13 @@ class RetryWindow:
 
     __slots__ = ("end", "is_active", "needs_contact", "queued_by", "session")
 
-    def __init__(self, end: float, *, is_requested: bool = False) -> None:
+    def __init__(
+        self, end: float, *, is_requested: bool = False, needs_contact: bool = True, queued_by: float = math.inf
+    ) -> None:
         self.end = end
         self.is_active = is_requested or end < math.inf
-        self.needs_contact = True
-        self.queued_by = math.inf
+        self.needs_contact = needs_contact
+        self.queued_by = queued_by
         self.session: _Session | None = None
 
     def on_queued(self) -> None:

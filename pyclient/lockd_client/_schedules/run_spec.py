@@ -1,8 +1,9 @@
 """Validates the arguments that give a lock a run record."""
 
 import math
+from dataclasses import dataclass
 from datetime import timedelta, tzinfo
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from lockd_client._arguments import checked_key, milliseconds, seconds, wrong_type
 from lockd_client._schedules.periods import DAY_S, Period, Schedule, checked_schedule, in_units
@@ -21,31 +22,48 @@ TTL_S, SCHEDULED_TTL_MAX_S = 30.0, 300.0
 """The default TTL of a scheduled run is a quarter of its period, within these bounds. Other runs get the lower one."""
 PUNCTUAL_S = 15 * 60
 """A run that starts at most this long after its scheduled time is not late."""
+FORGET_COMMAND = "lockd runs forget"
 
 
+class ScheduledRun(NamedTuple):
+    """Identifies the run of a scheduled job that one acquisition is for."""
+
+    period: Period
+    key: str
+    """The key of the run record, which is usually that of the period."""
+    due: float
+    """The reading of `now()` at which the period ends, and the next run is due."""
+    gap: float
+    """The length of the following period."""
+
+
+@dataclass(frozen=True, init=False, eq=False, repr=False)
 class RunSpec:
-    """Says which work a lock is for, by a fixed `key` or by a `schedule`. The constructor raises InvalidArgument."""
+    """Says which work a lock is for, by a fixed `key` or by a `schedule`. The constructor raises InvalidArgument.
 
-    ends_with_block = True
+    The fields' defaults are for pickles of earlier releases, which lack some of them.
+    """
+
+    key: str
+    schedule: "Schedule | CronSchedule | None"
+    keep: float
+    attempts: int
+    ends_with_block: bool = True
     """This is false if the caller of `__enter__()` records the success itself, after any transaction has ended."""
-    due = 0.0
-    """The reading of `now()` at which the current period ends, and the next run is due."""
     outage_limit: float | None = None
     """If set, a scheduled run tries for this many seconds to be queued, however long it may wait for the lock."""
-    has_default_ttl = False
+    has_default_ttl: bool = False
     """Whether the caller gave no TTL, so that it may be changed to fit the cluster's limits."""
-    scheduled_at = -math.inf
+    scheduled_at: float = -math.inf
     """The Unix time for which `lockd cron` has started this run. A punctual run keeps that period if it has ended."""
-    forget_command = "lockd runs forget"
+    forget_command: str = FORGET_COMMAND
     """The command that warnings suggest, without its arguments."""
-    overlaps = False
+    overlaps: bool = False
     """Whether the run shares its lock with those of other periods."""
-    extra_run = ""
+    extra_run: str = ""
     """If this is a run in addition to the scheduled one, the label that is added to its key."""
-    overdue_after = 0.0
+    overdue_after: float = 0.0
     """The seconds after which a run that is due counts as overdue, or 0 for the default."""
-    _end = 0.0  # The Unix time at which the current period ends.
-    _gap = 0.0  # The length of the period that follows the current one.
 
     def __init__(
         self,
@@ -57,6 +75,12 @@ class RunSpec:
         attempts: int | None,
         cron: str | None = None,
         overdue_after: float | timedelta | None = None,
+        outage_limit: float | None = None,
+        has_default_ttl: bool = False,
+        scheduled_at: float = -math.inf,
+        forget_command: str = FORGET_COMMAND,
+        overlaps: bool = False,
+        extra_run: str = "",
     ) -> None:
         if every is not None and cron is not None:
             raise InvalidArgument("every and cron cannot be combined")
@@ -65,19 +89,21 @@ class RunSpec:
             raise InvalidArgument(f"key and {kind} cannot be combined: put the key into the name of a scheduled job")
         if not kind and (timezone is not None or overdue_after is not None):
             raise InvalidArgument(f"{'overdue_after' if timezone is None else 'timezone'} requires every or cron")
-        self.key = "" if kind else checked_key(key)
-        self.schedule: Schedule | CronSchedule | None = None
-        if every is not None:
-            self.schedule = checked_schedule(every, timezone)
-        elif cron is not None:
-            from lockd_client._schedules.cron import checked_cron  # Most programs start faster without cronsim.
-
-            self.schedule = checked_cron(cron, timezone)
-        self.keep = _checked_keep(keep, self.length)
-        if cron is not None and 0 < self.keep < DAY_S:
-            raise InvalidArgument(f"keep is {in_units(self.keep)}; with a cron expression, it must be at least 1d")
-        self.attempts = _checked_attempts(attempts)
-        self.overdue_after = _checked_duration(overdue_after, "overdue_after")
+        fixed_key = "" if kind else checked_key(key)
+        schedule = _schedule_of(every, cron, timezone)
+        vars(self).update(
+            key=fixed_key,
+            schedule=schedule,
+            keep=_checked_keep(keep, schedule),
+            attempts=_checked_attempts(attempts),
+            overdue_after=_checked_duration(overdue_after, "overdue_after"),
+            outage_limit=outage_limit,
+            has_default_ttl=has_default_ttl,
+            scheduled_at=scheduled_at,
+            forget_command=forget_command,
+            overlaps=overlaps,
+            extra_run=extra_run,
+        )
 
     @property
     def length(self) -> int:
@@ -89,21 +115,26 @@ class RunSpec:
         """The TTL if the caller gives none. It outlasts a short outage, and leaves another host time to take over."""
         return min(SCHEDULED_TTL_MAX_S, max(TTL_S, self.schedule.shortest_period / 4)) if self.schedule else TTL_S
 
-    def enter_period(self) -> Period:
-        """Makes later requests refer to the period that this host's clock is in now, and returns that period."""
+    def current_run(self) -> ScheduledRun:
+        """Returns the run for the period that this host's clock is in now."""
         assert self.schedule is not None
-        moment, reading = unix_time(), now()
-        period = self.schedule.period_at(self.scheduled_at if moment - self.scheduled_at <= PUNCTUAL_S else moment)
-        self.key, self._end, self.due = period.key, period.end, reading + period.end - moment
-        if self.extra_run:
-            self.key += f"/{self.extra_run}"
-        self._gap = self.schedule.period_at(period.end).end - period.end
-        return period
+        moment = unix_time()
+        reading = now()
+        is_punctual = moment - self.scheduled_at <= PUNCTUAL_S
+        period = self.schedule.period_at(self.scheduled_at if is_punctual else moment)
+        return ScheduledRun(
+            period,
+            key=f"{period.key}/{self.extra_run}" if self.extra_run else period.key,
+            due=reading + period.end - moment,
+            gap=self.schedule.period_at(period.end).end - period.end,
+        )
 
-    def write(self, message: lockd_pb2.LockRequest) -> None:
-        """Adds these arguments to a request for an exclusive lock. With a schedule, call `enter_period()` first."""
-        message.mode, message.key = lockd_pb2.ONCE, self.key
-        message.keep_ms, message.max_attempts = milliseconds(self.keep), self.attempts
+    def write(self, message: lockd_pb2.LockRequest, scheduled: ScheduledRun | None) -> None:
+        """Adds these arguments to a request for an exclusive lock. `scheduled` is None for a fixed key."""
+        message.mode = lockd_pb2.ONCE
+        message.key = self.key if scheduled is None else scheduled.key
+        message.keep_ms = milliseconds(self.keep)
+        message.max_attempts = self.attempts
         message.period_ms = 1000 * self.length
         message.overlap = self.overlaps
         if isinstance(self.schedule, Schedule):
@@ -111,11 +142,25 @@ class RunSpec:
         elif self.schedule is not None:
             from lockd_client._schedules.next_run import NextRun
 
-            left = max(0.0, self.due - now())
+            assert scheduled is not None
+            end = scheduled.period.end
+            left = max(0.0, scheduled.due - now())
             # The record must outlast the next period too, for hosts whose clocks are behind.
-            message.keep_ms = milliseconds(min(KEEP_MAX_S, max(self.keep, DAY_S, left + self._gap)))
-            allowance = self.overdue_after or min(self._gap / 2, ALLOWANCE_MAX_S)
-            NextRun(self.schedule.label, self._end, allowance).write(message, unix_now=self._end - left)
+            message.keep_ms = milliseconds(min(KEEP_MAX_S, max(self.keep, DAY_S, left + scheduled.gap)))
+            allowance = self.overdue_after or min(scheduled.gap / 2, ALLOWANCE_MAX_S)
+            NextRun(self.schedule.label, end, allowance).write(message, unix_now=end - left)
+
+
+def _schedule_of(
+    every: float | timedelta | None, cron: str | None, timezone: str | tzinfo | None
+) -> "Schedule | CronSchedule | None":
+    if every is not None:
+        return checked_schedule(every, timezone)
+    if cron is None:
+        return None
+    from lockd_client._schedules.cron import checked_cron  # Most programs start faster without cronsim.
+
+    return checked_cron(cron, timezone)
 
 
 def _checked_duration(value: float | timedelta | None, name: str) -> float:
@@ -126,13 +171,16 @@ def _checked_duration(value: float | timedelta | None, name: str) -> float:
     return duration
 
 
-def _checked_keep(keep: float | timedelta | None, period: int) -> float:
+def _checked_keep(keep: float | timedelta | None, schedule: "Schedule | CronSchedule | None") -> float:
     duration = _checked_duration(keep, "keep")
-    if 0 < duration < 2 * period:  # Daylight saving and clock skew make a key last longer than its period.
-        raise InvalidArgument(
-            f"keep is {in_units(duration)}; it must be at least two periods of {in_units(period)}, or the work could "
-            "succeed twice in one period"
-        )
+    if isinstance(schedule, Schedule):
+        if 0 < duration < 2 * schedule.length:  # Daylight saving and clock skew make a key outlast its period.
+            raise InvalidArgument(
+                f"keep is {in_units(duration)}; it must be at least two periods of {in_units(schedule.length)}, or the "
+                "work could succeed twice in one period"
+            )
+    elif schedule is not None and 0 < duration < DAY_S:
+        raise InvalidArgument(f"keep is {in_units(duration)}; with a cron expression, it must be at least 1d")
     return duration
 
 

@@ -32,7 +32,7 @@ from lockd_client import (
     PermissionDenied,
     Unsupported,
 )
-from lockd_client._arguments import seconds
+from lockd_client._arguments import replaced, seconds
 from lockd_client.celery._names import digest, fitted
 from lockd_client.celery._results import has_result, may_have_failed
 from lockd_client.celery._versions import require_records
@@ -184,8 +184,9 @@ class Delivery:
             wait=0,
             reason=fitted(self._label),
         )
-        if spec := run._holding.spec.run:
-            spec.ends_with_block = False  # A base class may have opened a transaction, which ends before finish().
+        spec = run._holding.spec
+        # A base class may have opened a transaction, which ends before finish().
+        run._replace_spec(replaced(spec, run=replaced(spec.run, ends_with_block=False)))
         try:
             require_records(self._client)
             self._run = run.__enter__()

@@ -109,8 +109,7 @@ class Simulation:
 
     def start_job(self, name, own_time):
         spec, message, self.own_time = self.specs[name], lockd_pb2.LockRequest(), own_time
-        spec.enter_period()
-        spec.write(message)
+        spec.write(message, spec.current_run())
         once = Once(message.key, message.keep_ms)
         command = lock(name, req=self.request(), once=once, ttl_ms=1000 * HOUR_S, wait_ms=message.due_in_ms)
         schedule = Schedule(message.schedule, message.due_in_ms, message.due_unix_ms, message.allowance_ms)
