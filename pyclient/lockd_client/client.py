@@ -28,9 +28,10 @@ from lockd_client._engine.request_ids import cancel
 from lockd_client._holds import freezes
 from lockd_client._holds.elections import VALUE, concerns, leader_in
 from lockd_client._holds.hold_changes import convert_token
+from lockd_client._holds.lock_calls import try_lock_flow
 from lockd_client._holds.lock_items import checked_slots, checked_tree, lock_items
 from lockd_client._holds.lock_spec import LockSpec, checked_ticket
-from lockd_client._holds.lock_state import checked_progress, try_lock_flow
+from lockd_client._holds.lock_state import checked_progress
 from lockd_client._holds.session_state import ManagedSessions, cancel_waits
 from lockd_client._rpc import asks, calls, methods
 from lockd_client._rpc.credentials import Credentials

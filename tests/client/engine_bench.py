@@ -7,7 +7,8 @@ from lockd_client._config.settings import Settings
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.operation import Link, Operation, ignore_result
 from lockd_client._engine.placement import BUSY_CALLS
-from lockd_client._holds.lock_state import LockSpec, lock
+from lockd_client._holds.lock_calls import lock
+from lockd_client._holds.lock_spec import LockSpec
 from lockd_client._rpc import calls
 from lockd_client._rpc.calls import Call, OnAbandon
 from lockd_client._rpc.credentials import Credentials

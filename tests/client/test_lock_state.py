@@ -8,7 +8,8 @@ import pytest
 from lockd_client import SessionLost
 from lockd_client._config.settings import Settings
 from lockd_client._engine.engine import Engine
-from lockd_client._holds.lock_state import Grant, LockSpec, LockState
+from lockd_client._holds.lock_calls import Grant
+from lockd_client._holds.lock_state import LockSpec, LockState
 from lockd_client._holds.session_state import SessionState
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._rpc.translate import Opened

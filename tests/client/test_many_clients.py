@@ -22,7 +22,7 @@ from lockd_client._engine.loop_lag import LoopLag
 from lockd_client._engine.operation import CONNECT_S, LATE_ANSWER_S, Link, Operation, ignore_result
 from lockd_client._engine.placement import BUSY_CALLS, IDLE_AFTER_S, REVIEW_S
 from lockd_client._engine.silence import PROBE_AFTER_S
-from lockd_client._holds.lock_state import lock
+from lockd_client._holds.lock_calls import lock
 from lockd_client._holds.wanted import NameWatch, WantedMonitor
 from lockd_client._rpc import calls
 from lockd_client._rpc.credentials import Credentials

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from typing import Any
 
+from lockd_client._holds.lock_calls import lock
 from lockd_client._holds.lock_spec import LockSpec
-from lockd_client._holds.lock_state import lock
 from lockd_client._rpc import calls, registry
 from lockd_client._rpc.calls import Flow, OnAbandon
 from lockd_client._rpc.registry import Entry, Kind, Removal

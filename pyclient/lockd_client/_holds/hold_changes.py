@@ -9,8 +9,8 @@ from typing import Any
 from lockd_client._arguments import build, check_type, milliseconds, seconds
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.leases import Lease
+from lockd_client._holds.lock_calls import Grant, detailed_grant, lock_answer, refusal_error
 from lockd_client._holds.lock_items import HeldSlots, Items, kept_slots, pair_of, want_message
-from lockd_client._holds.lock_state import Grant, detailed_grant, lock_answer, refusal_error
 from lockd_client._holds.replacement import Replacement, Settlement, settlement_of
 from lockd_client._holds.run_state import RecordingLockState
 from lockd_client._rpc import calls, methods, translate
