@@ -132,18 +132,17 @@ class AsyncLock(_Lock):
         if not await self._lock_mutex(agent, wait):
             return False
         again = self._holding.count > 0
+        acquired = False
         try:
             if not again:
                 self.lost.clear()
                 self._begin_hold(is_block=must_succeed)
                 self._threads = threads.HoldThreads()
             acquired = await self._transport.run(self._holding.acquire(agent, end, must_succeed=must_succeed))
-        except BaseException:
-            self._unlock_mutex(again)
-            raise
-        if not acquired:
-            self._unlock_mutex(again)
-        elif must_succeed:
+        finally:
+            if not (acquired or again):
+                self._mutex.release()
+        if acquired and must_succeed:
             self._threads.enter_block()
         return acquired
 
@@ -186,7 +185,8 @@ class AsyncLock(_Lock):
         try:
             await self._transport.run(holding.release_succeeded(wait=wait) if succeeded else holding.release(wait=wait))
         finally:
-            self._unlock_mutex(holding.count > 0)
+            if not holding.count:
+                self._mutex.release()
 
     async def __aenter__(self) -> Self:
         """Acquire the lock, or raise `LockTimeout` after `wait` seconds."""
@@ -352,10 +352,6 @@ class AsyncLock(_Lock):
     def _free_mutex(self, acquisitions: int) -> None:
         self._threads.is_open = False
         self._mutex.release()
-
-    def _unlock_mutex(self, is_held: bool) -> None:
-        if not is_held:
-            self._mutex.release()
 
 
 class AsyncSession(_Session):

@@ -10,10 +10,12 @@ from lockd_client._holds.lock_items import (
     slots_in,
 )
 from lockd_client._holds.lock_spec import LockSpec
-from lockd_client._rpc import methods, runs, translate
+from lockd_client._rpc import calls, methods, runs, translate
 from lockd_client._rpc.calls import Call, Flow, OnAbandon
 from lockd_client._rpc.old_nodes import raise_if_unsupported
 from lockd_client._rpc.retry import WITHDRAWN, Repeat
+from lockd_client._rpc.retry_window import RetryWindow
+from lockd_client._runtime.decorated import is_in_decorated_call
 from lockd_client._schedules.run_spec import ScheduledRun
 from lockd_client.clock import deadline_of
 from lockd_client.errors import (
@@ -26,7 +28,7 @@ from lockd_client.errors import (
 )
 from lockd_client.proto import lockd_pb2
 from lockd_client.runs import RunRecord
-from lockd_client.values import NO_DEADLINE, PASSED, LockAnswer, Outcome, RequestId, Slots
+from lockd_client.values import NO_DEADLINE, PASSED, LockAnswer, Outcome, RequestId, Slots, UnlockAnswer
 
 TRIES_MAX = 3
 """After its wait has ended, a request that was lost or withdrawn is retried until it has had this many tries."""
@@ -92,9 +94,20 @@ class Grant:
     granted: Sequence[lockd_pb2.Want] = ()  # This is set if the lock object cannot tell what it got from its request.
     run: RunRecord | None = None
 
+    def give_back(self) -> Call[UnlockAnswer]:
+        """Returns the call that releases this hold unused."""
+        return calls.give_back(self.token).issued_at(self.sent)
+
 
 def acquire_call(
-    spec: LockSpec, session_id: int, agent: str, wait: float, in_use: bool, scheduled: ScheduledRun | None
+    spec: LockSpec,
+    *,
+    session_id: int,
+    agent: str,
+    wait: float,
+    in_use: bool,
+    scheduled: ScheduledRun | None,
+    retry_window: RetryWindow,
 ) -> Call[Grant | LockAnswer | RunRecord]:
     """Returns the Lock call for a lock object. Its result is a Grant, or else says why the lock was not granted."""
     message = spec.message(session_id, agent, wait, in_use=in_use)
@@ -105,7 +118,17 @@ def acquire_call(
         decode = detailed_grant
     else:
         decode = _grant
-    return Call(methods.LOCK, message, decode, Repeat.SAFE, needs_id=True, wait=wait, on_abandon=OnAbandon.CANCEL)
+    return Call(
+        methods.LOCK,
+        message,
+        decode,
+        Repeat.SAFE,
+        needs_id=True,
+        wait=wait,
+        on_abandon=OnAbandon.CANCEL,
+        retry_window=retry_window,
+        is_essential=is_in_decorated_call(),
+    )
 
 
 def _grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:

@@ -7,6 +7,7 @@ them in its own way.
 import math
 from collections.abc import Callable, Mapping
 from datetime import timedelta
+from enum import Enum, auto
 from functools import partial
 from itertools import count
 from typing import Any
@@ -37,7 +38,6 @@ from lockd_client._rpc.calls import Flow as Flow
 from lockd_client._rpc.old_nodes import raise_if_unsupported
 from lockd_client._rpc.retry import WAIT_REFUSED, WITHDRAWN
 from lockd_client._rpc.retry_window import RetryWindow
-from lockd_client._runtime.decorated import is_in_decorated_call
 from lockd_client._schedules.run_spec import ScheduledRun
 from lockd_client._usage_checks import TruthTestCheck
 from lockd_client.clock import now
@@ -54,7 +54,40 @@ from lockd_client.errors import (
     _LostByClose,
 )
 from lockd_client.runs import RunRecord
-from lockd_client.values import NO_DEADLINE, State, Tree
+from lockd_client.values import NO_DEADLINE, LockAnswer, State, Tree
+
+
+class _Attempt(Enum):
+    """Lists how a request for the lock can end, other than with a refusal or an error."""
+
+    ACQUIRED = auto()
+    REPEAT = auto()
+    """The request was withdrawn, or its hold or session ended before the caller could use it."""
+    REPEAT_WITHOUT_WAITING = auto()
+    """The client has cancelled its waits, but a lock that is free can still be acquired."""
+
+
+class _Release(Enum):
+    """Lists the ways in which a release reaches the cluster."""
+
+    AWAITED = auto()
+    """The caller waits for the response."""
+    LEFT_TO_ENGINE = auto()
+    """The caller has asked not to wait, so the engine sends it ahead of the client's later calls."""
+    IN_BACKGROUND = auto()
+    """The hold is lost or its token is not known yet, so the response is of no use to the caller."""
+    NOT_SENT = auto()
+    """The hold belongs to the parent of this forked process."""
+
+
+def _choose_release(
+    *, must_wait: bool, was_lost: bool, confirms_stop: bool, is_replacing: bool, is_inherited: bool
+) -> _Release:
+    """Chooses how to release a hold. One that confirms a stop is not deferred, because the process may exit next."""
+    is_too_late = was_lost and not confirms_stop
+    if is_too_late or is_replacing:
+        return _Release.NOT_SENT if is_inherited else _Release.IN_BACKGROUND
+    return _Release.AWAITED if must_wait else _Release.LEFT_TO_ENGINE
 
 
 def checked_progress(within: float | timedelta, *, renews: bool) -> float:
@@ -184,6 +217,8 @@ class LockState(LeaseOwner, TruthTestCheck):
         if self.replacement is not None:
             self.check()
 
+    # ---- acquiring
+
     def acquire(self, agent: str, end: float, *, must_succeed: bool = False) -> Flow[bool]:
         """Acquires the lock, waiting until the time `end` at most, and returns whether it was acquired.
 
@@ -191,56 +226,157 @@ class LockState(LeaseOwner, TruthTestCheck):
         raises LockLost if the existing hold was lost.
         """
         if self.count:
-            yield from self._await_replacement()
-            self._require_held()
-            if self.replacement is not None:
-                raise HoldBusy("Another call is converting or detaching it.")
+            yield from self._check_reentry()
         elif self.monitor is not None:
             self.monitor.reset()
-        refusal, retry_window = None, RetryWindow(end, is_requested=self.spec.outlasts_outages)
-        retry_window.needs_contact = self.spec.needs_contact
+        retry_window = RetryWindow(end, is_requested=self.spec.outlasts_outages, needs_contact=self.spec.needs_contact)
         may_wait = True
+        refusal = None
         for tries in count(1):
-            session = None
-            try:
-                if self._session is not None:
-                    session = yield from retry_window.apply_to(self._session())
-                    retry_window.session = session.lease
-                left = math.inf if end == math.inf else max(0.0, end - now())
-                call = acquire_call(
-                    self.spec,
-                    session.id if session else 0,
-                    agent,
-                    left if may_wait else 0.0,
-                    must_succeed or not self._is_ticket,
-                    self._scheduled,
-                )
-                call.retry_window = retry_window
-                call.is_essential = is_in_decorated_call()
-                answer = yield call
-                if isinstance(answer, Grant):
-                    if (yield from self._adopt_grant(answer, session, retry_window)):
-                        return True
-                elif isinstance(answer, RunRecord):
-                    raise runs.refusal_by(answer)
-                elif not should_retry(answer, self.spec.items):
-                    refusal = answer
-                    break
-            except LockdError as error:
-                if error.reason == WAIT_REFUSED:  # A lock that is free can still be acquired.
-                    may_wait = False
-                    continue
-                if error.reason != WITHDRAWN and not self._may_replace_session(error, session, retry_window):
-                    raise_if_unsupported(error)
-                    rename(error, **{"wait": "wait" if must_succeed else "timeout", **self.spec.aliases})
-                    raise
-            if tries >= TRIES_MAX and now() >= end:
+            result = yield from self._attempt(agent, retry_window, may_wait=may_wait, is_block=must_succeed)
+            if result is _Attempt.ACQUIRED:
+                return True
+            if isinstance(result, LockAnswer):
+                refusal = result
+                break
+            if result is _Attempt.REPEAT_WITHOUT_WAITING:
+                may_wait = False
+            elif tries >= TRIES_MAX and now() >= end:
                 break
         if not may_wait:
             raise WaitCancelled(self._names())
         if must_succeed:
             raise lock_timeout(self.spec.names, refusal)
         return False
+
+    def _check_reentry(self) -> Flow[None]:
+        """Raises unless the existing hold can be acquired once more."""
+        yield from self._await_replacement()
+        self._require_held()
+        if self.replacement is not None:
+            raise HoldBusy("Another call is converting or detaching it.")
+
+    def _attempt(
+        self, agent: str, retry_window: RetryWindow, *, may_wait: bool, is_block: bool
+    ) -> Flow[_Attempt | LockAnswer]:
+        """Sends one request for the lock, and adopts its grant. Returns the node's answer if the lock is not free."""
+        session = None
+        try:
+            if self._session is not None:
+                session = yield from retry_window.apply_to(self._session())
+                retry_window.session = session.lease
+            left = math.inf if retry_window.end == math.inf else max(0.0, retry_window.end - now())
+            answer = yield acquire_call(
+                self.spec,
+                session_id=session.id if session else 0,
+                agent=agent,
+                wait=left if may_wait else 0.0,
+                in_use=is_block or not self._is_ticket,
+                scheduled=self._scheduled,
+                retry_window=retry_window,
+            )
+            if isinstance(answer, Grant):
+                is_held = yield from self._adopt_grant(answer, session, retry_window)
+                return _Attempt.ACQUIRED if is_held else _Attempt.REPEAT
+            if isinstance(answer, RunRecord):
+                raise runs.refusal_by(answer)
+            return _Attempt.REPEAT if should_retry(answer, self.spec.items) else answer
+        except LockdError as error:
+            if error.reason == WAIT_REFUSED:
+                return _Attempt.REPEAT_WITHOUT_WAITING
+            if error.reason == WITHDRAWN or self._may_replace_session(error, session, retry_window):
+                return _Attempt.REPEAT
+            raise_if_unsupported(error)
+            aliases = {"wait": "wait" if is_block else "timeout", **self.spec.aliases}
+            rename(error, **aliases)
+            raise
+
+    def _may_replace_session(self, error: LockdError, session: SessionState | None, retry_window: RetryWindow) -> bool:
+        """Returns whether a wait can go on in a new session, because the client's own session expired during it."""
+        if not isinstance(error, SessionLost) or session is None or not session.is_managed or self.count:
+            return False
+        return session.state() is State.LOST and now() < retry_window.end
+
+    def _adopt_grant(
+        self, grant: Grant, session: SessionState | None, retry_window: RetryWindow | None = None
+    ) -> Flow[bool]:
+        """Starts holding a granted lock. If it has already ended or is about to, gives it back and returns False."""
+        try:
+            if session is None:
+                lease = yield from self._lease_for(grant, retry_window)
+            else:
+                lease = session.require_open()
+            with self.driver.locked_engine() as engine:
+                self._taken = engine.leases.taken
+                if lease is None or not self._check_grant(engine, grant, lease):
+                    engine.background(grant.give_back(), now())
+                    return False
+                self._start_holding(engine, grant, lease, session)
+        except BaseException:
+            self.in_background(grant.give_back())
+            raise
+        return True
+
+    def _lease_for(self, grant: Grant, retry_window: RetryWindow | None) -> Flow[Lease | None]:
+        """Returns the lease of a hold without a session, renewed if little of it is left, or None if it has ended."""
+        lease = Lease(
+            self.spec.ttl,
+            deadline=grant.deadline if self.spec.ttl else NO_DEADLINE,
+            sent=grant.sent,
+            token=grant.token,
+            renews=self._auto_renew,
+            progress_within=self._progress_within,
+        )
+        if not lease.renews:
+            lease.outlasts_client = True
+        if not lease.is_expiring(now()):
+            return lease
+        renewal = renew_if_short(lease)
+        if retry_window is not None:
+            renewal = retry_window.apply_to(renewal)
+        is_renewed = yield from renewal
+        return lease if is_renewed else None
+
+    def _check_grant(self, engine: Engine, grant: Grant, lease: Lease) -> bool:
+        """Returns whether a grant still counts, or raises if another would not help. The engine must be locked."""
+        if engine.is_closed and not lease.outlasts_client:
+            raise ClientClosed
+        if lease.is_lost:
+            raise SessionLost
+        if grant.token in engine.leases.taken:
+            if self.spec.reentrant:
+                raise self.lost_error(grant.token, self._names())
+            return False
+        if self.count and self.token != grant.token:  # The earlier hold has ended unnoticed.
+            self._mark_ended(lease)
+            raise self.lost_error(self.token, self._names())
+        return True
+
+    def _start_holding(self, engine: Engine, grant: Grant, lease: Lease, session: SessionState | None) -> None:
+        """Records an acquisition, and has its lease watched and renewed. The engine must be locked."""
+        self.token = grant.token
+        self.count += 1
+        if grant.granted:
+            self._items = tuple(map(item_of, grant.granted))
+            self._slots = slots_in(grant.granted)
+        if grant.run:
+            self.run = grant.run
+        if self.lease is not lease:
+            self.lease = lease
+            self._was_lost = False
+            self._first_token = grant.token
+            check = None if session is None else partial(self._check_not_taken, engine)
+            self._unwatch = lease.listen(partial(self.on_lease_state, lease), check)
+        if session is None:
+            if self._progress_within < math.inf:
+                lease.progress(now())
+            engine.leases.keep(lease)
+        else:
+            self._in_managed_session = session.is_managed
+        if self.monitor is not None and self.count == 1:
+            self._follow()
+
+    # ---- releasing
 
     def waits_for_release(self, wait: bool | None) -> bool:
         """Returns whether `release(wait=wait)` waits for the cluster's response, or raises InvalidArgument."""
@@ -256,44 +392,85 @@ class LockState(LeaseOwner, TruthTestCheck):
 
         Raises NotOwned if nothing is held. If the lock was lost, each outstanding acquisition raises LockLost.
         """
-        lease, first_token = self.lease, self._first_token
+        lease = self.lease
+        first_token = self._first_token
         if lease is not None and self.driver.defer_if_finalizing(
             lambda: self.roll_back(self.count - 1, first_token, was_used=True)
         ):
             return
         if self.replacement is not None:
-            try:
-                yield from self._await_replacement()
-            except BaseException:
-                self.roll_back(0, first_token, was_used=True)
-                raise
+            yield from self._await_token_to_release(first_token)
         with self.driver.locked_engine() as engine:
             if self.is_detached:
                 self._clear()
                 return
             if lease is None or self.lease is not lease or self._first_token != first_token:
                 raise NotOwned(self._names())  # another thread released it first
-            token, items = self.token, self._items
+            token = self.token
+            items = self._items
             was_lost = self._has_ended or lease.has_expired(now())
-            # The release of a hold that is being broken confirms the stop, and the process may exit right after it.
-            is_awaited = was_lost and token in engine.leases.taken and engine.leases.taken[token].deadline > now()
-            is_deferred = (was_lost and not is_awaited) or self.replacement is not None
-            if is_deferred and not lease.is_inherited:
-                if lease.has_expired(now()):  # if only the hold has ended, its session lives on
-                    engine.leases.lose(lease)
-                self._unlock_in_background(engine, lease, was_used=True)
-            elif not (wait or is_deferred) and engine.has_room_for_release:
+            way = _choose_release(
+                must_wait=wait or not engine.has_room_for_release,
+                was_lost=was_lost,
+                confirms_stop=was_lost and self._is_being_stopped(engine),
+                is_replacing=self.replacement is not None,
+                is_inherited=lease.is_inherited,
+            )
+            if way is _Release.IN_BACKGROUND:
+                self._give_up_in_background(engine, lease)
+            elif way is _Release.LEFT_TO_ENGINE:
                 self._leave_release_to(engine, lease)
-                is_deferred = True
             self.count -= 1
             if not self.count:
                 self._forget(engine)
-        if is_deferred:
-            if was_lost:
-                raise self.lost_error(token, self._names(items))
-            return
+        if way is _Release.AWAITED:
+            yield from self._unlock(lease, token, items, was_lost=was_lost)
+        elif was_lost:
+            raise self.lost_error(token, self._names(items))
+
+    def _await_token_to_release(self, first_token: int) -> Flow[None]:
+        """Waits for the outcome of a conversion. If that fails, the hold is released in the background."""
         try:
-            answer = yield calls.unlock(token, on_abandon=OnAbandon.FINISH).issued_at(lease.opened)
+            yield from self._await_replacement()
+        except BaseException:
+            self.roll_back(0, first_token, was_used=True)
+            raise
+
+    def _is_being_stopped(self, engine: Engine) -> bool:
+        """Returns whether a break is waiting for this hold's release. The engine must be locked."""
+        taken = engine.leases.taken.get(self.token)
+        return taken is not None and taken.deadline > now()
+
+    def _give_up_in_background(self, engine: Engine, lease: Lease) -> None:
+        """Reports an expired lease as lost, and releases one acquisition. The engine must be locked."""
+        if lease.has_expired(now()):  # If only the hold has ended, its session lives on.
+            engine.leases.lose(lease)
+        self._unlock_in_background(engine, lease, was_used=True)
+
+    def _unlock_in_background(self, engine: Engine, lease: Lease, *, was_used: bool) -> None:
+        """Releases one acquisition, as soon as it is known which token counts. The engine must be locked."""
+        if self.replacement is None:
+            unlock = calls.unlock_lost if lease.has_expired(now()) else calls.unlock
+            call = unlock(self.token) if was_used else calls.give_back(self.token)
+            engine.background(call.issued_at(lease.opened), now())
+        else:
+            self.replacement.is_released = True
+
+    def _leave_release_to(self, engine: Engine, lease: Lease) -> None:
+        """Starts a release that nobody waits for, and that is retried while the hold lasts. The engine must be locked.
+
+        The hold of a session lasts for as long as the session is renewed.
+        """
+        call = calls.release(self.token, lease.opened)
+        time = now()
+        call.timeout = math.inf if lease.session_id else max(engine.timeout, lease.remaining(time))
+        call.is_idempotent = not self.spec.reentrant
+        engine.release(call, self._names(), time)
+
+    def _unlock(self, lease: Lease, token: int, items: Items | None, *, was_lost: bool) -> Flow[None]:
+        """Sends a release and waits for the response. Raises LockLost if the hold had ended."""
+        try:
+            answer = yield calls.release(token, lease.opened, OnAbandon.FINISH)
         except LockdError as error:
             # If the call may have taken effect, reuse its id. A new id could release a second acquisition.
             request = error.request if isinstance(error, OutcomeUnknown) else None
@@ -361,6 +538,8 @@ class LockState(LeaseOwner, TruthTestCheck):
                 self._forget(engine)
         return True
 
+    # ---- following the hold
+
     def locked(self) -> Flow[bool]:
         """Asks the cluster whether anyone holds any of the locks."""
         self.was_used = True
@@ -417,90 +596,6 @@ class LockState(LeaseOwner, TruthTestCheck):
         replacement = self.replacement
         return replacement is not None and replacement.is_abandoned and not self.items
 
-    def _unlock_in_background(self, engine: Engine, lease: Lease, *, was_used: bool) -> None:
-        """Releases one acquisition, as soon as it is known which token counts. The engine must be locked."""
-        if self.replacement is None:
-            unlock = calls.unlock_lost if lease.has_expired(now()) else calls.unlock
-            call = unlock(self.token) if was_used else calls.give_back(self.token)
-            engine.background(call.issued_at(lease.opened), now())
-        else:
-            self.replacement.is_released = True
-
-    def _leave_release_to(self, engine: Engine, lease: Lease) -> None:
-        """Starts a release that nobody waits for, and that is retried while the hold lasts. The engine must be locked.
-
-        The hold of a session lasts for as long as the session is renewed.
-        """
-        call, time = calls.unlock(self.token).issued_at(lease.opened), now()
-        call.timeout = math.inf if lease.session_id else max(engine.timeout, lease.remaining(time))
-        call.is_idempotent = not self.spec.reentrant
-        engine.release(call, self._names(), time)
-
-    def _may_replace_session(self, error: LockdError, session: SessionState | None, retry_window: RetryWindow) -> bool:
-        """Returns whether a wait can go on in a new session, because the client's own session expired during it."""
-        if not isinstance(error, SessionLost) or session is None or not session.is_managed or self.count:
-            return False
-        return session.state() is State.LOST and now() < retry_window.end
-
-    def _adopt_grant(
-        self, answer: Grant, session: SessionState | None, retry_window: RetryWindow | None = None
-    ) -> Flow[bool]:
-        """Starts holding a granted lock. Returns False if the hold has already ended or is about to expire."""
-        try:
-            if session is not None:
-                lease = session.require_open()
-            else:
-                lease = Lease(
-                    self.spec.ttl,
-                    deadline=answer.deadline if self.spec.ttl else NO_DEADLINE,
-                    sent=answer.sent,
-                    token=answer.token,
-                    renews=self._auto_renew,
-                    progress_within=self._progress_within,
-                )
-                if not lease.renews:
-                    lease.outlasts_client = True
-                if lease.is_expiring(now()):
-                    renewal = renew_if_short(lease)
-                    if not (yield from retry_window.apply_to(renewal) if retry_window else renewal):
-                        self.in_background(calls.give_back(answer.token).issued_at(answer.sent))
-                        return False
-            with self.driver.locked_engine() as engine:
-                self._taken = engine.leases.taken
-                if engine.is_closed and not lease.outlasts_client:
-                    raise ClientClosed
-                if lease.is_lost:
-                    raise SessionLost
-                if answer.token in engine.leases.taken:
-                    if self.spec.reentrant:
-                        raise self.lost_error(answer.token, self._names())
-                    engine.background(calls.give_back(answer.token).issued_at(answer.sent), now())
-                    return False
-                if self.count and self.token != answer.token:  # the earlier hold ended unnoticed
-                    self._mark_ended(lease)
-                    raise self.lost_error(self.token, self._names())
-                self.token, self.count = answer.token, self.count + 1
-                if answer.granted:
-                    self._items, self._slots = tuple(map(item_of, answer.granted)), slots_in(answer.granted)
-                if answer.run:
-                    self.run = answer.run
-                if self.lease is not lease:
-                    self.lease, self._was_lost, self._first_token = lease, False, answer.token
-                    check = None if session is None else partial(self._check_not_taken, engine)
-                    self._unwatch = lease.listen(partial(self.on_lease_state, lease), check)
-                if session is None:
-                    if self._progress_within < math.inf:
-                        lease.progress(now())
-                    engine.leases.keep(lease)
-                else:
-                    self._in_managed_session = session.is_managed
-                if self.monitor is not None and self.count == 1:
-                    self._follow()
-        except BaseException:
-            self.in_background(calls.give_back(answer.token).issued_at(answer.sent))
-            raise
-        return True
-
     def _require_held(self) -> Lease:
         lease = self.lease
         if lease is None:
@@ -542,9 +637,15 @@ class LockState(LeaseOwner, TruthTestCheck):
         self._clear()
 
     def _clear(self) -> None:
-        self.lease, self.token, self.count, self._has_ended = None, 0, 0, False
+        self.lease = None
+        self.token = 0
+        self.count = 0
+        self._has_ended = False
         if self._items is not None or self.replacement is not None or self.is_detached:
-            self._items, self._slots, self.replacement, self.is_detached = None, NO_SLOTS, None, False
+            self._items = None
+            self._slots = NO_SLOTS
+            self.replacement = None
+            self.is_detached = False
         if self.run:
             self.run = None
         if self.monitor is not None:

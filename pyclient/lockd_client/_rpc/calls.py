@@ -149,6 +149,14 @@ def unlock(
     )
 
 
+def release(token: int, issued: float, on_abandon: OnAbandon = OnAbandon.DROP) -> Call[UnlockAnswer]:
+    """Returns the release of a lock object's own hold, which has no arguments to check. See `Call.issued_at()`."""
+    message = lockd_pb2.UnlockRequest(token=token)
+    return Call(
+        methods.UNLOCK, message, _unlock_answer, Repeat.SAFE, needs_id=True, on_abandon=on_abandon, issued=issued
+    )
+
+
 _RELEASED = UnlockAnswer(released=True, outcome=Outcome.RELEASED, holders=())
 
 
