@@ -69,7 +69,7 @@ def refuse_records(monkeypatch: pytest.MonkeyPatch, error: type) -> None:
         raise error
 
     def acquire(state: LockState, *args: Any, **kwargs: Any) -> Any:
-        if state.wants.run:
+        if state.spec.run:
             raise error
         return (yield from original(state, *args, **kwargs))
 
