@@ -98,6 +98,8 @@ class FaultMix:
     """Whether quotas are used regardless of the seed."""
     is_hasty: bool = False
     """Whether clients cancel requests at once, regardless of the seed."""
+    has_deadlines: bool = False
+    """Whether only the deadlines of their calls limit the waits for an overloaded lock, regardless of the seed."""
     size: int = 0
     """The number of members that the operator of members.py aims for. By default it keeps changing."""
     mistakes: tuple[str, ...] = ()
@@ -534,7 +536,9 @@ class FullSimulation(SimulationWithMistakes):
         calm = Calm(since=self.faults_s + RECOVERY_S, until=self.faults_s + self.settle_s)
         clients: list[SimClient] = [StockClient(*parts, "stock", calm)]
         if is_overloaded(self.seed):
-            clients.append(Crowd(*parts, calm, uses_modes=self.uses_modes))
+            crowd = Crowd(*parts, calm, uses_modes=self.uses_modes)
+            crowd.uses_deadlines |= self.fault_mix.has_deadlines
+            clients.append(crowd)
         return clients
 
 

@@ -37,6 +37,7 @@ FAILOVERS = only("restart", "crash_leader", "pause_leader", loss=0.1, distance_s
 DEPOSED_LEADERS = only("depose_leader", "overtake_leader", distance_s=0.0)
 
 STEERING: dict[str, dict[str, Any]] = {
+    "waiter-stays-to-deadline": {"distance_s": 0.03, "has_deadlines": True},
     "slow-leaders": only("slow_leader", between_faults_s=1.5, loss=0.02),  # a test uses this without a mutant
     "2": only("crash_all", between_faults_s=2.0),
     "4": only("lose_only_witness", distance_s=0.0, clients=2, always_pipelines=True),

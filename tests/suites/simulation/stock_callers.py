@@ -157,7 +157,7 @@ class Crowd(StockClient):
         self._wants = self._rng.choice(workloads)
         self._only_node = self._rng.choice((None, *network.nodes.values()))
         self._share_with_ids = self._rng.choice((0.0, 0.0, 0.5, 1.0))
-        self._uses_deadlines = self._rng.random() < 0.3
+        self.uses_deadlines = self._rng.random() < 0.3
         self._calm_grants = 0
 
     def _start(self) -> None:
@@ -174,12 +174,12 @@ class Crowd(StockClient):
         self.is_done = True
 
     async def _take_turn(self) -> None:
-        wait_ms = -1 if self._uses_deadlines else round(1000 * self.WAIT_S)
+        wait_ms = -1 if self.uses_deadlines else round(1000 * self.WAIT_S)
         ask = pb.LockRequest(wants=self._rng.choice(self._wants), ttl_ms=2_000, wait_ms=wait_ms, owner=self.name)
         if self._rng.random() < self._share_with_ids:
             ask.request.id = self._rng.randbytes(16)
             ask.request.not_after_ms = self._clock_ms + NOT_AFTER_MS
-        deadline_s = self.WAIT_S if self._uses_deadlines else self.WAIT_S + REACTION_S
+        deadline_s = self.WAIT_S if self.uses_deadlines else self.WAIT_S + REACTION_S
         answer = await self._lock(self._only_node or self._any_node(), ask, deadline_s, deadline_s + 0.05)
         if answer and answer.message.acquired:
             self._calm_grants += self._world.now >= self._calm.since
