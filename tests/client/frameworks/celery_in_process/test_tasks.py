@@ -254,8 +254,7 @@ def test_worker_with_another_access_token_takes_over_a_unique_tasks_lock(
 def test_import_error_for_a_missing_package_extra_shows_the_pip_install_command(extra: str) -> None:
     program = f"import sys; sys.modules[{extra!r}] = None; import lockd_client.{extra}"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert done.stderr.strip().endswith(f"[{extra}]'")
-    assert "pip install 'celery>=" in done.stderr
+    assert f"-m pip install '{extra}>=" in done.stderr
 
 
 @pytest.mark.parametrize("has_name", [True, False], ids=["current message", "message without the name"])
