@@ -77,7 +77,7 @@ def _constant(function: griffe.Function, default: str) -> str:
     if default.isupper() and default in function.module.members:
         constant = resolved(function.module.members[default])
         if isinstance(constant, griffe.Attribute):
-            return str(constant.value)
+            return re.sub(r"^_Default\((.*)\)$", r"\1", str(constant.value))
     return default
 
 
