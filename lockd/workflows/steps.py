@@ -11,6 +11,8 @@ from typing import Any, NamedTuple, Protocol
 
 OUTPUT = "output"
 """The key in a job's memory for the output that its callers see."""
+STARTS = "starts"
+"""The key in a job's memory for how often its command has been started. A new start is no progress."""
 
 
 class Failed(Exception):
@@ -23,6 +25,10 @@ class TryAgain(Exception):
     The engine retries it with backoff for up to `outage_max` seconds. OSError and the connection errors of SQLAlchemy
     and lockd_client have the same effect.
     """
+
+
+class Signalled(TryAgain):
+    """A signal told the supervisor of a step's command to stop. The command may have sent it, so retries are few."""
 
 
 class Stopped(Exception):

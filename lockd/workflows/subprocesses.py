@@ -18,7 +18,7 @@ from lockd.supervision import processes, runner
 from lockd.supervision.kernel import clock, try_signal
 from lockd.supervision.watchdog import TICK_S
 from lockd.workflows.passwords import MASK, mask_passwords, mask_unfinished
-from lockd.workflows.steps import Failed, TryAgain
+from lockd.workflows.steps import Failed, Signalled, TryAgain
 
 KEEPALIVE_TIMEOUT_S: Final = 8.0  # how long a command without a lease may run while this process is paused
 OUTPUT_MAX: Final = 64 * 1024  # bytes of each stream
@@ -69,7 +69,7 @@ def run(
 
     `lease_remaining` returns the seconds until the locks that protect the command may expire, and is called from
     another thread. If they are not renewed, the command is killed before they expire, and TryAgain is raised. So it is
-    if a signal from outside tells the command to stop, whatever its exit status.
+    if a signal tells the supervisor to stop. After one to the command's group alone, the status is not 0.
 
     The command is stopped after `time_limit` seconds. `on_output` receives short tails of `stdout` and `stderr` from
     time to time, and the full ones if the command does not end by itself. The caller must mask passwords, but no
@@ -262,7 +262,8 @@ def _parse_result(result: bytes, name: str, passwords: Collection[str]) -> Comma
     if "error" in found:
         raise Failed(f"{name} {found['error']}")
     if "interrupted" in found:
-        raise TryAgain(f"{name} was stopped, because {found['interrupted']}")
+        error = TryAgain if found["interrupted"] == runner.LEASE_ENDS else Signalled
+        raise error(f"{name} was stopped, because {found['interrupted']}")
     is_cut = found["timed_out"] or bool(found["leftovers"]) or found["status"] < 0 or found["status"] in _KILLED
     return CommandResult(
         status=found["status"],

@@ -29,9 +29,10 @@ from lockd.workflows.jobs import IdConflict, Job, UnknownJob
 from lockd.workflows.jobs.values import Rejected
 from lockd.workflows.jobs.values import State as EngineState
 from lockd.workflows.passwords import mask_passwords, secret_variables
-from lockd.workflows.steps import Failed, Place, Run, Step, Stopped, TryAgain, Workflow, duration
+from lockd.workflows.steps import STARTS, Failed, Place, Run, Step, Stopped, TryAgain, Workflow, duration
 
 AT_ONCE: Final = 1000  # jobs per process; nearly all of them only wait for eHive
+STARTS_MAX: Final = 30  # per command; above the limit on crashes, so that a job that kills its worker fails first
 _ACCEPTED: Final = "accepted"  # the key in a job's memory for the types of the follow-up events that were accepted
 _NAMESPACE: Final = uuid.UUID("0c3a1f0e-6f1b-4b44-9d0a-1f3c5d2b7e90")  # for the ids of follow-up events
 
@@ -138,7 +139,11 @@ def _run_command(process: Process, run: Run) -> dict[str, Any]:
         "EVENT_PROCESS": process.name,
         "EVENT_JOB": run.spec["job"],
     }
-    run.remember(state=State.RUNNING, output=None, **{UNDER_WAY: True})
+    starts = run.recall(STARTS, 0)
+    if starts >= STARTS_MAX:
+        run.remember(**{UNDER_WAY: False})
+        raise Failed(f"{process.name} was cut off {starts} times, because its worker stopped, died or lost its locks")
+    run.remember(state=State.RUNNING, output=None, **{UNDER_WAY: True, STARTS: starts + 1})
     run.report(f"{process.name} is running")
     result = subprocesses.run(
         process.command,

@@ -9,7 +9,7 @@ import random
 
 from lockd.workflows.jobs.context import CRASHES, JobRun
 from lockd.workflows.jobs.values import Job, State
-from lockd.workflows.steps import OUTPUT, Failed
+from lockd.workflows.steps import OUTPUT, STARTS, Failed
 
 CRASHES_MAX = 20
 STAGGER_FROM = 5  # crashes after which a job waits for a random time before it resumes
@@ -21,7 +21,7 @@ def check_crashes(run: JobRun, job: Job, *, is_rollback: bool) -> None:
 
     Raises Failed after CRASHES_MAX crashes, or Stopped if the run is halted.
     """
-    memory = {key: value for key, value in job.memory.items() if key not in (CRASHES, OUTPUT)}
+    memory = {key: value for key, value in job.memory.items() if key not in (CRASHES, OUTPUT, STARTS)}
     progress = json.dumps([job.done, job.progress_complete, memory, is_rollback], sort_keys=True)
     position = hashlib.sha256(progress.encode()).hexdigest()[:16]
     known = run.recall(CRASHES) or {}

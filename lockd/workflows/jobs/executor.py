@@ -12,9 +12,11 @@ from lockd.workflows.jobs.retry import backoff_delay, describe_error, error_loca
 from lockd.workflows.jobs.rows import CANCEL_REQUESTED
 from lockd.workflows.jobs.store import now_ms
 from lockd.workflows.jobs.values import Job, Level, State
-from lockd.workflows.steps import Failed, Run, Stopped, Workflow, current_run, duration
+from lockd.workflows.steps import Failed, Run, Signalled, Stopped, Workflow, current_run, duration
 
 log = structlog.get_logger("lockd.workflows")
+
+SIGNALS_MAX = 3
 
 
 def finish(run: JobRun, job: Job, failure: str | None, workflow: Workflow, outage_max: float) -> bool:
@@ -122,9 +124,10 @@ def _roll_back(run: JobRun, workflow: Workflow, reason: str, outage_max: float) 
 def _run_with_retries(run: JobRun, name: str, action: Callable[[Run], None], outage_max: float) -> None:
     """Calls a step until it succeeds, with exponential backoff after transient errors. Raises Failed or Stopped.
 
-    The step fails if it makes no progress for `outage_max` seconds.
+    The step fails if it makes no progress for `outage_max` seconds, or if signals stop it SIGNALS_MAX times.
     """
     tries, since, last = 0, 0.0, ""
+    signals = 0
     while True:
         try:
             action(run)
@@ -133,6 +136,10 @@ def _run_with_retries(run: JobRun, name: str, action: Callable[[Run], None], out
             raise
         except Exception as error:  # any other error either fails the job with a reason or is retried
             run.check()  # an error caused by a lost lock or a shutdown is not the step's fault
+            if isinstance(error, Signalled):
+                signals += 1
+                if signals == SIGNALS_MAX:
+                    raise Failed(f"{describe_error(error)} (tried {signals} times)") from error
             if is_permanent(error):
                 raise Failed(describe_error(error)) from error
             if not is_transient(error):

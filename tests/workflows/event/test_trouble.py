@@ -126,3 +126,27 @@ def test_each_job_is_listed_and_counted_under_the_state_that_it_shows(events, hi
         for state in State:
             page = events.list(states={state}, labels={}, before=0, limit=expected[state])
             assert [events.view(job).state for job in page.jobs] == [state] * expected[state]
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+@pytest.mark.parametrize(
+    ("kill", "starts_max", "runs", "reason"),
+    [
+        ("sh -c 'kill 0'", 30, 1, "ended with signal 15"),
+        ("kill $PPID", 30, 3, "it received SIGTERM (tried 3 times)"),
+        ("kill $PPID", 2, 2, "was cut off 2 times"),
+    ],
+)
+def test_command_that_always_stops_itself_fails_and_can_be_retried(
+    events, serve, tmp_path, monkeypatch, kill, starts_max, runs, reason
+):
+    monkeypatch.setattr("lockd.workflows.event.workflow.STARTS_MAX", starts_max)
+    define(events, "send", f"test -e {tmp_path}/fixed && exit; echo >> {tmp_path}/runs; {kill}; sleep 1000")
+    serve(events)
+    job = submit(events, "send")
+    assert reason in is_now(events, job, State.FAILED).message
+    assert (tmp_path / "runs").read_text() == "\n" * runs
+    (tmp_path / "fixed").touch()
+    events.retry(job.process, job.id)
+    is_now(events, job, State.COMPLETE)
