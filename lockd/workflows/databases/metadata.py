@@ -120,9 +120,9 @@ def would_supersede(store: Address, target: Address, source: Address, release: i
 def other_assemblies(store: Address, target: Address, content: Address, release: int) -> list[str]:
     """Returns the databases that the target would supersede or be superseded by, depending on which came later.
 
-    The target's species are read from `content`. Raises Failed or TryAgain.
+    The target's species are read from `content`. If that is gone, any species match. Raises Failed or TryAgain.
     """
-    species = {genome.species for genome in _read(content, target.name)[0]}
+    species = {genome.species for genome in _read(content, target.name)[0]} if exists(content) else set()
     with writing(store) as connection:
         siblings = _siblings(connection, target, release)
     return [row.name for row, theirs in siblings if theirs <= species or species <= theirs]

@@ -20,6 +20,8 @@ from lockd.workflows.handover.steps.datachecks import CHECKED
 from lockd.workflows.steps import Failed, Mark, Run
 
 ADVICE = "If you want the older source there, submit it again"
+RESUMED = "resumed"
+"""The key in a job's memory that is set by a retry after the target has got its new content for good."""
 
 _UNKNOWN = "-"
 
@@ -87,6 +89,13 @@ def check_not_overtaken(settings: Settings, run: Run, target: Address) -> None:
             if theirs.source == own.source:
                 return
             raise Failed(f"the newer handover {id} has since replaced {target} from another source. {ADVICE}")
+
+
+def check_if_resumed(settings: Settings, run: Run) -> None:
+    """Keeps a retried handover from announcing content that a newer one has replaced or dropped. Raises Failed."""
+    if run.recall(RESUMED):
+        check_not_overtaken(settings, run, Plan.of(settings, run.spec).target)
+        run.remember(**{RESUMED: False})
 
 
 def _other_assemblies(settings: Settings, run: Run, plan: Plan) -> dict[str, str]:

@@ -48,7 +48,7 @@ def rewind(job: Job, *, recheck: bool = False, prefixes: Sequence[str] = ()) -> 
                 f"the target of handover {job.id} already has the new content, so its datachecks cannot be repeated. "
                 "Retry it without a recheck, or submit the database again"
             )
-        return replace(job, memory=memory | reset_jobs(copy.DISPATCH))
+        return replace(job, memory=memory | reset_jobs(copy.DISPATCH) | {order.RESUMED: True})
     memory |= reset_jobs(datachecks.KEY, copy.COPY, metadata.KEY)
     done = () if recheck or not memory.get(datachecks.CHECKED) else job.done[:1]
     return replace(job, memory=memory, done=done, progress_complete=len(done))

@@ -49,6 +49,7 @@ def _copy(settings: Settings, run: Run) -> None:
 
 
 def _dispatch(settings: Settings, run: Run) -> None:
+    order.check_if_resumed(settings, run)
     plan = Plan.of(settings, run.spec)
     if plan.dispatch:
         verify_earlier_copies(settings, run, has_dispatched=False)
@@ -58,11 +59,13 @@ def _dispatch(settings: Settings, run: Run) -> None:
 
 
 def _drop_superseded(settings: Settings, run: Run) -> None:
+    order.check_if_resumed(settings, run)
     verify_earlier_copies(settings, run, has_dispatched=True)
     drop_superseded(settings, run)
 
 
 def _send_events(settings: Settings, run: Run) -> None:
+    order.check_if_resumed(settings, run)
     verify_earlier_copies(settings, run, has_dispatched=True)
     send_events(settings, run)
 

@@ -111,12 +111,21 @@ def test_newer_assembly_waits_between_the_check_and_the_record_of_an_older_one(s
     assert content(service) == [(2, 5)]
 
 
-def test_retried_dispatch_does_not_replace_that_of_a_newer_handover(service):
+@pytest.mark.parametrize(("assembly", "place"), [(1, "events"), (2, "dispatch"), (2, "superseded")])
+def test_retry_does_not_report_success_for_content_that_is_gone(service, assembly, place):
     service.submit(build(service, 1, 3), "first")
-    service.submit(build(service, 1, 5), "second")
-    work(service, "first", "dispatch")
+    service.submit(build(service, assembly, 5), "second")
+    work(service, "first", place)
     work(service, "second")
     retry(service, "first")
+    assert_overtaken(work(service, "first"))
+
+
+def test_late_dispatch_does_not_replace_that_of_a_newer_handover(service):
+    service.submit(build(service, 1, 3), "first")
+    service.submit(build(service, 1, 5), "second")
+    work(service, "first", "dispatch", restart)
+    work(service, "second")
     assert_overtaken(work(service, "first"))
     assert content(service, "web") == [(1, 5)]
 
