@@ -44,6 +44,8 @@ class Network:
         """The kind of peer message of which half are delayed, or an empty string for none."""
         self.distance_s = 0.0
         """The time that every message between two nodes takes in addition."""
+        self.is_steady = False
+        """Whether all messages take equally long. Otherwise frames overtake others, which the nodes then drop."""
         self.calls: dict[Call, None] = {}
         """The open gRPC calls of Python clients, oldest first."""
         self._connections = 0
@@ -59,7 +61,7 @@ class Network:
     def delay(self, *, is_late_kind: bool = False) -> float:
         if self._rng.random() < (0.5 if is_late_kind else self.lateness):
             return self._rng.uniform(0.003, self.late_s)
-        return self._rng.uniform(0.0002, 0.003)
+        return 0.0015 if self.is_steady else self._rng.uniform(0.0002, 0.003)
 
     def carry(self, source: str, target: str, deliver: Callable[[], object], data: bytes = b"") -> None:
         """Delivers a message once, twice or never."""

@@ -531,6 +531,10 @@ class FullSimulation(SimulationWithMistakes):
 
     settle_s = RECOVERY_S + CALM_S
 
+    def _end_faults(self) -> None:
+        super()._end_faults()
+        self.network.is_steady = True
+
     def _further_clients(self) -> list[SimClient]:
         parts = self.world, self.network, self.referee
         calm = Calm(since=self.faults_s + RECOVERY_S, until=self.faults_s + self.settle_s)
