@@ -198,3 +198,11 @@ def test_event_list_says_that_there_are_more_jobs_only_if_there_are(service: Ser
     assert "genome_1" not in cut.stdout
     assert cut.stderr == "There are more jobs than the 1 shown. To see more, pass -n 10.\n"
     assert run(service, "list", "dump_dna", "-n", "2", "-o", output).stderr == ""
+
+
+def test_event_list_says_when_it_omits_older_jobs_of_other_programs(service: Service, hive: Hive, monkeypatch):  # noqa: F811
+    monkeypatch.setattr("lockd.workflows.event.service.FOREIGN_MAX", 1)
+    hive.job("dump_dna", "FAILED")
+    assert run(service, "list", "dump_dna").stderr == ""
+    hive.job("dump_dna", "FAILED")
+    assert "older jobs of dump_dna that other programs created are not" in run(service, "list", "dump_dna").stderr

@@ -183,6 +183,14 @@ class Events:
         found = ehive.read_states(hive, wanted)
         return tuple(self._foreign(process, id, remote) for id, remote in found.items())
 
+    def has_older_foreign_jobs(self, process: str) -> bool:
+        """Returns whether other programs created any of the 100 eHive jobs before those that `foreign_jobs()` reads."""
+        known = self._process(process)
+        if known.hive is None:
+            return False
+        older = islice(ehive.newest(known.hive, known.analysis, 2 * FOREIGN_MAX), FOREIGN_MAX, None)
+        return any(self._newest(process, str(id)) is None for id in older)
+
     def retry(
         self, process: str, id: str, *, by: str = "", request_id: str = "", out_of_order: bool = False
     ) -> EventJob:

@@ -177,9 +177,13 @@ class EventService:
             return pb.ListResponse(jobs=page.messages)
         if not page.slots:
             return pb.ListResponse(jobs=page.messages, next_page_token=FOREIGN_PAGE)
-        pending = self._api.run_slow(lambda: self._events.foreign_jobs(process, before=before, limit=page.slots))
+
+        def read() -> tuple[tuple[event.EventJob, ...], bool]:
+            jobs = self._events.foreign_jobs(process, before=before, limit=page.slots)
+            return jobs, self._events.has_older_foreign_jobs(process)
+
         try:
-            found = await asyncio.wait_for(pending, FOREIGN_TIMEOUT_S)
+            found, has_older = await asyncio.wait_for(self._api.run_slow(read), FOREIGN_TIMEOUT_S)
         except TimeoutError:
             missing = f"jobs that other programs created are missing: the eHive pipeline of {process} timed out"
             return pb.ListResponse(jobs=page.messages, missing=missing)
@@ -194,6 +198,9 @@ class EventService:
             return "" if page.slots else f"{FOREIGN_PAGE}{found[-1].id}"
 
         token = await self._api.run(fill)
+        if has_older and not token:
+            missing = f"older jobs of {process} that other programs created are not listed; see its eHive pipeline"
+            return pb.ListResponse(jobs=page.messages, missing=missing)
         return pb.ListResponse(jobs=page.messages, next_page_token=token)
 
     async def _get(self, process: str, id: str, caller: Caller, role: Role) -> event.EventJob:
