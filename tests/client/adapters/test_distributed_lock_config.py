@@ -184,7 +184,8 @@ def test_forked_child_gets_its_own_client(file: Path, one_redis: Peer) -> None:
 
 def test_documented_configs_are_valid() -> None:
     """The last example is the default configuration."""
-    safe, first, second = map(yaml.safe_load, blocks("clients/migrating.md", "distributed_lock", "yaml"))
+    (safe,) = map(yaml.safe_load, blocks("clients/migrating.md", "distributed_lock", "yaml"))
+    first, second = map(yaml.safe_load, blocks("reference/adapters.md", "distributed_lock", "yaml"))
     assert [entry.given["type"] for entry in entries_of(first, "it")] == ["lockd", "redis", "zookeeper", "file"]
     assert len(entries_of(safe, "it")) == 1
     assert second == list(DEFAULT_CONFIG)
