@@ -1,6 +1,7 @@
 """Tests what a gRPC or HTTP caller is told when its wait for a lock fails, and what becomes of its request."""
 
 import asyncio
+from typing import Any
 
 import grpc
 import pytest
@@ -111,7 +112,7 @@ async def test_wait_that_would_outlast_its_call_makes_way_for_later_ones(
             return unary.answer(node.admission, METHODS["Lock"], request, caller)
 
         callers = [Caller("test", timeout_s=3600)] + [Caller("test")] * is_followed
-        calls = asyncio.gather(*map(wait, callers), return_exceptions=True)
+        calls: Any = asyncio.gather(*map(wait, callers), return_exceptions=True)
         await node.get("a")
         await node.waiters("a", len(callers) - leaves)
         await node.unlock(token=token)
