@@ -33,6 +33,7 @@ BREAK_TIMEOUT_S = 1.0
 """By default, a command whose lock is being broken gets at most this long between SIGTERM and SIGKILL."""
 
 _INTERRUPTED = "a signal ended the wait for the cluster"
+_LOST_FIRST = "the lock was lost first"
 
 
 class Command(NamedTuple):
@@ -136,9 +137,12 @@ class Execution:
         self._say(planned.notes)
         failure = self._failure(facts, planned)
         self._signals.ended_by = 0  # Only a further signal ends the wait for --at-least.
-        if failure:
-            self._record(failure)
+        problem = self._record(failure) if failure else ""
+        has_outwaited_lease = problem not in ("", _LOST_FIRST) and not self._lock.owned
         answer, error = self._release(planned.release)
+        if has_outwaited_lease and answer is Answer.LOST:  # The command had its lock to the end, so its code stands.
+            answer = Answer.FAILED
+            error = problem
         if facts.termination:
             needs_reason = facts.termination.cause is Cause.TAKEN
         else:
@@ -200,8 +204,8 @@ class Execution:
             return Failure("stopped", self._signals.stopped_by)
         return failure
 
-    def _record(self, failure: Failure) -> None:
-        """Tells the cluster why the run has failed, and warns if a failure that should be final may be repeated."""
+    def _record(self, failure: Failure) -> str:
+        """Records a failure, or returns why it could not. It warns if one that should be final may be repeated."""
         is_final = failure.has_had_turn and self._options.no_retry
         try:
             with self._signals.recording():
@@ -210,24 +214,27 @@ class Execution:
             problem = _INTERRUPTED
         if problem and is_final:
             self._say((f"warning: the failure of {self._what} was not recorded, so it may run again: {problem}",))
+        return problem
 
     def _send_failure(self, failure: Failure, *, is_final: bool) -> str:
-        """Records a failure, or returns why it could not.
+        """Sends a failure to the cluster, or returns why it could not.
 
-        Unless the work was cut off, it tries until the lease ends.
+        Unless the work was cut off, it tries until the lease ends. A signal ends that if the work may run again anyway.
         """
         from lockd_client import LockdError, OutcomeUnknown, Unavailable
 
-        problem = "the lock was lost first"
+        problem = _LOST_FIRST
         while self._lock.owned:
             try:
                 if self._client.record_failure(self._lock.token, failure.cause, failure.code, final=is_final):
                     return ""
-                break
+                return _LOST_FIRST
             except LockdError as error:
-                problem = escaped(shorten_grpc_error(error.last_error))
+                problem = escaped(shorten_grpc_error(error.last_error or str(error)))
                 if not (failure.has_had_turn and isinstance(error, (OutcomeUnknown, Unavailable))):
                     break
+            if self._signals.was_told_to_stop and not is_final:
+                break
             self._signals.sleep(RECORD_PAUSE_S)
         return problem
 

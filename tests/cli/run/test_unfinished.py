@@ -226,10 +226,10 @@ def test_stopped_work_is_repeated_only_if_the_signal_reached_lockd_run(sh, lockd
     assert lockd_client.run_record("index", "v1").is_final == is_final
 
 
-def customized(sh, code):
-    """Returns a command line for work without retries, whose `lockd run` first executes some Python code."""
+def customized(sh, code, option="--no-retry"):
+    """Returns a command line whose `lockd run` first executes some Python code."""
     (sh.folder / "sitecustomize.py").write_text(code)
-    return f"exec env PYTHONPATH=.:{FOLDERS} {ONCE} --no-retry --ttl 1h"
+    return f"exec env PYTHONPATH=.:{FOLDERS} {ONCE} {option} --ttl 1h"
 
 
 @pytest.mark.slow
@@ -277,6 +277,38 @@ def test_signal_ends_a_long_wait_to_record_a_failure(sh):
     code, _, stderr = finish(process)
     assert code == 3
     assert "may run again: a signal ended the wait for the cluster" in stderr
+
+
+ENDLESS_OUTAGE = """
+from lockd_client import LockdClient, Unavailable
+
+def fail(client, *arguments, **keywords):
+    print("down", flush=True)
+    if {ends_lease}:
+        with client._transport.locked_engine() as engine:
+            for lease in list(engine.leases):
+                engine.leases.lose(lease)
+    raise Unavailable
+
+LockdClient.record_failure = fail
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("option", ["", "--no-retry"])
+def test_exit_code_is_kept_if_the_lease_ends_while_the_failure_is_being_recorded(sh, option):
+    process, _ = start(sh, "exit 3", customized(sh, ENDLESS_OUTAGE.format(ends_lease=True), option))
+    code, _, stderr = finish(process)
+    assert code == 3
+    assert "was not released, and will expire" in stderr
+    assert "before sh exited" not in stderr
+
+
+@pytest.mark.slow
+def test_first_signal_ends_the_wait_to_record_a_failure_that_is_not_final(sh):
+    process, _ = start(sh, "exit 3", customized(sh, ENDLESS_OUTAGE.format(ends_lease=False), option=""))
+    process.terminate()
+    assert finish(process)[0] == 3
 
 
 # ---- an upgrade during the run
