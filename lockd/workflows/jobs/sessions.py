@@ -19,6 +19,7 @@ LOCK_WAIT_S = 10
 APPLICATION_NAME = "lockd-jobs"  # identifies the sessions of services and workers in PostgreSQL
 
 _ENCODING = "lockd_encoding"  # the key in Connection.info for the encoding of a PostgreSQL database
+_TIMEOUTS = "lockd_timeouts"  # the key in Connection.info for the timeouts of each PostgreSQL transaction
 _PACKET_MAX = "lockd_packet_max"  # the key in Connection.info for MySQL's max_allowed_packet
 
 
@@ -94,17 +95,21 @@ def _prepare_postgresql(connection: Any, entry: ConnectionPoolEntry) -> None:
         "tcp_keepalives_count": 2,
     }
     with closing(connection.cursor()) as cursor:
-        for name, value in settings.items():  # An older server does not have all of them.
-            cursor.execute("SELECT set_config(name, %s, false) FROM pg_settings WHERE name = %s", (str(value), name))
+        cursor.execute("SELECT name FROM pg_settings WHERE name = ANY(%s)", (list(settings),))
+        entry.info[_TIMEOUTS] = {name: settings[name] for (name,) in cursor}  # An older server lacks some of them.
         cursor.execute("SHOW server_encoding")
         entry.info[_ENCODING] = cursor.fetchone()[0]
     connection.commit()
 
 
 def _begin_postgresql(connection: Connection) -> None:
-    """Limits a writer's waits for locks. A reader waits only for a rewrite of the table, however long that takes."""
-    if not _only_reads(connection) and connection.get_execution_options().get("isolation_level") != "AUTOCOMMIT":
-        connection.exec_driver_sql(f"SET LOCAL lock_timeout = '{LOCK_WAIT_S}s'")
+    """Sets the timeouts for one transaction. Behind a pooler, the session may be new or shared with other programs."""
+    if connection.get_execution_options().get("isolation_level") == "AUTOCOMMIT":
+        return
+    timeouts = dict(connection.info[_TIMEOUTS])
+    if not _only_reads(connection):  # A reader waits only for a rewrite of the table, however long that takes.
+        timeouts["lock_timeout"] = LOCK_WAIT_S * 1000
+    connection.exec_driver_sql("; ".join(f"SET LOCAL {name} = {value}" for name, value in timeouts.items()))
 
 
 def _only_reads(connection: Connection) -> bool:

@@ -376,3 +376,17 @@ def test_others_go_on_after_a_process_falls_silent_in_the_middle_of_a_statement(
             jobs.submit(KIND, Submission({}, id="a"))
         silent.invalidate()
     assert jobs.get(KIND, "a").state is State.QUEUED
+
+
+@pytest.mark.parametrize("case", ["postgresql-postgresql"])
+def test_timeouts_neither_depend_on_the_session_nor_stay_in_it(jobs: Jobs) -> None:
+    """A pooler may give each transaction another session, which other programs use too."""
+    show = "SHOW idle_in_transaction_session_timeout"
+    with jobs.database.reading() as connection:
+        driver: Any = connection.connection.driver_connection
+        assert driver.execute(show).fetchone() == ("0",)
+        driver.execute("RESET ALL")
+        driver.commit()
+    for transaction in (jobs.database.reading, jobs.database.writing):
+        with transaction() as connection:
+            assert connection.exec_driver_sql(show).scalar() == f"{sessions.IDLE_S}s"
