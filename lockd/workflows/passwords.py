@@ -4,6 +4,7 @@ People do not always percent-encode a password, so it may contain @, /, ? or spa
 Where text is ambiguous, too much is masked rather than too little.
 """
 
+import json
 import re
 from collections.abc import Mapping
 from typing import Any
@@ -60,8 +61,11 @@ def mask_unfinished(text: str, *, is_cut: bool) -> str:
 
     `is_cut` says that the text is likely to stop in the middle of a line. Every password follows a colon or an equals
     sign, so the last line is then shown only up to the first of those. Otherwise only an unfinished URL is masked.
+    A last line that is a whole JSON object or array was not cut, so it is kept.
     """
     last_line = max(text.rfind("\n"), text.rfind("\r")) + 1
+    if _is_json(text[last_line:]):
+        return mask_unfinished(text[:last_line], is_cut=is_cut) + text[last_line:]
     if is_cut and (separator := _SEPARATOR.search(text, last_line)):
         return mask_unfinished(text[: separator.start()], is_cut=True) + separator[0]
     # If two streams share a pipe, whole lines of one can follow the unfinished line of the other.
@@ -70,6 +74,13 @@ def mask_unfinished(text: str, *, is_cut: bool) -> str:
         return text
     _, newline, later_lines = text[user.end() : last_line].partition("\n")
     return text[: user.end()] + MASK + newline + later_lines
+
+
+def _is_json(text: str) -> bool:
+    try:
+        return isinstance(json.loads(text), dict | list)
+    except (ValueError, RecursionError):
+        return False
 
 
 def has_password(value: Any) -> bool:

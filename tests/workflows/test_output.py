@@ -51,6 +51,12 @@ def test_last_line_of_a_finished_command_needs_no_line_end(text: str) -> None:
     assert safe_tail(text, OUTPUT_MAX, is_cut=False) == text
 
 
+@pytest.mark.parametrize("is_cut", [False, True])
+@pytest.mark.parametrize("text", ['{"url":"https://example.org","rows":5}', 'done\n["docker://ubuntu:22.04"]'])
+def test_json_without_a_line_end_stays_whole(text: str, is_cut: bool) -> None:
+    assert mask_passwords(safe_tail(text, OUTPUT_MAX, is_cut=is_cut)) == text
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("ending", ["kill -9 $$", "exit 137", "exit 1"])
 def test_command_that_dies_inside_a_password_shows_none_of_it(ending: str) -> None:
