@@ -41,17 +41,19 @@ class JobApi:
 
     def __init__(self, jobs: Jobs) -> None:
         self.jobs = jobs
-        self.threads = ThreadPoolExecutor(THREADS, "lockd-api")
+        self.health_thread = ThreadPoolExecutor(1, "lockd-health")
+        """Runs the health check, which would time out on a busy service if it queued behind requests."""
+        self._threads = ThreadPoolExecutor(THREADS, "lockd-api")
         self._slow_threads = ThreadPoolExecutor(SLOW_THREADS, "lockd-api-slow")
         self._watchers = FairSlots("watchers_max", WATCHERS_MAX)
 
     def close(self) -> None:
-        for threads in (self.threads, self._slow_threads):
+        for threads in (self.health_thread, self._threads, self._slow_threads):
             threads.shutdown(wait=False, cancel_futures=True)
 
     async def run(self, work: Callable[[], T]) -> T:
         """Runs a short blocking function in a thread and returns its result. Its errors are raised as Refused."""
-        return await _run_in_thread(self.threads, work)
+        return await _run_in_thread(self._threads, work)
 
     async def run_slow(self, work: Callable[[], T]) -> T:
         """Runs a function that may wait for other servers, like run() but in a separate thread pool."""

@@ -10,7 +10,7 @@ import fcntl
 import os
 import signal
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from difflib import get_close_matches
 from functools import partial
 from pathlib import Path
@@ -80,9 +80,12 @@ def serve(kind: Kind, config: Path | None, options: Mapping[str, Any], data_dir:
         values, folder = _read_settings(kind, config, options, data_dir)
         listen = ListenSettings.of(values, PORTS[kind])
         _warn(listen.warnings)
-        has_default_jobs = data_dir is None and "jobs_uri" not in values
-        with _only_service(kind, folder) if has_default_jobs else nullcontext():
-            asyncio.run(_serve(kind, _build(kind, values, folder, is_worker=False), listen))
+        with ExitStack() as directory_lock:
+            if data_dir is None and "jobs_uri" not in values:
+                directory_lock.enter_context(_only_service(kind, folder))
+            components = _build(kind, values, folder, is_worker=False)
+            # A service that is stopping takes no more jobs, so its successor need not wait for its last steps.
+            asyncio.run(_serve(kind, components, listen, on_stopping=directory_lock.close))
 
     return _exit_code(run)
 
@@ -222,7 +225,9 @@ def _warn(warnings: Iterable[str]) -> None:
         log.warning(warning)
 
 
-async def _serve(kind: Kind, components: _Components, listen: ListenSettings) -> None:
+async def _serve(
+    kind: Kind, components: _Components, listen: ListenSettings, *, on_stopping: Callable[[], None]
+) -> None:
     """Starts the listeners, the report sender and the workers, and stops them on SIGTERM or SIGINT."""
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -232,7 +237,7 @@ async def _serve(kind: Kind, components: _Components, listen: ListenSettings) ->
     workers = workers_of_service(components.jobs, components.workflow, components.common, reports)
     api = JobApi(components.jobs)
     callers = TokenAuth(components.common.lockd) if listen.requires_tokens else NoAuth()
-    health = ServiceHealth(kind, components.jobs, lambda: workers.problem, CallMetrics(), api.threads, callers)
+    health = ServiceHealth(kind, components.jobs, lambda: workers.problem, CallMetrics(), api.health_thread, callers)
     health.lockd_console = components.common.console_url()
 
     def reject(given: Mapping[str, Any], reason: str) -> None:
@@ -255,6 +260,7 @@ async def _serve(kind: Kind, components: _Components, listen: ListenSettings) ->
     try:
         await stop.wait()
     finally:
+        on_stopping()
         log.info("stopping")
         # Jobs are halted without delay, because their commands may have received the same signal.
         have_stopped, _ = await asyncio.gather(asyncio.to_thread(workers.stop), server.stop())

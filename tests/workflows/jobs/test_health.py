@@ -1,5 +1,6 @@
 """Tests that a service says when it is stuck, and when it no longer is."""
 
+import asyncio
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +16,7 @@ from lockd.workflows.jobs.claims import Claim
 from lockd.workflows.serving import health as health_module
 from lockd.workflows.serving.callers import NoAuth
 from lockd.workflows.serving.health import ServiceHealth
+from lockd.workflows.serving.job_api import THREADS, JobApi
 from lockd.workflows.steps import Run
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.workflows.jobs.empty import empty_database
@@ -55,6 +57,19 @@ async def test_service_is_stuck_while_a_table_is_missing(health: ServiceHealth, 
     with jobs.database.writing() as connection:
         tables.jobs.create(connection)
     assert not await is_stuck(health)
+
+
+async def test_service_is_not_stuck_while_requests_occupy_all_its_threads(local_jobs: Jobs) -> None:
+    done = threading.Event()
+    with closing(JobApi(local_jobs)) as api:
+        health = ServiceHealth("event", local_jobs, lambda: "", CallMetrics(), api.health_thread, NoAuth())
+        requests = asyncio.gather(*(api.run(done.wait) for _ in range(THREADS)))
+        await asyncio.sleep(0)  # The requests reach their threads first.
+        try:
+            assert not await is_stuck(health)
+        finally:
+            done.set()
+            await requests
 
 
 def test_read_only_postgresql_is_an_outage(postgresql: str) -> None:

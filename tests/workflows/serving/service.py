@@ -64,7 +64,7 @@ async def serving(
     rejected: list[str] = []
     jobs = Jobs(Database(f"sqlite:///{folder}/jobs.db"))
     desk, callers = JobApi(jobs), callers or NoAuth()
-    condition = ServiceHealth(kind, jobs, lambda: "", CallMetrics(), desk.threads, callers)
+    condition = ServiceHealth(kind, jobs, lambda: "", CallMetrics(), desk.health_thread, callers)
     condition.lockd_console = CONSOLE
     offer = make(desk, callers, condition, lambda _given, said: rejected.append(said))
     listen = ListenSettings.of({"grpc_listen": "127.0.0.1:0", **(place or {})}, 0)

@@ -3,6 +3,7 @@
 import os
 import re
 import signal
+import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -124,3 +125,34 @@ def test_second_service_on_the_default_data_directory_is_refused_until_the_first
         assert '"serving"' in serve("separate", "--data-dir", str(tmp_path / "own")).log.read_text()
         first.kill()
         assert '"serving"' in serve("successor").log.read_text()
+
+
+@pytest.mark.slow
+def test_successor_starts_while_a_service_is_still_stopping(tmp_path: Path) -> None:
+    environment = {"HOME": str(tmp_path), "LOCKD_ENDPOINTS": f"127.0.0.1:{free_port()}"}
+
+    def serve() -> subprocess.Popen[str]:
+        words = command("handover", "serve", "--listen", f"127.0.0.1:{free_port(beside=1)}")
+        process = subprocess.Popen(words, cwd=ROOT, env=environment, stderr=subprocess.PIPE, text=True)
+        stack.enter_context(process)
+        stack.callback(process.kill)
+        return process
+
+    def expect(process: subprocess.Popen[str], event: str) -> None:
+        assert process.stderr is not None
+        line = ""
+        for line in process.stderr:
+            if f'"{event}"' in line:
+                return
+        pytest.fail(f"the service ended with: {line}")
+
+    with ExitStack() as stack:
+        first = serve()
+        expect(first, "serving")
+        with closing(sqlite3.connect(next(tmp_path.rglob("jobs.db")), timeout=TIMEOUT_S)) as database:
+            database.execute("BEGIN IMMEDIATE")  # The service must not be frozen with SQLite's write lock.
+            first.terminate()
+            expect(first, "stopping")
+            os.kill(first.pid, signal.SIGSTOP)  # This stands for a step that is slow to stop.
+            os.waitid(os.P_PID, first.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        expect(serve(), "serving")
