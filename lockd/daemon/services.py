@@ -102,7 +102,7 @@ class Services:
             writes=self._writes,
             disk=self.disk,
         )
-        self.diagnosis = diagnosis = DiagnosisService(cluster)
+        self.diagnosis = diagnosis = DiagnosisService(self.admission, cluster)
         replica.exchange_health(diagnosis.own_health, diagnosis.note_health)
         self.streams = Streams(self.admission, cluster, refusals, shared, calls)
         replica.events.subscribe(

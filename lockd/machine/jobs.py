@@ -8,6 +8,8 @@ ended, however, only the failure of an older one takes its place, so that a late
 The job can be forgotten while an earlier run goes on, and is not listed again until the next attempt.
 """
 
+from collections.abc import Iterator
+from heapq import merge
 from itertools import takewhile
 
 from msgspec.structs import replace
@@ -71,6 +73,25 @@ def overdue_ms(state: State, job: Job) -> int:
     if job.success:
         return began_ms + period_ms * 3 // 2
     return max(0, began_ms - max(0, job.last.began_unix_ms - job.since_unix_ms) + period_ms)
+
+
+def in_overdue_order(state: State) -> Iterator[str]:
+    """Yields the names of all jobs, in the order in which they became overdue or will do so."""
+    return (name for _, name in merge(state.job_index.by_overdue, _untimed(state)))
+
+
+def count_overdue(state: State) -> int:
+    clock_ms = state.scalars.clock_ms
+    return state.job_index.count_overdue(clock_ms) + sum(time_ms < clock_ms for time_ms, _ in _untimed(state))
+
+
+def count_failed(state: State) -> int:
+    return sum(map(len, state.job_index.failed.chunks))
+
+
+def _untimed(state: State) -> list[tuple[int, str]]:
+    """Returns the entries that the index of overdue jobs lacks, in order."""
+    return sorted((overdue_ms(state, state.jobs[name]), name) for name in state.job_index.untimed)
 
 
 def _next_due(run: Run, schedule: Schedule, since_ms: int, now_ms: int) -> Due:

@@ -1,12 +1,11 @@
 """Collects the gauges of run records and scheduled jobs from the replicated state, without scanning the records."""
 
 from collections.abc import Callable, Iterator
-from heapq import merge
 from itertools import islice
 
 from prometheus_client.core import GaugeMetricFamily as Gauge
 
-from lockd.machine.jobs import overdue_ms
+from lockd.machine.jobs import count_failed, count_overdue, in_overdue_order, overdue_ms
 from lockd.machine.state import State
 
 JOBS_MAX = 200
@@ -17,15 +16,12 @@ of those that have failed.
 
 def totals(state: State, runs_max: int) -> Iterator[Gauge]:
     """Yields the cluster-wide gauges."""
-    index, clock_ms = state.job_index, state.scalars.clock_ms
-    overdue = index.count_overdue(clock_ms) + sum(time_ms < clock_ms for time_ms, _ in _untimed(state))
-    failed = sum(map(len, index.failed.chunks))
     yield Gauge("lockd_run_records", "Run records in the cluster.", len(state.runs))
     yield Gauge("lockd_run_records_max", "Number of run records at which new keys are refused.", runs_max)
     yield Gauge("lockd_run_records_size_bytes", "Estimated memory of run records and scheduled jobs.", state.run_bytes)
     yield Gauge("lockd_periodic_jobs", "Scheduled jobs in the cluster.", len(state.jobs))
-    yield Gauge("lockd_periodic_jobs_overdue", "Scheduled jobs that are overdue.", overdue)
-    yield Gauge("lockd_periodic_jobs_failed", "Scheduled jobs whose last finished attempt failed.", failed)
+    yield Gauge("lockd_periodic_jobs_overdue", "Scheduled jobs that are overdue.", count_overdue(state))
+    yield Gauge("lockd_periodic_jobs_failed", "Scheduled jobs whose last finished attempt failed.", count_failed(state))
 
 
 def jobs(state: State, can_see: Callable[[str], bool]) -> Iterator[Gauge]:
@@ -36,7 +32,7 @@ def jobs(state: State, can_see: Callable[[str], bool]) -> Iterator[Gauge]:
     success = _job_gauge(
         "last_success_timestamp_seconds", "When a scheduled job last succeeded, in Unix time, or 0 if it never has."
     )
-    by_overdue = (name for _, name in merge(state.job_index.by_overdue, _untimed(state)))
+    by_overdue = in_overdue_order(state)
     names = {name for each in (by_overdue, state.job_index.failed) for name in islice(filter(can_see, each), JOBS_MAX)}
     for name in sorted(names):
         job = state.jobs[name]
@@ -49,8 +45,3 @@ def jobs(state: State, can_see: Callable[[str], bool]) -> Iterator[Gauge]:
 
 def _job_gauge(suffix: str, documentation: str) -> Gauge:
     return Gauge(f"lockd_periodic_job_{suffix}", documentation, labels=["name"])
-
-
-def _untimed(state: State) -> list[tuple[int, str]]:
-    """Returns the entries that the index of overdue jobs lacks, in order."""
-    return sorted((overdue_ms(state, state.jobs[name]), name) for name in state.job_index.untimed)

@@ -12,7 +12,7 @@ from lockd.server.services import diagnosis
 from lockd.server.services.status import ClusterService
 from lockd_client._rpc.translate import status_of
 from lockd_client.proto import lockd_pb2 as pb
-from tests.server.credentials import ADMIN, AUTH, CI, bearer
+from tests.server.credentials import ADMIN, AUTH, CI, ask, bearer
 from tests.support.node import Node, running
 
 GIB = 1024**3
@@ -147,3 +147,17 @@ def test_cluster_diagnosis_suggests_raising_a_limit_only_if_it_is_configurable()
     assert reports == searches
     assert "cannot be raised" in reports
     assert "raise limits.streams_max in cluster.yml" in streams
+
+
+async def test_diagnosis_counts_and_names_only_the_failed_jobs_that_the_caller_may_see() -> None:
+    async with running(auth=AUTH) as node:
+        for name in ("a", "b", "c", "ci/failed", "ci/fine"):
+            granted = await ask(node, ADMIN, "Lock", name=name, mode=pb.ONCE, key="1", period_ms=86_400_000)
+            await ask(node, ADMIN, "Unlock", token=granted.token, succeeded=name == "ci/fine")
+        everything = (await diagnose(node)).jobs
+        assert everything.failed == 4
+        assert everything.overdue == 0
+        assert [job.name for job in everything.examples] == ["a", "b", "c"]
+        own = (await diagnose(node, CI)).jobs
+        assert own.failed == 1
+        assert [job.name for job in own.examples] == ["ci/failed"]

@@ -11,8 +11,10 @@ from dataclasses import dataclass, field
 
 from google.protobuf.message import DecodeError
 
+from lockd.access.admission import Admission
 from lockd.diagnosis.findings import NO_CONTACT, diagnose
 from lockd.diagnosis.health import StatusResult, health, why_no_leader
+from lockd.server.services.job_summary import summarize_jobs
 from lockd.server.services.status import TOTALS, ClusterService
 from lockd.serving.caller import Caller
 from lockd_client._rpc.translate import status_of
@@ -45,7 +47,8 @@ class _PeerReport:
 class DiagnosisService:
     """Collects the statuses of this node's peers, and reports the problems that they reveal."""
 
-    def __init__(self, cluster: ClusterService) -> None:
+    def __init__(self, admission: Admission, cluster: ClusterService) -> None:
+        self._admission = admission
         self._cluster = cluster
         self._reports: dict[int, _PeerReport] = {}
 
@@ -87,6 +90,7 @@ class DiagnosisService:
             summary=health(answers) if own.leader_id else why_no_leader(answers),
             findings=[pb.Finding(about=each.about, what=each.what, advice=each.do) for each in diagnose(answers)],
             nodes=[status for status, _ in found if status is not None],
+            jobs=summarize_jobs(self._admission.replica.state, tuple(own.prefixes)),
         )
 
     def _peers(self, own: pb.StatusResponse) -> Iterator[tuple[pb.StatusResponse | None, StatusResult]]:

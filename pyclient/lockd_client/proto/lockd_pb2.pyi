@@ -1743,14 +1743,26 @@ class DiagnoseRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class DiagnoseResponse(_message.Message):
-    __slots__ = ("summary", "findings", "nodes")
+    __slots__ = ("summary", "findings", "nodes", "jobs")
     SUMMARY_FIELD_NUMBER: _ClassVar[int]
     FINDINGS_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
+    JOBS_FIELD_NUMBER: _ClassVar[int]
     summary: str
     findings: _containers.RepeatedCompositeFieldContainer[Finding]
     nodes: _containers.RepeatedCompositeFieldContainer[StatusResponse]
-    def __init__(self, summary: _Optional[str] = ..., findings: _Optional[_Iterable[_Union[Finding, _Mapping]]] = ..., nodes: _Optional[_Iterable[_Union[StatusResponse, _Mapping]]] = ...) -> None: ...
+    jobs: JobSummary
+    def __init__(self, summary: _Optional[str] = ..., findings: _Optional[_Iterable[_Union[Finding, _Mapping]]] = ..., nodes: _Optional[_Iterable[_Union[StatusResponse, _Mapping]]] = ..., jobs: _Optional[_Union[JobSummary, _Mapping]] = ...) -> None: ...
+
+class JobSummary(_message.Message):
+    __slots__ = ("overdue", "failed", "examples")
+    OVERDUE_FIELD_NUMBER: _ClassVar[int]
+    FAILED_FIELD_NUMBER: _ClassVar[int]
+    EXAMPLES_FIELD_NUMBER: _ClassVar[int]
+    overdue: int
+    failed: int
+    examples: _containers.RepeatedCompositeFieldContainer[PeriodicJob]
+    def __init__(self, overdue: _Optional[int] = ..., failed: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[PeriodicJob, _Mapping]]] = ...) -> None: ...
 
 class Finding(_message.Message):
     __slots__ = ("about", "what", "advice")
