@@ -23,7 +23,7 @@ def test_jobs_page_lists_overdue_jobs_first_and_links_to_their_runs(page, node):
     expect(page.locator("#rows tr").first.locator("td")).to_contain_text(
         ["overdue", "none recorded", "attempt 1 failed"]
     )
-    expect(row(page, "cron/backup").locator("td")).to_contain_text(["succeeded", "ago", "cron@web2", "2"])
+    expect(row(page, "cron/backup").locator("td")).to_contain_text(["succeeded", "ago", "cron@web2attempt 2"])
     expect(page.locator("#summary .bad")).to_have_text(["1 overdue", "1 failed"])
     check(page)
     page.get_by_role("link", name="cron/backup").click()

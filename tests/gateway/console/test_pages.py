@@ -82,7 +82,7 @@ def test_pages_pass_accessibility_checks_on_a_phone(chromium: Browser, node: Nod
     with looking(chromium, node.url(), viewport=PHONE) as page:
         for path, shown in pages.items():
             page.goto(path)
-            expect(page.get_by_role("main").get_by_text(shown).first).to_be_visible()
+            expect(page.get_by_role("main").get_by_text(shown).filter(visible=True).first).to_be_visible()
             expect(page.get_by_role("complementary", name="Health")).to_contain_text("Quotas 1 used up")
             if "timeline" in path:
                 page.get_by_role("button", name=f"{DELAYED} waited").click()

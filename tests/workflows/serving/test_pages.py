@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from pathlib import Path
 
+import httpx
 import pytest
 from playwright.sync_api import Browser, Page, expect
 from sqlalchemy import update
@@ -12,7 +13,7 @@ from lockd.workflows.jobs import Level, tables
 from lockd.workflows.jobs.trace import StepTime, Trace, join
 from lockd.workflows.serving.main import event_service
 from lockd.workflows.settings import LockdSettings
-from tests.gateway.console.browsing import browser, check, looking, nodes
+from tests.gateway.console.browsing import ODD_NAMES, PHONE, browser, check, fits, looking, nodes
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import CONSOLE, Service, started
@@ -129,3 +130,74 @@ def test_workflow_web_ui_shows_the_job_created_for_a_submitted_event(
         page.get_by_role("button", name="Cancel…").click()
         page.get_by_role("button", name="Stop it").click()
         expect(page.get_by_text("cancelled", exact=True)).to_be_visible()
+
+
+def submit(service: Service, uri: str, contact: str) -> str:
+    fields = {"srcUri": uri, "contact": contact, "comment": "new genes"}
+    response = httpx.post(f"{url(service)}/v1/handovers", json=fields, timeout=60, trust_env=False)
+    return str(response.raise_for_status().json()["handover"]["token"])
+
+
+def test_queued_handover_names_the_database_and_contact_of_the_one_ahead(
+    chromium: Browser, service: Service, tmp_path: Path
+) -> None:
+    uri = samples.sqlite(tmp_path / f"{samples.CORE}.db").uri
+    first = submit(service, uri, "ann@example.org")
+    second = submit(service, uri, "bob@example.org")
+    with looking(chromium, url(service)) as page:
+        for path in ("/ui/", f"/ui/handover?token={second}"):
+            page.goto(path)
+            waiting = page.get_by_text(f"Waiting for {samples.CORE} from ann@example.org")
+            expect(waiting.get_by_role("link")).to_have_attribute("href", f"handover?token={first}")
+
+
+def test_failed_handover_has_a_short_row_and_the_same_progress_as_on_the_command_line(
+    chromium: Browser, service: Service, tmp_path: Path
+) -> None:
+    token = submit(service, samples.sqlite(tmp_path / f"{samples.CORE}.db").uri, "annabel.smith@genomes.example.org")
+    service.report(token, Level.ERROR, "The copy failed. " * 40 + "\rThe disk is full.")
+    memory = join({}, Trace({"datachecks": StepTime(1, 2), "copy": StepTime(2)}, ()))
+    with service.jobs.database.writing() as connection:
+        progress = {"done": ["datachecks"], "progress_complete": 1, "progress_total": 3}
+        connection.execute(update(tables.jobs).values(state="FAILED", memory=memory, **progress))
+    with looking(chromium, url(service), viewport={"width": 1000, "height": 800}) as page:
+        page.goto("/")
+        expect(page.locator("#rows tr")).to_contain_text("copy, 1/3")
+        assert page.locator("#rows tr").evaluate("row => row.offsetHeight") < 75
+        page.get_by_role("link", name=samples.CORE).click()
+        expect(page.locator("#facts")).to_contain_text("1 of 3 stages done")
+        expect(page.locator("#answer")).to_contain_text("The copy failed. The disk is full.")
+
+
+def test_output_of_a_command_reads_as_in_a_terminal_and_stays_text(
+    chromium: Browser,
+    tmp_path: Path,
+    events: Events,  # noqa: F811
+) -> None:
+    shown_as = {
+        '  File "dump.py", line 3': '  File "dump.py", line 3',
+        "\x1b[1;31mKeyError\x1b[0m": "KeyError",
+        " 10% done\r100%": "100% done",
+        "a long status\r\x1b[Kshort": "short",
+        "gene\tcount\r": "gene\tcount",
+        "|\b/\bok": "ok",
+        "\x1b]8;;page\x1b\\link\x1b]8;;\x07": "link",
+        "a\u202eb": "aU+202Eb",
+        **{name: name for name in ODD_NAMES},
+    }
+    output = {"exit_status": 3, "stderr": "\n".join(shown_as), "stdout": "line\n" * 13_000}
+    with (
+        started(tmp_path, kind="event", make=event_service(events)) as service,
+        looking(chromium, url(service), viewport=PHONE) as page,
+    ):
+        events.submit({"type": "assembled", "genome": "homo_sapiens"})
+        with service.jobs.database.writing() as connection:
+            connection.execute(update(tables.jobs).values(state="FAILED", ended_ms=1, memory={"output": output}))
+        page.goto("/")
+        page.get_by_role("link", name="dump_dna").click()
+        assert page.get_by_role("region", name="Standard error").inner_text().split("\n") == list(shown_as.values())
+        expect(page.locator("#streams :is(a, img)")).to_have_count(0)
+        expect(page.get_by_text("Only the last 64 KiB are kept.")).to_have_count(1)
+        expect(page.locator("#facts")).to_contain_text("Exit status3")
+        expect(page.locator("#output-part")).to_be_hidden()
+        assert fits(page)

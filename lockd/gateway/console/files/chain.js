@@ -2,7 +2,7 @@
 
 import { awaited, get } from "./api.js";
 
-const HOLDERS_MAX = 32; // The chain is followed through at most this many holders.
+export const HOLDERS_MAX = 32; // The chain is followed through at most this many holders.
 
 /** Returns a map from the fencing token of each holder in the chain to the locks it is waiting for: [{name, lock}]. */
 export async function chainOf(name, lock) {

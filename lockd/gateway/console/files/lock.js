@@ -3,7 +3,7 @@
 import { askFor, breakHold, release, setSize, take } from "./actions.js";
 import { get } from "./api.js";
 import { badge } from "./badges.js";
-import { chainOf } from "./chain.js";
+import { HOLDERS_MAX, chainOf } from "./chain.js";
 import { byId, facts, h, put, said } from "./dom.js";
 import { button, isMine, live, may } from "./frame.js";
 import { showHistory } from "./history.js";
@@ -99,10 +99,16 @@ function answer(lock, semaphore) {
   const trees = lock.holders.filter((each) => each.tree);
   const direct = lock.holders.filter((each) => !each.tree);
   const sentences = trees.slice(0, TREES_MAX).map(treeHeld);
+  if (trees.length > TREES_MAX) sentences.push(["More tree locks cover this name, and are listed below."]);
   if (semaphore?.held) sentences.push(slotsHeld(semaphore));
   else if (direct.length) sentences.push(held(direct[0], lock.holdersCount - trees.length));
   sentences.at(-1).push(` ${waiting}`);
-  return [sentences.map((each) => h("p", {}, each)), reasons(lock.holders, new Set([name]))];
+  const cut = chain.size === HOLDERS_MAX && `Only ${HOLDERS_MAX} holders were checked for waits of their own.`;
+  return [
+    sentences.map((each) => h("p", {}, each)),
+    reasons(lock.holders, new Set([name])),
+    cut && h("p", { class: "hint" }, cut),
+  ];
 }
 
 function held(first, holders) {

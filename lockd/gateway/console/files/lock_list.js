@@ -27,11 +27,11 @@ export async function loadLocks(wanted, limit, after) {
   return { ...found, wanted, latest: history?.entries[0] };
 }
 
-export function showLocks({ rows, wanted, latest }) {
+export function showLocks({ rows, wanted, latest, clockMs }) {
   const isSearched = ["prefix", "owner", "mode", "session", "awaited"].some((name) => wanted[name]);
   put(
     byId("rows"),
-    rows.map((row) => (row.locks > 1 ? groupRow(row, wanted) : lockRow(row))),
+    rows.map((row) => (row.locks > 1 ? groupRow(row, wanted) : lockRow(row, clockMs))),
   );
   byId("table").hidden = !rows.length;
   byId("none").hidden = rows.length > 0;
@@ -72,18 +72,27 @@ function mode({ holder, size, slotsHeld }) {
   return slotsHeld && total ? `${count(slotsHeld)} of ${plural(total, "slot", "slots")}` : modeOf(holder);
 }
 
-function lockRow(row) {
+/** Says when the hold in a row expires, unless it is renewed. `readAtMs` is the clock of the row's response. */
+function expiry({ holder, holdersCount }, readAtMs) {
+  if (!holder) return null;
+  const left = Number(readAtMs) + Number(holder.leaseRemainingMs) - clock();
+  const when = Number(holder.ttlMs) ? h("span", { title: "unless it is renewed" }, duration(left)) : "never";
+  return [when, holdersCount > 1 && h("small", {}, "first holder")];
+}
+
+function lockRow(row, readAtMs) {
   const { name, holder, holdersCount } = row;
   const others = holdersCount > 1 && ` and ${count(holdersCount - 1)} more`;
   const asked = holder?.asked && [" ", badge("asked")];
   const stopping = holder?.stopping && [" ", badge("told to stop")];
+  const reason = holder?.reason && h("small", { class: "excerpt" }, said(holder.reason));
   return h(
     "tr",
     { key: name },
     h("th", { scope: "row" }, lockLink(name)),
-    cell("Held by", holder ? [said(holder.owner || "someone"), others, stopping || asked] : "no one"),
-    cell("Reason", holder?.reason ? said(holder.reason) : null),
+    cell("Held by", holder ? [said(holder.owner || "someone"), others, stopping || asked, reason] : "no one"),
     heldFor(holder),
+    cell("Expires in", expiry(row, readAtMs)),
     cell("Mode", mode(row)),
     cell("Queue", queue(row)),
   );
@@ -96,8 +105,8 @@ function groupRow(row, wanted) {
     { key: `group ${row.name}`, class: "group" },
     h("th", { scope: "row" }, link, " ", badge(plural(row.locks, "lock", "locks"))),
     cell("Held by", plural(row.holdersCount, "holder", "holders")),
-    cell("Reason"),
     heldFor(row.holder),
+    cell("Expires in"),
     cell("Mode"),
     cell("Queue", queue(row)),
   );

@@ -1,32 +1,40 @@
-// The console's front page: the activity of the last hours, who is waiting now, and a search of the current locks.
+// The console's front page: jobs in trouble, recent activity, who is waiting now, and a search of locks and jobs.
 
 import { take } from "./actions.js";
 import { Problem, scan } from "./api.js";
-import { badge } from "./badges.js";
+import { badge, tally } from "./badges.js";
 import { activityCharts } from "./charts.js";
 import { hasAllWaits, showCoverage, unknownIn } from "./coverage.js";
 import { byId, h, put, said } from "./dom.js";
 import { searchForm } from "./forms.js";
-import { live, may } from "./frame.js";
+import { live, may, node } from "./frame.js";
+import { jobRow, loadJobs } from "./job_list.js";
 import { lockLink, pageUrl } from "./links.js";
 import { findLocks, loadLocks, showLocks, summary } from "./lock_list.js";
 import { isFreeze } from "./modes.js";
 import { periodPicker } from "./period.js";
+import { whyFailed } from "./runs.js";
 import { timelineOf, timelineOfRefusals } from "./spans.js";
 import { briefMoment, clock, count, duration, plural, preciseDuration } from "./times.js";
 
 const ROWS = 10;
 const LINES = 3;
 const PAST_EVERY_MS = 60_000;
+const JOBS_EVERY_MS = 10_000;
+const JOBS_SEARCHED = 250;
 
 // -- the present
 
-const wanted = searchForm(byId("search"), () => reloadPresent());
+const wanted = searchForm(byId("search"), () => {
+  reloadPresent();
+  reloadJobs();
+});
 
 const loadPresent = () =>
   Promise.all([loadLocks(wanted(), ROWS), findLocks({ awaited: true, sort: "waiters" }, LINES)]);
 
 function showPresent([locks, awaited]) {
+  showAttention(node.diagnosis.jobs);
   showLocks(locks);
   put(byId("summary"), summary());
   const all = h("a", { href: pageUrl("locks", locks.wanted) }, `See all ${count(locks.totalLocks)} locks`);
@@ -50,6 +58,44 @@ function waitLine({ name, waitersCount, holder, holdersCount, awaitedSinceMs }) 
   return line(name, lockLink(name), [by, longest], badge("waiting", `${count(waitersCount)} waiting`));
 }
 
+// -- scheduled jobs
+
+/** Shows the diagnosis's summary of jobs. Behind a load balancer, it may come from an older node, which sends none. */
+function showAttention({ overdue = 0, failed = 0, examples = [] } = {}) {
+  byId("attention").hidden = !examples.length;
+  put(byId("attention-counts"), tally(overdue, "overdue"), tally(failed, "failed"));
+  put(byId("attention-jobs"), examples.map(attentionLine));
+  const shown = (state) => examples.filter((job) => job[state]).length;
+  const isCut = shown("overdue") < overdue || shown("failed") < failed;
+  byId("attention-more").textContent = isCut ? `Only ${examples.length} are shown. See all jobs` : "See all jobs";
+}
+
+function attentionLine({ name, overdue, overdueUnixMs, failed, lastAttempt }) {
+  const failure = failed && (lastAttempt.held ? "running again" : whyFailed(lastAttempt));
+  const when = overdue ? `since ${briefMoment(overdueUnixMs)}` : briefMoment(lastAttempt.beganUnixMs);
+  return line(name, lockLink(name), [when, failure && [" · ", failure]], badge(overdue ? "overdue" : "failed"));
+}
+
+/** Searches the jobs by name. Unlike the search of locks, this needs a leader, so an error is shown in its place. */
+async function findJobs(signal) {
+  const { prefix } = wanted();
+  try {
+    return prefix ? { prefix, ...(await loadJobs(prefix, JOBS_SEARCHED, signal)) } : { jobs: [] };
+  } catch (problem) {
+    if (problem instanceof Problem && problem.status !== 401) return { jobs: [], problem };
+    throw problem;
+  }
+}
+
+function showJobs({ prefix, jobs, isCut, problem }) {
+  byId("found-jobs").hidden = !jobs.length && !problem;
+  byId("jobs-table").hidden = !jobs.length;
+  put(byId("jobs-rows"), jobs.slice(0, ROWS).map(jobRow));
+  const all = isCut ? `See more of over ${count(JOBS_SEARCHED)} jobs` : `See all ${count(jobs.length)} jobs`;
+  const more = jobs.length > ROWS && h("a", { href: pageUrl("jobs", { prefix }) }, all);
+  put(byId("jobs-more"), problem ? `The jobs could not be searched. ${problem.message}` : more);
+}
+
 // -- the past
 
 const period = periodPicker("12h", () => reloadPast());
@@ -71,6 +117,8 @@ function showPast({ report, problem }) {
   byId("report").href = pageUrl("report", period.fields());
   if (problem) return put(byId("delays"), quiet(`The history is not available. ${problem.message}`));
   showCoverage(report.coverage);
+  const isCut = report.totals.blockingOwners > report.holders.length;
+  byId("report").textContent = isCut ? `Full report of ${count(report.totals.blockingOwners)} holders` : "Full report";
   const isKnown = hasAllWaits(report.coverage);
   const lines = [...report.holders.map(delayLine), ...report.refusals.slice(0, 1).map(refusalLine)];
   const none = isKnown ? "No holder made anyone wait in this period." : "Not known: the history is incomplete.";
@@ -107,5 +155,6 @@ function delayLine({ owner, causedWaitMs, worst }) {
 }
 
 const reloadPresent = live(loadPresent, showPresent);
+const reloadJobs = live(findJobs, showJobs, JOBS_EVERY_MS, { ticks: false });
 const reloadPast = live(loadPast, showPast, PAST_EVERY_MS, { ticks: false });
 byId("take").onclick = () => take(wanted().prefix, reloadPresent);

@@ -22,23 +22,33 @@ const inputValue = (unixMs) =>
 
 const LATEST_MS = Date.UTC(9999, 0);
 
+/** Returns a period as parameters of an API call. */
+export const queryOf = ({ last, from, until }) =>
+  last ? { durationMs: RECENT.get(last)[1] } : { fromUnixMs: from, untilUnixMs: until };
+
 /** Connects the page's period fields, and calls `changed` when the user picks another period. */
 export function periodPicker(standard, changed) {
   const [choice, fromInput, untilInput] = ["period", "from", "until"].map(byId);
   const options = [...RECENT].map(([value, [text]]) => h("option", { value }, `Last ${text}`));
   choice.append(...options, h("option", { value: "" }, "Custom"));
 
-  /** Returns the period as fields of an address, for links to other pages. */
-  function fields() {
+  const automatic = h("option", { value: "automatic" }, "Fit to the records");
+  let suggested = null;
+
+  /** Returns the period in the address, or null if the user has not chosen one. */
+  function chosen() {
     const [from, until] = ["from", "until"].map((name) => Math.round(Number(fromAddress(name))));
     if (from > 0 && until > from && until < LATEST_MS) return { from, until };
-    return { last: RECENT.has(fromAddress("last")) ? fromAddress("last") : standard };
+    return RECENT.has(fromAddress("last")) ? { last: fromAddress("last") } : null;
   }
+
+  /** Returns the period as fields of an address, for links to other pages. */
+  const fields = () => chosen() ?? suggested ?? { last: standard };
 
   function draw() {
     const { last = "", from, until } = fields();
-    choice.value = last;
-    for (const input of [fromInput, untilInput]) input.parentElement.hidden = Boolean(last);
+    choice.value = suggested && !chosen() ? automatic.value : last;
+    for (const input of [fromInput, untilInput]) input.parentElement.hidden = Boolean(choice.value);
     if (!last) [fromInput.value, untilInput.value] = [from, until].map(inputValue);
     untilInput.setCustomValidity("");
   }
@@ -50,8 +60,10 @@ export function periodPicker(standard, changed) {
 
   choice.onchange = () => {
     const length = RECENT.get(fields().last)?.[1];
-    if (choice.value) set({ last: choice.value });
+    if (choice.value === automatic.value) set({});
+    else if (choice.value) set({ last: choice.value });
     else if (length) set({ from: Date.now() - length, until: Date.now() });
+    else set(fields());
     changed();
   };
   fromInput.onchange = untilInput.onchange = () => {
@@ -67,10 +79,13 @@ export function periodPicker(standard, changed) {
   return {
     fields,
     set,
-    /** Returns the period as parameters of an API call. */
-    query() {
-      const { last, from, until } = fields();
-      return last ? { durationMs: RECENT.get(last)[1] } : { fromUnixMs: from, untilUnixMs: until };
+    chosen,
+    /** Sets the period that applies until the user chooses one. It stays out of the address. */
+    suggest(period) {
+      if (!suggested) choice.prepend(automatic);
+      suggested = period;
+      draw();
     },
+    query: () => queryOf(fields()),
   };
 }

@@ -24,9 +24,10 @@ const FAILURES = {
   FAILURE_NOT_STARTED: () => "not started",
 };
 
-/** Returns a note that says why a run's last attempt failed, if the cluster knows that. */
-export const failureNote = ({ failure, failureCode }) =>
-  failure in FAILURES && h("small", {}, FAILURES[failure](failureCode));
+/** Returns why a run's last attempt failed, or undefined if the cluster does not know that. */
+export const whyFailed = ({ failure, failureCode }) => FAILURES[failure]?.(failureCode);
+
+export const failureNote = (run) => whyFailed(run) && h("small", {}, whyFailed(run));
 
 export const runner = (run) => said(run.owner || run.identity || "someone");
 

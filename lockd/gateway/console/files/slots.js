@@ -1,6 +1,6 @@
 // Shows which slots of a semaphore are held, and by whom.
 
-import { h, said } from "./dom.js";
+import { h, saidOnOneLine } from "./dom.js";
 import { slotRanges } from "./modes.js";
 
 const CELLS_MAX = 64; // A larger semaphore is described in text.
@@ -26,7 +26,8 @@ export function slotMap(lock, { total, held, reserved }) {
   const cells = slots.map((slot) => {
     const owner = holders.has(slot) && (holders.get(slot).owner || "an unnamed owner");
     const number = h("b", {}, `Slot ${slot}`, slot >= total && " (beyond the size)");
-    return h("li", { class: owner ? "held" : "free" }, number, " ", owner ? said(owner, { title: owner }) : free);
+    const content = owner ? saidOnOneLine(owner, { title: owner }) : free;
+    return h("li", { class: owner ? "held" : "free" }, number, " ", content);
   });
   return h("ul", { class: "slots" }, cells);
 }

@@ -6,10 +6,11 @@ import { byId, h, put, said } from "./dom.js";
 import { fromAddress, searchForm, setAddress } from "./forms.js";
 import { button, live, node } from "./frame.js";
 import { onlyOwner, pageUrl } from "./links.js";
-import { LONGEST_MS, periodPicker } from "./period.js";
+import { LONGEST_MS, periodPicker, queryOf } from "./period.js";
 import { around, isWait, keyOf, selection } from "./spans.js";
 import { timelineChart } from "./timeline_chart.js";
 import { detailsPanel } from "./timeline_details.js";
+import { fittedPeriod } from "./timeline_fit.js";
 import { timelineInput } from "./timeline_input.js";
 import { count, fromUntil, plural } from "./times.js";
 
@@ -20,9 +21,12 @@ const SETTLE_MS = 300; // The node is asked only after typing, zooming or pannin
 const SHORTEST_MS = 1000;
 const PIXELS_PER_COLUMN = 4;
 const COLUMNS_MAX = 4000;
+const ROUTINE_ROWS_MAX = 20; // The node sends the totals of only this many prefixes.
+const USUAL_PERIOD = "24h";
 
 const form = byId("search");
-const period = periodPicker("24h", search);
+const period = periodPicker(USUAL_PERIOD, search);
+period.suggest({ last: USUAL_PERIOD });
 const wanted = searchForm(form, search, SETTLE_MS);
 const chart = timelineChart(byId("chart"), rowLink);
 const details = detailsPanel({ closed: deselect, zoom: (range) => moveTo(around(range)), blamed: chart.blame });
@@ -42,9 +46,22 @@ function search() {
   turnTo(1);
 }
 
+/** Loads the period that the user has chosen, or else the one that has records. */
 async function load(signal) {
+  if (period.chosen()) return loadPeriod(period.chosen(), signal);
+  const { by, ...filters } = wanted();
+  let found = await loadPeriod({ last: USUAL_PERIOD }, signal);
+  // A search that finds nothing must not make a busy node read a whole month.
+  if (!found.rows.length && !Number(found.totalRows) && !Object.values(filters).some(Boolean)) {
+    found = await loadPeriod({ last: "30d" }, signal);
+  }
+  const fitted = await fittedPeriod(found, filters.name || filters.prefix, signal);
+  return fitted ? loadPeriod(fitted, signal) : found;
+}
+
+async function loadPeriod(range, signal) {
   const { by, owner, label, unnamed, find, prefix, name } = wanted();
-  const drawing = { ...period.query(), columns: Math.max(50, Math.round(chart.width() / PIXELS_PER_COLUMN)) };
+  const drawing = { ...queryOf(range), columns: Math.max(50, Math.round(chart.width() / PIXELS_PER_COLUMN)) };
   const query = {
     ...drawing,
     ...(name ? { name } : { prefix, nameContains: find }),
@@ -57,7 +74,7 @@ async function load(signal) {
   const owners = found.rows.map((row) => ({ ...row, isOwner: Boolean(by) }));
   const context = by && (name || prefix) && owners.length ? await holdsAbove({ name, prefix }, drawing, signal) : [];
   const rows = [...context, ...owners, ...found.routine.map((row) => ({ ...row, isTotal: true, isContext: true }))];
-  return { ...found, rows, byOwner: Boolean(by), hold: await selectedHold(rows, drawing, signal) };
+  return { ...found, range, rows, byOwner: Boolean(by), hold: await selectedHold(rows, drawing, signal) };
 }
 
 const ownerFilter = (label) => (label ? { owner: label } : { withoutOwner: true });
@@ -96,8 +113,9 @@ async function selectedHold(rows, drawing, signal) {
   }
 }
 
-function show({ coverage, rows, totalRows, mergedSpans, byOwner, hold }) {
+function show({ range, coverage, rows, routine, totalRows, mergedSpans, byOwner, hold }) {
   if (settling) return; // The view has moved on, and is about to be loaded.
+  if (!period.chosen()) period.suggest(range);
   view = { from: Number(coverage.fromUnixMs), until: Number(coverage.untilUnixMs) };
   chart.draw(rows, view, coverage);
   byId("chart").ariaBusy = null;
@@ -110,7 +128,8 @@ function show({ coverage, rows, totalRows, mergedSpans, byOwner, hold }) {
   showView();
   const what = byOwner ? plural(totalRows, "owner", "owners") : plural(totalRows, "lock", "locks");
   const merged = Number(mergedSpans) ? ` ${count(mergedSpans)} holds and waits are merged; zoom in to see them.` : "";
-  byId("count").textContent = Number(totalRows) ? `${what}, longest total wait first.${merged}` : "";
+  const cut = routine.length === ROUTINE_ROWS_MAX && ` Totals are shown for the ${ROUTINE_ROWS_MAX} busiest prefixes.`;
+  put(byId("count"), totalRows > 0 && `${what}, longest total wait first.${merged}`, cut);
   showExactFilters();
   showPages(Math.ceil(totalRows / ROWS));
   restoreSelection(hold);

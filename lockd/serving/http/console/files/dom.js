@@ -73,18 +73,29 @@ function align(old, wanted) {
 }
 
 // Invisible characters and those that change the text direction. They are displayed as code points.
-const INVISIBLE = /([\p{Cc}\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff\u{e0000}-\u{e007f}])/u;
+export const INVISIBLE = /([\p{Cc}\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff\u{e0000}-\u{e007f}])/u;
 
-/** Returns an element for text from a user, such as a name or a reason, with its text direction isolated. */
-export function said(text, props) {
-  const parts = text.split(INVISIBLE).filter((part) => part !== "");
-  const shown = parts.map((part) => {
-    if (!INVISIBLE.test(part)) return part;
+/** Returns the parts of a text, with a mark in place of each invisible character. */
+export function markInvisible(text, invisible = INVISIBLE) {
+  const parts = text.split(invisible).filter((part) => part !== "");
+  return parts.map((part) => {
+    if (!invisible.test(part)) return part;
     const number = part.codePointAt(0).toString(16).toUpperCase().padStart(4, "0");
     return h("span", { class: "unseen", title: "invisible character" }, `U+${number}`);
   });
-  return h("bdi", { class: "said", ...props }, shown);
 }
+
+// The places between the words of a name or an address, at which browsers do not break a line by themselves.
+const BETWEEN_WORDS = /(?<=[/_@])(?=[\p{L}\d])|(?<=\p{L}[.:])(?=[\p{L}\d])/u;
+
+/** Returns an element for text from a user, such as a name or a reason, with its text direction isolated. */
+export function said(text, props) {
+  const words = text.split(BETWEEN_WORDS).map((word, index) => [index > 0 && h("wbr"), markInvisible(word)]);
+  return h("bdi", { class: "said", ...props }, words);
+}
+
+/** Returns an element like said(), for a place where the text is cut off instead of being wrapped. */
+export const saidOnOneLine = (text, props) => h("bdi", { class: "said", ...props }, markInvisible(text));
 
 export const byId = (id) => document.getElementById(id);
 

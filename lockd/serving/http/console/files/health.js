@@ -14,20 +14,24 @@ export const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}${tex
  *  `consoleUrl` is the URL of lockd's console, if the bar is on a page of another service.
  */
 export function health(node, consoleUrl = "") {
-  const { findings, nodes } = node.diagnosis;
+  const { findings, nodes, jobs } = node.diagnosis;
   /** Returns an item. A finding on its subject makes it a problem, however good its own figure is. */
   function check(name, [text, level], page = "cluster") {
     const isFlagged = level !== "bad" && findings.some((each) => each.about === name.toLowerCase());
     return checkItem(name, text, isFlagged ? "unwell" : level, consoleUrl + page);
   }
   const { up, voters, needed } = quorum(node);
-  const doctor = findings.length ? [plural(findings.length, "problem", "problems"), "unwell"] : ["no problems", "well"];
+  const jobStates = ["overdue", "failed"].filter((state) => jobs?.[state]);
+  const jobTrouble = jobStates.map((state) => `${count(jobs[state])} ${state}`).join(", ");
+  const noFindings = jobTrouble ? "no other problems" : "no problems";
+  const doctor = findings.length ? [plural(findings.length, "problem", "problems"), "unwell"] : [noFindings, "well"];
   const checks = [
     check("Nodes", [`${up} of ${voters} up`, up === voters ? "well" : "bad"]),
     check("Quorum", quorumState(node, up - needed, up === voters)),
     check("Disks", diskState(nodes)),
     check("Quotas", quotaState(node.quotas), "quotas"),
     check("Certificates", certificateState(nodes)),
+    jobStates.length > 0 && check("Jobs", [jobTrouble, "bad"], "jobs"),
     check("Doctor", doctor),
   ];
   const listsThemItself = location.pathname.endsWith("/cluster");

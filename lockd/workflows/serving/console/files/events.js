@@ -3,7 +3,7 @@
 import { Problem, ask } from "./api.js";
 import { byId, cell, h, said } from "./dom.js";
 import { dialog, field, tell } from "./frame.js";
-import { ago, jobList, stateBadge, took, waitsFor } from "./work.js";
+import { excerpt, jobList, stateBadge, submitted, waitsFor } from "./work.js";
 
 const ROWS = 50;
 
@@ -16,15 +16,15 @@ async function load({ process, genome, state }, after) {
 }
 
 function line(job) {
+  const event = [job.event?.type, job.event?.genome].filter(Boolean).join(" ");
+  const link = h("a", { href: page(job) }, said(`${job.process} ${job.id}`));
   return h(
     "tr",
     { key: page(job) },
-    h("th", { scope: "row" }, h("a", { href: page(job) }, said(`${job.process} ${job.id}`))),
+    h("th", { scope: "row" }, link, h("small", {}, said(event))),
     cell("State", stateBadge(job.state)),
-    cell("Event", said([job.event?.type, job.event?.genome].filter(Boolean).join(" "))),
-    cell("Last message", waitsFor(job) ?? said(job.message)),
-    cell("Submitted", Number(job.createdMs) ? ago(job.createdMs) : "by another program"),
-    cell("Duration", took(job, job.completedMs)),
+    cell("Last message", waitsFor(job) ?? excerpt(job.message)),
+    cell("Submitted", submitted(job, job.completedMs)),
   );
 }
 

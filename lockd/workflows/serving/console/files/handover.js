@@ -2,8 +2,10 @@
 
 import { ask } from "./api.js";
 import { badge, toneOf } from "./badges.js";
+import { blockerLink, loadBlockers } from "./blockers.js";
 import { byId, facts, h, put, said } from "./dom.js";
 import { live, may } from "./frame.js";
+import { reported } from "./terminal.js";
 import { wallMoment } from "./times.js";
 import { action, ago, hasEnded, progress, showSteps, stateBadge, took, waitsFor } from "./work.js";
 
@@ -11,7 +13,11 @@ const token = new URLSearchParams(location.search).get("token") ?? "";
 
 const path = `handovers/${encodeURIComponent(token)}`;
 
-const load = () => ask("GET", path);
+async function load() {
+  const found = await ask("GET", path);
+  await loadBlockers([found.handover]);
+  return found;
+}
 
 function show({ handover, reports }) {
   put(byId("name"), said(handover.database));
@@ -21,6 +27,7 @@ function show({ handover, reports }) {
   put(
     byId("facts"),
     facts([
+      ["Progress", `${handover.progressComplete} of ${handover.progressTotal} stages done`],
       ["Source", said(handover.srcUri)],
       ["Target", said(handover.tgtUri)],
       ["Release", handover.release],
@@ -43,7 +50,7 @@ function answer(handover) {
   return [
     h("p", {}, stateBadge(state), where),
     progress(handover),
-    h("p", {}, waitsFor(handover) ?? said(handover.message)),
+    h("p", {}, waitsFor(handover, blockerLink) ?? reported(handover.message)),
   ];
 }
 
@@ -52,8 +59,8 @@ function report({ id, level, message, timeMs }) {
   return h(
     "tr",
     { key: id },
-    h("th", { scope: "row" }, wallMoment(timeMs)),
-    h("td", {}, toneOf(word) && badge(word), " ", said(message)),
+    h("th", { scope: "row", class: "moment" }, wallMoment(timeMs)),
+    h("td", {}, toneOf(word) && badge(word), " ", reported(message)),
   );
 }
 

@@ -1,9 +1,10 @@
 // The handover service's front page: a list of handovers, newest first, and a form for submitting one.
 
 import { ask } from "./api.js";
+import { blockerLink, loadBlockers } from "./blockers.js";
 import { byId, cell, h, said } from "./dom.js";
 import { dialog, field, tell } from "./frame.js";
-import { ago, currentStep, jobList, stateBadge, took, waitsFor } from "./work.js";
+import { currentStep, excerpt, jobList, stateBadge, submitted, waitsFor } from "./work.js";
 
 const ROWS = 50;
 const MAIL = "lockd.mail";
@@ -13,26 +14,26 @@ const page = (token) => `handover?${new URLSearchParams({ token })}`;
 async function load({ contact, release, state }, after) {
   const query = { contact, release, states: state, pageSize: ROWS, pageToken: after };
   const found = await ask("GET", "handovers", { query });
+  await loadBlockers(found.handovers);
   return { rows: found.handovers, next: found.nextPageToken };
 }
 
 function line(handover) {
+  const link = h("a", { href: page(handover.token) }, said(handover.database));
   return h(
     "tr",
     { key: handover.token },
-    h("th", { scope: "row" }, h("a", { href: page(handover.token) }, said(handover.database))),
+    h("th", { scope: "row" }, link, h("small", {}, said(handover.contact))),
     cell("State", stateBadge(handover.state), stepOf(handover)),
-    cell("Last message", waitsFor(handover) ?? said(handover.message)),
-    cell("Contact", said(handover.contact)),
-    cell("Submitted", ago(handover.createdMs)),
-    cell("Duration", took(handover, handover.endedMs)),
+    cell("Last message", waitsFor(handover, blockerLink) ?? excerpt(handover.message)),
+    cell("Submitted", submitted(handover, handover.endedMs)),
   );
 }
 
 function stepOf(handover) {
   const step = currentStep(handover);
-  const position = `step\u00a0${handover.steps.indexOf(step) + 1}\u00a0of\u00a0${handover.steps.length}`;
-  return step && h("small", {}, `${step.name}, ${position}`);
+  const done = h("span", { title: "stages done" }, `${handover.progressComplete}/${handover.progressTotal}`);
+  return step && h("small", {}, `${step.name}, `, done);
 }
 
 const refresh = jobList(load, line, "No handovers have been submitted yet.");

@@ -52,7 +52,10 @@ export function uneasy({ trouble }) {
 /** Returns the health bar of the lockd cluster that the service uses, or null if there is no diagnosis. */
 export function health({ lockdConsole }) {
   if (!diagnosis || diagnosis.nodes?.length === 0) return null;
-  if (!(diagnosis instanceof Problem)) return clusterHealth({ ...diagnosis.nodes[0], diagnosis }, lockdConsole);
+  if (!(diagnosis instanceof Problem)) {
+    const { findings, nodes } = diagnosis; // lockd's scheduled jobs would be mistaken for those of this service.
+    return clusterHealth({ ...nodes[0], diagnosis: { findings, nodes } }, lockdConsole);
+  }
   return [
     h("ul", { class: "checks" }, checkItem("lockd", "health unknown", "unwell", `${lockdConsole}cluster`)),
     h("p", { class: "problems" }, said(diagnosis.detail)),

@@ -3,7 +3,11 @@
 import { ask } from "./api.js";
 import { byId, facts, h, put, said } from "./dom.js";
 import { live, may } from "./frame.js";
+import { printed, reported } from "./terminal.js";
 import { action, ago, hasEnded, progress, showSteps, stateBadge, took, waitsFor } from "./work.js";
+
+const STREAMS = { stderr: "Standard error", stdout: "Standard output" };
+const NEARLY_ALL_KEPT_BYTES = 60 * 1024; // Masking passwords can shorten the 64 KiB that a worker keeps.
 
 const wanted = new URLSearchParams(location.search);
 const [process, id] = ["process", "id"].map((name) => wanted.get(name) ?? "");
@@ -12,7 +16,9 @@ const path = `jobs/${encodeURIComponent(process)}/${encodeURIComponent(id)}`;
 const load = () => ask("GET", path);
 
 function show({ job }) {
-  put(byId("answer"), h("p", {}, stateBadge(job.state)), progress(job), h("p", {}, waitsFor(job) ?? said(job.message)));
+  const { streams, exitStatus, rest } = splitOutput(job.output);
+  const news = waitsFor(job) ?? reported(job.message);
+  put(byId("answer"), h("p", {}, stateBadge(job.state)), progress(job), h("p", {}, news));
   put(byId("todo"), may("LOCK") && h("p", { class: "buttons" }, buttons(job)));
   showSteps(job, job.completedMs);
   const ended = job.completedMs !== "0" && ago(job.completedMs);
@@ -23,17 +29,39 @@ function show({ job }) {
       ["Submitted", job.createdMs !== "0" && ago(job.createdMs)],
       ["Ended", ended],
       ["Duration", took(job, job.completedMs)],
+      ["Exit status", exitStatus < 0 ? `killed by signal ${-exitStatus}` : exitStatus?.toString()],
       ["Too large to show", omitted],
     ]),
   );
-  for (const [part, value] of Object.entries({ event: job.event, output: job.output })) {
+  put(
+    byId("streams"),
+    streams.map((name) => stream(STREAMS[name], job.output[name], exitStatus !== undefined)),
+  );
+  for (const [part, value] of Object.entries({ event: job.event, output: rest })) {
     byId(`${part}-part`).hidden = !value;
-    put(byId(part), value ? lines(JSON.stringify(value, null, 2)) : []);
+    put(byId(part), value ? printed(JSON.stringify(value, null, 2)) : []);
   }
 }
 
-/** Escapes a multi-line text for display, and keeps its line breaks. */
-const lines = (text) => text.split("\n").map((line, index) => [index ? "\n" : "", said(line)]);
+/** Separates what a command has printed from any other output, such as a pipeline's, which is shown as JSON. */
+function splitOutput(output) {
+  const { stdout, stderr, exit_status: exitStatus, ...rest } = output ?? {};
+  if (typeof stdout !== "string" || typeof stderr !== "string") return { streams: [], rest: output };
+  const streams = Object.keys(STREAMS).filter((name) => output[name]);
+  return { streams, exitStatus, rest: Object.keys(rest).length > 0 && rest };
+}
+
+function stream(title, text, hasExited) {
+  const mayBeCut = !hasExited || new TextEncoder().encode(text).length > NEARLY_ALL_KEPT_BYTES;
+  const kept = hasExited ? "Only the last 64 KiB are kept." : "Until a command exits, only its latest output is shown.";
+  return h(
+    "section",
+    { key: title },
+    h("h2", {}, title),
+    mayBeCut && h("p", { class: "hint" }, kept),
+    h("div", { class: "card terminal", role: "region", "aria-label": title, tabindex: 0 }, h("pre", {}, printed(text))),
+  );
+}
 
 /** Returns the warning that a retry would run after a newer job. */
 const overtaken = (newer) => [

@@ -6,6 +6,7 @@ import { byId, cell, h, joined, put, said, svg } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
 import { button, dialog, live, may, node, tell } from "./frame.js";
 import { pageUrl } from "./links.js";
+import { reported } from "./terminal.js";
 import { duration, preciseDuration, wallMoment } from "./times.js";
 
 const WORDS = {
@@ -38,18 +39,15 @@ function lockLink(name) {
     : said(name);
 }
 
-/** Returns the owner of a lock. On the handover pages, another handover becomes a link. */
-function ownerLink(owner) {
-  const token = byId("handover-page") && /^handover:(.+)/s.exec(owner)?.[1];
-  return token ? h("a", { href: pageUrl("handover", { token }) }, said(owner)) : said(owner);
-}
-
 /** Returns the locks that a job is waiting for and who is in its way, or null if it is not waiting. */
-export function waitsFor({ waitsFor: owners, waitsForLocks: locks }) {
+export function waitsFor({ waitsFor: owners, waitsForLocks: locks }, showOwner = said) {
   if (!owners.length && !locks.length) return null;
   const blocked = locks.length > 0 && owners.length > 0 && ", blocked by ";
-  return ["Waiting for ", joined(locks.map(lockLink)), blocked, joined(owners.map(ownerLink))];
+  return ["Waiting for ", joined(locks.map(lockLink)), blocked, joined(owners.map((owner) => showOwner(owner)))];
 }
+
+/** Returns the first lines of a message for a row of a list. The job's own page has all of it. */
+export const excerpt = (message) => message && h("div", { class: "excerpt" }, reported(message));
 
 export function progress(job) {
   const { progressComplete: done, progressTotal: all } = job;
@@ -63,6 +61,12 @@ export const ago = (ms) => h("span", { title: wallMoment(ms) }, `${duration(Date
 export function took({ state, createdMs }, endedMs) {
   if (!Number(createdMs) || (hasEnded(state) && !Number(endedMs))) return null;
   return Number(endedMs) ? preciseDuration(Math.max(0, endedMs - createdMs)) : duration(Date.now() - createdMs);
+}
+
+/** Says when a job was submitted and, once it has ended, how long it took. */
+export function submitted(job, endedMs) {
+  if (!Number(job.createdMs)) return "by another program";
+  return [ago(job.createdMs), endedMs > 0 && h("small", {}, `took ${took(job, endedMs)}`)];
 }
 
 /** Returns the step that a job is at or has stopped at. It is undefined before the first one and after the last. */
