@@ -44,7 +44,7 @@ def serving(folder: Path, cluster: Cluster) -> Iterator[str]:
         "DC_URI": str(folder / "datachecks.yml"),
         "ENS_RELEASE": "114",
     }
-    words = ["serve", "--listen", f"127.0.0.1:{free_port()}", "--http", f"127.0.0.1:{http}"]
+    words = ["handover", "serve", "--listen", f"127.0.0.1:{free_port()}", "--http", f"127.0.0.1:{http}"]
     service, url = Program(folder, "service", words, environment), f"http://127.0.0.1:{http}"
     with ExitStack() as stack:
         for port in (build, staging):

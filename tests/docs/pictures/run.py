@@ -43,7 +43,7 @@ def save(page: Page, file: Path, last: str) -> None:
     """Saves the page down to the end of the element `last`, so that no row is cut in half."""
     page.set_viewport_size({"width": WIDTH, "height": 1600})
     page.mouse.move(0, 0)
-    expect(page.locator("#health .checks li:not(.well)")).to_have_count(0)
+    expect(page.locator("#health .checks li:not(.well)", has_not_text="Jobs")).to_have_count(0)
     expect(page.locator("#health")).to_contain_text("3 of 3 up")
     box = page.locator(last).bounding_box()
     assert box
@@ -52,6 +52,7 @@ def save(page: Page, file: Path, last: str) -> None:
 
 def take_console(page: Page, midnight_ms: int, folder: Path) -> None:
     expect(page.locator("#delays")).to_contain_text(CONTENDED)
+    expect(page.locator("#attention .badge")).to_have_text(["overdue", "failed"])
     expect(page.locator("#outages li, #coverage:visible")).to_have_count(0)
     save(page, folder / "console-overview.png", "main > .columns")
 
