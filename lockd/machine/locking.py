@@ -12,7 +12,6 @@ from lockd.machine.commands import (
     Acquire,
     Agent,
     Ask,
-    CallId,
     Cancel,
     Key,
     Mode,
@@ -408,23 +407,20 @@ def withdraw(txn: Transaction, command: Withdraw) -> Outcome:
             txn.end_wait(waiter, Withdrawn(), "withdrawn")
     elif record and record.outcome == "Granted" and not unless_served:
         hold = state.holds.get(record.token)
-        if hold and _is_undelivered(state, hold, record, command.ended):
+        if hold and hold.call == command.ended and _ends_with_call(state, hold, record):
             txn.expire_record(replace(record, outcome="Withdrawn"))
-            if hold.count > 1:
-                state.put_hold(replace(hold, count=hold.count - 1))
-            else:
-                txn.end_hold(hold, EventKind.RELEASED, reason="withdrawn", is_confirmed=True, is_unused=True)
+            txn.end_hold(hold, EventKind.RELEASED, reason="withdrawn", is_confirmed=True, is_unused=True)
     return Passed()
 
 
-def _is_undelivered(state: State, hold: Hold, record: Record, ended: CallId) -> bool:
-    """Returns whether the caller has no way to learn of a grant, now that this call has ended.
+def _ends_with_call(state: State, hold: Hold, record: Record) -> bool:
+    """Returns whether a hold is withdrawn if its grant could not be delivered.
 
-    A request without an ID has only one call, which is not the hold's own if it was a re-entrant acquisition.
+    One that was re-entered is left alone, because its holder knows of it and may correct the count itself.
     """
     if not hold.session:
-        return hold.call == ended
-    return record.asked == GENERATED_DIGEST and hold.call is not None and state.scalars.version >= SESSION_WITHDRAWALS
+        return True
+    return record.asked == GENERATED_DIGEST and hold.count == 1 and state.scalars.version >= SESSION_WITHDRAWALS
 
 
 def renew(txn: Transaction, command: Renew) -> Outcome:

@@ -178,6 +178,14 @@ def awaited_locks(state: State) -> list[Lock]:
     return [lock for table in (state.locks.names, state.locks.trees) for lock in table.beneath(table.awaited, "")]
 
 
+def may_hold_up_others(state: State, waiter: Waiter) -> bool:
+    """Returns whether a later request waits for one of a waiter's locks. For a tree, any later request counts."""
+    if any(want.mode in TREE_MODES for want in waiter.wants):
+        return waiter.arrival < state.scalars.last_arrival
+    locks = [lock for want in waiter.wants for lock in state.locks.enclosing(want)]
+    return any(lock.arrivals[-1] > waiter.arrival for lock in locks if lock.arrivals)
+
+
 def describe_waiter(state: State, waiter: Waiter, want: Want) -> WaiterInfo:
     """Describes a waiter's request for one of its locks, as a listing of that lock would."""
     tree, plain = state.tree(want.name), state.lock(want.name)

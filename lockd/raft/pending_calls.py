@@ -13,6 +13,7 @@ from lockd.clock import Clock
 from lockd.machine.commands import Acquire, Barrier, CallId, Command, KeepAlive, Key, OpenNode, Renew, Withdraw
 from lockd.machine.constants import NODE_LEASE_MS
 from lockd.machine.outcomes import Answer, Granted, Outcome, Queued, Refusal, Withdrawn
+from lockd.machine.queries import may_hold_up_others
 from lockd.machine.state import State
 from lockd.machine.versions import BUSY_LOCKS
 from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError, WaitExpired, WaitWithdrawn
@@ -345,10 +346,10 @@ class PendingCalls:
         batch.leave_timer = loop.call_at(timer.at - early_s, self._leave, batch, command)
 
     def _leave(self, batch: PendingBatch, command: Acquire) -> None:
-        """Ends a wait unless its turn has come. The newest waiter holds up nobody, so it stays until its deadline."""
+        """Ends a wait unless its turn has come. A waiter that holds up nobody stays until its deadline."""
         state = self.state()
         waiter = state.waiters.get(command.request.key)
-        if waiter and waiter.arrival < state.scalars.last_arrival and state.scalars.version >= BUSY_LOCKS:
+        if waiter and may_hold_up_others(state, waiter) and state.scalars.version >= BUSY_LOCKS:
             batch.is_leaving = True
             withdrawal = Withdraw(call=self.new_call(), key=waiter.key, ended=command.call, unless_served=True)
             self.submit(withdrawal, lambda _: None, LEAVE_MAX_S)

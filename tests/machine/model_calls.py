@@ -32,12 +32,9 @@ class ModelCalls(ModelLeases):
         self.answer(ask.call, o.Passed())
 
     def withdraw_grant(self, ask: c.Withdraw, record: t.Record, hold: t.Hold) -> None:
-        if hold.session and not (self.is_v12 and record.asked == c.GENERATED_DIGEST and hold.call):
+        if hold.session and not (self.is_v12 and record.asked == c.GENERATED_DIGEST and hold.count == 1):
             return
-        if not hold.session and hold.call != ask.ended:
+        if hold.call != ask.ended:
             return
         self.note(ask.key, "Withdrawn")
-        if hold.session and hold.count > 1:
-            self.holds[hold.token] = replace(hold, count=hold.count - 1)
-        else:
-            self.free(hold, o.EventKind.RELEASED, "withdrawn", is_idle=True, is_unused=True)
+        self.free(hold, o.EventKind.RELEASED, "withdrawn", is_idle=True, is_unused=True)

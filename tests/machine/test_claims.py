@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from lockd.machine.commands import GENERATED_DIGEST, Acquire
 from lockd.machine.constants import CLAIM_WITHIN_MS, NODE_LEASE_MS
 from lockd.machine.outcomes import Granted, HeldByOther, Queued, TimedOut, Withdrawn
+from lockd.machine.queries import may_hold_up_others
 from lockd.machine.versions import BUSY_LOCKS, CLAIMS, SESSION_WITHDRAWALS
 from tests.machine.driver import (
     FOREVER,
@@ -88,12 +89,10 @@ def enter_twice(machine: Machine) -> list[Acquire]:
 
 
 @pytest.mark.parametrize("failed", [0, 1])
-def test_withdrawal_undoes_only_its_own_acquisition_of_a_reentrant_lock(machine, failed):
+def test_withdrawal_leaves_the_count_of_a_reentered_lock_to_its_holder(machine, failed):
     asks = enter_twice(machine)
-    machine.entry(withdraw(asks[failed]), asks[failed], withdraw(asks[failed]))
-    assert [holder.count for holder in machine.holders("jobs")] == [1]
-    machine.run(withdraw(asks[1 - failed]))
-    assert machine.tokens("jobs") == []
+    machine.entry(withdraw(asks[failed]), unlock(1))
+    assert machine.tokens("jobs") == [1]
 
 
 @pytest.mark.parametrize("failed", [0, 1])
@@ -184,3 +183,13 @@ def test_waiter_is_granted_without_a_claim_before_version_11():
     machine.begin(2, version=CLAIMS)
     machine.run(unlock(token))
     assert granted(machine.last_answer(ask))
+
+
+@pytest.mark.parametrize(
+    ("first", "later", "expected"),
+    [("db/a", "db/a", True), ("db/a", tree("db/"), True), (tree("db/"), "db/b", True), ("db/a", "db/b", False)],
+)
+def test_waiter_holds_up_only_later_requests_for_its_own_locks(machine, first, later, expected):
+    machine.hold("db/a", "db/b")
+    keys = [machine.wait(wanted).request.key for wanted in (first, later)]
+    assert [may_hold_up_others(machine.state, machine.state.waiters[key]) for key in keys] == [expected, False]
