@@ -17,7 +17,7 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Any
 
-PACKAGES = ("raft", "machine", "persistence", "access", "server")
+PACKAGES = ("raft", "machine", "persistence", "access", "server", "serving")
 OTHERS = "other Python code"
 REST = "gRPC and the event loop"
 ROOT = Path(__file__).resolve().parent.parent
