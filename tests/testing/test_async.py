@@ -20,7 +20,8 @@ def test_advancing_the_fake_clock_from_asyncio_triggers_lock_renewals_expiries_a
         other = lockd_server.async_client().lock("a")
         waits = asyncio.create_task(other.acquire())
         await lockd_server.advance_async(0)
-        assert len(lockd_server.waiters("a")) == 1
+        assert not waits.done(), waits.result()
+        assert len(lockd_server.waiters("a")) == 1, lockd_server.holders("a")
         lockd_server.partition(lockd_async_client)
         await lockd_server.advance_async(31)
         assert lock.lost.is_set()
