@@ -360,7 +360,7 @@ class Model(ModelCalls):
         return o.Queued(self.position(waiter))
 
     def first_attempt(self, ask: c.Acquire) -> o.Outcome:
-        if ask.overlaps and self.is_v11:
+        if ask.overlaps and ask.once and self.is_v11:
             own = c.Want("@".join(run_of(ask)), c.Mode.EXCLUSIVE)
             ask = replace(ask, wants=(ask.wants[0]._replace(mode=c.Mode.SHARED), own))
         key, names = ask.request.key, names_of(ask.wants)
