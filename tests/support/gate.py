@@ -19,6 +19,7 @@ FULL_RUN_ONLY = (
     "compatibility/test_programs.py",
     "examples/test_demo.py",  # The gate runs `make demo` itself.
     "suites/",  # The gate runs the simulations in a process of their own.
+    "workflows/",
     "*/test_schemathesis.py",
 )
 
