@@ -2,7 +2,7 @@
 
 Each client has its own connection and renews one lock. Three nodes and all clients run on this machine, on loopback.
 
-idle      the CPU time of lockd and etcd, which run side by side with the same number of clients (110 s)
+idle      the CPU time of lockd and etcd, which run side by side with the same number of clients (130 s)
 failover  the locks that are kept when the leader is killed, and when the next leader is frozen (130 s)
 frozen    the locks that are kept when three leaders freeze in a row, and the CPU time that this takes (190 s)
 waiting   the CPU time of waiting clients beside idle ones, and the places that they keep when a node freezes (75 s)
@@ -94,33 +94,49 @@ def progress(cluster: Cluster) -> tuple[int, int, int]:
 
 
 def idle(folder: Path, options: Options) -> str:
-    """Measures both services during the same intervals, so that any other load affects them equally."""
+    """Measures both services during the same intervals, so that any other load affects them equally.
+
+    One etcd cluster has its clients at the leader, and another has them on all nodes. Each row shows the better one.
+    """
     clients, ttl_s = options.clients or 2000, options.ttl
     with contextlib.ExitStack() as stack:
-        cluster, etcd = stack.enter_context(running(folder / "lockd")), stack.enter_context(Etcd(folder / "etcd"))
-        pids = {
-            "lockd": [node.pid for node in cluster.nodes.values()],
-            "etcd": [process.pid for process in etcd.processes.values()],
+        cluster = stack.enter_context(running(folder / "lockd"))
+        spread = stack.enter_context(Etcd(folder / "etcd-spread"))
+        at_leader = stack.enter_context(Etcd(folder / "etcd-at-leader"))
+        etcd_pids = {
+            "spread": [process.pid for process in spread.processes.values()],
+            "at leader": [process.pid for process in at_leader.processes.values()],
         }
+        pids = {"lockd": [node.pid for node in cluster.nodes.values()], **etcd_pids}
         empty = cpu_shares(pids, ttl_s / 10)
-        empty_bytes, (first_term, _, _) = {name: memory(group) for name, group in pids.items()}, progress(cluster)
-        farms = [
-            stack.enter_context(running_farm(Plan(holder, endpoints, clients, ttl_s, start_s(clients, ttl_s))))
-            for holder, endpoints in ((etcd_holder, etcd.endpoints()), (lockd_holder, cluster.endpoints()))
-        ]
+        empty_bytes = {name: memory(group) for name, group in pids.items()}
+        first_term, _, _ = progress(cluster)
+        holders = {
+            "spread": (etcd_holder, spread.endpoints()),
+            "at leader": (etcd_holder, at_leader.endpoints(at_leader.leader())),
+            "lockd": (lockd_holder, cluster.endpoints()),
+        }
+        farms = {
+            name: stack.enter_context(running_farm(Plan(holder, endpoints, clients, ttl_s, start_s(clients, ttl_s))))
+            for name, (holder, endpoints) in holders.items()
+        }
         time.sleep(2 * ttl_s / 3)  # Within two renewals, lockd's clients have settled on their nodes.
         _, first_index, _ = progress(cluster)
         rounds = [cpu_shares(pids, ttl_s / 3) for _ in range(options.rounds)]
         term, index, _ = progress(cluster)
-        kept = [str(clients - farm.conditions()["lost"]) for farm in reversed(farms)]
-        per_client = [f"{(memory(pids[name]) - empty_bytes[name]) / clients / 1024:.0f} KiB" for name in pids]
+        lost = {name: farm.conditions()["lost"] for name, farm in farms.items()}
+        kept = [str(clients - count) for count in (lost["lockd"], min(lost[name] for name in etcd_pids))]
+        kib = {name: (memory(group) - empty_bytes[name]) / clients / 1024 for name, group in pids.items()}
+        per_client = [f"{size:.0f} KiB" for size in (kib["lockd"], min(kib[name] for name in etcd_pids))]
 
         def row(
             title: str, windows: Sequence[Mapping[str, list[float]]], total: Callable[[list[float]], float]
         ) -> list[str]:
-            ours, theirs = ([total(window[name]) for window in windows] for name in pids)
+            totals = {name: [total(window[name]) for window in windows] for name in pids}
+            ours = totals["lockd"]
+            theirs = min((totals[name] for name in etcd_pids), key=statistics.median)
             ratios = [mine / other for mine, other in zip(ours, theirs, strict=True) if other]
-            ratio = f"{statistics.median(ratios):.2f}" if ratios else ""
+            ratio = with_range(ratios, digits=2) if ratios else ""
             return [title, percent(statistics.median(ours)), percent(statistics.median(theirs)), ratio]
 
         return table(

@@ -31,7 +31,7 @@ import uvloop
 
 from bench.delays import HOST, slow_network, slow_syncs, with_slow_syncs
 from bench.etcd import Etcd
-from bench.figures import load, machine, table, with_range, write_block
+from bench.figures import caption, load, machine, table, with_range, write_block
 from bench.services import NOT_WAITING, EtcdService, Lockd, Locker
 from lockd_client import LockdError
 from tests.support.cluster import Cluster
@@ -189,11 +189,18 @@ async def report(folder: Path, options: argparse.Namespace) -> None:
     parts = options.part or PARTS
     if rows := [row for part in parts if part in STEADY for row in await steady_rows(folder, part, options)]:
         text = table(["ms per pair", "lower bound", "lockd", "etcd", "ratio", "failed calls"], rows)
-        print(text, "\n", flush=True)
-        if options.page:
-            write_block(options.page, "bench/deployments.py", text)
+        publish(text, "bench/deployments.py", folder, options)
     if "slow-leader" in parts:
-        print(await slow_leader_table(folder, options))
+        text = await slow_leader_table(folder, options)
+        publish(text, "bench/deployments.py --part slow-leader", folder, options)
+
+
+def publish(text: str, block: str, folder: Path, options: argparse.Namespace) -> None:
+    """Prints a table. With --page, it also replaces that block of the page."""
+    print(text, "\n", flush=True)
+    if options.page:
+        arguments = f"--rounds {options.rounds} --seconds {options.seconds} --clients {options.clients}"
+        write_block(options.page, block, f"{text}\n\n{caption('deployments', arguments, folder)}")
 
 
 def main() -> int:
@@ -204,7 +211,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
     parser.add_argument("--seconds", type=int, default=5, help="per measurement, tripled on a slow leader; default: 5")
     parser.add_argument("--clients", type=int, default=12, help="default: 12")
-    parser.add_argument("--page", type=Path, help="also write the first table here, such as bench/README.md")
+    parser.add_argument("--page", type=Path, help="also write the tables here, such as bench/README.md")
     parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
     options = parser.parse_args()
     if min(options.rounds, options.seconds, options.clients) < 1:

@@ -61,9 +61,13 @@ async def gap_of_lockd(cluster: Cluster, fault: signal.Signals) -> float:
 
 
 async def _of_etcd(etcd: Etcd, fault: signal.Signals) -> float:
-    """Measures one gap of etcd. If a node does not answer, the client moves to the next with a new lease and name."""
+    """Measures one gap of etcd. If a node does not answer, the client moves to the next with a new lease and name.
+
+    The client uses only the nodes that survive, which is etcd's best case.
+    """
     leader = await asyncio.to_thread(etcd.leader)
-    endpoints = itertools.cycle(etcd.endpoints())
+    followers = [name for name in etcd.processes if name != leader]
+    endpoints = itertools.cycle(etcd.endpoints(*followers))
     client: EtcdClient | None = None
 
     async def take(number: int) -> None:
