@@ -41,6 +41,7 @@ TIMEOUT_S = 30  # the timeout for SQLite's write lock, and for connecting to a s
 CONNECTIONS_MAX = 20
 BUSY_S = 45  # how long a request is repeated while other transactions have its locks
 MIGRATION_WAIT_S = 5  # how long the conversion of a table waits for those who are using it
+MIGRATION_POLL_S = 1
 REWRITE_WAIT_S = 1  # other writers queue behind a rewrite that waits for a reader, such as a backup
 
 # A server whose host has died sends nothing, so without these timeouts a worker would wait for hours.
@@ -190,12 +191,25 @@ class Database:
                     connection.exec_driver_sql(f"SET SESSION lock_wait_timeout = {MIGRATION_WAIT_S}")
                     connection.exec_driver_sql(statement)
             except DBAPIError as error:
+                if self._wait_for_conversion(statement):
+                    continue
                 log.warning(
                     "a table of the job database was not converted, so it may round numbers or refuse some characters. "
                     "The next start tries again, or you can run the statement yourself",
                     statement=statement,
                     reason=_reason(error),
                 )
+
+    def _wait_for_conversion(self, statement: str) -> bool:
+        """Waits while the server is converting a table, which blocks writes, and returns whether it has succeeded.
+
+        The server goes on after this process's read timeout. Another process may also have begun the conversion first.
+        """
+        while True:
+            with self.reading() as connection:
+                if not migration.is_running(connection, statement):
+                    return statement not in migration.pending_statements(connection)
+            time.sleep(MIGRATION_POLL_S)
 
     def _create(self) -> None:
         with self._engine.begin() as connection:

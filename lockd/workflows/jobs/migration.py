@@ -26,3 +26,9 @@ def pending_statements(connection: Connection) -> list[str]:
         if columns:
             statements.append(f"ALTER TABLE {table.name} " + ", ".join(f"MODIFY {column}" for column in columns))
     return statements
+
+
+def is_running(connection: Connection, statement: str) -> bool:
+    """Returns whether the server is executing a statement in this database, in a session that this user may see."""
+    query = text("SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE DB = DATABASE() AND INFO = :statement")
+    return bool(connection.scalar(query, {"statement": statement}))

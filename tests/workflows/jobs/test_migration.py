@@ -4,17 +4,19 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
 import pytest
-from sqlalchemy import create_engine
+from sqlalchemy import Connection, create_engine
 from sqlalchemy.pool import NullPool
 from structlog.testing import capture_logs
 
 from lockd.workflows.databases import Address
 from lockd.workflows.jobs import Database, Jobs, Submission, database, migration
 from tests.compatibility.released import as_released, unpack_code
+from tests.support.eventually import eventually
 from tests.workflows.jobs.empty import empty_database
 
 pytestmark = pytest.mark.external
@@ -89,3 +91,28 @@ def test_database_that_is_being_backed_up_works_and_is_converted_at_the_next_sta
     assert warning["statement"].startswith("ALTER TABLE lockd_jobs MODIFY")
     with closing(Database(uri)) as opened:
         assert is_converted(opened)
+
+
+def test_start_waits_for_a_conversion_that_outlasts_its_timeouts(
+    release: Path, uri: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(database, "MIGRATION_WAIT_S", 1)
+    before = run_release(release, uri)
+    engine = create_engine(uri.replace("mariadb+", "mysql+"), poolclass=NullPool)
+    is_running = migration.is_running
+    with engine.connect() as other, ThreadPoolExecutor(1) as thread, engine.connect() as reader:
+        conversion = migration.pending_statements(other)[-1]
+        reader.exec_driver_sql("SELECT id FROM lockd_jobs")  # The conversion cannot end before this transaction.
+        thread.submit(other.exec_driver_sql, conversion)
+        eventually(lambda: is_running(reader, conversion))
+
+        def check_and_let_it_end(connection: Connection, statement: str) -> bool:
+            found = is_running(connection, statement)
+            reader.rollback()
+            return found
+
+        monkeypatch.setattr(migration, "is_running", check_and_let_it_end)
+        with capture_logs() as logs, closing(Database(uri)) as opened:
+            assert is_converted(opened)
+            assert listed(Jobs(opened)) == before
+    assert not [each for each in logs if each["log_level"] == "warning"]
