@@ -32,6 +32,7 @@ SKIP_TAKEN_S = 1.0  # how long a job is skipped after another worker turned out 
 SKIP_S = 60.0  # how long a job is skipped after an unexpected error outside its steps
 BACKOFF_MAX_S = 5.0  # the longest time for which no jobs are started after an error
 STOP_S = 30.0
+WARNINGS_MAX = 20  # how many of the jobs that are left to others get a warning in one search
 
 log = structlog.get_logger("lockd.workflows")
 
@@ -56,6 +57,7 @@ class WorkerPool:
         """
         self._takes = takes
         self._obstacles: set[str] = set()  # the reasons for which the last search left jobs to others
+        self._warned: set[int] = set()  # the numbers of those jobs that have been given the reason
         self._search_interval = search_interval
         self._database, self._kind = jobs.database, workflow.kind
         self._has_rollback = workflow.rollback is not None
@@ -160,7 +162,7 @@ class WorkerPool:
             self._skipped = {number: until for number, until in self._skipped.items() if until > now}
             busy = {*self._threads, *self._skipped}
         self._candidates = [each for each in snapshot.due if each.ref.number not in busy and self._takes(each)]
-        self._log_obstacles(snapshot.due)
+        self._report_obstacles(snapshot.due)
         if now >= self._next_orphan_search or self._problem:
             self._next_orphan_search = now + ORPHAN_SEARCH_S
             started = (each for each in snapshot.entries.values() if each.state is not State.QUEUED)
@@ -185,12 +187,19 @@ class WorkerPool:
     def _needs_worker(self, entry: Entry) -> bool:
         return entry.state is State.QUEUED or (entry.ref.number, entry.revision) in self._orphans
 
-    def _log_obstacles(self, due: Sequence[Entry]) -> None:
-        """Logs why this pool leaves jobs to others, once for as long as there are such jobs."""
-        obstacles = {each.place.obstacle for each in due if not each.is_runnable() and not self._takes(each)}
+    def _report_obstacles(self, due: Sequence[Entry]) -> None:
+        """Says why this pool leaves jobs to others, once in the log and once on each job. Raises DatabaseDown."""
+        left = [each for each in due if not each.is_runnable() and not self._takes(each)]
+        obstacles = {each.place.obstacle for each in left}
         for reason in sorted(obstacles - self._obstacles):
             log.warning("leaving jobs to others; restart this worker with the service's settings", reason=reason)
         self._obstacles = obstacles
+        self._warned &= {each.ref.number for each in left}
+        unwarned = [each for each in left if each.state is State.QUEUED and each.ref.number not in self._warned]
+        for entry in unwarned[:WARNINGS_MAX]:
+            problem = f"a worker without the service's settings left it to others ({entry.place.obstacle})"
+            claims.warn_queued(self._database, entry.ref, problem)
+            self._warned.add(entry.ref.number)
 
     def _find_orphans(self, started: Sequence[Entry]) -> None:
         """Finds the started jobs whose lock is free, which means that their worker has died."""

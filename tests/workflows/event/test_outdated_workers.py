@@ -1,14 +1,17 @@
 """Tests what becomes of a job whose process is missing from the lookup files of a worker or of the service."""
 
 import json
+from dataclasses import replace
 
 import pytest
 
 from lockd.workflows import worker_main
 from lockd.workflows.event import Events, Settings, build_workflow
-from lockd.workflows.jobs import State
+from lockd.workflows.jobs import State, WorkerPool
+from lockd.workflows.jobs.backlog import Entry
 from lockd.workflows.reports import Reports
 from lockd.workflows.settings import CommonSettings
+from lockd.workflows.steps import Place
 from tests.support.eventually import eventually
 
 pytestmark = pytest.mark.slow
@@ -46,9 +49,27 @@ def test_worker_leaves_the_job_of_an_unknown_process_to_the_service(knowing, job
     submit(service, "index", "dump")
     monkeypatch.setattr(worker_main, "_run_until_signal", run_the_known_job)
     worker_main.run_worker(jobs, build_workflow(knowing("dump")), CommonSettings(jobs_uri=""))
-    assert job_of(jobs, "index").revision == 1
+    left = job_of(jobs, "index")
+    assert left.state is State.QUEUED
+    assert "the process index is no longer in the process lookup file" in service.get("index", left.spec["job"]).message
     serve(service)
     eventually(lambda: job_of(jobs, "index").state is State.SUCCEEDED)
+
+
+def test_workers_with_different_obstacles_warn_once_each(knowing, jobs):
+    def worker(obstacle):
+        workflow = replace(build_workflow(service), place_of=lambda *_: Place(obstacle=obstacle))
+        common = CommonSettings(jobs_uri="")
+        return WorkerPool(jobs, workflow, common, prepare_report=lambda _job, report: report, takes=Entry.is_runnable)
+
+    service = knowing("dump")
+    submit(service, "dump")
+    workers = [worker("one reason"), worker("another reason")]
+    for each in workers * 3:
+        each._search()
+    for each in workers:
+        each.stop()
+    assert sum("left it to others" in each.message for each in jobs.reports("event", job_of(jobs, "dump").id)) == 2
 
 
 @pytest.mark.parametrize("broker", ["", "memory://"])
