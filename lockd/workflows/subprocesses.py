@@ -166,16 +166,20 @@ def output_interval(age: float, size: int) -> float:
     return max(OUTPUT_INTERVAL_S, min(age / 10, _OUTPUT_INTERVAL_MAX_S), size / _OUTPUT_BYTES_PER_S)
 
 
-def safe_tail(text: str, size_max: int, passwords: Collection[str] = (), *, is_cut: bool) -> str:
+def safe_tail(
+    text: str, size_max: int, passwords: Collection[str] = (), *, is_cut: bool, has_succeeded: bool = False
+) -> str:
     """Returns the last `size_max` bytes of an output, with no part of a password at either end.
 
     `passwords` are known to be secret wherever they occur. `is_cut` says that the command had not finished writing.
+    If it had, and it `has_succeeded`, its last line is whole even without a line end.
     """
     size = len(text.encode())
     if size > size_max:
         for password in filter(None, passwords):
             text = text.replace(password, MASK)
-    text = mask_unfinished(text, is_cut=is_cut)
+    if is_cut or not has_succeeded:
+        text = mask_unfinished(text, is_cut=is_cut)
     if size <= size_max:
         return text
     # The supervisor cannot mask, so the extra bytes that it keeps may begin inside a password.
@@ -265,10 +269,11 @@ def _parse_result(result: bytes, name: str, passwords: Collection[str]) -> Comma
         error = TryAgain if found["interrupted"] == runner.LEASE_ENDS else Signalled
         raise error(f"{name} was stopped, because {found['interrupted']}")
     is_cut = found["timed_out"] or bool(found["leftovers"]) or found["status"] < 0 or found["status"] in _KILLED
+    has_succeeded = found["status"] == 0
     return CommandResult(
         status=found["status"],
-        stdout=safe_tail(found["stdout"], OUTPUT_MAX, passwords, is_cut=is_cut),
-        stderr=safe_tail(found["stderr"], OUTPUT_MAX, passwords, is_cut=is_cut),
+        stdout=safe_tail(found["stdout"], OUTPUT_MAX, passwords, is_cut=is_cut, has_succeeded=has_succeeded),
+        stderr=safe_tail(found["stderr"], OUTPUT_MAX, passwords, is_cut=is_cut, has_succeeded=has_succeeded),
         leftovers=tuple(map(_safe_description, found["leftovers"])),
         has_timed_out=found["timed_out"],
     )

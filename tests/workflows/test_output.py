@@ -58,6 +58,13 @@ def test_json_without_a_line_end_stays_whole(text: str, is_cut: bool) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("text", ["built docker://ubuntu:22.04 in 5 s", "https://example.org,rows:many"])
+def test_last_line_of_a_successful_command_stays_whole(text: str) -> None:
+    result = subprocesses.run(["printf", text], "", {}, threading.Event().wait, lambda: TIMEOUT_S)
+    assert mask_passwords(result.stdout) == text
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["kill -9 $$", "exit 137", "exit 1"])
 def test_command_that_dies_inside_a_password_shows_none_of_it(ending: str) -> None:
     command = ["sh", "-c", f"printf 'one\\nmysql://ada:ZZ'; {ending}"]
