@@ -57,6 +57,7 @@ class Signals:
         self._single_sigterm = single_sigterm
         self._sigterm_due_at = math.inf
         self._interruptible_from = math.inf
+        self._has_alarm = False
         self._work_had_sigterm = False
         self._ignored = {each for each in _FORWARDED if signal.getsignal(each) is signal.SIG_IGN}
         self._received: set[int] = set()
@@ -110,12 +111,20 @@ class Signals:
 
     @contextlib.contextmanager
     def recording(self) -> Iterator[None]:
-        """Lets a terminating signal raise KeyboardInterrupt in a block that has waited long for the cluster."""
+        """Lets a terminating signal raise KeyboardInterrupt in a block that has waited long for the cluster.
+
+        A signal that arrives earlier takes effect then, because systemd and Slurm do not send a second one.
+        """
         self._interruptible_from = time.monotonic() + RECORDING_PROTECTED_S
         try:
+            if self.got_ctrl_c or not self._received.isdisjoint(_TERMINATING):
+                self._interrupt_later()
             yield
         finally:
             self._interruptible_from = math.inf
+            if self._has_alarm:
+                signal.alarm(0)
+                self._has_alarm = False
 
     @contextlib.contextmanager
     def job_control(self) -> Iterator[None]:
@@ -208,9 +217,11 @@ class Signals:
 
     def _forward(self, number: int, _frame: FrameType | None) -> None:
         if not self._child.is_started or time.monotonic() >= self._interruptible_from:
-            if self._terminates(number):
+            if self._terminates(number) or self._has_alarm:
                 raise KeyboardInterrupt if number == signal.SIGINT else Terminated
             return
+        if self._terminates(number) and self._interruptible_from < math.inf:
+            self._interrupt_later()
         if number in STOPPING and number not in self._ignored:
             self._received.add(number)
             self.was_told_to_stop = True
@@ -225,6 +236,11 @@ class Signals:
         self._prepare_for(number)
         if self._child.code is not None and self._terminates(number):
             self.ended_by = number
+
+    def _interrupt_later(self) -> None:
+        """Schedules a SIGALRM, at which `_forward()` interrupts the block of `recording()`."""
+        self._has_alarm = True
+        signal.alarm(max(1, math.ceil(self._interruptible_from - time.monotonic())))
 
     def _prepare_for(self, number: int) -> None:
         """Keeps the lock for the work that runs under su and the like, if this signal may end su first."""

@@ -311,6 +311,38 @@ def test_first_signal_ends_the_wait_to_record_a_failure_that_is_not_final(sh):
     assert finish(process)[0] == 3
 
 
+HANGING_CALLS = """
+import time
+from lockd.run import signals
+from lockd_client import Lock, LockdClient
+
+def hang(*arguments, **keywords):
+    print("down", flush=True)
+    while True:
+        time.sleep(0.1)
+
+signals.RECORDING_PROTECTED_S = 1
+{method} = hang
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("script", "option", "method", "expected"),
+    [
+        pytest.param("exit 0", "", "Lock.release", 75, id="success"),
+        pytest.param("exit 3", "--no-retry", "LockdClient.record_failure", 3, id="final failure"),
+        pytest.param(TIDY, "--trust-exit-code", "Lock.release", 75, id="signal before the command exits"),
+    ],
+)
+def test_early_signal_ends_the_wait_to_record_an_outcome_after_a_delay(sh, script, option, method, expected):
+    process, _ = start(sh, script, customized(sh, HANGING_CALLS.format(method=method), option))
+    process.terminate()
+    code, _, stderr = finish(process)
+    assert code == expected
+    assert "may run again: a signal ended the wait for the cluster" in stderr
+
+
 # ---- an upgrade during the run
 
 REFUSES_IMPORTS = """
