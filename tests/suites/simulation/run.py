@@ -1,4 +1,4 @@
-"""Runs simulations: `python -m tests.suites.simulation.run --seeds 500 --first 1`. Prints a seed that fails.
+"""Runs simulations: `python -m tests.suites.simulation.run --seeds 500 --first 1`. Prints the seeds that fail.
 
 Everything that happens follows from the seed. `--first SEED --seeds 1` repeats a failure, under any PYTHONHASHSEED.
 """
@@ -49,6 +49,8 @@ from tests.suites.simulation.stops_client import StopOperator, StopsClient
 from tests.suites.simulation.world import Process, World
 
 PATIENCE_S = 60.0
+FAILURES_MAX = 10
+"""A run ends early once this many seeds have failed."""
 WITH_QUOTAS = 5
 """One of this many seeds uses quotas."""
 WITHOUT_MODES = 3
@@ -715,11 +717,16 @@ def program(mutants: Mutants, simulate: Simulate) -> click.Command:
             names = [mutant] if mutant else [*mutants]
             sys.exit(0 if hunt(range(first, first + seeds), jobs, names, mutants, simulate) else 1)
         totals: Counter[str] = Counter()
+        failed = []
         for result in many(range(first, first + seeds), nodes, jobs, mutant, simulate):
             totals += result.counts
             if result.failure:
                 click.echo(f"VIOLATION: {result.failure}")
-                sys.exit(1)
+                failed.append(result.seed)
+                if mutant or len(failed) == FAILURES_MAX:
+                    break
+        if failed:
+            sys.exit(f"these seeds failed: {', '.join(map(str, failed))}")
         click.echo(f"{seeds} seeds from {first}, {nodes} nodes: no violation")
         click.echo(", ".join(f"{count} {what}" for what, count in sorted(totals.items())))
 
