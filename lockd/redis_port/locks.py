@@ -180,7 +180,7 @@ class Locks:
         listing = c.ListHolds(call=self._proposer.new_call(), prefix=prefix, after=after, limit=size)
         page = await self._proposer.commit(listing, session.caller)
         assert isinstance(page, o.HoldPage)
-        return [each.name for each in page.holders if _is_live(each) and mapping.value_of(each) is not None], page.next
+        return [each.name for each in page.holders if mapping.value_of(each) is not None], page.next
 
     async def remaining_ms(self, target: Target) -> int:
         """Returns the time for which the lock is certain to last, or MISSING or NO_EXPIRY."""
@@ -420,12 +420,7 @@ class Locks:
 
 def _first_holder(outcome: o.Outcome) -> o.Holder | None:
     assert isinstance(outcome, o.LockState)
-    return next(filter(_is_live, outcome.holders), None)
-
-
-def _is_live(holder: o.Holder) -> bool:
-    """Returns False for a hold whose lease has run out. After a mass expiry, such holds remain for a while."""
-    return holder.lease_remaining_ms > 0 or not holder.ttl_ms
+    return next(iter(outcome.holders), None)
 
 
 def _may_have_lapsed(state: State, lock: Lock) -> bool:

@@ -103,6 +103,16 @@ async def test_lapsed_lock_that_has_not_been_removed_yet_refuses_nobody(monkeypa
         assert await redis("SET", "k", "new", "NX", "EX", 10) == "+OK"
 
 
+async def test_key_exists_until_the_millisecond_in_which_it_can_be_acquired():
+    async with stopped_clock() as (lockd, redis):
+        await redis("SET", "k", "old", "NX", "EX", 10)
+        await lockd.advance_async(10.095)
+        while await redis("EXISTS", "k"):
+            assert await redis("SET", "k", "new", "NX", "EX", 10) is None
+            lockd._move(lockd._clock.now + 0.0005)  # advance() takes larger steps.
+        assert await redis("SET", "k", "new", "NX", "EX", 10) == "+OK"
+
+
 @pytest.mark.parametrize("value", [b"1", b"", b"\xff\x00\r\n", "é".encode()])
 async def test_lock_is_released_only_with_its_value_and_an_equal_value_does_not_acquire_it_again(value):
     async with stopped_clock() as (_, redis):
