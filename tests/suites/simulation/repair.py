@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from lockd.persistence.memory import MemorySnapshots
 from tests.suites.simulation.node import SimNode
+from tests.suites.simulation.taint import STRAY
 
 if TYPE_CHECKING:
     from tests.suites.simulation.run import Simulation
@@ -59,7 +60,10 @@ class Repairer:
         return {node for node in self._sim.nodes if node.id in followers and node.replica.journal.last < first}
 
     def _decide(self) -> None:
-        """Keeps a sound voter that the dispute names. If none can catch up, the leader's damaged state has to do."""
+        """Keeps a sound voter that the dispute names. If none can catch up, the leader's damaged state has to do.
+
+        A restart can undo the damage while the dispute remains. If its sound nodes all lag, the healed one is kept.
+        """
         leader = self._sim._leader()
         if leader is None:
             return
@@ -70,8 +74,11 @@ class Repairer:
         disputes = [node.replica.divergence.mismatches for node in nodes if node.replica.divergence.is_disputed]
         if sound and not disputes:
             return
-        keep = max(sound, key=lambda node: sum(node.id in peers for peers in disputes), default=leader)
+        named = [node for node in voters if node not in lagging and any(node.id in peers for peers in disputes)]
+        healed = [node for node in named if STRAY.id not in node.replica.state.registry]
+        choices = healed if sound and healed and set(sound).isdisjoint(named) else sound
+        keep = max(choices, key=lambda node: sum(node.id in peers for peers in disputes), default=leader)
         self._counts["disputes decided" if sound else "damage accepted"] += 1
-        self._taint.is_accepted |= not sound
+        self._taint.is_accepted |= keep not in sound
         for node in sorted(nodes, key=lambda node: node is keep):
             node.process.call(node.replica.divergence.resolve, keep.id)
