@@ -256,7 +256,8 @@ class SimNode:
         if not self.process.alive:
             return
         sender = self.network.nodes[peer]
-        if sender.disk.before_loss and self._leads_last and sender.link.connections.get(self.id) == connection:
+        is_from_running_process = sender.process.alive and sender.link.connections.get(self.id) == connection
+        if sender.disk.before_loss and self._leads_last and is_from_running_process:
             sender.disk.forget_loss()  # what it sent before that is refused from now on
         self.process.call(self.replica.on_frame, peer, connection, data)
 
