@@ -115,6 +115,7 @@ class CommandHolder:
             command.wait(tally)
             raise AssertionError(f"lockd run exited with 0, although its work never ends: {command.messages}")
         if command.is_signalled:
+            command.is_signalled = False  # If a renewal succeeds after all, no SIGKILL follows, and the hold goes on.
             raise CommandFailed(f"lockd run told its command to stop: {command.messages}")
 
 
