@@ -51,7 +51,7 @@ def test_pysyncobj_or_its_subclass_has_each_attribute_that_lockd_uses(name: str,
 
 
 def test_each_private_name_of_pysyncobj_appears_once_in_lockd():
-    sources = "".join(path.read_text() for path in (ROOT / "lockd" / "raft").rglob("*.py"))
+    sources = "".join(path.read_text() for path in Path(adapter.__file__).parents[1].rglob("*.py"))
     assert sorted(re.findall(r"_SyncObj__\w+", sources)) == names(r"_SyncObj__\w+")
 
 
