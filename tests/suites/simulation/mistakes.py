@@ -221,7 +221,7 @@ class Mistakes:
         self._world.later(3.0, self._check_leader, leader, leader.replica.journal.term)
 
     def _check_leader(self, leader: SimNode, term: int) -> None:
-        has_handed_over = leader.replica.untrusted_in_term >= term
+        has_handed_over = term in leader.replica.untrusted_terms
         if leader.replica.journal.term != term and not has_handed_over:
             raise Violation(f"a node that does not hear the leader has deposed it: term {term} is over")
         self._close()

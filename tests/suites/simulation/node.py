@@ -66,15 +66,15 @@ class WatchedReplica(OpenReplica):
     on_append: Callable[[], object] | None = None
     """A callback that runs whenever this leader has appended an entry with commands."""
     is_behind = is_foreign = is_tainted = was_outvoted = False
-    untrusted_in_term = 0
-    """The last term in which this node led with an outvoted or disputed state, which makes it hand over."""
+    untrusted_terms: frozenset[int] = frozenset()
+    """The terms in which this node led with an outvoted or disputed state, which makes it hand over."""
 
     def _run_periodic_work(self, now: float) -> None:
         if self.is_truce():  # the mistake that is being made needs a stable leader
             self.succession._policy._elected_at = now
         super()._run_periodic_work(now)
         if self.engine.is_leader and not self.divergence.is_trusted:
-            self.untrusted_in_term = self.journal.term
+            self.untrusted_terms |= {self.journal.term}
         while self.succession.transfers:
             reason, count = self.succession.transfers.popitem()
             self.referee.counts[f"transfers for {reason}"] += count
