@@ -43,7 +43,7 @@ __version__ = "0.12.0"
 
 _ATTEMPT = 2.5  # A node may be silent for this long. Each round of retries allows this much more.
 _PROBE_EVERY = 10.0  # A waiting request checks this often that its node still works.
-_KEEPALIVE_AFTER, _KEEPALIVE_PROBES = 5, 10  # TCP then checks its connection once a second, this many times.
+_KEEPALIVE_AFTER, _KEEPALIVE_PROBES = 3, 12  # TCP then checks its connection once a second, this many times.
 _MIN_PAUSE, _MAX_PAUSE = 0.1, 5.0
 _MAX_SLEEP = 1.0  # Timers may stop while the machine sleeps, so deadlines are checked this often.
 _CANCEL_WITHIN = 300.0

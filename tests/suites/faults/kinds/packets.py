@@ -16,8 +16,8 @@ LOSS_S = 10.0
 FLAP_S = (0.2, 2.0)
 LOSS_PERCENT = 20
 PATH_MTU = 1400
-FIREWALL_IDLE_S = 7
-"""This must exceed the five seconds after which a waiting HTTP client sends a keepalive, or long waits lose grants."""
+FIREWALL_IDLE_S = 5
+"""This must exceed the time after which a waiting HTTP client sends a keepalive, or long waits lose grants."""
 
 
 def _endure(operator: Operator, drops: Sequence[Drop], at_least_s: float = FAULT_S) -> None:
