@@ -16,7 +16,6 @@ from tests.cli.backups import Node
 from tests.cli.command import run
 from tests.cli.statuses import WELL
 from tests.client.fake_node import FakeNode
-from tests.support.ports import free_port
 
 A, B = "aaaaaaaaaaaaaaaa", "bbbbbbbbbbbbbbbb"
 DIVERGED = pb.Problem(kind="diverged", node_id=2, message="Node 2 differs from the others. Empty its directory.")
@@ -58,8 +57,8 @@ def test_backup_ignores_a_node_of_another_cluster(nodes: list[Node]):
 def test_command_warns_if_the_cluster_id_changed_since_the_last_command(tmp_path: Path):
     """Only one of the two nodes is up at a time, so neither run can see both clusters."""
     state = {"XDG_STATE_HOME": str(tmp_path)}
-    with FakeNode(port=free_port(), cluster_id=A) as first:
-        with FakeNode(port=free_port()) as second:
+    with FakeNode(cluster_id=A) as first:
+        with FakeNode() as second:
             both = endpoints(first, second)
         assert run(both, "lock", "x", env=state).stderr == ""
     with FakeNode(port=second.port, cluster_id=B):

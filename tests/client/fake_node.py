@@ -13,6 +13,7 @@ from lockd_client._compat import Self
 from lockd_client.proto import lockapi_pb2, lockapi_pb2_grpc, lockd_pb2, lockd_pb2_grpc
 from tests.client.fake_state import Reply, State, Waiter, key_of
 from tests.client.guard import Guard, token_of
+from tests.support.ports import free_port
 
 Step = Callable[[Any], None]
 """What happens to one call, given its context: raises (through context.abort) or returns."""
@@ -60,6 +61,9 @@ class FakeNode(lockd_pb2_grpc.LockServiceServicer, lockd_pb2_grpc.ClusterService
 
     Each call runs one step from `before` before it takes effect, and one from `after` afterwards. Status calls use
     `before_status`. `seen` records all requests in order of arrival.
+
+    The port stays reserved after the node stops. Without a cluster ID, a client that is still retrying a release cannot
+    tell this node from the next server on that port, and would release another test's hold with the same token.
     """
 
     def __init__(
@@ -99,7 +103,7 @@ class FakeNode(lockd_pb2_grpc.LockServiceServicer, lockd_pb2_grpc.ClusterService
         lockd_pb2_grpc.add_LockServiceServicer_to_server(self, self._server)
         lockd_pb2_grpc.add_ClusterServiceServicer_to_server(self, self._server)
         lockapi_pb2_grpc.add_LockingServicer_to_server(_Locking(self), self._server)
-        self.port = self.guard.bind(self._server, f"{host}:{port}")
+        self.port = self.guard.bind(self._server, f"{host}:{port or free_port()}")
         self.endpoint = f"{host}:{self.port}"
         self._server.start()
 

@@ -18,7 +18,6 @@ from lockd_client.proto import lockd_pb2 as pb
 from tests.client.engine_bench import GRANTED, Bench
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
-from tests.support.ports import free_port
 
 A, B, C = "aaaaaaaaaaaaaaaa", "bbbbbbbbbbbbbbbb", "cccccccccccccccc"
 DOWN, SILENT = "down", "silent"
@@ -409,7 +408,7 @@ def test_client_with_endpoints_of_two_clusters_uses_the_majority_cluster_and_rai
 
 def test_releasing_a_lock_of_a_replaced_cluster_does_not_release_another_holders(stack: ExitStack):
     """The new cluster counts tokens from 1 again."""
-    old = stack.enter_context(FakeNode(port=free_port(), cluster_id=A))
+    old = stack.enter_context(FakeNode(cluster_id=A))
     client = stack.enter_context(LockdClient(endpoints=[old.endpoint], timeout=TIMEOUT_S))
     first, second = client.lock("first", ttl=0), client.lock("second", ttl=0)
     assert (first.acquire(), second.acquire()) == (True, True)

@@ -28,7 +28,6 @@ from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State
 from tests.support.client_time import ClientClock
 from tests.support.eventually import TIMEOUT_S, eventually
-from tests.support.ports import free_port
 
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
 NO_LEADER = Fail(UNAVAILABLE, "NO_LEADER")
@@ -84,7 +83,7 @@ def test_calls_without_a_request_id_fail_over_from_a_stopped_node(nodes: list[Fa
 
 
 def test_client_reconnects_to_a_restarted_node() -> None:
-    with FakeNode(port=free_port()) as first, LockdClient(port=first.port) as client:
+    with FakeNode() as first, LockdClient(port=first.port) as client:
         assert client.Lock("a")
         first.stop()
         with FakeNode(port=first.port):

@@ -6,8 +6,9 @@ import sys
 
 import pytest
 
+from tests.client.fake_node import FakeNode
 from tests.conventions.sources import ROOT
-from tests.support.ports import free_port
+from tests.support.ports import PORTS, free_port
 
 TAKE = "import sys; from tests.support.ports import free_port; print(free_port(among=[int(sys.argv[1])]))"
 
@@ -41,3 +42,9 @@ def test_port_allocator_never_gives_a_process_the_same_port_twice():
 def test_port_allocator_skips_a_port_with_a_listening_server():
     with socket.create_server(("127.0.0.1", 0)) as server, pytest.raises(RuntimeError, match="in use or reserved"):
         free_port(among=[server.getsockname()[1]])
+
+
+def test_port_of_a_stopped_fake_node_goes_to_no_other_server():
+    with FakeNode() as node:
+        assert node.port in PORTS  # The system does not assign these to servers that ask for any port.
+    assert "is in use or reserved" in take_in_another_process(node.port).stderr
