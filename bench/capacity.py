@@ -111,10 +111,10 @@ def idle(folder: Path, options: Options) -> str:
         empty = cpu_shares(pids, ttl_s / 10)
         empty_bytes = {name: memory(group) for name, group in pids.items()}
         first_term, _, _ = progress(cluster)
-        holders = {
+        holders = {  # lockd's clients go first, because they need the most CPU time to start.
+            "lockd": (lockd_holder, cluster.endpoints()),
             "spread": (etcd_holder, spread.endpoints()),
             "at leader": (etcd_holder, at_leader.endpoints(at_leader.leader())),
-            "lockd": (lockd_holder, cluster.endpoints()),
         }
         farms = {
             name: stack.enter_context(running_farm(Plan(holder, endpoints, clients, ttl_s, start_s(clients, ttl_s))))
