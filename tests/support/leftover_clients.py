@@ -1,0 +1,49 @@
+"""A pytest plugin that disconnects the clients that a test, or a file's fixtures, have left open.
+
+A client that has a lease or an unconfirmed release keeps reconnecting after its server has stopped, even once it has
+been garbage-collected. It then reaches whichever server gets that port next, writes its warnings into another test's
+output, and makes the manual clock stop at each of its retries.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from weakref import WeakSet
+
+import pytest
+
+from lockd_client._async import transport as aio
+from lockd_client._sync import transport as blocking
+
+
+def open_transports() -> list[aio.AioTransport | blocking.Transport]:
+    """Returns the transports of this process's open clients, including the clients that were garbage-collected."""
+    while True:
+        with suppress(RuntimeError):  # Another thread has created a client meanwhile.
+            transports: list[aio.AioTransport | blocking.Transport] = [*aio._OPEN, *blocking._OPEN]
+            return [each for each in transports if not each._engine.is_closed]
+
+
+@contextmanager
+def new_clients_disconnected() -> Iterator[None]:
+    """Ends the leases, calls and connections of the clients that the block creates and does not close.
+
+    They stay usable, because frameworks keep their clients for the life of the process.
+    """
+    earlier = WeakSet(transport._engine for transport in open_transports())
+    yield
+    for transport in open_transports():
+        engine = transport._engine
+        if engine not in earlier:
+            transport.retarget(engine.links.picker.endpoints, transport._credentials)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def no_clients_left_by_file() -> Iterator[None]:
+    with new_clients_disconnected():
+        yield
+
+
+@pytest.fixture(autouse=True)
+def no_clients_left_by_test() -> Iterator[None]:
+    with new_clients_disconnected():
+        yield
