@@ -15,10 +15,14 @@ from tests.compatibility.released import NEWEST
 
 FULL_RUN_ONLY = (
     "bench/",
+    "client/adapters/",
     "client/frameworks/",
     "compatibility/test_programs.py",
-    "examples/test_demo.py",  # The gate runs `make demo` itself.
+    "examples/",  # The gate runs `make demo` itself.
+    "scripts/",
+    "server/test_budget.py",
     "suites/",  # The gate runs the simulations in a process of their own.
+    "testing/",
     "workflows/",
     "*/test_schemathesis.py",
 )

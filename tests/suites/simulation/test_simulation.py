@@ -9,7 +9,7 @@ from tests.suites.simulation import clients
 from tests.suites.simulation.run import Simulation, many, mutated, run_simulation
 
 SEEDS = range(1, 21)
-SEEDS_OF_FIVE_NODES = range(1, 3)
+FEW_SEEDS = range(1, 3)
 
 
 @pytest.mark.slow
@@ -62,8 +62,10 @@ def test_killed_python_clients_start_no_threads_after_their_simulation() -> None
 
 
 @pytest.mark.slow
-def test_invariants_hold_in_five_node_simulations() -> None:
-    failures = [result.failure for result in many(SEEDS_OF_FIVE_NODES, nodes=5, jobs=2) if result.failure]
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_invariants_hold_for_the_first_seeds(nodes: int) -> None:
+    """`.ci/run` has time only for these seeds."""
+    failures = [result.failure for result in many(FEW_SEEDS, nodes=nodes, jobs=2) if result.failure]
     assert not failures
 
 
