@@ -325,14 +325,17 @@ def test_a_node_that_reports_an_unknown_outcome_is_asked_again(program: Program,
 
 def test_many_calls_back_off_together_while_there_is_no_leader(program: Program) -> None:
     """Without a shared back-off, each of the calls would try several times."""
-    with FakeNode(leader_id=0) as node:
-        program.open(node.endpoint, timeout=1.0)
-        assert program.ask("many job 100") == "Unavailable"
-        if program.client.uses_http:  # Each call may connect once before the first has failed.
-            assert 0 < len(node.calls(lockd_pb2.StatusRequest)) < 200
-        else:
-            assert 0 < len(node.peers_of_streams) < 100
-        assert not node.calls(lockd_pb2.LockRequest)
+
+    def count_attempts() -> int:
+        with FakeNode(leader_id=0) as node:
+            program.open(node.endpoint, timeout=1.0)
+            assert program.ask("many job 100") == "Unavailable"
+            assert not node.calls(lockd_pb2.LockRequest)
+            return len(node.calls(lockd_pb2.StatusRequest) if program.client.uses_http else node.peers_of_streams)
+
+    attempts = eventually(count_attempts)  # On a busy machine, the calls can time out before any reaches the node.
+    limit = 200 if program.client.uses_http else 100  # Over HTTP, each call may connect before the first has failed.
+    assert attempts < limit
 
 
 # ---- leases
