@@ -43,7 +43,6 @@ def guarded(authority: CertificateAuthority) -> Iterator[FakeNode]:
 
 
 @pytest.mark.slow_but_first
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -77,7 +76,6 @@ def test_commands_accept_credentials_from_options_and_the_environment(
     assert OTHER not in wrong.stderr
 
 
-@pytest.mark.usefixtures("stall_free_clock")
 def test_watch_command_authenticates_with_an_access_token_file(
     guarded: FakeNode, authority: CertificateAuthority, token_file: Path
 ) -> None:
@@ -127,7 +125,6 @@ def test_wrong_or_missing_ca_is_reported(guarded: FakeNode, tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_sending_a_token_without_tls_requires_insecure() -> None:
     refused = run("db1:2080", "list", env={"LOCKD_TOKEN": TOKEN})
     assert (refused.exit_code, refused.stdout) == (65, "")
@@ -220,7 +217,6 @@ def test_invalid_cluster_file_exits_78(tmp_path: Path, text: str | None, message
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_identity_column_is_shown_only_if_a_holder_has_an_identity(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     assert "IDENTITY" not in run(node, "list").stdout + run(node, "info", "a").stdout
@@ -288,7 +284,6 @@ def test_failed_token_create_leaves_no_file(node: FakeNode, tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.linux
 def test_token_create_suggests_revoking_if_the_secret_cannot_be_printed(node: FakeNode) -> None:
     with (
@@ -301,7 +296,6 @@ def test_token_create_suggests_revoking_if_the_secret_cannot_be_printed(node: Fa
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_token_create_reports_an_unknown_outcome(node: FakeNode) -> None:
     node.guard.access.after += [Fail(grpc.StatusCode.UNAVAILABLE)] * 1000
     lost = run(node, "token", "create", "ci", "--role", "read", "--timeout", "3")
@@ -335,7 +329,6 @@ def test_token_list_command_shows_each_access_token_with_its_role_and_prefixes(n
     }
 
 
-@pytest.mark.usefixtures("stall_free_clock")
 def test_token_revoke_asks_for_confirmation(node: FakeNode) -> None:
     run(node, "token", "create", "ci", "--role", "lock")
     refused = run(node, "token", "revoke", "1")

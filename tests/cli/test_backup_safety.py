@@ -228,7 +228,6 @@ def test_backup_to_an_open_file_descriptor_writes_at_its_current_offset(node: No
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_backup_to_a_symlink_to_stdout_writes_the_backup_without_a_summary_message(node: Node, file: Path):
     link = file.with_name("stdout")
     link.symlink_to("/dev/stdout")
@@ -245,7 +244,6 @@ def restore_from_stdin(data: bytes, *options: str) -> Result:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_restore_reads_standard_input(tmp_path: Path):
     assert restore_from_stdin(SAMPLE, "--data-dir", str(tmp_path / "data")).exit_code == 0
     assert (tmp_path / "data" / "store").is_dir()

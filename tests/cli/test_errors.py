@@ -34,7 +34,6 @@ def test_cli_maps_grpc_errors_to_exit_codes_and_messages(node: FakeNode, step: F
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_unknown_outcome_exits_75(node: FakeNode) -> None:
     node.after.extend([Fail(grpc.StatusCode.UNKNOWN, "OUTCOME_UNKNOWN")] * 1000)
     assert run(node, "lock", "a", "--timeout", "2").exit_code == 75
@@ -61,7 +60,6 @@ def test_unreachable_node_exits_69(arguments: tuple[str, ...]) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_wait_exits_69_if_no_node_is_reachable() -> None:
     result = run(None, "wait", "a", "--timeout", "0.1")
     assert (result.exit_code, result.stdout) == (69, "")
@@ -162,7 +160,6 @@ def test_exit_code_is_kept_if_stderr_is_unusable(
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.linux
 @pytest.mark.parametrize("arguments", [("--version",), ("--help",), ("lock", "--help"), ("list",)])
 def test_unwritable_stdout_exits_74(node: FakeNode, arguments: tuple[str, ...]) -> None:
@@ -172,7 +169,6 @@ def test_unwritable_stdout_exits_74(node: FakeNode, arguments: tuple[str, ...]) 
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_characters_outside_the_output_encoding_are_escaped(node: FakeNode) -> None:
     run(node, "lock", "café/東京", "--owner", "ann")
     code = "import sys; sys.stdout.reconfigure(encoding='latin-1'); from lockd.cli import main; main()"

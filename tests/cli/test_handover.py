@@ -56,7 +56,6 @@ def test_rejected_handover_is_reported_with_the_reason(service: Service, tmp_pat
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_password_is_rejected_in_the_uri_and_read_from_a_prompt(service: Service) -> None:
     result = run(service, "submit", f"mysql://ann:s3cret@127.0.0.1:1/{MOUSE}", *WHO)
     assert result.exit_code == exits.DATA
@@ -94,7 +93,6 @@ def test_spreadsheet_given_as_a_bulk_file_is_named_as_such(service: Service, tmp
     assert "save the sheet as CSV" in result.stderr
 
 
-@pytest.mark.usefixtures("stall_free_clock")
 def test_repeating_a_bulk_submit_creates_no_duplicates(service: Service, tmp_path: Path) -> None:
     lines = [
         "# Friday",
@@ -114,7 +112,6 @@ def test_repeating_a_bulk_submit_creates_no_duplicates(service: Service, tmp_pat
 
 
 @pytest.mark.slow_but_first
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize(
     ("line", "said"),
     [
@@ -135,7 +132,6 @@ def test_bulk_handover_submits_nothing_if_an_input_line_is_malformed(
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_handover_summary_command_shows_only_the_latest_handover_of_each_database(
     service: Service, tmp_path: Path
 ) -> None:
@@ -147,7 +143,6 @@ def test_handover_summary_command_shows_only_the_latest_handover_of_each_databas
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_follow_prints_each_report_and_exits_when_the_handover_ends(service: Service, tmp_path: Path) -> None:
     token = submit(service, tmp_path)
     service.report(token, Level.INFO, "Datachecks passed")
@@ -175,7 +170,6 @@ def test_suggested_handover_command_keeps_the_connection_options(service: Servic
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_connecting_to_the_http_port_suggests_the_grpc_port(service: Service) -> None:
     result = run(service, "list", "--service", f"127.0.0.1:{service.server.http_port}", "--timeout", "2")
     assert result.exit_code == exits.UNAVAILABLE

@@ -81,7 +81,6 @@ def test_hold_without_a_ttl_is_shown_as_no_ttl(node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_lock_with_wait_acquires_once_the_lock_is_free(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     with Process(node, "lock", "a", "--wait", "60", "--owner", "bob") as waiting:
@@ -103,7 +102,6 @@ def test_timed_out_wait_exits_1_and_names_the_holder(node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_ctrl_c_removes_a_waiting_lock_command_from_the_queue(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "lock", "a", "--wait", "forever") as waiting:

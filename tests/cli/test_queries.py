@@ -200,7 +200,6 @@ def test_wait_ends_when_the_lock_is_free(node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_wait_command_rechecks_the_lock_only_after_events_that_could_free_it(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "wait", "a") as process:
@@ -217,7 +216,6 @@ def test_wait_command_rechecks_the_lock_only_after_events_that_could_free_it(nod
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_wait_command_notices_a_free_lock_even_if_the_event_was_lost_to_compaction(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "wait", "a") as process:
@@ -227,7 +225,6 @@ def test_wait_command_notices_a_free_lock_even_if_the_event_was_lost_to_compacti
         assert process.end() == (0, "", "")
 
 
-@pytest.mark.usefixtures("stall_free_clock")
 def test_wait_exits_1_after_its_timeout(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     late = run(node, "wait", "a", "--timeout", "0.2", "-o", "json")

@@ -68,7 +68,6 @@ def test_run_imports_only_what_it_needs(node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_cli_help_does_not_import_grpc_or_server_dependencies(node: FakeNode) -> None:
     modules = imported_by(node, "--help")
     assert modules >= {f"lockd.cli.{module}" for module in COMMANDS.values()}

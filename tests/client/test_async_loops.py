@@ -43,7 +43,6 @@ def renewals(node: FakeNode) -> int:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.usefixtures("frequent_renewals")
 def test_async_client_on_one_responsive_event_loop_never_falls_back_to_threads(
     node: FakeNode, client: AsyncLockdClient, monkeypatch: pytest.MonkeyPatch
@@ -164,7 +163,6 @@ def test_asyncio_lock_is_renewed_while_no_event_loop_is_running(
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize("shares_object", [False, True])
 def test_event_loops_in_several_threads_sharing_a_client_hold_a_lock_one_at_a_time(
     node: FakeNode, client: AsyncLockdClient, shares_object: bool

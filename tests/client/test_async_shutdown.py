@@ -146,7 +146,6 @@ def test_closed_client_rejects_calls_and_does_not_block_shutdown(node: FakeNode,
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_asyncio_lock_is_still_renewed_after_all_other_tasks_are_cancelled(
     node: FakeNode, run: Callable[[Body], None]
 ) -> None:
@@ -160,7 +159,6 @@ def test_asyncio_lock_is_still_renewed_after_all_other_tasks_are_cancelled(
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_lock_expiry_is_reported_after_other_tasks_are_cancelled(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         lock, told = client.lock("a", ttl=0.5, auto_renew=False), asyncio.Event()
@@ -233,7 +231,6 @@ def test_call_succeeds_no_matter_when_background_tasks_are_cancelled(
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_a_client_whose_close_is_cancelled_is_closed(node: FakeNode, run: Callable[[Body], None]) -> None:
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         lock = client.lock("a", ttl=1)

@@ -52,7 +52,6 @@ def with_failed_call(client: LockdClient) -> None:
 
 
 @pytest.mark.slow_but_first
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize(
     "use", [with_block, with_reentrant_lock, with_callback_that_refers_to_its_lock, with_failed_call]
 )
@@ -69,7 +68,6 @@ def test_dropped_blocking_client_leaves_no_thread_or_connection(
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize("has_moved", [False, True])
 def test_dropped_asyncio_client_leaves_no_task_on_a_running_loop(node: FakeNode, has_moved: bool) -> None:
     async def use() -> Callable[[], object]:
@@ -116,7 +114,6 @@ def test_asyncio_client_that_only_a_held_lock_refers_to_keeps_renewing(node: Fak
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.usefixtures("frequent_renewals")
 def test_session_of_a_dropped_client_is_kept_alive_and_can_be_closed(node: FakeNode) -> None:
     with LockdClient(port=node.port).open_session(ttl=LONG_TTL_S) as session:

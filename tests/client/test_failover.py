@@ -148,7 +148,6 @@ def test_client_retries_a_request_refused_as_too_old_with_a_new_id_and_expiry_ti
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_client_treats_a_host_that_never_responds_as_unavailable_and_tries_the_next(
     nodes: list[FakeNode], client: LockdClient
 ) -> None:
@@ -336,7 +335,6 @@ def test_outcome_unknown_error_keeps_its_fields_when_pickled() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("streams", [True, False], ids=["stream", "unary"])
-@pytest.mark.usefixtures("stall_free_clock")
 def test_client_recovers_after_hitting_the_thread_limit(monkeypatch: pytest.MonkeyPatch, streams: bool) -> None:
     """A container may be at its thread limit while the client reconnects, and gRPC needs threads for that."""
     start, failed = threading.Thread.start, list[str]()

@@ -87,7 +87,6 @@ def test_fork_during_a_call_leaves_the_client_usable_in_both_processes(
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_inherited_locks_are_lost_in_the_child_and_stay_held_in_the_parent(node: FakeNode) -> None:
     out = run(
         """
@@ -137,7 +136,6 @@ def test_inherited_locks_are_lost_in_the_child_and_stay_held_in_the_parent(node:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_forked_child_does_not_inherit_the_acquisition_count_of_a_reentrant_lock(node: FakeNode) -> None:
     out = run(
         """
@@ -171,7 +169,6 @@ def test_forked_child_does_not_inherit_the_acquisition_count_of_a_reentrant_lock
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_a_thread_that_waits_for_a_lock_goes_on_waiting_after_a_fork(node: FakeNode) -> None:
     out = run(
         """
@@ -247,7 +244,6 @@ def test_signal_during_a_fork_is_handled_after_the_fork(stall_s: float, node: Fa
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize("kind", ["LockdClient", "AsyncLockdClient"])
 def test_children_forked_before_a_client_is_first_used_get_distinct_client_ids(node: FakeNode, kind: str) -> None:
     """As with Celery or gunicorn's --preload, two children send identical first requests. Only one may get the lock."""
@@ -276,7 +272,6 @@ def test_children_forked_before_a_client_is_first_used_get_distinct_client_ids(n
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_asyncio_client_has_a_distinct_caller_id_in_each_forked_child(node: FakeNode) -> None:
     out = run(
         """
@@ -300,7 +295,6 @@ def test_asyncio_client_has_a_distinct_caller_id_in_each_forked_child(node: Fake
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_threads_that_start_together_in_a_forked_child_get_distinct_caller_ids(node: FakeNode) -> None:
     out = run(
         """
@@ -353,7 +347,6 @@ WITHOUT_HOOKS = """
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize(("kind", "wait"), [("LockdClient", ""), ("AsyncLockdClient", "asyncio.run")])
 def test_children_forked_without_at_fork_hooks_get_distinct_client_ids_and_owners(
     node: FakeNode, kind: str, wait: str
@@ -369,7 +362,6 @@ def test_children_forked_without_at_fork_hooks_get_distinct_client_ids_and_owner
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_child_forked_without_python_fork_hooks_owns_no_lock_and_gets_an_error_from_client_calls(
     node: FakeNode,
 ) -> None:
@@ -384,7 +376,6 @@ def test_child_forked_without_python_fork_hooks_owns_no_lock_and_gets_an_error_f
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_client_call_in_a_forked_child_fails_at_once_if_grpc_fork_support_is_off(node: FakeNode) -> None:
     script = """
     client = LockdClient()
@@ -396,7 +387,6 @@ def test_client_call_in_a_forked_child_fails_at_once_if_grpc_fork_support_is_off
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_client_does_not_generate_its_random_ids_before_first_use(node: FakeNode) -> None:
     script = """
         import os

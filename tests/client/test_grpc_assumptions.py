@@ -29,7 +29,6 @@ def test_grpc_enables_fork_support_from_the_variable_that_the_client_sets(node: 
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_grpc_works_in_a_child_forked_right_after_the_last_client_was_freed(node: FakeNode) -> None:
     script = """
         import gc, os
@@ -46,7 +45,6 @@ def test_grpc_works_in_a_child_forked_right_after_the_last_client_was_freed(node
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_grpc_aio_has_a_recognizable_polling_thread_until_its_objects_are_collected(node: FakeNode) -> None:
     script = """
         import asyncio, gc

@@ -40,7 +40,6 @@ def client(node: FakeNode) -> Iterator[LockdClient]:
         yield client
 
 
-@pytest.mark.usefixtures("stall_free_clock")
 def test_lock_is_held_inside_its_block_and_released_afterwards(node: FakeNode, client: LockdClient) -> None:
     with client.lock("a", ttl=30, owner="me", reason="why", metadata={"k": "v"}, lock_delay=1) as lock:
         assert (lock.owned, lock.token, lock.locked()) == (True, 1, True)
@@ -150,7 +149,6 @@ def test_lock_all_holds_every_name_under_one_token(node: FakeNode, client: Lockd
     assert not node.holds
 
 
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.slow_but_first
 def test_lock_is_renewed_in_the_background(node: FakeNode, client: LockdClient) -> None:
     with client.lock("a", ttl=2) as lock:
@@ -173,7 +171,6 @@ def test_unrenewed_lock_is_lost_at_its_local_deadline(
     eventually(lambda: not node.holds)
 
 
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.slow
 def test_failing_callback_does_not_stop_renewals(
     node: FakeNode, client: LockdClient, monkeypatch: pytest.MonkeyPatch
@@ -194,7 +191,6 @@ def test_failing_callback_does_not_stop_renewals(
         eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) > renewals + 1)
 
 
-@pytest.mark.usefixtures("stall_free_clock")
 def test_lock_is_lost_when_its_renewal_is_rejected(node: FakeNode, client: LockdClient) -> None:
     with pytest.raises(LockLost), client.lock("a", ttl=3) as lock:
         node.lose(lock.token)
@@ -227,7 +223,6 @@ def test_lost_lock_stays_lost_until_it_is_acquired_again(
     lock.release()
 
 
-@pytest.mark.usefixtures("stall_free_clock")
 def test_nearly_expired_grant_is_renewed_before_acquire_returns(node: FakeNode, client: LockdClient) -> None:
     """The margin for clock drift grows with the wait, and after an hour it exceeds the TTL."""
     node.waited_ms, node.lease_remaining_ms = 0, 500
@@ -337,7 +332,6 @@ def test_waiting_acquire_fails_over_to_the_next_node() -> None:
         assert acquired == [True]
 
 
-@pytest.mark.usefixtures("stall_free_clock")
 def test_lock_in_a_session_uses_the_sessions_lease(node: FakeNode, client: LockdClient) -> None:
     with client.open_session(ttl=30) as session, client.lock("a", session=session) as lock:
         (request,) = node.calls(lockd_pb2.LockRequest)

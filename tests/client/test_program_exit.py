@@ -44,7 +44,6 @@ def test_program_waits_for_the_thread_that_a_dropped_client_has_started() -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize(
     ("name", "call"), [("lockd-stream", "client.is_locked('a')"), ("lockd-watch", "next(client.watch())")]
 )
@@ -87,7 +86,6 @@ def test_call_that_is_about_to_start_opens_no_connection_after_close(
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_program_that_holds_a_lock_until_it_exits_is_not_told_of_a_loss() -> None:
     script = """
     import atexit, os
@@ -105,7 +103,6 @@ def test_program_that_holds_a_lock_until_it_exits_is_not_told_of_a_loss() -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_holder_is_told_if_its_lease_ends_during_a_later_exit_handler() -> None:
     script = """
     import atexit, threading, types
@@ -129,7 +126,6 @@ def test_holder_is_told_if_its_lease_ends_during_a_later_exit_handler() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_signal_handler_can_close_the_client_at_any_point_of_a_wait_for_the_loss() -> None:
     """A trace function stands in for the handler, because it can run before each line in turn."""
     script = """

@@ -64,7 +64,6 @@ def test_failed_grpc_calls_are_freed_after_the_client_closes(uncollected: None) 
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_an_asyncio_stream_that_was_closed_is_freed(uncollected: None) -> None:
     """Its connection stays open for as long as the call object exists."""
 
@@ -85,7 +84,6 @@ def test_an_asyncio_stream_that_was_closed_is_freed(uncollected: None) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize("is_cancelled", [False, True], ids=["closed", "cancelled"])
 def test_asyncio_watch_that_has_ended_is_freed(uncollected: None, is_cancelled: bool) -> None:
     """Otherwise its connection stays open until the node closes it as idle, which gRPC reports on stderr."""

@@ -93,7 +93,6 @@ def test_release_of_a_lock_that_was_lost_unnoticed_is_logged(node, client, caplo
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_release_waits_if_too_many_are_outstanding(node, monkeypatch, caplog):
     monkeypatch.setattr(releases, "RELEASES_MAX", 2)
     with LockdClient(node.endpoint) as client:
@@ -195,7 +194,6 @@ def test_wait_that_is_not_a_bool_is_refused_and_the_lock_stays_held(client, wait
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_forked_child_that_closes_its_client_before_os_exit_leaves_no_lock(node):
     node.before.extend([lambda _: None, Fail(grpc.StatusCode.UNAVAILABLE, "NO_LEADER")])
     script = """

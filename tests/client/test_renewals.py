@@ -65,7 +65,6 @@ def take(client: LockdClient) -> weakref.ref[Lock]:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.usefixtures("frequent_renewals")
 def test_a_lock_is_not_renewed_once_its_object_is_gone(node: FakeNode) -> None:
     with LockdClient(port=node.port) as client:
@@ -122,7 +121,6 @@ def test_implicit_lock_sessions_expire_once_the_client_and_its_locks_are_garbage
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.usefixtures("frequent_renewals")
 def test_a_session_is_not_kept_alive_once_its_object_is_gone(node: FakeNode) -> None:
     async def use() -> None:

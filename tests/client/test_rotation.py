@@ -186,7 +186,6 @@ def test_waiting_lock_request_is_not_resent_when_the_access_token_is_replaced(
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_no_calls_fail_when_a_node_asks_a_busy_client_to_reconnect(authority: CertificateAuthority) -> None:
     state, guard = State(), Guard(tls=authority.node(1))
     with (
@@ -214,7 +213,6 @@ def test_unary_call_is_retried_after_a_reconnect_request() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_calls_time_out_if_a_node_always_asks_to_reconnect(authority: CertificateAuthority) -> None:
     """If a node always asks to reconnect, calls still time out after a limited number of attempts."""
     with FakeNode() as node, LockdClient(port=node.port, timeout=1.5) as client:
@@ -252,7 +250,6 @@ def test_token_is_not_sent_to_a_remote_leader_in_clear_text() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_tls_client_works_in_parent_and_child_after_a_fork(node: FakeNode, authority: CertificateAuthority) -> None:
     from tests.client.programs import run
 

@@ -122,7 +122,6 @@ def test_held_lock_keeps_its_unreferenced_session_alive(node: FakeNode, client: 
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_lost_reentrant_lock_blocks_other_threads_until_its_last_release(node: FakeNode, client: LockdClient) -> None:
     lock = client.lock("a", ttl=3, reentrant=True)
     owned: list[bool] = []
@@ -206,7 +205,6 @@ def test_failed_session_close_is_retried_in_the_background(node: FakeNode, clien
         client_clock.advance_until(lambda: not node.holds)
 
 
-@pytest.mark.usefixtures("stall_free_clock")
 def test_interrupted_close_still_closes_the_client(
     node: FakeNode, client: LockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -410,7 +408,6 @@ def renewals(node: FakeNode, lock: Lock) -> int:
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
-@pytest.mark.usefixtures("stall_free_clock")
 def test_sys_exit_in_an_on_lost_callback_does_not_stop_the_renewal_of_other_locks(
     node: FakeNode, client: LockdClient
 ) -> None:

@@ -50,7 +50,6 @@ def test_interrupt_at_any_line_does_not_change_whether_a_signal_interrupts_syste
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_c_level_signal_handler_survives_lock_calls_and_a_fork(node: FakeNode) -> None:
     out = run(
         """

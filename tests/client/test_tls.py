@@ -246,7 +246,6 @@ def test_event_watch_survives_access_token_revocation_only_if_the_token_was_repl
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_lock_is_lost_when_its_access_token_is_revoked(node: FakeNode, authority: CertificateAuthority) -> None:
     with LockdClient(port=node.port, timeout=LONG_S, token=TOKEN, cacert=authority.ca) as client:
         lock = client.lock("a", ttl=2)

@@ -58,7 +58,6 @@ def test_create_token_with_a_lost_response_creates_one_token(node: FakeNode, cli
     assert (first.request.client, first.request.sequence) == (second.request.client, second.request.sequence)
 
 
-@pytest.mark.usefixtures("stall_free_clock")
 def test_create_token_can_be_retried_with_the_same_request_and_secret(node: FakeNode) -> None:
     secret = "s" * 32
     node.guard.access.after += [BROKE_OFF] * 1000

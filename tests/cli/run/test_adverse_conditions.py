@@ -79,7 +79,6 @@ def test_hangup_of_the_parent_shell_releases_the_lock_silently(node: FakeNode, t
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_terminal_hangup_removes_a_waiting_lockd_run_from_the_lock_queue(node: FakeNode, tmp_path: Path) -> None:
     ran, said = tmp_path / "ran", tmp_path / "said"
     with LockdClient(port=node.port) as client:
@@ -93,7 +92,6 @@ def test_terminal_hangup_removes_a_waiting_lockd_run_from_the_lock_queue(node: F
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_run_under_nohup_keeps_waiting_after_a_hangup(node: FakeNode, tmp_path: Path) -> None:
     ran, said = tmp_path / "ran", tmp_path / "said"
     with LockdClient(port=node.port) as client:
@@ -117,7 +115,6 @@ def test_lost_lock_exits_75_after_the_terminal_hangs_up(node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_run_exits_130_if_its_terminal_closes_while_it_waits_for_the_lock(node: FakeNode) -> None:
     with LockdClient(port=node.port) as client:
         client.try_lock("a", ttl=0)
@@ -128,7 +125,6 @@ def test_run_exits_130_if_its_terminal_closes_while_it_waits_for_the_lock(node: 
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.linux
 def test_a_release_that_failed_does_not_change_the_commands_exit_code(node: FakeNode) -> None:
     """The exit code also stays the same if the failure cannot be printed."""
@@ -142,7 +138,6 @@ def test_a_release_that_failed_does_not_change_the_commands_exit_code(node: Fake
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_parent_shell_can_read_from_the_terminal_after_lockd_run_exits(node: FakeNode) -> None:
     """A shell without job control does not take it back by itself."""
     script = '"$@"; read x; echo "g"ot "$x"'
@@ -155,7 +150,6 @@ def test_parent_shell_can_read_from_the_terminal_after_lockd_run_exits(node: Fak
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_command_under_lockd_run_can_read_a_tty_that_is_not_its_controlling_terminal(node: FakeNode) -> None:
     """As under setsid(1), `lockd run` can neither give the terminal to the command nor take it back."""
     here, there = os.openpty()
@@ -319,7 +313,6 @@ def test_signal_between_grant_and_command_start_releases_the_lock(node: FakeNode
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_signal_during_command_startup_terminates_the_command(node: FakeNode) -> None:
     """The signal goes to the command, so the exit code is 128 + N although the command never ran."""
     with Started(node, *signalled_at("call", "_packed")) as process:
@@ -377,7 +370,6 @@ def test_internal_error_ends_the_command_before_the_lock_is_released(node: FakeN
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_failed_release_does_not_mask_an_internal_error(node: FakeNode) -> None:
     node.before.extend([lambda _context: None, Fail(grpc.StatusCode.PERMISSION_DENIED)])
     with Started(node, *run_of(("sh", "-c", ENDLESS), code=RAISES)) as process:
@@ -411,7 +403,6 @@ finally:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_late_lock_loss_notification_does_not_write_to_a_reused_file_descriptor(node: FakeNode) -> None:
     with Started(node, *run_of(("true",), code=TOLD_LATE)) as process:
         assert process.end() == (0, "1 []\n", "")

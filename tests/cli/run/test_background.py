@@ -73,7 +73,6 @@ def test_run_with_the_close_option_releases_the_lock_without_waiting_for_backgro
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_run_releases_the_lock_without_waiting_for_a_daemonized_child(node: FakeNode, end: Path) -> None:
     """A daemon has its own session. A warning says that it keeps running without the lock."""
     with Started(node, *lockd_run(f"setsid sh -c 'echo $$; {UNTIL_TOLD}' & read x; exit 3")) as process:
@@ -90,7 +89,6 @@ def test_run_releases_the_lock_without_waiting_for_a_daemonized_child(node: Fake
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_run_prints_no_message_about_a_short_lived_background_process(node: FakeNode) -> None:
     """A process counts as short-lived for LEFTOVER_WAIT_S, which is made longer here than any stall."""
     patient = f"from lockd.run import supervisor; supervisor.LEFTOVER_WAIT_S = {TIMEOUT_S / 2}; {MAIN}"
@@ -99,7 +97,6 @@ def test_run_prints_no_message_about_a_short_lived_background_process(node: Fake
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_run_does_not_wait_for_child_processes_inherited_from_the_shell(node: FakeNode, end: Path) -> None:
     shell = ("sh", "-c", f'({UNTIL_TOLD}) >&- 2>&- & timeout 60 sh -c "{UNTIL_TOLD}" >&- 2>&- & exec "$@"', "sh")
     with Started(node, *shell, *lockd_run("exit 3")) as process:
@@ -125,7 +122,6 @@ def test_signal_to_lockd_run_ends_the_commands_background_processes(
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_ctrl_c_ends_background_processes(node: FakeNode, end: Path) -> None:
     with on_a_terminal(node, "env", f"END={end}", *lockd_run(f"({UNTIL_TOLD}) &")) as terminal:
         terminal.sees("Ctrl-C stops")
@@ -210,7 +206,6 @@ main()
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_run_waits_for_the_process_group_without_procfs(node: FakeNode, end: Path) -> None:
     with Started(node, *run_of(("sh", "-c", f"({UNTIL_TOLD}) & exit 3"), code=WITHOUT_PROC)) as process:
         assert "sh exited and left the process group " in says_what_it_waits_for(process)
@@ -221,7 +216,6 @@ def test_run_waits_for_the_process_group_without_procfs(node: FakeNode, end: Pat
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_run_forwards_signals_to_children_that_left_the_process_group(node: FakeNode, end: Path) -> None:
     with Started(node, *lockd_run(f"timeout 60 sh -c 'echo; {UNTIL_TOLD}' & wait")) as process:
         process.line()

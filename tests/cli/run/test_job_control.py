@@ -86,7 +86,6 @@ def test_ctrl_z_stops_the_command_in_a_pipeline(node: FakeNode, end: Path) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_ctrl_z_stops_a_command_that_was_started_in_the_background(node: FakeNode, end: Path) -> None:
     with in_background_then_foreground(node, quoted(lockd_run(until(end) + "; exit 3")), end) as terminal:
         command, _ = processes(end)
@@ -99,7 +98,6 @@ def test_ctrl_z_stops_a_command_that_was_started_in_the_background(node: FakeNod
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_ctrl_z_stops_a_command_that_ignores_sigtstp(node: FakeNode, end: Path) -> None:
     with shell(node) as terminal:
         terminal.type(quoted(lockd_run('trap "" TSTP; ' + until(end))) + " | cat\n")
@@ -123,7 +121,6 @@ def test_ctrl_z_on_lockd_run_stops_a_child_in_another_unix_session(node: FakeNod
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_lockd_run_keeps_renewing_the_lock_while_its_child_process_is_suspended(node: FakeNode, end: Path) -> None:
     """A debugger stops and continues only the command, without involving `lockd run`."""
     with shell(node) as terminal:
@@ -139,7 +136,6 @@ def test_lockd_run_keeps_renewing_the_lock_while_its_child_process_is_suspended(
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize("inside", ['exec "$@"', '"$@"; true'], ids=["the command", "in a script"])
 def test_ctrl_z_stops_the_command_of_a_nested_run(node: FakeNode, end: Path, inside: str) -> None:
     inner = run_of(("sh", "-c", until(end)))
@@ -207,7 +203,6 @@ def test_command_is_not_resumed_if_the_lock_was_broken_while_suspended(lockd_ser
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 @as_root
 def test_ctrl_z_suspends_nothing_if_the_command_belongs_to_another_user(node: FakeNode) -> None:
     """Otherwise the command would keep running while the lock is not renewed."""
@@ -226,7 +221,6 @@ def test_ctrl_z_suspends_nothing_if_the_command_belongs_to_another_user(node: Fa
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_ctrl_z_is_ignored_if_the_caller_ignored_sigtstp(node: FakeNode, end: Path) -> None:
     run = redirected(renewing_run(until(end)), "", 'trap "" TSTP; ')
     with shell(node) as terminal:
@@ -298,7 +292,6 @@ def test_pager_can_read_the_terminal_after_ctrl_z_and_fg(node: FakeNode, end: Pa
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_a_command_that_opens_the_terminal_by_itself_can_read_from_it(node: FakeNode, end: Path) -> None:
     """A program that prompts for a password does this."""
     run = lockd_run(f"{until(end)}; read x </dev/tty; exit $x")

@@ -42,7 +42,6 @@ def starts(node: FakeNode, script: str, *options: str, trap: str = "") -> Proces
 
 
 @pytest.mark.slow_but_first
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize(
     ("script", "code"), [("exit 0", 0), ("exit 7", 7), ("kill -TERM $$", 143), ("kill -KILL $$", 137)]
 )
@@ -77,7 +76,6 @@ def test_invalid_arguments_are_reported_before_the_lock_is_requested(
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_invalid_executable_exits_126_and_releases_the_lock(node: FakeNode, tmp_path: Path) -> None:
     program = tmp_path / "program"
     program.write_bytes(b"\x7fELF nonsense")
@@ -88,7 +86,6 @@ def test_invalid_executable_exits_126_and_releases_the_lock(node: FakeNode, tmp_
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_nonblocking_run_skips_the_command_if_the_lock_is_held(node: FakeNode) -> None:
     with LockdClient(port=node.port) as client:
         client.try_lock("a", ttl=0, owner="ann")
@@ -106,7 +103,6 @@ def test_run_skips_the_command_if_no_node_is_reachable(node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_run_waits_for_the_lock_by_default(node: FakeNode) -> None:
     with LockdClient(port=node.port) as client:
         held = client.try_lock("a", ttl=0)
@@ -121,14 +117,12 @@ def test_run_waits_for_the_lock_by_default(node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_command_gets_the_lock_name_and_fencing_token_in_its_environment(node: FakeNode) -> None:
     script = 'echo "$LOCKD_NAME $LOCKD_FENCE $GRPC_VERBOSITY"; cat'
     assert ended(node, "a", "--", "sh", "-c", script, stdin="given") == (0, "a 1 \ngiven", "")
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_run_passes_its_options_to_the_lock_request(node: FakeNode) -> None:
     ended(node, "-s", "a", "b", "--ttl", "20", "--owner", "ann", "--lock-delay", "3", "--", "true")
     (request,) = node.calls(lockd_pb2.LockRequest)
@@ -137,13 +131,11 @@ def test_run_passes_its_options_to_the_lock_request(node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_lockd_run_passes_several_lock_names_in_one_environment_variable_with_one_per_line(node: FakeNode) -> None:
     assert ended(node, "a b", "c", "--", "sh", "-c", 'echo "$LOCKD_NAME"') == (0, "a b\nc\n", "")
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_command_under_lockd_run_inherits_no_extra_ignored_or_blocked_signals(node: FakeNode) -> None:
     """The command inherits only the signal settings that `lockd run` itself inherited."""
@@ -165,7 +157,6 @@ def test_signals_are_forwarded_to_the_command_and_its_children(node: FakeNode, n
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_command_that_handles_a_signal_keeps_its_exit_code(node: FakeNode) -> None:
     with starts(node, ENDLESS, trap="'exit 5' TERM") as process:
         process.popen.send_signal(signal.SIGTERM)
@@ -232,7 +223,6 @@ def test_children_of_the_command_do_not_outlive_the_lock(node: FakeNode) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_exit_code_is_passed_on_when_sigchld_is_ignored(node: FakeNode) -> None:
     ignoring = (
         "import os, signal, sys; signal.signal(signal.SIGCHLD, signal.SIG_IGN); os.execv(sys.argv[1], sys.argv[1:])"
@@ -243,7 +233,6 @@ def test_exit_code_is_passed_on_when_sigchld_is_ignored(node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_broken_lock_kills_the_command_at_once(node: FakeNode) -> None:
     with Started(node, *renewing_run(f"trap '' TERM; echo; {ENDLESS}")) as process:
         process.line()
@@ -283,7 +272,6 @@ def lockd_run(script: str) -> tuple[str, ...]:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_command_under_lockd_run_can_read_from_the_terminal(node: FakeNode) -> None:
     with on_a_terminal(node, *lockd_run('echo ready; read x; echo "got $x"')) as terminal:
         terminal.sees("ready")
@@ -293,7 +281,6 @@ def test_command_under_lockd_run_can_read_from_the_terminal(node: FakeNode) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_ctrl_c_ends_the_command_under_lockd_run(node: FakeNode) -> None:
     with on_a_terminal(node, *lockd_run(f"echo ready; {ENDLESS}")) as terminal:
         terminal.sees("ready")
@@ -316,7 +303,6 @@ def test_ctrl_z_suspends_the_command_and_fg_resumes_it(node: FakeNode) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("stall_free_clock")
 def test_command_in_a_pipeline_can_read_from_the_terminal(node: FakeNode) -> None:
     with shell(node) as terminal:
         terminal.type(quoted(lockd_run('read x; echo "g"ot $x')) + ' | cat; echo do"ne"\n')

@@ -75,7 +75,6 @@ def test_read_locks_are_shared_and_have_distinct_ids(locker: ResourceLocker) -> 
 
 
 @pytest.mark.slow_but_first
-@pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize(("first", "second"), [("write", "read"), ("read", "write"), ("write", "write")])
 @pytest.mark.parametrize("who", [ANN, BOB])
 def test_conflict_with_a_write_lock_raises_without_waiting(
