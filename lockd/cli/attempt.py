@@ -100,7 +100,7 @@ class Attempt:
                 needs_contact=is_given("timeout") or not (asks_to_wait or is_scheduled),
                 **options,
             )
-        return client._lock(spec, auto_renew=auto_renew)
+        return client._lock(spec, auto_renew=auto_renew)  # noqa: SLF001 - a spec has options that are not public
 
     def acquire(self, client: "LockdClient", lock: "Lock") -> None:
         """Tries to acquire the lock. While it waits, it shows the current holder if stderr is a terminal."""

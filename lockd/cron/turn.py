@@ -151,7 +151,7 @@ class Turn:
     async def _acquire(self, client: AsyncLockdClient) -> AsyncLock | None:
         """Returns the lock once it is held, or logs why it was not granted."""
         wait = self._job.options.longest_wait
-        lock = client._lock(self._lock_spec(), independent=True)
+        lock = client._lock(self._lock_spec(), independent=True)  # noqa: SLF001 - the spec's options are not public
         try:
             if await lock.acquire(blocking=wait > 0, timeout=wait if 0 < wait < math.inf else -1):
                 return lock

@@ -24,7 +24,7 @@ class Ticker:
 
     A quick iteration only moves commands and entries along. A full one also does the scheduled work. With full
     iterations only, three nodes used 12 to 19 % more CPU per lock for a single caller, and 5 % more for 64 tasks
-    (`python -m bench.beside --checkout DIR --tasks 1`, 2 cores).
+    (measured on 2 cores).
     """
 
     def __init__(self, clock: Clock, stall_after_s: float) -> None:

@@ -30,7 +30,8 @@ def _equivalent_ctype() -> str | None:
 
     Before 3.15, Python turns on UTF-8 mode by itself only if it has started in the C locale.
     """
-    is_explained = os.environ.get("LC_ALL") or os.environ.get("PYTHONUTF8") or "utf8" in sys._xoptions
+    has_option = "utf8" in sys._xoptions  # noqa: SLF001 - documented despite its name
+    is_explained = os.environ.get("LC_ALL") or os.environ.get("PYTHONUTF8") or has_option
     if is_explained or not sys.flags.utf8_mode or sys.version_info >= (3, 15):
         return os.environ["LC_CTYPE"]
     return None if os.environ.get("LANG", "") in ("", "C", "POSIX") else "C"

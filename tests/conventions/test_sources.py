@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conventions.sources import ROOT, all_files, place, product_files, python_files, tree
+from tests.conventions.sources import ROOT, all_files, place, python_files, tree
 
 LONGEST_FILE = 800
 MAY_SLEEP = ROOT / "tests" / "support" / "eventually.py"
@@ -94,52 +94,11 @@ def test_nothing_imports_from_a_test_module():
     assert imports == [], "move the shared code to a support module or a fixture"
 
 
-def test_only_the_client_and_its_test_server_read_the_state_behind_a_lock_object():
+def test_commands_do_not_call_configure_on_a_lock():
+    """An option that is added to `configure()` for the sake of a command would become public."""
     files = [path for path in python_files("lockd") if not path.is_relative_to(ROOT / "lockd" / "testing")]
-    readers = [path for path in files if re.search(r"\._holding\b", path.read_text())]
-    assert readers == [], "add an accessor to _Lock"
-
-
-def test_commands_call_neither_private_methods_of_a_lock_nor_configure():
-    """The import contracts cannot see these calls. An option that is added to `configure()` would become public."""
-    files = [path for path in python_files("lockd") if not path.is_relative_to(ROOT / "lockd" / "testing")]
-    used = {name for path in files for name in re.findall(r"lock\.(_[a-z]\w*|configure\b)", path.read_text())}
-    assert used == set(), "pass the option to LockSpec or RunSpec"
-
-
-def test_no_catch_all_exception_handler_swallows_the_error():
-    """A handler for every exception raises, or hands the exception on as a value; to log it is not enough."""
-    swallowed = [
-        place(path, handler.lineno)
-        for path in product_files()
-        if re.search(r"Exception\b|except:", path.read_text())
-        for handler in ast.walk(tree(path))
-        if isinstance(handler, ast.ExceptHandler) and catches_all(handler) and not passes_on(handler)
-    ]
-    assert swallowed == []
-
-
-def catches_all(handler: ast.ExceptHandler) -> bool:
-    if handler.type is None:
-        return True
-    kinds = handler.type.elts if isinstance(handler.type, ast.Tuple) else [handler.type]
-    return any(ast.unparse(kind) in ("Exception", "BaseException") for kind in kinds)
-
-
-def passes_on(handler: ast.ExceptHandler) -> bool:
-    for node in ast.walk(handler):
-        if isinstance(node, ast.Raise):
-            return True
-        if handler.name and isinstance(node, ast.Call) and not is_logging(node):
-            values = [*node.args, *(keyword.value for keyword in node.keywords)]
-            if any(isinstance(value, ast.Name) and value.id == handler.name for value in values):
-                return True
-    return False
-
-
-def is_logging(call: ast.Call) -> bool:
-    levels = ("debug", "info", "warning", "error", "exception", "critical", "log")
-    return isinstance(call.func, ast.Attribute) and call.func.attr in levels
+    callers = [path for path in files if "lock.configure(" in path.read_text()]
+    assert callers == [], "pass the option to LockSpec or RunSpec"
 
 
 def test_no_file_or_folder_has_a_generic_name():

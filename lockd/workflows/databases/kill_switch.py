@@ -100,7 +100,7 @@ class KillSwitch:
 
     def _keep(self) -> None:
         with suppress(pymysql.err.Error), selectors.DefaultSelector() as replies:
-            replies.register(self._killer.connection._sock, selectors.EVENT_READ)
+            replies.register(self._killer.connection._sock, selectors.EVENT_READ)  # noqa: SLF001 - no public accessor
             while not self._stopping.wait(RENEWAL_INTERVAL_S):
                 if replies.select(0):  # If someone has ended the killer, nothing would stop the statement later.
                     self._kill()
