@@ -19,6 +19,7 @@ const OPTIONS = {
   'grpc.keepalive_timeout_ms': 1000,
   'grpc.keepalive_permit_without_calls': 1,
   'grpc.max_reconnect_backoff_ms': 1000,
+  'grpc.enable_http_proxy': 0,
 }
 
 const [addresses, name, steps] = process.argv.slice(2)

@@ -14,6 +14,8 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
+from tests import PROXY_VARIABLES
+
 PORTS = range(12_000, 22_000)
 """The ports that servers may use. They lie below Linux's ephemeral range, so that no outgoing connection takes a
 server's port while the server is down.
@@ -59,3 +61,9 @@ def _reserve(port: int) -> bool:
 def _reservations() -> int:
     """Opens the shared file. It is never closed, because that would release all the locks of this process."""
     return os.open(Path(tempfile.gettempdir(), f"lockd-test-ports-{os.getuid()}"), os.O_RDWR | os.O_CREAT, 0o600)
+
+
+def unreachable_proxy() -> dict[str, str]:
+    """Returns environment variables that send all traffic to a proxy at a closed port."""
+    proxies = dict.fromkeys(PROXY_VARIABLES, f"http://127.0.0.1:{free_port()}")
+    return proxies | dict.fromkeys(("no_proxy", "NO_PROXY", "no_grpc_proxy"), "")
