@@ -1,8 +1,8 @@
 """A pytest plugin that chooses the slow and external tests that every change must pass.
 
 `.ci/run` loads it with `-p tests.support.gate`, and `.ci/run --all` runs all tests without it. The gate has every slow
-test that FULL_RUN_ONLY does not list, and the external tests that EXTERNAL lists. Both contain patterns for the
-beginning of a test's ID below tests/, in which `*` stands for any text.
+test that FULL_RUN_ONLY does not list or that PROMISES does, and the external tests that EXTERNAL lists. All three
+contain patterns for the beginning of a test's ID below tests/, in which `*` stands for any text.
 """
 
 from collections import Counter
@@ -26,6 +26,28 @@ FULL_RUN_ONLY = (
     "workflows/",
     "*/test_schemathesis.py",
 )
+
+PROMISES = (
+    "workflows/*/test_promises.py",
+    "workflows/event/test_follow_ups.py::test_refused_follow_up",
+    "workflows/event/test_order.py::test_events_run_in_order",
+    "workflows/event/test_order.py::*retr",
+    "workflows/event/test_remaining_jobs.py::*time_limit",
+    "workflows/event/test_workflow.py::test_ehive_job_is_tracked",
+    "workflows/event/test_workflow.py::test_event_job_fails",
+    "workflows/handover/test_access.py",
+    "workflows/handover/test_copy_step.py",
+    "workflows/handover/test_identity.py",
+    "workflows/handover/test_order.py::test_late_dispatch",
+    "workflows/handover/test_order.py::test_late_handover_fails",
+    "workflows/handover/test_order.py::test_retry",
+    "workflows/handover/test_required_checks.py",
+    "workflows/handover/test_trying_again.py::*resubmission",
+    "workflows/handover/test_workflow.py::*lock",
+    "workflows/handover/test_workflow.py::*resumed",
+    "workflows/jobs/test_pool.py::test_job_step_is_stopped",
+)
+"""These slow tests protect users' databases, the order of their jobs, and what counts as a success."""
 
 EXTERNAL = (
     "cli/run/",
@@ -53,7 +75,7 @@ def matches(nodeid: str, patterns: tuple[str, ...]) -> bool:
 def is_in_gate(nodeid: str, *, is_external: bool) -> bool:
     if matches(nodeid, EXTERNAL):
         return True
-    return not is_external and not matches(nodeid, FULL_RUN_ONLY)
+    return not is_external and (matches(nodeid, PROMISES) or not matches(nodeid, FULL_RUN_ONLY))
 
 
 @pytest.hookimpl(trylast=True)  # after -m has selected

@@ -1,0 +1,105 @@
+"""Tests that a handover replaces or drops a database only when the manual says so.
+
+These tests are in the gate. They use the real job engine, and look only at the databases and at what a job reports.
+"""
+
+import json
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from lockd.workflows import databases
+from lockd.workflows.jobs import State
+from tests.workflows.handover import samples
+from tests.workflows.handover.engine import Service
+from tests.workflows.handover.samples import CORE, genes
+from tests.workflows.handover.stepwise import fail, retry, work
+
+pytestmark = pytest.mark.slow
+
+COUNT = "SELECT COUNT(*) FROM gene"
+PASSING = {"value": COUNT, "at_least": 1}
+OLD_ASSEMBLY = "homo_sapiens_core_100_36"
+
+
+def write_checks(folder, *checks):
+    named = [{"name": f"Check{number}", "expects": "all is well", **check} for number, check in enumerate(checks, 1)]
+    (folder / "checks.yml").write_text(json.dumps(named))
+    return str(folder / "checks.yml")
+
+
+@pytest.fixture
+def service(tmp_path, lockd_client):
+    """Yields a service whose target has one gene."""
+    service = Service(tmp_path, lockd_client, dc_uri=write_checks(tmp_path, PASSING))
+    samples.sqlite(Path(service.target.path), genes=1)
+    with closing(service.jobs.database):
+        yield service
+        assert service.workers.stop()
+    assert list(lockd_client.list()) == []
+
+
+@pytest.fixture
+def old(service):
+    """Hands over an earlier assembly, submits the handover `job` that supersedes it, and returns the former."""
+    service.submit(samples.sqlite(service.folder / "from-old" / f"{OLD_ASSEMBLY}.db"), "old")
+    assert work(service, "old").state is State.SUCCEEDED
+    service.submit(service.source(3), "job")
+    return service.target.with_name(OLD_ASSEMBLY)
+
+
+def staged(service):
+    """Returns the names of all files in the staging folder, including any working copies."""
+    return sorted(path.name.removesuffix(".db") for path in (service.folder / "staging").iterdir())
+
+
+@pytest.mark.parametrize(
+    ("place", "state"),
+    [("copied", State.FAILED), ("swapped", State.FAILED), ("recorded", State.FAILED), ("swapped", State.CANCELLED)],
+)
+def test_unfinished_handover_restores_its_target_and_can_be_retried(service, place, state):
+    service.submit(service.source(3), "job")
+    end = fail if state is State.FAILED else partial(service.jobs.cancel, "handover", "job")
+    assert work(service, "job", place, end).state is state
+    assert genes(service.target) == 1
+    assert staged(service) == [CORE]
+    retry(service, "job")
+    assert work(service, "job").state is State.SUCCEEDED
+    assert genes(service.target) == 3
+    assert staged(service) == [CORE]
+
+
+def test_failure_after_the_metadata_step_keeps_the_new_content_and_says_so(service):
+    service.submit(service.source(3), "job")
+    assert work(service, "job", "events").state is State.FAILED
+    assert genes(service.target) == 3
+    assert any("keeps its new content" in message for message in service.messages("job"))
+
+
+@pytest.mark.parametrize(
+    "failing",
+    [{"value": COUNT, "at_most": 2}, {"no_rows": "SELECT * FROM no_such"}, {"command": ["sh", "-c", "kill -9 $$"]}],
+    ids=["wrong value", "broken query", "killed command"],
+)
+def test_one_failed_datacheck_among_others_keeps_the_target_also_in_a_retry(service, failing):
+    write_checks(service.folder, PASSING, {**PASSING, "groups": ["variation"]}, failing, PASSING)
+    service.submit(service.source(3), "job")
+    assert "Check3 expects" in work(service, "job").message
+    retry(service, "job")
+    assert work(service, "job").state is State.FAILED
+    assert genes(service.target) == 1
+
+
+def test_superseded_database_is_dropped_only_once_its_successor_is_final(service, old):
+    assert work(service, "job", "recorded").state is State.FAILED
+    assert databases.exists(old)
+    retry(service, "job")
+    assert work(service, "job").state is State.SUCCEEDED
+    assert staged(service) == [CORE]
+
+
+def test_superseded_database_is_kept_if_its_successor_has_vanished(service, old):
+    work(service, "job", "superseded", Path(service.target.path).unlink)
+    assert databases.exists(old)
