@@ -15,7 +15,7 @@ RELEASES = Path(__file__).with_name("releases")
 
 CODE = ("lockd", "pyclient", "pyproject.toml")
 
-NEWEST = "44382b68"
+NEWEST = "e25587a5"
 """The commit of the latest recorded release."""
 
 SUPERSEDED = {"ba60fd5": "ba8620c", "c82624f": "ba8620c"}

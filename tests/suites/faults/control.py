@@ -29,7 +29,7 @@ MEMBERS_MIN, MEMBERS_MAX = 3, 5
 DOWN_MAX_S = 3.0
 
 PREVIOUS, PREVIOUS_VERSION = "44382b68", 11
-"""The commit and the machine version of the release to which a node can be rolled back while the version is held."""
+"""The last release with an older machine version, and that version. While it is held, a node can be rolled back."""
 
 
 class Operator:

@@ -10,7 +10,7 @@ from tests.suites.upgrade_and_recovery.holders import TTL_S
 from tests.suites.upgrade_and_recovery.hosts import Hosts
 from tests.support.eventually import eventually
 
-OLD_VERSION = 11
+OLD_VERSION = 12
 """The machine version of the previous release."""
 
 SECRET, NEXT_SECRET, RETIRED_SECRET = "pki/peer.secret", "pki/next.secret", "retired.secret"
@@ -42,7 +42,9 @@ def try_upgrade(hosts: Hosts) -> None:
     for variables in hosts.variables.values():
         variables.append(f"{LIMIT_VARIABLE}={OLD_VERSION}")
     install(hosts, is_old=False)
-    assert f"held at {OLD_VERSION} by {LIMIT_VARIABLE} on nodes 1, 2, 3" in hosts.wait()
+    status = hosts.wait()
+    if VERSION > OLD_VERSION:
+        assert f"held at {OLD_VERSION} by {LIMIT_VARIABLE} on nodes 1, 2, 3" in status
     backup = str(hosts.folder / "held.backup")
     hosts.lockd("backup", backup)
     checked = hosts.run("restore", "--check", backup, is_old=True)
