@@ -4,9 +4,38 @@ import os
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 
-from lockd_client import AsyncLockdClient
+from lockd.wording import shorten_grpc_error
+from lockd_client import (
+    AsyncLockdClient,
+    LockdError,
+    OutcomeUnknown,
+    PermissionDenied,
+    RequestTooOld,
+    Unauthenticated,
+    Unavailable,
+)
 
 _PATH_VARIABLES = ("LOCKD_CONFIG", "LOCKD_TOKEN_FILE", "LOCKD_CACERT", "LOCKD_CERT", "LOCKD_KEY")
+
+_EXPLANATIONS: dict[type[LockdError], str] = {
+    Unavailable: "No node responded in time. Check that lockd is running (`lockd status`), and that --endpoint, "
+    "LOCKD_ENDPOINTS or client.toml lists its nodes.",
+    OutcomeUnknown: "No response arrived. Check the cluster with `lockd status`.",
+    RequestTooOld: "The request reached the cluster too late.",
+    PermissionDenied: "Permission denied. Use an access token with the required role and prefixes, or create one with "
+    "`lockd token create`.",
+    Unauthenticated: "Authentication failed. Check the access token (--token-file, LOCKD_TOKEN, LOCKD_TOKEN_FILE or "
+    "client.toml) or the client certificate (--cert and --key).",
+}
+"""These replace the client's own explanations, which give advice about Python arguments."""
+
+
+def describe_error(error: LockdError) -> str:
+    """Describes an error of the client for the scheduler's log."""
+    explanation = _EXPLANATIONS.get(type(error))
+    if explanation is None or error.reason == "NO_LEADER":
+        return shorten_grpc_error(str(error))
+    return shorten_grpc_error(" ".join([explanation, *error._detail_sentences()]))
 
 
 class Connection:

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from lockd.cron import host
+from lockd.cron.connection import describe_error
 from lockd.cron.crontab import Crontab, CrontabJob
 from lockd.cron.log import STDOUT, ClientWarnings
 from lockd.cron.timetable import Due, Note, Timetable
@@ -18,7 +19,7 @@ from lockd.cron.turn import Services, Turn
 from lockd.cron.watching import Watcher
 from lockd.logs.writer import start_thread
 from lockd.supervision.child import BY_SIGNAL
-from lockd.wording import counted, shorten_grpc_error
+from lockd.wording import counted
 from lockd_client import InvalidArgument, LockdError, PermissionDenied, Unauthenticated
 from lockd_client.clock import unix_time
 
@@ -170,7 +171,7 @@ class Scheduler:
         self._update_turns(crontab)
 
     def _update_turns(self, crontab: Crontab) -> None:
-        """Gives each turn its job's current line, or ends its wait if the job has been removed."""
+        """Gives each turn its job's current command, or ends its wait if the job has been removed."""
         if crontab.has_errors:
             return
         jobs = {job.name: job for job in crontab.jobs}
@@ -192,7 +193,7 @@ class Scheduler:
                     pages = [await client.periodic_jobs(name) for name in names]
                 break
             except LockdError as error:
-                problem = shorten_grpc_error(str(error))
+                problem = describe_error(error)
                 if type(error) in _MISCONFIGURED and not self._has_reached_cluster and not self._stops:
                     self._log.say(f"cannot use the cluster: {problem}")
                     self._exit_code = _MISCONFIGURED[type(error)]

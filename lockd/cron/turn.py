@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from lockd.cron import host
-from lockd.cron.connection import Connection
+from lockd.cron.connection import Connection, describe_error
 from lockd.cron.crontab import CrontabJob
 from lockd.cron.job_run import JobRun, describe_exit
 from lockd.cron.log import Log
@@ -19,7 +19,7 @@ from lockd.run.descriptions import describe_attempt
 from lockd.run.options import option_name
 from lockd.run.scripts import main_program
 from lockd.supervision.child import exit_code
-from lockd.wording import duration, shorten_grpc_error
+from lockd.wording import duration
 from lockd_client import AlreadyDone, AsyncLockdClient, AttemptsExhausted, LockdError, OutcomeUnknown
 from lockd_client._holds.lock_spec import LockSpec
 from lockd_client._schedules.run_spec import RunSpec
@@ -63,8 +63,6 @@ class Turn:
         self._run: JobRun | None = None
         self._is_waiting = False
         self._may_wait = True
-        self._is_queued = False
-        self._must_queue_again = False
         self._pending_signal = 0
         self._wasted_attempts = 0  # The cluster counts these, although the job was not started.
         self.task = asyncio.create_task(self._take())
@@ -76,15 +74,11 @@ class Turn:
         self._may_wait = False
 
     def update(self, job: CrontabJob) -> None:
-        """Switches to an edited line, unless the job has started. The turn keeps the schedule that made it due."""
-        before = self._job
-        options = replace(job.options, cron=before.options.cron, timezone=before.options.timezone)
-        self._job = replace(job, schedule=before.schedule, options=options)
-        has_new_options = options != before.options or job.overlaps != before.overlaps
-        if has_new_options and self._is_queued:
-            self._is_queued = False
-            self._must_queue_again = True
-            self.task.cancel()
+        """Switches to an edited command and its variables, unless the job has started.
+
+        The turn keeps its schedule and its options, so that it also keeps its deadline and its place in the queue.
+        """
+        self._job = replace(self._job, command=job.command, input=job.input, variables=job.variables)
 
     def send_signal(self, number: int) -> None:
         if self._run:
@@ -107,7 +101,7 @@ class Turn:
         except asyncio.CancelledError:
             self._say(f"left {self._key} to the other hosts")
         except LockdError as error:
-            self._say(f"did not run {self._key}: {shorten_grpc_error(str(error))}")
+            self._say(f"did not run {self._key}: {describe_error(error)}")
             return os.EX_UNAVAILABLE
         return os.EX_TEMPFAIL
 
@@ -124,7 +118,7 @@ class Turn:
         async with self._services.connection.client() as client:
             self._begin_wait()
             try:
-                lock = await self._acquire_with_current_options(client)
+                lock = await self._acquire(client)
             finally:
                 self._is_waiting = False
             if lock is None:
@@ -133,20 +127,6 @@ class Turn:
         return exit_code(await asyncio.wrap_future(run.ended))
 
     # ---- the wait
-
-    async def _acquire_with_current_options(self, client: AsyncLockdClient) -> AsyncLock | None:
-        """Calls `_acquire()`, and starts again if an edit changes the options, some of which the cluster applies."""
-        while True:
-            self._is_queued = self._job.options.longest_wait > 0
-            self._must_queue_again = False
-            try:
-                return await self._acquire(client)
-            except asyncio.CancelledError:
-                if not (self._must_queue_again and self._may_wait):
-                    raise
-                self.task.uncancel()
-            finally:
-                self._is_queued = False
 
     async def _acquire(self, client: AsyncLockdClient) -> AsyncLock | None:
         """Returns the lock once it is held, or logs why it was not granted."""
@@ -214,7 +194,7 @@ class Turn:
             await self._record_failed_start(client, token)
             with suppress(LockdError):  # It may have been lost, or released in the background.
                 await lock.release()
-            raise _StartFailed(shorten_grpc_error(str(error))) from error
+            raise _StartFailed(describe_error(error)) from error
         had_server = not spawner.has_lost_server
         try:
             run = self._run = await asyncio.to_thread(

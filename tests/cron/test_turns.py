@@ -259,27 +259,40 @@ def test_job_that_signals_its_own_process_group_fails_and_is_not_repeated(hosts,
 
 
 @slow
-@pytest.mark.parametrize(("options", "hour"), [("", 4), ("--time-limit 1h", 4), ("", 5)])
-def test_waiting_host_runs_the_edited_line(hosts, lockd_server, lockd_client, options, hour):
-    hosts.write(a="echo old >> runs")
+def test_waiting_host_runs_the_edited_command_with_its_old_options(hosts, lockd_server, lockd_client):
+    hosts.write(**{"a --owner old": "echo old >> runs"})
     scheduler = hosts.start()
     with lockd_client.lock("a", ttl=600):
         hosts.reach()
         lockd_server.until_waiting("a")
-        replace_file(hosts.crontab, f"WORD=new\n# lockd: a {options}\n0 {hour} * * * echo $WORD $(cat) >> runs%input\n")
+        replace_file(hosts.crontab, "WORD=new\n# lockd: a --owner new\n0 4 * * * echo $WORD $(cat) >> runs%input\n")
         scheduler.wait_for("lockd cron: loaded 1 job", count=2)
     scheduler.wait_for(f"a: finished {KEY}")
     assert hosts.read("runs") == "new input\n"
+    assert lockd_client.run_record("a", KEY).owner == "old"
+    hosts.reach(NEXT_DAY)
+    scheduler.wait_for(f"a: finished {NEXT_DAY}")
+    assert lockd_client.run_record("a", NEXT_DAY).owner == "new"
 
 
 @slow
-@pytest.mark.parametrize("arguments", [(), ("--run", "a")], ids=["scheduled", "by hand"])
-def test_waiting_host_queues_again_with_edited_options(hosts, lockd_server, lockd_client, arguments):
-    hosts.write(a="echo old")
-    with lockd_client.lock("a", ttl=600):
-        scheduler = hosts.start(*arguments, is_awaited=not arguments)
+def test_edit_is_applied_whole_if_a_new_option_does_not_fit_the_old_schedule(hosts, lockd_server, lockd_client):
+    hosts.crontab.write_text("# lockd: a\n* 4 * * * echo old\n# lockd: removed\n0 4 * * * true\n")
+    scheduler = hosts.start()
+    with lockd_client.lock_all(["a", "removed"], ttl=600):
         hosts.reach()
         lockd_server.until_waiting("a")
-        hosts.write(**{"a --owner edited --attempts 1": "echo new"})
-        eventually(lambda: [each.owner for each in lockd_server.waiters("a")] == ["edited"])
+        lockd_server.until_waiting("removed")
+        hosts.write(**{"a --grace 60s": "echo new"})
+        scheduler.wait_for(f"removed: left {KEY}")
     scheduler.wait_for("a | new")
+
+
+@slow
+def test_run_by_hand_stops_waiting_if_its_job_is_removed(hosts, lockd_server, lockd_client):
+    hosts.write(a="true")
+    with lockd_client.lock("a", ttl=600):
+        by_hand = hosts.start("--run", "a", is_awaited=False)
+        lockd_server.until_waiting("a")
+        hosts.write(b="true")
+        assert by_hand.process.wait(TIMEOUT_S) == 75
