@@ -17,6 +17,7 @@ retried. Autocommit connections are rejected, because the check would end before
 SQLite 3.35 or later, PostgreSQL, and MySQL and MariaDB with InnoDB are supported.
 """
 
+from inspect import iscoroutinefunction
 from typing import Any
 
 from lockd_client._config.extras import install
@@ -90,6 +91,7 @@ class SqlFence:
         checked_slot(slot)
         checked_token(token)
         if not isinstance(connection, Connection):
+            _require_session(connection)
             connection = connection.connection(bind_arguments={"clause": self.table})
         dialect = connection.dialect.name
         if dialect not in ROWS:
@@ -117,6 +119,16 @@ class SqlMarks:
         """Check a token with `SqlFence.check()` in a new transaction."""
         with self._engine.begin() as connection:
             self._fence.check(connection, name, token, shared=shared, slot=slot)
+
+
+def _require_session(given: Any) -> None:
+    """Raises InvalidArgument unless `given` is a blocking ORM session, or a proxy for one."""
+    if not hasattr(given, "get_bind") or iscoroutinefunction(given.connection):
+        raise InvalidArgument(
+            f"connection must be a SQLAlchemy Connection or Session, not {type(given).__module__}."
+            f"{type(given).__name__}. With SQLAlchemy's asyncio API, use run_sync(). With Django or a driver's own "
+            "connection, run the statement in docs/locks/fencing.md#in-plain-sql instead"
+        )
 
 
 def _refuse_autocommit(connection: Connection, dialect: str) -> None:

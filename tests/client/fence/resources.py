@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from sqlalchemy import Column, Integer, MetaData, String, Table, create_engine, select
+from sqlalchemy.engine import Engine
 from sqlalchemy.pool import NullPool
 
 from lockd_client.fence import Fence
@@ -18,6 +19,7 @@ from lockd_client.fence.asgi import FenceMiddleware, Message, Receive, Scope, Se
 from lockd_client.fence.file import FileFence, FileMarks
 from lockd_client.fence.sql import SqlFence
 from lockd_client.fence.web import header
+from tests.support.eventually import eventually
 
 METADATA = MetaData()
 FENCE = SqlFence(METADATA)
@@ -29,6 +31,11 @@ WRITTEN = Table(
     Column("token", Integer, nullable=False),
     Column("text", String(100), nullable=False),
 )
+
+WAITING = {
+    "postgresql": "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'",
+    "mysql": "SELECT count(*) FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'",
+}
 
 Answer = tuple[int, dict[str, Any]]
 
@@ -64,6 +71,17 @@ def read(resource: dict[str, Any], name: str) -> str:
     rows = select(WRITTEN.c.text).where(WRITTEN.c.name == name).order_by(WRITTEN.c.id)
     with create_engine(resource["url"], poolclass=NullPool).connect() as connection:
         return str(connection.scalars(rows).all()[-1])
+
+
+def wait_until_one_waits(engine: Engine) -> None:
+    """Returns once a transaction in a database server is waiting for a lock."""
+
+    def one_waits() -> bool:
+        with engine.connect() as connection:
+            return bool(connection.exec_driver_sql(WAITING[engine.dialect.name]).scalar())
+
+    # InnoDB refreshes innodb_trx only if nobody has read it for 0.1 s, so faster polling would never see a change.
+    eventually(one_waits, every_s=0.2)
 
 
 def put_over_http(url: str, headers: dict[str, str], text: str = "") -> Answer:

@@ -18,7 +18,7 @@ from tests.client.fence.resources import put_to_asgi
 from tests.support.cluster import running
 from tests.support.examples import examples
 
-IMPORTS, SQL, FILE, REQUEST, SERVICE, STRICT, ERRORS, SLOT = examples("locks/fencing.md")
+IMPORTS, _DJANGO, SQL, FILE, REQUEST, SERVICE, STRICT, ERRORS, SLOT = examples("locks/fencing.md")
 
 
 async def answer(scope: Scope, receive: Receive, send: Send) -> None:
@@ -72,7 +72,7 @@ def test_documented_fencing_examples_record_the_token_in_sql_write_a_file_and_se
 
 @pytest.mark.slow
 def test_service_example_rejects_a_stale_token(names: dict[str, Any]) -> None:
-    *imports, wrapped, added = SERVICE.strip().split("\n")
+    *imports, wrapped, _comment, added = SERVICE.strip().split("\n")
     exec("\n".join(imports), names)
     app = names["app"] = Application()
     exec(added, names)

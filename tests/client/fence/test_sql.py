@@ -1,16 +1,17 @@
 """Checks how concurrent transactions interact through SqlFence on SQLite, PostgreSQL and MariaDB."""
 
+import sqlite3
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from itertools import count
 from typing import Any
 
 import pytest
-from sqlalchemy import Column, Integer, MetaData, Table, create_engine, event, inspect, select, text
+from sqlalchemy import Column, Integer, MetaData, Table, create_engine, event, inspect, select
 from sqlalchemy.engine import Connection, Engine, make_url
 from sqlalchemy.exc import DBAPIError, OperationalError
 from sqlalchemy.orm import Session, registry, scoped_session, sessionmaker
@@ -19,14 +20,9 @@ from sqlalchemy.pool import NullPool
 from lockd_client import InvalidArgument
 from lockd_client.fence import StaleToken
 from lockd_client.fence.sql import SqlFence, SqlMarks
-from tests.client.fence.resources import FENCE, METADATA, WRITTEN
+from tests.client.fence.resources import FENCE, METADATA, WRITTEN, wait_until_one_waits
 from tests.support.cluster import ROOT
 from tests.support.eventually import TIMEOUT_S, eventually
-
-WAITING = {
-    "postgresql": "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'",
-    "mysql": "SELECT count(*) FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'",
-}
 
 _numbers = count()
 
@@ -256,6 +252,13 @@ def test_fencing_token_check_rejects_an_unsupported_sql_dialect(name):
             FENCE.check(connection, name, 7)
 
 
+def test_connection_of_another_library_is_rejected_with_a_pointer_to_plain_sql(sqlite, name):
+    with closing(sqlite3.connect(":memory:")) as driver:
+        for other in (driver, driver.cursor(), engine_of(sqlite)):
+            with pytest.raises(InvalidArgument, match=r"must be a SQLAlchemy Connection .*fencing\.md#in-plain-sql"):
+                FENCE.check(other, name, 7)  # type: ignore[arg-type]  # the mistake under test
+
+
 def test_without_sqlalchemy_the_error_names_the_extra():
     program = "import sys; sys.modules['sqlalchemy'] = None; import lockd_client.fence.sql"
     run = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, cwd=ROOT, check=False)
@@ -269,15 +272,6 @@ def test_without_sqlalchemy_the_error_names_the_extra():
 def in_a_thread(work: Callable[[], None]) -> Iterator["Future[None]"]:
     with ThreadPoolExecutor(1) as pool:
         yield pool.submit(work)
-
-
-def wait_until_one_waits(engine: Engine) -> None:
-    def one_waits() -> bool:
-        with engine.connect() as connection:
-            return bool(connection.scalar(text(WAITING[engine.dialect.name])))
-
-    # InnoDB refreshes innodb_trx only if nobody has read it for 0.1 s, so faster polling would never see a change.
-    eventually(one_waits, every_s=0.2)
 
 
 @pytest.mark.parametrize("before", [None, 1], ids=["first insertion", "present row"])
