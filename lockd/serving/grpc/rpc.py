@@ -29,6 +29,11 @@ log = structlog.get_logger("lockd.server.rpc")  # Users filter their logs by thi
 ANSWER_MARGIN_S = 0.05
 """A call is answered this long before its deadline, so that the answer still arrives in time."""
 
+TIMEOUT_EXCESS = 0.04
+"""Up to this fraction of a timeout from gRPC's C core, as used by Python, C++, Ruby and PHP, lies after the deadline.
+
+That library rounds a timeout up to three digits, and sends an earlier call's again if it is up to 3 % longer still.
+"""
 
 _STATUS_TRAILER = "grpc-status-details-bin"
 
@@ -153,7 +158,7 @@ def _unary(implementation: Any, method: MethodDescriptor, front_end: FrontEnd) -
             with front_end.calls.trace_context(context.invocation_metadata), front_end.calls.measure(name) as call:
                 if is_gathered and (released := front_end.gathering.join(context.add_done_callback)):
                     await released
-                caller = await front_end.callers.caller(context, _timeout_s(context))
+                caller = await front_end.callers.caller(context, _timeout_s(context, request))
                 _check_cluster(context, front_end)
                 front_end.shared_limits.send_buffers.check(caller.key)
                 await front_end.shared_limits.scheduler.take(RENEWALS if is_renewal else caller.key)
@@ -227,14 +232,23 @@ def _shortened(text: str) -> str:
     return text if len(data) <= REFUSAL_BYTES_MAX else data[:REFUSAL_BYTES_MAX].decode("utf-8", "ignore") + "…"
 
 
-def _timeout_s(context: Context) -> float | None:
-    """Returns the time left until the call's deadline, less a margin for sending the answer, or None without a
-    deadline.
+def _timeout_s(context: Context, request: object) -> float | None:
+    """Returns the time within which an answer still reaches the caller, or None if the call has no deadline.
+
+    A wait with a limit of its own is never cut short, because its caller has chosen a deadline that outlasts it.
     """
     remaining: float | None = context.time_remaining()
     if remaining is None:
         return None
-    return max(0.0, float(remaining) - min(ANSWER_MARGIN_S, 0.1 * float(remaining)))
+    timeout_s = max(0.0, remaining - min(ANSWER_MARGIN_S, 0.1 * remaining))
+    wait_ends_first = 0 < getattr(request, "wait_ms", 0) < 1000 * timeout_s
+    if wait_ends_first or not _overstates_timeout(context):
+        return timeout_s
+    return timeout_s * (1 - TIMEOUT_EXCESS)
+
+
+def _overstates_timeout(context: Context) -> bool:
+    return any(key == "user-agent" and "grpc-c/" in str(value) for key, value in context.invocation_metadata() or ())
 
 
 def _details(code: grpc.StatusCode, reason: Reason, message: str) -> bytes:
