@@ -19,6 +19,7 @@ from lockd_client.errors import DeadlockError, InvalidArgument, LockLost, NotOwn
 from lockd_client.values import CycleLink
 
 _held: set[Hold] = set()  # keeps a lock held if its object is dropped
+_reading: "dict[DistributedLock, None]" = {}  # the read locks that are held outside `with` blocks, oldest first
 
 
 class DistributedLock:
@@ -31,6 +32,9 @@ class DistributedLock:
     acquisition uses the current backend, which can change after a fork or `update_config()`. In a forked child,
     `release()` raises LockLost and leaves the parent's hold alone. If the object is dropped while it holds the lock,
     the lock stays held until the process ends.
+
+    Threads may keep their read locks on a path in one variable, as ISF does. A thread that calls `release()` on
+    another thread's read lock while it has one of its own releases its own, so the other reader stays protected.
 
     Errors from the backend's library are raised unchanged: LockdError, RedisError, KazooException or OSError.
     """
@@ -46,6 +50,8 @@ class DistributedLock:
         self._mutex = FifoMutex()  # held by the thread that holds or is acquiring the lock
         self._hold: Hold | None = None
         self._trying: Hold | None = None  # the latest attempt of the thread that has the mutex
+        self._reader: threading.Thread | None = None  # the last thread that called acquire() on this read lock
+        self._released_for: DistributedLock | None = None  # the read lock that has stayed held in place of this one
 
     def acquire(self, blocking: bool = True, timeout: float | timedelta | None = None) -> bool:
         """Acquire the lock, and return whether it was acquired.
@@ -69,6 +75,28 @@ class DistributedLock:
         Raises NotOwned if this object holds nothing, or LockLost if the lock was lost and may have had another holder.
         """
         with defer_signals:
+            if own := self._callers_read_lock():
+                own._released_for = self
+                own._release()
+            elif other := self._released_for:
+                self._released_for = None
+                other.release()
+            else:
+                self._release()
+
+    def _callers_read_lock(self) -> "DistributedLock | None":
+        """Returns the calling thread's latest read lock on this path, if this object is another thread's."""
+        caller = threading.current_thread()
+        if self._reader in (None, caller):
+            return None
+        for lock in reversed(_reading.copy()):
+            if lock.name == self.name and lock._reader is caller and lock._process == os.getpid():
+                return lock
+        return None
+
+    def _release(self) -> None:
+        with defer_signals:
+            _reading.pop(self, None)
             hold, self._hold = self._hold, None
             self._check_fork(hold)
             if hold is None:
@@ -96,6 +124,8 @@ class DistributedLock:
         held_mutex = self._holds_mutex
         try:
             self.acquire()
+            _reading.pop(self, None)
+            self._reader = None
             return self
         except BaseException:  # if a signal handler raises after the acquisition, the body never runs
             self._undo(held_mutex)
@@ -134,6 +164,10 @@ class DistributedLock:
         if acquired:
             self._hold = hold
             _held.add(hold)
+            if self.shared:
+                self._reader = threading.current_thread()
+                self._released_for = None
+                _reading[self] = None
         else:
             self._unlock_mutex()
         return acquired
@@ -150,6 +184,7 @@ class DistributedLock:
                 self._roll_back()
 
     def _roll_back(self) -> None:
+        _reading.pop(self, None)
         hold, self._hold, self._trying = self._trying, None, None
         try:
             if hold is not None:

@@ -159,9 +159,9 @@ def test_readme_example_for_the_single_file_client_respects_a_read_lock_held_thr
         for name in ("/data/résultats 1", Path("/data/résultats 1")):
             assert not get_lock(name).acquire(blocking=False)
             assert not get_write_lock(name).acquire(blocking=False)
-            reader = get_read_lock(name)
-            assert reader.acquire(blocking=False)
-            reader.release()
+            assert not get_read_lock(name).acquire(blocking=False), "ISF's threads need exclusive read locks"
+        with get_read_lock("/data/other"):
+            pass
     """
     adapter = LockdServer({"endpoints": cluster.endpoints()})
     with adapter.client:
