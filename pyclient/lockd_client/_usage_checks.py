@@ -47,8 +47,9 @@ class TruthTestCheck:
         """Warns of an unused object that is being discarded, if this process has tested it."""
         if self._tested_in == os.getpid():
             warn(
-                f"the lock object for {name!r} was used as a condition but never acquired. It is always true, and "
-                f"locks nothing by itself: write {self._remedy}"
+                f"the lock object for {name!r} was used as a condition but never acquired. It is always true. If that "
+                f"test was meant to take the lock, write {self._remedy}. If it only checked that a lock was given, as "
+                "libraries do, nothing is wrong"
             )
 
 

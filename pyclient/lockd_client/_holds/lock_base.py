@@ -292,7 +292,8 @@ class _Lock(_WithCallbacks):
         return client._lock, (self._holding.spec, *arguments)
 
     def __bool__(self) -> bool:
-        self._holding.note_truth_test(self._ways_to_acquire)
+        if "_holding" in vars(self):  # A subclass or a test double may not have called the constructor.
+            self._holding.note_truth_test(self._ways_to_acquire)
         return True
 
     def __copy__(self) -> Any:

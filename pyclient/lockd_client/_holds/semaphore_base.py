@@ -239,6 +239,10 @@ class _Semaphore(_Lock, Generic[L]):
     def _holding(self) -> ChangeableLockState:  # type: ignore[override]  # Nothing assigns it in this class.
         return self._current()._holding
 
+    def __bool__(self) -> bool:
+        """Notes the test without asking who the caller is, which would need a running event loop."""
+        return bool(vars(self).get("_first", True))
+
     def _replace_spec(self, spec: LockSpec) -> None:
         with self._guard:
             for lock in (self._first, *self._busy):

@@ -1,5 +1,6 @@
 """Tests the warning for a lock object that is used as a condition instead of being acquired."""
 
+import asyncio
 import copy
 import pickle
 import subprocess
@@ -28,6 +29,18 @@ def test_lock_object_that_is_only_a_condition_is_true_and_warns_in_the_callers_c
         is_true = bool(create(kind()))
     assert is_true
     assert [each.filename for each in caught] == [__file__]
+
+
+async def test_held_asyncio_semaphore_is_true_in_a_thread_without_an_event_loop(lockd_server):
+    async with AsyncLockdClient(lockd_server.endpoint) as client:
+        semaphore = client.semaphore("a", slots=2)
+        async with semaphore:
+            assert await asyncio.to_thread(bool, semaphore)
+
+
+@pytest.mark.parametrize("create", OBJECTS.values(), ids=OBJECTS)
+def test_lock_object_whose_constructor_has_not_run_is_true(create):
+    assert object.__new__(type(create(LockdClient())))
 
 
 def enter(lock):
