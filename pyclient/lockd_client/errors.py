@@ -255,17 +255,18 @@ class LockLost(LockdError):
     broken_by = ""
     broken_by_identity = ""
     broken_because = ""
+    _pause = ""
 
-    def _break(self) -> str:
-        """Returns a sentence that says who broke the lock and why, or an empty string if that is not known."""
+    def _explanation(self) -> str:
+        """Says who broke the lock, or for how long its holder paused. It is empty if neither is known."""
         if not (self.broken_by or self.broken_by_identity or self.broken_because):
-            return ""
+            return self._pause
         identity = f" as {self.broken_by_identity}" if self.broken_by and self.broken_by_identity else ""
         why = f" ({self.broken_because})" if self.broken_because else ""
         return f"It was broken by {self.broken_by or self.broken_by_identity or 'an admin'}{identity}{why}."
 
     def _opening(self) -> str:
-        if how := self._break():
+        if how := self._explanation():
             return f"The lock was lost. {how} Another holder may have changed the protected resource since then."
         if self.reason == "INVALID_TICKET":
             return (
@@ -296,6 +297,7 @@ class NotOwned(LockdError):
 class DeadlockError(LockdError):
     """Waiting for this lock would cause a deadlock. Release the locks that you hold and try again, or acquire them
     together with lock_all(). If another thread or task will release one of them, create it with independent=True.
+    If you have dropped or replaced the object that holds one, try again once its TTL has expired.
 
     Attributes:
         cycle: The waits that form the cycle, starting with the rejected one.

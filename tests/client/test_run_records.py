@@ -148,8 +148,8 @@ def test_run_once_records_no_success_if_its_lock_is_lost(lockd_server, lockd_cli
     assert not lockd_client.run_record("index", "v1").succeeded
 
 
-def release_during_partition(lockd_server, client, pool):
-    lock = client.run_lock("index", "v1", ttl=30)
+def release_during_partition(lockd_server, client, pool, ttl=30):
+    lock = client.run_lock("index", "v1", ttl=ttl)
     lock.acquire()
     lockd_server.partition(client)
     release = pool.submit(lock.release, succeeded=True)
@@ -177,6 +177,53 @@ def test_recording_job_success_has_an_unknown_outcome_after_an_outage_longer_tha
     with pytest.raises(SuccessNotRecorded, match="succeeded, but it is not known whether") as failure:
         release.result(TIMEOUT_S)
     assert failure.value.is_unknown
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("outage", [300, 1000])
+def test_job_success_is_recorded_after_an_outage_that_outlasts_its_request_id(lockd_server, lockd_client, pool, outage):
+    release = release_during_partition(lockd_server, lockd_client, pool, ttl=1200)
+    lockd_server.advance(outage)
+    lockd_server.heal(lockd_client)
+    lockd_server.advance(10)
+    release.result(TIMEOUT_S)
+    assert lockd_client.run_record("index", "v1").succeeded
+
+
+@pytest.mark.slow
+def test_job_success_is_unknown_if_its_hold_is_gone_after_its_request_id_expired(lockd_server, lockd_client, pool):
+    release = release_during_partition(lockd_server, lockd_client, pool, ttl=1200)
+    lockd_server.advance(300)
+    lockd_server.expire("index")
+    lockd_server.heal(lockd_client)
+    lockd_server.advance(10)
+    with pytest.raises(SuccessNotRecorded) as failure:
+        release.result(TIMEOUT_S)
+    assert failure.value.is_unknown
+
+
+@pytest.mark.slow
+def test_final_failure_is_recorded_after_a_long_outage_without_talk_of_waiting(
+    lockd_server, lockd_client, pool, caplog
+):
+    is_cut_off = threading.Event()
+
+    @lockd_client.run_once("index", key="v1", ttl=1200, retry=False)
+    def build():
+        lockd_server.partition(lockd_client)
+        is_cut_off.set()
+        raise ValueError("bad input")
+
+    run = pool.submit(build)
+    assert is_cut_off.wait(TIMEOUT_S)
+    lockd_server.until_asking(lockd_client)
+    lockd_server.advance(300)
+    eventually(lambda: "the cluster is not responding" in caplog.text)
+    assert "waiting for a lock" not in caplog.text
+    lockd_server.heal(lockd_client)
+    lockd_server.advance(10)
+    assert isinstance(run.exception(TIMEOUT_S), ValueError)
+    assert lockd_client.run_record("index", "v1").is_final
 
 
 def test_run_once_success_is_recorded_under_the_owner_that_took_over_the_lock(lockd_client):

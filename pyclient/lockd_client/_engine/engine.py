@@ -336,7 +336,8 @@ class Engine(Dispatcher):
             elif self._outage_reported < since <= time - operation.timeout:
                 self._outage_reported, error = time, operation.attempt_log.exhausted()
                 self.links.quorum_hint.explain(error, since)
-                self._warn(f"still waiting for a lock, but the cluster is not responding: {error.last_error}")
+                activity = "waiting for a lock" if operation.call.method is methods.LOCK else "trying"
+                self._warn(f"still {activity}, but the cluster is not responding: {error.last_error}")
 
     def _on_timeout(self, operation: Operation, time: float) -> None:
         if operation.result is not None:

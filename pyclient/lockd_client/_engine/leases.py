@@ -98,6 +98,14 @@ class Lease:
             return State.LOST
         return State.SUSPENDED if self.renews and time >= self.deadline - self._third else State.CONNECTED
 
+    def neglected_for(self, time: float) -> float:
+        """Returns how late this lease's timer is if it has expired because no timer ran, or else 0.
+
+        In a process that runs, a lease that cannot be renewed is reported as SUSPENDED well before its deadline.
+        """
+        was_surprised = time >= self.deadline and self._notified_state is State.CONNECTED
+        return time - self.due() if was_surprised and self.renews and not self.is_inherited else 0.0
+
     def is_expiring(self, time: float) -> bool:
         """Returns whether less than a third of the TTL is left, which is too little to hand to a caller."""
         return self.is_lost or self.deadline - time < self._third
@@ -170,6 +178,7 @@ class Lease:
         """Notifies the listeners of a change between CONNECTED and SUSPENDED. A loss is reported by `lose()`."""
         state = self.state(time)
         if state not in (self._notified_state, State.LOST):
+            self._notified_state = state
             self._notify(state)
 
     def listen(self, listener: Listener, check_hold: Callable[[], None] | None = None) -> Callable[[], None]:
@@ -234,6 +243,5 @@ class Lease:
         return due
 
     def _notify(self, state: State) -> None:
-        self._notified_state = state
         for listener in list(self._listeners.values()):
             listener(state)

@@ -179,6 +179,7 @@ class LockState(LeaseOwner, TruthTestCheck):
     def lost_error(self, token: int, details: str) -> LockLost:
         """Returns the error for the lost hold with this token, which says who broke it if a node has told that."""
         error = _LostByClose(details) if self._is_lost_by_close else LockLost(details)
+        error._pause = self.describe_pause()
         if (taken := self._taken.get(token)) and (notice := taken.notice):
             error.broken_by = notice.by
             error.broken_by_identity = notice.by_identity

@@ -15,6 +15,7 @@ from lockd_client.errors import (
     NotOwned,
     OutcomeUnknown,
     PermissionDenied,
+    RequestTooOld,
     SuccessNotRecorded,
     Unauthenticated,
     Unavailable,
@@ -44,7 +45,7 @@ class RecordingLockState(LockState):
             is_lost = isinstance(error, LockLost)
             why = error.last_error or str(error)
             if isinstance(error, LockLost):
-                why = f"The lock {run.name!r} was lost first. {error._break()}".rstrip()
+                why = f"The lock {run.name!r} was lost first. {error._explanation()}".rstrip()
             reason = "" if is_lost or isinstance(error, _DENIED) else OutcomeUnknown.default_reason
             raise SuccessNotRecorded(why, reason=reason, endpoints=error.endpoints) from error
 
@@ -66,23 +67,45 @@ class RecordingLockState(LockState):
         if lease is None or not is_held:
             yield from self.release()
             raise self.lost_error(token, names)
-        request, timeout = None, None
-        while True:
-            try:
-                is_recorded = yield _success(token, request, timeout).issued_at(lease.opened)
-                break
-            except _DENIED:
-                raise
-            except LockdError as error:
-                # With a new id, a success that is already recorded would look like a lost lock.
-                request = error.request if isinstance(error, OutcomeUnknown) else request
-                left = lease_end - now()
-                if timeout is not None or left < 1 or not isinstance(error, OutcomeUnknown | Unavailable):
-                    self.in_background(_success(token, request).issued_at(lease.opened))
-                    raise
-                timeout = _retry_time(left)
+        try:
+            is_recorded = yield from _send_success(token, lease.opened, lease_end)
+        except _DENIED:
+            raise
+        except LockdError:
+            call = _success(token, None).issued_at(lease.opened)
+            call.is_idempotent = True
+            self.in_background(call)
+            raise
         if not is_recorded:
             raise self.lost_error(token, names)
+
+
+def _send_success(token: int, opened: float, lease_end: float) -> Flow[bool]:
+    """Sends the release that records a success, until the lease ends. Returns False if the hold had ended before.
+
+    Retries keep their request id while it is valid, because with a new one, a success that is already recorded looks
+    like a lost lock.
+    """
+    request = None
+    timeout = None
+    has_new_id = False
+    while True:
+        try:
+            is_recorded: bool = yield _success(token, request, timeout).issued_at(opened)
+            break
+        except (OutcomeUnknown, Unavailable, RequestTooOld) as error:
+            if timeout is None:
+                lease_end = now() + _retry_time(lease_end - now())
+            elif not isinstance(error, RequestTooOld):
+                raise
+            timeout = lease_end - now()
+            if timeout < 1:
+                raise
+            request = error.request if isinstance(error, OutcomeUnknown) else None
+            has_new_id |= isinstance(error, RequestTooOld)
+    if has_new_id and not is_recorded:
+        raise OutcomeUnknown("The hold has ended, and the cluster no longer remembers whether this release ended it.")
+    return is_recorded
 
 
 def warn_of_clean_exit(error: BaseException | None, name: str) -> None:

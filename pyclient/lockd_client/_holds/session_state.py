@@ -55,6 +55,9 @@ class LeaseOwner:
     block. Its argument says whether the lease belongs to the parent of this forked process.
     """
 
+    lease: Lease | None
+    _neglected_for = 0.0  # This is set when the loss is reported.
+
     def __init__(self, driver: Driver, signal: Callable[[bool], object]) -> None:
         self.driver = driver
         self._signals: tuple[Callable[[bool], object], ...] = (signal,)
@@ -81,12 +84,27 @@ class LeaseOwner:
         with self.driver.locked_engine() as engine:
             engine.background(call, now())
 
+    def describe_pause(self) -> str:
+        """Explains a loss that a pause of this process has caused, or returns an empty string."""
+        lease = self.lease
+        seconds = self._neglected_for
+        if not self._was_lost:  # After a pause, the holder may run before the timers do.
+            seconds = lease.neglected_for(now()) if lease else 0.0
+        if not seconds:
+            return ""
+        return (
+            f"It was not renewed because this process's threads did not run for at least {seconds:.1f} s. Usually the "
+            "process or its host was suspended, or a long C call kept the GIL. Use a longer TTL, or move such a call "
+            "to another process, for example with `lockd run`."
+        )
+
     def on_lease_state(self, lease: Lease, state: State) -> None:
         """Schedules the user's callbacks for a new state of the lease. The engine must be locked."""
         if self._was_lost:  # A hold can end before its session does.
             return
         if state is State.LOST:
             self._was_lost = True
+            self._neglected_for = lease.neglected_for(now())
             for signal in self._signals:
                 signal(lease.is_inherited)
         if lease.is_inherited:
@@ -147,7 +165,7 @@ class SessionState(LeaseOwner):
         """Returns the session's lease, or raises SessionLost if the session has ended."""
         lease = self.lease
         if lease is None or self.is_closed or lease.has_expired(now()):
-            raise SessionLost("It was closed." if self.is_closed else "")
+            raise SessionLost("It was closed." if self.is_closed else self.describe_pause())
         return lease
 
     def remaining(self) -> float:

@@ -1,0 +1,62 @@
+"""Tests that a holder is told why it lost its lock, or why it cannot take it again."""
+
+import re
+
+import pytest
+
+from lockd_client import DeadlockError, LockLost, SuccessNotRecorded
+from tests.support.cluster import running
+from tests.support.eventually import TIMEOUT_S
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("cluster"), size=1) as cluster:
+        yield cluster
+
+
+def reported_pause(error):
+    return float(re.search(r"did not run for at least ([\d.]+) s.*suspended.*GIL.*longer TTL", str(error))[1])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reentrant", [False, True])
+def test_lock_lost_in_a_pause_says_how_long_its_renewal_was_overdue(cluster, client_clock, reentrant):
+    with cluster.client() as client:
+        lock = client.lock(f"paused/{reentrant}", ttl=300, reentrant=reentrant)
+        lock.acquire()
+        client_clock.advance(500)
+        for call in (lock.check, lock.release):
+            with pytest.raises(LockLost) as lost:
+                call()
+            assert reported_pause(lost.value) == 400
+
+
+@pytest.mark.slow
+def test_success_lost_in_a_pause_names_the_pause(cluster, client_clock):
+    with cluster.client() as client, pytest.raises(SuccessNotRecorded) as lost, client.run_lock("run", "v1", ttl=300):
+        client_clock.advance(500)
+    assert reported_pause(lost.value) == 400
+
+
+@pytest.mark.parametrize("options", [{}, {"auto_renew": False}, {"progress_within": 1}])
+def test_lock_lost_while_its_process_runs_does_not_blame_a_pause(lockd_server, lockd_client, options):
+    lock = lockd_client.lock("a", ttl=6, **options)
+    lock.acquire()
+    if not options:
+        lockd_server.partition(lockd_client)
+    lockd_server.advance(10)
+    assert lock.lost.wait(TIMEOUT_S)
+    with pytest.raises(LockLost, match="its lease ended or an admin broke it"):
+        lock.check()
+
+
+def test_deadlock_with_a_replaced_lock_object_gives_advice_that_works(lockd_server, lockd_client):
+    lock = lockd_client.lock("a", ttl=6)
+    lock.acquire()
+    lock = lockd_client.lock("a", ttl=6)
+    with pytest.raises(DeadlockError, match=r"dropped or replaced .* once its TTL has expired"):
+        lock.acquire()
+    lockd_server.advance(7)
+    with lock:
+        assert lock.owned
