@@ -102,3 +102,40 @@ def test_timeline_looks_further_back_if_the_last_day_has_no_records(page):
     page.goto("/ui/timeline")
     expect(page.locator(".bar").first).to_be_visible()
     page.unroute_all(behavior="ignoreErrors")
+
+
+def test_charts_of_a_new_cluster_span_its_lifetime_until_another_period_is_chosen(page):
+    page.goto("/")
+    grants = page.locator("figcaption small").first
+    expect(grants).to_have_text(re.compile(r"^per [\d.]+\sm?s, \d\d in total"))
+    expect(page.get_by_label("Period")).to_have_value("automatic")
+    page.get_by_label("Period").select_option("12h")
+    expect(grants).to_have_text(re.compile(r"^per 6\smin, \d\d in total"))
+
+
+@pytest.mark.parametrize(("lengths_ms", "banner"), [([40, 999], []), ([40, 1000, 999], ["no leader for 1.0 s"])])
+def test_elections_of_under_a_second_are_counted_outside_the_banner_of_outages(page, lengths_ms, banner):
+    def with_outages(route):
+        found = route.fetch().json()
+        outages = [{"fromUnixMs": "0", "untilUnixMs": str(length_ms), "certain": True} for length_ms in lengths_ms]
+        found["coverage"] |= {"outages": outages, "totalOutages": str(len(outages))}
+        route.fulfill(json=found)
+
+    page.route("**/v1/report?*", with_outages)
+    page.goto("/")
+    expect(page.locator("#elections")).to_have_text("This period had 2 leader elections of under a second.")
+    expect(page.locator("#outages li")).to_contain_text(banner)
+    expect(page.locator("#outages")).to_be_visible(visible=bool(banner))
+    page.unroute_all(behavior="ignoreErrors")
+
+
+def test_page_that_opens_during_an_election_shows_no_warning(page):
+    def without_leader(route):
+        found = route.fetch().json()
+        found["nodes"][0]["leaderId"] = 0
+        route.fulfill(json=found)
+
+    page.route("**/v1/diagnosis*", without_leader, times=1)
+    page.goto("/")
+    expect(page.locator("#health")).to_be_visible()
+    assert page.locator("#trouble").is_hidden()

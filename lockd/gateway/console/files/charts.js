@@ -1,6 +1,6 @@
 // The charts of the overview. They are drawn by uPlot, which the page loads as a global.
 
-import { rangeOf } from "./coverage.js";
+import { isElection, lengthOf, rangeOf } from "./coverage.js";
 import { h } from "./dom.js";
 import { briefMoment, count, day, fromUntil, preciseDuration, timeOfDay } from "./times.js";
 
@@ -61,7 +61,8 @@ function chart(parent, kind, picked) {
     const bucket = buckets[cursor.idx];
     if (!bucket) return void (figure.textContent = summary);
     const value = valueOf(bucket) === null ? "unknown" : kind.text.one(valueOf(bucket), step, bound(bucket));
-    figure.textContent = `${timeOfDay(bucket.fromUnixMs)}: ${value}`;
+    const withSeconds = lengthOf(coverage) / buckets.length < 60_000;
+    figure.textContent = `${timeOfDay(bucket.fromUnixMs, withSeconds)}: ${value}`;
   }
 
   const hooks = { setCursor: [describe], drawClear: [(plot) => shade(plot, coverage)] };
@@ -88,19 +89,24 @@ function chart(parent, kind, picked) {
   };
 }
 
+/** Returns the labels of the time axis. They have seconds only if that is needed to tell them apart. */
+function timeLabels(times) {
+  if (times.some((time) => time % 60_000)) return times.map((time) => timeOfDay(time, true));
+  return times.map((time) => (timeOfDay(time) === "00:00" ? day(time) : timeOfDay(time)));
+}
+
 function options(kind) {
   const axis = { stroke: colour("--faint"), font: "12px system-ui, sans-serif", ticks: { show: false } };
-  const label = (time) => (timeOfDay(time) === "00:00" ? day(time) : timeOfDay(time));
   const paths = uPlot.paths.stepped({ align: 1 });
   return {
     height: HEIGHT,
     ms: 1,
-    padding: [8, 22, 0, 0], // A label at the end of the time axis needs half of its width.
+    padding: [8, 28, 0, 0], // A label at the end of the time axis needs half of its width.
     legend: { show: false },
     cursor: { y: false, points: { show: false }, sync: { key: "activity" }, drag: { setScale: false } },
     scales: { y: { range: (_plot, _least, most) => [0, most > 0 ? most * 1.05 : 1] } },
     axes: [
-      { ...axis, size: 24, space: 70, grid: { show: false }, values: (_plot, times) => times.map(label) },
+      { ...axis, size: 24, space: 70, grid: { show: false }, values: (_plot, times) => timeLabels(times) },
       {
         ...axis,
         size: 42,
@@ -122,7 +128,7 @@ function shade(plot, { gaps, outages }) {
   plot.ctx.save();
   for (const each of [...gaps.filter((gap) => gap.reason !== "GAP_REFUSALS"), ...outages]) {
     const [from, until] = rangeOf(each).map(position);
-    plot.ctx.fillStyle = colour(each.reason ? "--faint" : "--failed", "33")();
+    plot.ctx.fillStyle = colour(each.reason || isElection(each) ? "--faint" : "--failed", "33")();
     plot.ctx.fillRect(from, top, Math.max(2, until - from), height);
   }
   plot.ctx.restore();

@@ -1,9 +1,12 @@
 // Says what the history of a period lacks, and when the cluster had no leader.
 
 import { byId, h, put } from "./dom.js";
-import { briefMoment, count, fromUntil, preciseDuration } from "./times.js";
+import { briefMoment, count, fromUntil, plural, preciseDuration } from "./times.js";
 
 const OUTAGES_SHOWN = 5;
+
+/** A shorter time without a leader is an ordinary election, and no cause for alarm. */
+export const ELECTION_MS = 1000;
 
 const GAPS = {
   GAP_EXPIRED: "the history has expired",
@@ -19,6 +22,10 @@ const isRoutine = (gap) => ["GAP_ROUTINE", "GAP_TOO_MANY"].includes(gap.reason);
 
 /** Returns the start and the end of a gap or an outage. */
 export const rangeOf = (each) => [Number(each.fromUnixMs), Number(each.untilUnixMs)];
+
+export const lengthOf = (each) => each.untilUnixMs - each.fromUnixMs;
+
+export const isElection = (outage) => lengthOf(outage) < ELECTION_MS;
 
 /** Returns the gaps in which waits, failures or refusals may be missing. */
 export const unknownIn = (coverage) => coverage.gaps.filter((gap) => !isRoutine(gap));
@@ -52,13 +59,23 @@ export function showCoverage(coverage) {
   byId("coverage").hidden = !gaps;
   byId("coverage").className = isUnknown ? "note" : "hint small";
   put(byId("coverage"), isUnknown && h("strong", {}, "The history of this period is incomplete. "), gaps);
+  showOutages(coverage);
+}
 
-  const length = (outage) => (outage.ongoing ? Infinity : outage.untilUnixMs - outage.fromUnixMs);
-  const longest = coverage.outages.toSorted((one, other) => length(other) - length(one)).slice(0, OUTAGES_SHOWN);
-  const isCut = coverage.totalOutages > longest.length;
+function showOutages(coverage) {
+  const outages = coverage.outages.filter((outage) => !isElection(outage));
+  // The node lists the longest. If an election is among them, those that it has left out are elections too.
+  const hasElections = coverage.outages.some((outage) => isElection(outage) && !outage.ongoing);
+  const unlisted = coverage.totalOutages - coverage.outages.length;
+  const total = outages.length + (hasElections ? 0 : unlisted);
+  const elections = plural(coverage.totalOutages - total, "leader election", "leader elections");
+  put(byId("elections"), hasElections && `This period had ${elections} of under a second.`);
+
+  const rank = (outage) => (outage.ongoing ? Infinity : lengthOf(outage));
+  const longest = outages.toSorted((one, other) => rank(other) - rank(one)).slice(0, OUTAGES_SHOWN);
   put(
     byId("outages"),
-    coverage.outages.filter((outage) => longest.includes(outage)).map(outageLine),
-    isCut && h("li", {}, `These are the longest of ${count(coverage.totalOutages)} outages.`),
+    outages.filter((outage) => longest.includes(outage)).map(outageLine),
+    total > longest.length && h("li", {}, `These are the longest of ${count(total)} outages.`),
   );
 }

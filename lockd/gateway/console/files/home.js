@@ -1,6 +1,7 @@
 // Adapts the shared page frame to a lockd node. The workflow services have a module with the same exports.
 
 import { ask } from "./api.js";
+import { ELECTION_MS } from "./coverage.js";
 import { h } from "./dom.js";
 
 /** The subject of the sentence that asks for an access token. */
@@ -8,9 +9,17 @@ export const ASKS = "This cluster";
 
 export { health } from "./health.js";
 
+let hadLeader = true;
+
 /** Returns this node's status, with the diagnosis of the whole cluster in the extra field `diagnosis`. */
 export async function status() {
-  const diagnosis = await ask("GET", "diagnosis");
+  let diagnosis = await ask("GET", "diagnosis");
+  if (hadLeader && !diagnosis.nodes[0].leaderId) {
+    // Give an ordinary election time to finish before raising the alarm.
+    await new Promise((resolve) => setTimeout(resolve, ELECTION_MS));
+    diagnosis = await ask("GET", "diagnosis");
+  }
+  hadLeader = Boolean(diagnosis.nodes[0].leaderId);
   return { ...diagnosis.nodes[0], diagnosis };
 }
 

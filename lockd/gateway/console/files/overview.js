@@ -4,7 +4,7 @@ import { take } from "./actions.js";
 import { Problem, scan } from "./api.js";
 import { badge, tally } from "./badges.js";
 import { activityCharts } from "./charts.js";
-import { hasAllWaits, showCoverage, unknownIn } from "./coverage.js";
+import { hasAllWaits, lengthOf, showCoverage, unknownIn } from "./coverage.js";
 import { byId, h, put, said } from "./dom.js";
 import { searchForm } from "./forms.js";
 import { live, may, node } from "./frame.js";
@@ -12,16 +12,18 @@ import { jobRow, loadJobs } from "./job_list.js";
 import { lockLink, pageUrl } from "./links.js";
 import { findLocks, loadLocks, showLocks, summary } from "./lock_list.js";
 import { isFreeze } from "./modes.js";
-import { periodPicker } from "./period.js";
+import { periodPicker, queryOf } from "./period.js";
 import { whyFailed } from "./runs.js";
 import { timelineOf, timelineOfRefusals } from "./spans.js";
-import { briefMoment, clock, count, duration, plural, preciseDuration } from "./times.js";
+import { briefMoment, clock, count, duration, plural, preciseDuration, syncClock } from "./times.js";
 
 const ROWS = 10;
 const LINES = 3;
 const PAST_EVERY_MS = 60_000;
 const JOBS_EVERY_MS = 10_000;
 const JOBS_SEARCHED = 250;
+const USUAL_PERIOD = { last: "12h" };
+const MINUTE_MS = 60_000;
 
 // -- the present
 
@@ -98,14 +100,34 @@ function showJobs({ prefix, jobs, isCut, problem }) {
 
 // -- the past
 
-const period = periodPicker("12h", () => reloadPast());
+const period = periodPicker(USUAL_PERIOD.last, () => reloadPast());
 const drawCharts = activityCharts(byId("charts"), (range) => location.assign(pageUrl("timeline", range)));
+
+/** Returns the period since the cluster began, in whole minutes, or null if it began before an ActivityResponse does. */
+function lifetimeIn({ coverage, buckets }) {
+  syncClock(node.clockMs);
+  // The cluster clock starts at 0, and stops while there is no leader.
+  const age = coverage.outages.reduce((sum, outage) => sum + lengthOf(outage), clock());
+  const until = Number(coverage.untilUnixMs);
+  const from = until - (Math.floor(age / MINUTE_MS) + 1) * MINUTE_MS;
+  const earlier = buckets.filter((bucket) => bucket.fromUnixMs <= from).slice(0, -1);
+  const hidesRecords = earlier.some((each) => !each.complete || [each.grants, each.held, each.waiting].some(Number));
+  return earlier.length && !hidesRecords ? { from, until } : null;
+}
+
+/** Loads the activity of the chosen period. If none is chosen, a new cluster's period begins when the cluster did. */
+async function loadActivity(signal) {
+  const activity = await scan("activity", queryOf(period.chosen() ?? USUAL_PERIOD), signal);
+  if (period.chosen()) return activity;
+  const lifetime = lifetimeIn(activity);
+  period.suggest(lifetime);
+  return lifetime ? scan("activity", period.query(), signal) : activity;
+}
 
 /** Loads the history. If that fails, the rest of the page still works, so the error is shown in its place. */
 async function loadPast(signal) {
   try {
-    const activity = await scan("activity", period.query(), signal);
-    drawCharts(activity);
+    drawCharts(await loadActivity(signal));
     return { report: await scan("report", { ...period.query(), limit: LINES }, signal) };
   } catch (problem) {
     if (problem instanceof Problem && ![0, 401].includes(problem.status)) return { problem };

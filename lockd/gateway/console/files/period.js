@@ -80,9 +80,10 @@ export function periodPicker(standard, changed) {
     fields,
     set,
     chosen,
-    /** Sets the period that applies until the user chooses one. It stays out of the address. */
+    /** Sets the period that applies until the user chooses one, or null for the standard one. It stays out of the address. */
     suggest(period) {
-      if (!suggested) choice.prepend(automatic);
+      if (!period) automatic.remove();
+      else if (!suggested) choice.prepend(automatic);
       suggested = period;
       draw();
     },

@@ -81,7 +81,7 @@ export function showSteps(job, endedMs) {
   function line(step) {
     const isCurrent = step === currentStep(job);
     const state = step.done
-      ? badge("done")
+      ? badge(step.skipped ? "skipped" : "done")
       : isCurrent
         ? stateBadge(job.state)
         : h("span", { class: "faint" }, "not started");
