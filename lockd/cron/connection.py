@@ -35,7 +35,9 @@ def describe_error(error: LockdError) -> str:
     explanation = _EXPLANATIONS.get(type(error))
     if explanation is None or error.reason == "NO_LEADER":
         return shorten_grpc_error(str(error))
-    return shorten_grpc_error(" ".join([explanation, *error._detail_sentences()]))
+    tried = f" Tried {', '.join(error.endpoints)}." if error.endpoints else ""
+    cause = f" Last error: {shorten_grpc_error(error.last_error)}" if error.last_error else ""
+    return explanation + tried + cause
 
 
 class Connection:
