@@ -34,16 +34,20 @@ class Hello(_message.Message):
     def __init__(self, protocol: _Optional[int] = ..., from_node: _Optional[int] = ..., to_node: _Optional[int] = ..., nonce: _Optional[bytes] = ..., proof: _Optional[bytes] = ..., purpose: _Optional[str] = ..., process: _Optional[int] = ..., next_proof: _Optional[bytes] = ...) -> None: ...
 
 class Welcome(_message.Message):
-    __slots__ = ("proof", "refused", "process", "duplicate")
+    __slots__ = ("proof", "refused", "process", "duplicate", "cluster_id", "cluster_since")
     PROOF_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     DUPLICATE_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_SINCE_FIELD_NUMBER: _ClassVar[int]
     proof: bytes
     refused: str
     process: int
     duplicate: bool
-    def __init__(self, proof: _Optional[bytes] = ..., refused: _Optional[str] = ..., process: _Optional[int] = ..., duplicate: bool = ...) -> None: ...
+    cluster_id: int
+    cluster_since: int
+    def __init__(self, proof: _Optional[bytes] = ..., refused: _Optional[str] = ..., process: _Optional[int] = ..., duplicate: bool = ..., cluster_id: _Optional[int] = ..., cluster_since: _Optional[int] = ...) -> None: ...
 
 class LogEntry(_message.Message):
     __slots__ = ("index", "term", "data")

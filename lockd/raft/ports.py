@@ -68,6 +68,12 @@ class LinkEvents(Protocol):
     def on_duplicate(self, node: int, detail: str) -> None:
         """Reports that two running processes claim this node ID. `detail` says where they are."""
 
+    def own_cluster(self) -> tuple[int, int]:
+        """Returns this node's cluster ID and the log index that set it. The index is 0 until the ID is settled."""
+
+    def on_peer_cluster(self, peer: int, cluster_id: int, since: int) -> None:
+        """Reports the own_cluster() of a peer that this node has dialled, or zeros if the peer did not say."""
+
     def on_frame(self, peer: int, connection: int, data: bytes) -> None:
         """Delivers a frame from a peer. `connection` is higher for each later connection from the same peer."""
 

@@ -12,6 +12,7 @@ from tests.integration.checks import held_through
 from tests.integration.damage import add_stray_record
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually
+from tests.support.ports import free_port
 
 EXIT_CONFIG = 78
 
@@ -60,6 +61,25 @@ def test_node_started_on_an_old_copy_of_its_data_sets_the_copy_aside_and_rejoins
     assert [str(path) for path in data.glob("store.rolled-back-*")] == [line["moved_to"]]
     cluster.wait_until_healthy()
     assert held_through(cluster, 2) == {"after the snapshot": token}
+
+
+@pytest.mark.slow
+def test_node_with_a_single_nodes_data_is_quarantined_although_its_peers_cannot_reach_it(cluster: Cluster, tmp_path):
+    with running(tmp_path, 1) as alone:
+        alone.stop(1)
+        cluster.stop(1)
+        cluster.empty_data_directory(1)
+        alone.nodes[1].data.rename(cluster.nodes[1].data)
+    original = cluster.file.read_text()
+    cluster.file.write_text(original.replace(str(cluster.nodes[1].peer_port), str(free_port())))
+    cluster.start(1)
+    cluster.wait_for_log(1, "Node 1 does not belong here")
+    assert problems(cluster, 1) == [("foreign_node", 1)]
+    cluster.stop(1)
+    cluster.file.write_text(original)
+    cluster.empty_data_directory(1)
+    cluster.start(1)
+    cluster.wait_until_healthy()
 
 
 @pytest.mark.slow

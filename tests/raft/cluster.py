@@ -296,6 +296,8 @@ class Cluster:
             if peer is not member:
                 peer.process.call(peer.replica.link_up, member.id)
                 member.process.call(member.replica.link_up, peer.id)
+        for id in (member.file or self.members.keys()) - {peer.id for peer in self.alive}:
+            member.process.call(member.replica.link_down, id)
 
     def left(self, member: Member) -> None:
         for peer in self.alive:

@@ -1,6 +1,9 @@
 """A cluster has one ID, and a node on the data directory of another cluster changes nothing in it."""
 
+from unittest.mock import patch
+
 import pytest
+from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from lockd.machine.outcomes import Granted
@@ -9,9 +12,11 @@ from lockd.machine.versions import IDENTITY
 from lockd.raft.errors import NoLeader, Removed
 from lockd.raft.peer_messages import Content, Envelope, PeerStatus
 from lockd.raft.safeguards.problems import ProblemKind
-from tests.raft.cluster import Cluster, Member
+from tests.raft.cluster import Cluster, Member, acquire
 from tests.raft.membership import ask
 from tests.raft.safeguards import BEFORE, attach, ids, problems, started, upgrade
+
+OTHER_CLUSTER = 0xC1, 2
 
 
 def older_cluster(size: int = 3, **options: int) -> Cluster:
@@ -198,6 +203,52 @@ def test_member_started_with_the_data_of_a_newly_created_standalone_node_is_quar
     cluster.run(3.0)
     assert not stranger.replica.state.holds
     assert stranger.replica.monitor.is_quarantined
+
+
+def test_sole_voter_grants_nothing_beside_one_foreign_node_until_that_is_emptied():
+    alone, cluster = started(1, seed=7, locks=1), started()
+    one, two, three = cluster.members.values()
+    three.kill()
+    attach(one, alone.leader.disk.records)
+    refused = cluster.acquire(1, through=one)
+    cluster.until(lambda: refused.outcome)
+    assert isinstance(refused.outcome, NoLeader)
+    assert problems(one) == [(ProblemKind.FOREIGN_NODE, 1)]
+    attach(two, {})
+    cluster.do(range(1, 2), through=one)
+
+
+def sole_voter_that_is_still_dialling() -> tuple[Cluster, Member]:
+    """Restarts a single node with two more nodes in its cluster.yml, about which its link reports nothing."""
+    cluster = started(1, locks=1)
+    node = cluster.leader
+    node.file = frozenset({1, 2, 3})
+    with patch.object(cluster, "joined"):
+        attach(node, node.disk.records)
+    return cluster, node
+
+
+@pytest.mark.parametrize(("answer", "outcome"), [(OTHER_CLUSTER, NoLeader), ((0, 0), Granted)])
+def test_sole_voter_waits_for_a_slow_handshake_before_it_grants(answer: tuple[int, int], outcome: type):
+    cluster, node = sole_voter_that_is_still_dialling()
+    proposal = cluster.acquire(1, through=node)
+    cluster.run(3.0)
+    node.process.call(node.replica.on_peer_cluster, 2, *answer)
+    for peer in (2, 3):
+        node.process.call(node.replica.link_down, peer)
+    cluster.until(lambda: proposal.outcome)
+    assert isinstance(proposal.outcome, outcome)
+
+
+def test_sole_voter_stops_passing_locks_on_when_a_foreign_node_answers_later():
+    cluster, node = sole_voter_that_is_still_dialling()
+    lease = cluster.leader.propose(lambda call: replace(acquire(call, 1), ttl_ms=2000))
+    cluster.until(lambda: lease.outcome)
+    assert isinstance(lease.outcome, Granted)
+    holds = set(node.replica.state.holds)
+    node.process.call(node.replica.on_peer_cluster, 2, *OTHER_CLUSTER)
+    cluster.run(4.0)
+    assert set(node.replica.state.holds) == holds
 
 
 @pytest.mark.slow

@@ -104,13 +104,26 @@ class Identity:
             is_ready = not origin.incarnation or envelope.machine_version >= IDENTITY
             claim = Claim(origin.cluster_id, 0, commit, is_ready)
         if claim != before or own != self._compared_with:
-            self._claims[peer], self._compared_with = claim, own
-            self.foreign = frozenset(node for node, each in self._claims.items() if self._is_foreign(own, each))
+            self._record(peer, claim, own)
         if peer in self.foreign:
             return None
         if own.since and claim.cluster_id != own.cluster_id:
             return _as_follower(envelope)
         return envelope
+
+    def note_handshake(self, peer: int, claim: Claim) -> None:
+        """Notes the claim in a peer's handshake, if this node could grant locks without an envelope from any peer."""
+        if claim.since and self._is_alone:
+            self._record(peer, claim, self.own)
+
+    def _record(self, peer: int, claim: Claim, own: Claim) -> None:
+        self._claims[peer] = claim
+        self._compared_with = own
+        self.foreign = frozenset(node for node, each in self._claims.items() if self._is_foreign(own, each))
+
+    @property
+    def _is_alone(self) -> bool:
+        return self._journal.joined and not self._members.others
 
     def _is_foreign(self, own: Claim, claim: Claim) -> bool:
         if claim.cluster_id == own.cluster_id:
@@ -119,7 +132,7 @@ class Identity:
             return bool(claim.since) or claim.commit >= own.since or not claim.is_ready
         if not claim.since:
             return False
-        is_sole_voter = self._journal.joined and not self._members.others and not self._members.config.is_replicated
+        is_sole_voter = self._is_alone and not self._members.config.is_replicated
         if own.commit >= claim.since or not own.is_ready or is_sole_voter:
             return True
         counts = Counter(each.cluster_id for each in self._claims.values() if each.since)
@@ -139,6 +152,17 @@ class Identity:
         )
         return next((cluster_id for cluster_id, count in counts.items() if 2 * count > len(configured_nodes)), 0)
 
+    @property
+    def rival(self) -> int:
+        """A node of another cluster in cluster.yml, if this node is a sole voter and no peer shares its ID, or else 0.
+
+        One such node is enough to stop this one, because the rest of that cluster may be out of reach.
+        """
+        settled = {peer for peer, claim in self._claims.items() if claim.since}
+        if not self._is_alone or settled - self.foreign:
+            return 0
+        return min(settled & self._members.configured_nodes, default=0)
+
     def problems(self) -> Iterator[Problem]:
         """Yields a problem for this node if it is the one that does not belong, and else one for each foreign peer."""
         if not self.foreign:
@@ -152,6 +176,15 @@ class Identity:
                 f"Node {me} does not belong here: its data directory is from {_describe(own)}, but {nodes} are "
                 f"cluster {format_id(other)}. It serves no clients. Restart it with the right data directory, or with "
                 "an empty one to let it rejoin.",
+            )
+            return
+        if rival := self.rival:
+            yield Problem(
+                ProblemKind.FOREIGN_NODE,
+                me,
+                f"Node {me} is the only voter of {_describe(own)}, but node {rival} is from "
+                f"{_describe(self._claims[rival])}, so node {me} serves no clients. Find out which of the two has your "
+                "locks, and restart the other with an empty data directory.",
             )
             return
         for peer in foreign:

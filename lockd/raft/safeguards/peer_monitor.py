@@ -26,6 +26,9 @@ STATUS_EVERY_S = 1.0
 LOG_AGAIN_S = 60.0
 """A problem that persists is logged again after this time."""
 
+FIRST_DIAL_MAX_S = 10.0
+"""A sole voter waits at most this long for its first attempts to reach the other nodes in cluster.yml."""
+
 DUPLICATE_FOR_S = 5.0
 """A second process with a node's ID counts as gone if it has not tried to connect for this long."""
 
@@ -57,6 +60,8 @@ class PeerMonitor:
         self._note_health: Callable[[int, bytes], None] = lambda _peer, _health: None
         """Receives the encoded status of a peer."""
         self._started_at: float | None = None
+        self._undialled = set(members.configured_nodes - {members.me})
+        """The peers that this node has neither reached nor failed to reach yet."""
         self._receivers: dict[int, int] = {}
         """For each peer, the process that gets this node's messages. A clone at another address gets none."""
         self._status_at: dict[int, float] = {}
@@ -122,6 +127,10 @@ class PeerMonitor:
     def link_up(self, peer: int) -> None:
         """Schedules a status message to this peer for the next tick."""
         self._status_at.pop(peer, None)
+        self._undialled.discard(peer)
+
+    def link_down(self, peer: int) -> None:
+        self._undialled.discard(peer)
 
     def note_duplicate(self, node: int, detail: str, now: float) -> None:
         """Records that two processes claim this node ID, which may be this node's own."""
@@ -142,8 +151,8 @@ class PeerMonitor:
                 self._status_at[peer] = now
                 due.append((peer, self._status_for(peer)))
         self._members.engine.set_abstaining(self._is_unchecked(now))
-        is_outnumbered = bool(self.identity.foreign and self.identity.outnumbered_by)
-        self.is_quarantined = self._divergence.is_outvoted or is_outnumbered
+        is_misplaced = bool(self.identity.foreign and (self.identity.outnumbered_by or self.identity.rival))
+        self.is_quarantined = self._divergence.is_outvoted or is_misplaced
         self._report(now)
         return due
 
@@ -174,11 +183,14 @@ class PeerMonitor:
         """Returns whether this node has just started, and a running peer may still tell it that its store is wrong.
 
         Until then it takes part in no election. It waits no longer than one election timeout, since peers may be down.
+        A sole voter needs nobody's vote, so it also waits for a slow name lookup or handshake.
         """
         members = self._members
         if self._started_at is None:
             is_checkable = self._journal.joined and (self.identity.own.cluster_id or not members.others)
             self._started_at = now if is_checkable else float("-inf")
+        if self._undialled and not members.others and now - self._started_at < FIRST_DIAL_MAX_S:
+            return True
         if now - self._started_at >= self._timing.election_max:
             return False
         return bool(members.configured_nodes - {members.me} - self.statuses.keys())

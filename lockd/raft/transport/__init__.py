@@ -21,6 +21,8 @@ that its owner claims to be. A peer then needs both the secret and its own certi
 Both ends also identify their process by a random number. While a node is connected to the process at a peer's address,
 it refuses any other process that dials with that peer's ID.
 
+The Welcome also names the acceptor's cluster, so that a node learns of it even if a firewall keeps its peers out.
+
 TCP delivers the frames of one connection in order and only once. A peer's new Raft connection closes its previous one
 as soon as it is authenticated, and unread frames of the old one are dropped. The exception is a planned replacement
 (`RAFT_NEXT`), which is not read until the dialler has finished sending on the old connection and closed it. An acceptor

@@ -28,12 +28,14 @@ _ACCEPTOR_TAG: Final = b"lockd/peers/welcome"
 class RefusedError(LinkError):
     """The acceptor refuses a dialler. The message is sent to it, and reveals nothing about the secret.
 
-    `node` is the member that the dialler claims to be, or None if it named no member.
+    `node` is the member that the dialler claims to be, or None if it named no member. `welcome` is the frame to
+    answer with, if the dialler may know more than the reason.
     """
 
-    def __init__(self, reason: str, node: int | None) -> None:
+    def __init__(self, reason: str, node: int | None, welcome: bytes = b"") -> None:
         super().__init__(reason)
         self.node = node
+        self.welcome = welcome or peers_pb2.Welcome(refused=reason).SerializeToString()
 
 
 class DuplicateError(LinkError):
@@ -86,6 +88,8 @@ class DiallerHandshake:
         """The random number that identifies the peer's process. It is set by a successful verify()."""
         self.shared_secret = b""
         """The secret that the peer has proven. It is set by a successful verify()."""
+        self.peer_cluster = 0, 0
+        """The peer's cluster ID and the log index that set it. verify() sets it if the peer has proven the secret."""
         self._peer = peer
         self._secret, self._next_secret = secret, next_secret
         self._purpose = purpose
@@ -117,11 +121,13 @@ class DiallerHandshake:
 
     def verify(self, welcome_frame: bytes) -> None:
         welcome = parse(peers_pb2.Welcome, welcome_frame)
-        if welcome.refused:
-            raise (DuplicateError if welcome.duplicate else LinkError)(f"peer refuses: {welcome.refused}")
         if self._claim is not None:
             known = self._next_secret, self._secret
             self.shared_secret = self._claim.proven_secret(known, _ACCEPTOR_TAG, welcome.proof)
+        if self.shared_secret:
+            self.peer_cluster = welcome.cluster_id, welcome.cluster_since
+        if welcome.refused:
+            raise (DuplicateError if welcome.duplicate else LinkError)(f"peer refuses: {welcome.refused}")
         if not self.shared_secret:
             raise LinkError("peer does not know the secret")
         self.peer_process = welcome.process
@@ -173,6 +179,15 @@ class AcceptorHandshake:
         self.shared_secret = proven
         return claim
 
-    def welcome(self, claim: Claim) -> bytes:
-        proof = claim.proof(self.shared_secret, _ACCEPTOR_TAG)
-        return peers_pb2.Welcome(proof=proof, process=self._process).SerializeToString()
+    def welcome(
+        self, claim: Claim, cluster: tuple[int, int] = (0, 0), *, refused: str = "", duplicate: bool = False
+    ) -> bytes:
+        """Returns the answer to a verified Hello. `cluster` is this node's cluster ID and the log index that set it."""
+        return peers_pb2.Welcome(
+            proof=claim.proof(self.shared_secret, _ACCEPTOR_TAG),
+            process=self._process,
+            cluster_id=cluster[0],
+            cluster_since=cluster[1],
+            refused=refused,
+            duplicate=duplicate,
+        ).SerializeToString()

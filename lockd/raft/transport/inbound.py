@@ -40,7 +40,6 @@ class InboundConnection(FramedConnection):
         self._serving: asyncio.Task[None] | None = None
         self._host = "?"
         self._accepted_at = self._loop.time()
-        self._is_duplicate = False
         self.claim: Claim | None = None
         """The dialler's identity, or None until it has been verified."""
         self.security = context.security
@@ -144,7 +143,7 @@ class InboundConnection(FramedConnection):
             return
         self._context.limited_log.warning("peer refused", peer=error.node, host=self._host, reason=str(error))
         self.ended = True
-        self._write(peers_pb2.Welcome(refused=str(error), duplicate=self._is_duplicate))
+        self._transport.write(framed(error.welcome))
         self._transport.close()  # the handshake timeout aborts it if the dialler does not read
 
     def _write(self, message: Message) -> None:
@@ -166,7 +165,7 @@ class InboundConnection(FramedConnection):
         self.claim = claim
         self._acceptor.handshake_timeout(self._host).note_success(self._loop.time() - self._accepted_at)
         self._tune(self._context.limits.silence_s)
-        self._transport.write(framed(self._handshake.welcome(claim)))
+        self._transport.write(framed(self._handshake.welcome(claim, self._context.events.own_cluster())))
         mark_authenticated(self._transport)
         self._next = self._on_fetch_request if snapshot else self._on_early_frame
         self._acceptor.admit(self, claim)
@@ -177,11 +176,13 @@ class InboundConnection(FramedConnection):
         known = context.process if claimed == context.me else context.process_of(claimed)
         if not claim.process or known in (0, claim.process):
             return
-        if claimed == context.me or self._acceptor.outlasts_restart(claim):
-            self._is_duplicate = True
+        is_duplicate = claimed == context.me or self._acceptor.outlasts_restart(claim)
+        if is_duplicate:
             host, port = context.addresses[claimed]
             context.events.on_duplicate(claimed, f"one at {host}:{port}, and another that connects from {self._host}")
-        raise RefusedError(f"another process is running as node {claimed}", claimed)
+        reason = f"another process is running as node {claimed}"
+        welcome = self._handshake.welcome(claim, context.events.own_cluster(), refused=reason, duplicate=is_duplicate)
+        raise RefusedError(reason, claimed, welcome)
 
     def _stop_deadline(self) -> None:
         if self._deadline is not None:

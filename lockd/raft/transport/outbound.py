@@ -176,7 +176,10 @@ class OutboundConnection(FramedConnection):
         self._next = self._on_welcome
 
     def _on_welcome(self, frame: bytes) -> None:
-        self._handshake.verify(frame)
+        try:
+            self._handshake.verify(frame)
+        finally:  # A refusal can name the peer's cluster too.
+            self._context.events.on_peer_cluster(self._peer, *self._handshake.peer_cluster)
         mark_authenticated(self._transport)
         self._next = self._on_reconnect_request
         self.open = True

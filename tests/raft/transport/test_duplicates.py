@@ -1,7 +1,7 @@
 """Two processes with one node ID are reported as that, and the one at the node's address keeps its connections."""
 
 from lockd.raft.transport import LinkLimits, TcpLink
-from tests.raft.transport.wire import SECRET, Events, addresses_of, joined, links, started
+from tests.raft.transport.wire import CLUSTER, SECRET, Events, addresses_of, joined, links, started
 from tests.support.eventually import async_eventually
 
 SILENCE_S = 0.2
@@ -19,6 +19,17 @@ async def test_duplicate_node_id_is_refused_and_reported_on_both_sides():
             real.send(1, b"still here")
             await async_eventually(lambda: heard.data(2))
         assert told_real.told[told_real.told.index(("up", 1)) :] == [("up", 1)]
+
+
+async def test_handshake_names_the_cluster_only_to_diallers_that_know_the_secret():
+    async with links(2) as nodes:
+        await joined(nodes)
+        assert nodes[2][1].clusters == {1: CLUSTER}
+        for secret, expected in (SECRET, CLUSTER), (b"another secret", (0, 0)):
+            twin = TcpLink(2, nodes[1][0]._addresses, secret, listen=addresses_of(9)[9])
+            async with started(twin, events := Events()):
+                await async_eventually(events.clusters.copy)
+            assert events.clusters == {1: expected}
 
 
 async def test_node_reports_a_duplicate_when_a_peer_connects_with_the_same_node_id():

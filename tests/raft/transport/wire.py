@@ -17,6 +17,7 @@ from tests.support.ports import free_port
 
 SECRET = b"a secret between these tests"
 
+CLUSTER = 0xC1, 2
 CHUNK = 256 * 1024
 
 Body = Callable[[bytes, int], AsyncIterator[bytes] | None]
@@ -29,6 +30,7 @@ class Events:
     def __init__(self, body: Body = lambda sha256, offset: None) -> None:
         self.told: list[tuple[str, int]] = []
         self.frames: list[tuple[int, int, bytes]] = []
+        self.clusters: dict[int, tuple[int, int]] = {}
         self._body = body
 
     def link_up(self, peer: int) -> None:
@@ -42,6 +44,12 @@ class Events:
 
     def on_duplicate(self, node: int, detail: str) -> None:
         self.told.append(("duplicate", node))
+
+    def own_cluster(self) -> tuple[int, int]:
+        return CLUSTER
+
+    def on_peer_cluster(self, peer: int, cluster_id: int, since: int) -> None:
+        self.clusters[peer] = cluster_id, since
 
     def on_frame(self, peer: int, connection: int, data: bytes) -> None:
         self.frames.append((peer, connection, data))
