@@ -144,6 +144,7 @@ def resolve(cluster: ClusterFile, flags: Flags, environ: Mapping[str, str], is_l
         listen_host=listen_host,
         listen_port=listen_port,
         data_dir=_data_dir(cluster, flags, environ, me),
+        data_dir_is_default=flags.data_dir is None and cluster.data_dir is None,
         persistence=flags.persistence,
         insecure=cluster.insecure or flags.insecure,
         timing=cluster.timing,

@@ -260,6 +260,8 @@ class Config:
     """The address to bind to for peers, if it differs from the advertised one."""
     http: tuple[str, int] | None = None
     """The address to bind to for HTTP, or None if HTTP is off."""
+    data_dir_is_default: bool = False
+    """Whether neither --data-dir nor cluster.yml names the data directory, so that it depends on the user."""
     http_is_default: bool = False
     """Whether the HTTP port is a default that the user did not choose. If so, the node runs without HTTP when it is in
     use.

@@ -182,7 +182,7 @@ _PEER_SECRETS = ("peer_secret", "next_peer_secret", "peer_secret_files")
 _RELOADED = frozenset({"nodes", "tls", "auth", "http_origins", "redis", "slow_leader_steps_aside", *_PEER_SECRETS})
 """The fields of Config that a running node applies. Any other field, including a future one, needs a restart."""
 
-_NOT_SETTINGS = frozenset({"warnings", "source", "http_is_default"})
+_NOT_SETTINGS = frozenset({"warnings", "source", "http_is_default", "data_dir_is_default"})
 
 
 def needs_restart(started: Config, wanted: Config) -> list[str]:

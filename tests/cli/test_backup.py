@@ -1,6 +1,7 @@
 """Tests what `lockd backup` and `lockd restore` refuse, which files they leave behind, and what they print."""
 
 import json
+import shlex
 import time
 from contextlib import closing
 from pathlib import Path
@@ -59,6 +60,28 @@ def test_restore_writes_every_record_if_it_takes_several_batches(data: Path, mon
     assert restore(data)[0] == 0
     with closing(open_store(data / "store", node_id=1)) as store:
         assert load_state(store).holds == read(SAMPLE.read_bytes()).state.holds
+
+
+@pytest.mark.parametrize("options", [(), ("-o", "json"), ("--cluster", "cluster.yml")])
+def test_restore_to_the_default_directory_warns_and_prints_the_command_that_reads_it(tmp_path, monkeypatch, options):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "my data"))
+    Path("cluster.yml").write_text("nodes: [{id: 1, host: 127.0.0.1}]")
+    result = run(None, "restore", str(SAMPLE), *options)
+    assert result.exit_code == 0
+    warning, command, *_ = result.stderr.splitlines()
+    assert warning.startswith("lockd: warning:")
+    assert command.startswith("  lockd serve ")
+    assert Path(shlex.split(command)[-1], "store").is_dir()
+
+
+@pytest.mark.parametrize("options", [("--data-dir", "data"), ("--cluster", "cluster.yml")])
+def test_restore_to_a_named_directory_does_not_warn(tmp_path, monkeypatch, options):
+    monkeypatch.chdir(tmp_path)
+    Path("cluster.yml").write_text("nodes: [{id: 1, host: 127.0.0.1}]\ndata_dir: data")
+    result = run(None, "restore", str(SAMPLE), *options)
+    assert result.exit_code == 0
+    assert not result.stderr
 
 
 def test_restore_prints_next_steps(data: Path):

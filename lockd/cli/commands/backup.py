@@ -26,7 +26,7 @@ from lockd.cli.output.hints import see
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import print_stderr
-from lockd.cli.output.text import counted, duration
+from lockd.cli.output.text import counted, duration, shell_word
 from lockd.cli.params import DurationRange
 from lockd.escape import escaped
 
@@ -201,6 +201,8 @@ def restore_command(
             exits.DATA,
         )
     others = [node.id for node in config.nodes if node.id != config.me.id]
+    if config.data_dir_is_default:
+        _warn_of_default_directory(config.data_dir, cluster, config.me.id)
     if output == "json":
         parts = {"data_dir": str(config.data_dir), "node": config.me.id, "others": others}
         parts |= {"first_token": change.first_token, "grace_ms": grace_ms, "backup": asdict(found.header)}
@@ -212,6 +214,26 @@ def restore_command(
         *_next_steps(found, others, change.first_token, without_tokens),
         "",
         _explain_grace(grace_ms, safe_ms),
+    )
+
+
+def _warn_of_default_directory(directory: Path, cluster: Path | None, node: int) -> None:
+    """Says which node reads a restore that was given no destination, and how to restore for any other."""
+    if cluster is None:
+        cause = "without --cluster or --data-dir"
+        options = ""
+        others = "Nodes that use a cluster.yml"
+        remedy = "--cluster FILE"
+    else:
+        cause = f"because {escaped(str(cluster))} has no data_dir"
+        options = f"--cluster {shell_word(str(cluster))} --id {node} "
+        others = "Nodes of another user, or with another --data-dir,"
+        remedy = "their --data-dir"
+    print_stderr(
+        f"lockd: warning: {cause}, the backup was restored to your user's default directory. This node reads it:\n"
+        f"  lockd serve {options}--data-dir {shell_word(str(directory))}\n"
+        f"{others} would start empty, and grant the held locks again. For them, delete that directory, and restore "
+        f"again with {remedy}."
     )
 
 
