@@ -300,10 +300,12 @@ def test_renewed_certificate_keeps_the_names_of_the_old_one(folder: Path, source
     assert hosts(Path(out, "node-2.crt")) == {"127.0.0.1", "localhost", "lockd.internal", "10.0.0.2"}
 
 
-def test_host_option_replaces_the_added_names_of_a_renewed_certificate(folder: Path) -> None:
+def test_host_option_replaces_the_added_names_and_says_how_to_keep_them(folder: Path) -> None:
     init()
-    for host in ("old.internal", "new.internal"):
-        ok("node", "--cluster", "cluster.yml", "--id", "2", "--renew", "--host", host)
+    renew = ("node", "--cluster", "cluster.yml", "--id", "2", "--renew", "--host")
+    assert not certs(*renew, "old.internal").stderr
+    assert not certs(*renew, "OLD.internal", "--host", "10.0.0.2").stderr
+    assert certs(*renew, "new.internal").stderr.endswith("add: --host old.internal --host 10.0.0.2\n")
     assert hosts(Path("pki/node-2.crt")) == {"127.0.0.1", "localhost", "new.internal"}
 
 

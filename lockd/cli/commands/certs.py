@@ -9,6 +9,7 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.groups import OrderedGroup
+from lockd.cli.output.text import shell_word
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -129,16 +130,24 @@ def node_command(
         else:
             usual, own = PairPaths.named(ca_paths.cert.parent, f"node-{id}"), ()
         paths = usual if out is None else PairPaths(out / usual.cert.name, out / usual.key.name)
-        old = (hosts_in(paths.cert) or hosts_in(usual.cert)) if renew and not hosts else []
-        kept = [host for host in old if host not in map(canonical_host, own)]
+        old = (hosts_in(paths.cert) or hosts_in(usual.cert)) if renew else []
         for host in (*own, *hosts):
             check_host("--host", host, "")
+        unlisted = [host for host in old if host not in map(canonical_host, (*own, *hosts))]
+        kept = [] if hosts else unlisted
         names = tuple(dict.fromkeys((*own, *hosts, *kept)))
         if not names:
             raise click.UsageError("pass each of the node's names and addresses with --host HOST")
         _print_written(issue_node(ca_paths, paths, id, names, days=days, renew=renew))
         if kept:
             click.echo(f"lockd: kept these names of the old certificate: {escaped(', '.join(kept))}", err=True)
+        elif unlisted:
+            options = escaped(" ".join(f"--host {shell_word(host)}" for host in unlisted))
+            click.echo(
+                f"lockd: warning: dropped these names of the old certificate: {escaped(', '.join(unlisted))}. "
+                f"To keep them, repeat the command and add: {options}",
+                err=True,
+            )
 
 
 @certs_command.command("client", short_help="Create or renew a client certificate.")
