@@ -13,7 +13,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.compatibility.released import NEWEST, as_released, unpack_code
+from tests.compatibility.released import as_released, unpack_code
 from tests.conventions.sources import ROOT
 from tests.docs.runbooks.machines import CURRENT, Machines, shell
 from tests.docs.runbooks.transcripts import Page
@@ -27,6 +27,9 @@ PODS = ["lockd-0", "lockd-1", "lockd-2"]
 REPLACED_FILES = ("peer.secret", "ca.crt", "ca.key", "node-1.crt")
 NAMESPACES = [*OWN_NETWORK, "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
 DIES_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
+
+OLD = "44382b68"
+"""The latest release with an earlier machine version, so that the upgrade has a version to hold back."""
 
 
 def set_up_cluster(machines: Machines) -> None:
@@ -97,7 +100,15 @@ def lost_hosts(folder: Path, rotations: int, *, rewrite: bool) -> Page:
     machines.create("db2")
     machines.create("db3")
     page.follow("restore")
+    return page
 
+
+def removed_host(folder: Path, rotations: int, *, rewrite: bool) -> Page:
+    machines = Machines(folder, HOSTS, {CURRENT: LOCKD})
+    page = Page(DOCS / "runbooks.md", machines, rewrite=rewrite)
+    set_up_cluster(machines)
+    for _ in range(rotations):
+        replace_secret_and_ca(machines)
     machines.lose("db3")
     page.follow("remove")
     return page
@@ -119,7 +130,7 @@ def kubernetes(folder: Path, rotations: int, *, rewrite: bool) -> Page:
 
 
 def upgrade(folder: Path, rotations: int, *, rewrite: bool) -> Page:
-    previous = [*as_released(unpack_code(NEWEST, folder / NEWEST)), *LOCKD]
+    previous = [*as_released(unpack_code(OLD, folder / OLD)), *LOCKD]
     machines = Machines(folder, HOSTS, {CURRENT: LOCKD, "OLD": previous}, active="OLD", columns=120)
     page = Page(DOCS / "operations/upgrading.md", machines, rewrite=rewrite)
 
@@ -146,7 +157,7 @@ def upgrade(folder: Path, rotations: int, *, rewrite: bool) -> Page:
     return page
 
 
-SCENARIOS = {"lost-hosts": lost_hosts, "kubernetes": kubernetes, "upgrade": upgrade}
+SCENARIOS = {"lost-hosts": lost_hosts, "removed-host": removed_host, "kubernetes": kubernetes, "upgrade": upgrade}
 
 
 def run(scenario: str, rotations: int, *, rewrite: bool = False) -> int:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.released import NEWEST, NoHistory, unpack
+from tests.compatibility.released import NoHistory, unpack
 from tests.docs.runbooks import run
 from tests.docs.runbooks.transcripts import BLOCK, matches
 from tests.support.examples import section
@@ -17,7 +17,7 @@ from tests.support.examples import section
 def test_runbook_commands_print_the_documented_output(scenario: str, tmp_path: Path) -> None:
     if scenario == "upgrade":
         try:
-            unpack(NEWEST, tmp_path, "pyproject.toml")
+            unpack(run.OLD, tmp_path, "pyproject.toml")
         except NoHistory as error:
             pytest.skip(str(error))
     # Only these runbooks copy secrets. `make suite NAME=runbooks` replaces the secrets before the others too.
