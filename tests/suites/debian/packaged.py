@@ -25,6 +25,9 @@ SYSTEM = System(CACHE)
 CLIENTS = 4
 JOB_HOSTS = ("install.md", "Hosts that only run jobs")
 
+UPGRADED = (NEWEST, "44382b68")
+"""The releases whose packages are upgraded: the newest, and 0.11, whose /etc/default/lockd has another text."""
+
 
 def require(programs: Sequence[str], packages: str) -> None:
     """Exits with advice unless this process runs as root and finds the programs, which are in `packages`."""
@@ -60,15 +63,15 @@ def newest_package(name: str) -> Path:
     return max((ROOT / "dist").glob(f"{name}_*.deb"), key=lambda each: each.stat().st_mtime)
 
 
-def released_package(name: str = "lockd") -> Path:
-    """Returns one of the newest release's two packages, which its own script builds the first time."""
-    package = CACHE / f"{name}-{NEWEST}.deb"
+def released_package(name: str = "lockd", commit: str = NEWEST) -> Path:
+    """Returns one of a release's two packages, which its own script builds the first time."""
+    package = CACHE / f"{name}-{commit}.deb"
     if not package.exists():
         with tempfile.TemporaryDirectory(prefix="lockd-release-") as folder:
-            script = unpack(NEWEST, Path(folder)) / "scripts" / "build_deb"
+            script = unpack(commit, Path(folder)) / "scripts" / "build_deb"
             subprocess.run([sys.executable, script], check=True)
             for made in list(Path(folder, "dist").glob("*.deb")):
-                shutil.move(made, CACHE / f"{made.name.partition('_')[0]}-{NEWEST}.deb")
+                shutil.move(made, CACHE / f"{made.name.partition('_')[0]}-{commit}.deb")
     return package
 
 

@@ -1,13 +1,14 @@
 """Tests the Debian packages under a real systemd. Run it with `make suite NAME=debian-packages`, as root on Debian.
 
-It boots three emulated machines and installs lockd on each, on the first by upgrading the newest release's package. It
-forms a cluster with TLS and access tokens as the manual describes. While clients take locks, a node then hangs, apt
-upgrades each node in turn, one host reboots and another loses power. That host then changes to lockd-client, and runs
-the manual's systemd units. Finally both packages are removed and purged, and the newest release's lockd-client
-is upgraded.
+It boots three emulated machines and installs lockd on each. Two upgrade a release's package, and the third shuts down
+under a running job. They form a cluster with TLS and access tokens as the manual describes. While clients take locks, a
+node then hangs, apt upgrades each node in turn, one host reboots and another loses power. The first host is set up
+anew. The third changes to lockd-client, and runs the manual's systemd units and its scheduled backup. Finally both
+packages are removed and purged, and the newest release's lockd-client is upgraded.
 """
 
 import argparse
+import json
 import subprocess
 import sys
 import tempfile
@@ -18,6 +19,7 @@ from pathlib import Path
 from tests.suites.debian.emulated import NEEDS, PACKAGES, Host, hosts, names, run
 from tests.suites.debian.packaged import (
     SYSTEM,
+    UPGRADED,
     clients_at_work,
     job_host_files,
     job_host_script,
@@ -76,6 +78,15 @@ exit 143
 """
 """A program that logs each SIGTERM, and takes a while to stop after the first."""
 
+OUTLASTS_SHUTDOWN = """\
+# lockd: cron/slow --ttl 5m
+* * * * *  echo started >>/root/slow.log; while systemctl is-active -q lockd-cron@root; do sleep 1; done; sleep 20
+"""
+"""A crontab whose job goes on for a while after its scheduler was told to stop."""
+
+SCHEDULER = "lockd-cron@root"
+BACKUPS = ("operations/backup.md", "Schedule backups")
+
 
 def report(what: str) -> None:
     sys.stdout.write(f"try-deb: {what}\n")
@@ -99,22 +110,26 @@ def apt_install(host: Host, package: Path) -> None:
 
 def install(hosts: list[Host], package: Path) -> None:
     def install_on(host: Host) -> None:
-        if host is hosts[0]:
-            upgrade_release(host, package)
+        if host.number <= len(UPGRADED):
+            upgrade_release(host, UPGRADED[host.number - 1], package)
         else:
             apt_install(host, package)
+            shut_down_under_job(host)
         assert host.run(f"lockd run demo {PATIENT} -- sh -c 'echo $LOCKD_NAME'") == "demo\n"
 
     on_each(hosts, install_on)
     report(f"installed on {len(hosts)} hosts, and a lock taken on each")
 
 
-def upgrade_release(host: Host, package: Path) -> None:
-    """Upgrades the newest release's package, whose node must keep running with its locks, records and settings."""
-    apt_install(host, released_package())
+def upgrade_release(host: Host, commit: str, package: Path) -> None:
+    """Upgrades a release's package, whose node must keep running with its locks, records and settings."""
+    apt_install(host, released_package(commit=commit))
     token = host.run(f"lockd lock kept {PATIENT} --ttl 0").strip()
     assert host.run(f"lockd run job {PATIENT} --once key -- echo ran") == "ran\n"
     host.run("echo '# edited' >>/etc/lockd/cluster.yml")
+    held = version_in_force(host)
+    hold = f"LOCKD_MAX_MACHINE_VERSION={held}"
+    host.run(f"echo {hold} >>/etc/default/lockd")
     old, before = host.run("lockd --version").strip(), main_process(host)
     apt_install(host, package)
     assert state(host) == "active"
@@ -123,7 +138,33 @@ def upgrade_release(host: Host, package: Path) -> None:
     host.run("systemctl is-enabled lockd && grep -q '# edited' /etc/lockd/cluster.yml")
     assert host.run(f"lockd run job {PATIENT} --once key -- echo ran") == ""
     host.run(f"lockd unlock kept {PATIENT} --token {token}")
-    report(f"upgraded from {old}: the node is running, and kept its lock, its record and its cluster.yml")
+    host.run(f"grep -qxz {hold} /proc/{main_process(host)}/environ")
+    assert version_in_force(host) == held
+    host.run("sed -i /^LOCKD_MAX_MACHINE_VERSION/d /etc/default/lockd")
+    report(f"upgraded from {old}: the node kept its lock, its record, its cluster.yml and machine version {held}")
+
+
+def version_in_force(host: Host) -> int:
+    (status,) = json.loads(host.run(f"lockd status {PATIENT} -o json"))
+    return int(status["version_in_force"])
+
+
+def shut_down_under_job(host: Host) -> None:
+    """Reboots the host of a single node, which must outlive a running job so that its success is recorded."""
+    host.run(f"cat >/etc/lockd/root.crontab && systemctl start {SCHEDULER}", OUTLASTS_SHUTDOWN.encode())
+    wait_for_output(host, "/root/slow.log", SCHEDULER)
+    boot = host.wait_until_up()
+    reboot(host)
+    host.wait_until_up(boot)
+    eventually(lambda: state(host) == "active", EMULATED_TIMEOUT_S, every_s=1.0)
+    _, *records = host.run(f"lockd runs list cron/slow {PATIENT}").splitlines()
+    assert ["succeeded" in record for record in records] == [True], (records, host.run(f"journalctl -u {SCHEDULER}"))
+    host.run(f"lockd run cron/slow {PATIENT} --wait 0 -- true")
+    report(f"{host.name} shut down under a running job, which finished, was recorded and released its lock")
+
+
+def wait_for_output(host: Host, file: str, unit: str) -> None:
+    host.run(f"timeout {EMULATED_TIMEOUT_S} sh -c 'until [ -s {file} ]; do sleep 1; done' || ! journalctl -u {unit}")
 
 
 def check_service(host: Host) -> None:
@@ -143,11 +184,7 @@ def join(hosts: list[Host], folder: Path) -> None:
     (folder / "cluster.yml").write_text(CLUSTER)
     lockd("certs", "init", folder=folder)
     for host in hosts:
-        files = ["cluster.yml", "ca.crt", f"node-{host.number}.crt", f"node-{host.number}.key"]
-        packed = subprocess.run(
-            ["tar", "-C", folder, "-c", *files, "peer.secret", "admin.token"], check=True, stdout=subprocess.PIPE
-        )
-        host.run("tar -C /etc/lockd -x && chown -R lockd /etc/lockd", packed.stdout)
+        copy_node_files(host, folder)
         host.run("systemctl restart --no-block lockd")
     eventually(lambda: state(hosts[0]) == "active", EMULATED_TIMEOUT_S, every_s=1.0)
     assert state(hosts[1]) == "activating"
@@ -156,8 +193,26 @@ def join(hosts: list[Host], folder: Path) -> None:
     report(lockd("status", folder=folder).strip())
 
 
-def state(host: Host) -> str:
-    return host.run("systemctl is-active lockd || true").strip()
+def copy_node_files(host: Host, folder: Path) -> None:
+    files = f"cluster.yml ca.crt node-{host.number}.crt node-{host.number}.key peer.secret admin.token"
+    packed = subprocess.check_output(["tar", "-C", folder, "-c", *files.split()])
+    host.run(f"cd /etc/lockd && tar -x && chown lockd {files}", packed)
+
+
+def replace_first_host(host: Host, package: Path, folder: Path) -> None:
+    """Installs node 1 anew, and follows the runbook so that it rejoins instead of staying a cluster of its own."""
+    host.run("apt-get purge -y -qq lockd && rm -r /etc/lockd")
+    apt_install(host, package)
+    (discard_node,) = blocks("runbooks.md", "One host is lost", "sh")
+    host.run(discard_node)
+    copy_node_files(host, folder)
+    host.run("systemctl daemon-reload && systemctl enable --now --no-block lockd")
+    lockd("status", "--wait", "300", folder=folder)
+    report(f"{host.name} was replaced, and rejoined")
+
+
+def state(host: Host, unit: str = "lockd") -> str:
+    return host.run(f"systemctl is-active {unit} || true").strip()
 
 
 def hang(host: Host, folder: Path) -> None:
@@ -198,10 +253,18 @@ def lose_power(host: Host) -> None:
     host.switch_on()
 
 
+def start_idle_scheduler(host: Host) -> None:
+    host.run("cat >/etc/lockd/root.crontab", b"# lockd: cron/idle\n@yearly true\n")
+    host.run(f"systemctl enable --now {SCHEDULER}")
+
+
 def change_to_client(host: Host, folder: Path) -> None:
     """Replaces a host's node with lockd-client, and configures it as the manual describes."""
+    start_idle_scheduler(host)
     apt_install(host, newest_package("lockd-client"))
     assert state(host) != "active"
+    assert state(host, SCHEDULER) in ("active", "activating")  # It keeps restarting until client.toml has endpoints.
+    host.run(f"systemctl disable --now {SCHEDULER}")
     host.run("test -d /var/lib/lockd && apt-get purge -y -qq lockd && useradd alice && useradd bob")
     assert not host.run("ss -Hltn sport = 2080; find /lib/systemd/system/ -name 'lockd*' ! -name lockd-cron@.service")
     job = f"lockd run demo {PATIENT} -- id -un 2>&1"
@@ -223,16 +286,27 @@ def check_recipes(host: Host) -> None:
     for name in ("report", "scheduler"):
         host.run(f"cat >/usr/local/bin/{name} && chmod +x /usr/local/bin/{name}", COUNTS_SIGTERM.encode())
         host.run(f"systemctl start --no-block {name}")
-        wait = f"timeout {EMULATED_TIMEOUT_S} sh -c 'until [ -s /tmp/{name}.log ]; do sleep 1; done'"
-        host.run(f"{wait} || ! journalctl -u {name}")
+        wait_for_output(host, f"/tmp/{name}.log", name)
         host.run(f"systemctl stop {name}")
         outcome = host.run(f"cat /tmp/{name}.log; systemctl show -P ActiveState {name}").split()
         assert outcome == ["started", "TERM", "inactive"], (outcome, host.run(f"journalctl -u {name}"))
     report("the manual's units stop with one SIGTERM, and do not fail")
 
 
+def schedule_backups(host: Host, folder: Path) -> None:
+    (crontab,) = blocks(*BACKUPS, "crontab")
+    (script,) = blocks(*BACKUPS, "sh")
+    host.run("cat >/etc/lockd/root.crontab", crontab.encode())
+    host.run("cat >admin.token", (folder / "admin.token").read_bytes())
+    host.run(f"set -e\n{script}")
+    report(host.run("lockd restore --check $(ls /backups/* | head -1)").strip())
+    assert state(host, SCHEDULER) == "active"
+
+
 def remove_client(host: Host) -> None:
     host.run("apt-get remove -y -qq lockd-client && grep -q db1 /etc/lockd/client.toml")
+    assert state(host, SCHEDULER) == "inactive"
+    host.run(f"rm /etc/systemd/system/multi-user.target.wants/{SCHEDULER}.service")
     host.run("apt-get purge -y -qq lockd-client")
     left = host.run("ls -d /etc/lockd/client.toml /usr/bin/lockd /usr/lib/lockd 2>/dev/null || true")
     assert not left, left
@@ -249,7 +323,9 @@ def upgrade_released_client(host: Host) -> None:
 
 
 def remove(host: Host) -> None:
+    start_idle_scheduler(host)
     host.run("apt-get remove -y -qq lockd && test -d /var/lib/lockd && ! systemctl is-active -q lockd")
+    assert state(host, SCHEDULER) == "inactive"
     host.run("apt-get purge -y -qq lockd")
     left = host.run("ls -d /var/lib/lockd /etc/default/lockd /usr/lib/lockd 2>/dev/null || true")
     assert not left, left
@@ -290,8 +366,10 @@ def try_it(package: Path, folder: Path) -> None:
         check_service(found[0])
         join(found, folder)
         live_through(found, upgraded, folder)
+        replace_first_host(found[0], package, folder)
         change_to_client(found[-1], folder)
         check_recipes(found[-1])
+        schedule_backups(found[-1], folder)
         remove_client(found[-1])
         upgrade_released_client(found[-1])
         remove(found[0])
@@ -309,7 +387,8 @@ def main() -> int:
         return 0
     require(NEEDS, PACKAGES)
     SYSTEM.make()
-    for each in (released_package(), released_package("lockd-client"), package):
+    released = [released_package(commit=commit) for commit in UPGRADED]
+    for each in (*released, released_package("lockd-client"), package):
         SYSTEM.fetch_needs_of(each)
     return run_isolated("tests.suites.debian.packages", "--apart", package)
 
