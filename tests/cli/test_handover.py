@@ -11,8 +11,10 @@ import pytest
 from click.testing import CliRunner
 
 from lockd.cli import exits, main
+from lockd.cli.workflows.client import as_dict
 from lockd.workflows import handover
 from lockd.workflows.jobs import Level
+from lockd_client.proto import handover_pb2 as pb
 from tests.cli.command import NOWHERE, Process
 from tests.cli.handovers import WHO, environment, run
 from tests.client.fake_node import FakeNode
@@ -193,3 +195,9 @@ def test_command_waits_for_a_service_to_start_for_as_long_as_its_timeout(monkeyp
     result = CliRunner().invoke(main, ["handover", "list", "--service", NOWHERE, "--timeout", "2"])
     assert result.exit_code != 0
     assert time.monotonic() - began > 1
+
+
+def test_json_output_converts_single_messages_and_repeated_enums() -> None:
+    assert as_dict(pb.GetResponse(handover=pb.Handover(token="a")))["handover"]["token"] == "a"
+    assert as_dict(pb.GetResponse()) == {"handover": None, "reports": []}
+    assert as_dict(pb.ListRequest(states=[pb.FAILED]))["states"] == ["FAILED"]

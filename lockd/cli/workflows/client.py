@@ -8,8 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
 
 from lockd.cli import exits
 from lockd.cli.connect import PERMISSION_HINT
@@ -20,7 +19,13 @@ from lockd.wording import shorten_grpc_error
 from lockd.workflows.passwords import has_password
 
 if TYPE_CHECKING:
+    from google.protobuf.message import Message
+
     from lockd_client._rpc.retry import Failure
+
+P = ParamSpec("P")
+Reply = TypeVar("Reply", bound="Message")
+Stub = TypeVar("Stub")
 
 RETRY_PAUSE_S = 0.5
 """The pause before a call to an unavailable service is retried."""
@@ -51,15 +56,24 @@ class Connection:
     _channel: Any = field(repr=False)
     _credentials: Any = field(repr=False)
 
-    def call(self, method: str, /, **fields: Any) -> Any:
-        """Makes a unary call whose request has these fields, and returns the reply.
+    def unary(self, method: str, request: Callable[P, "Message"], reply: type[Reply]) -> Callable[P, Reply]:
+        """Returns a function that calls a method with the fields of its request, and returns the reply."""
+        send = self._channel.unary_unary(f"/{self.access.service.protocol}/{method}", None, reply.FromString)
+        return lambda *args, **fields: self._call(partial(send, request(*args, **fields).SerializeToString()))
+
+    def stream(self, method: str, request: Callable[P, "Message"], reply: type[Reply]) -> Callable[P, Iterator[Reply]]:
+        """Returns a function that calls a streaming method with the fields of its request, and yields the replies."""
+        send = self._channel.unary_stream(f"/{self.access.service.protocol}/{method}", None, reply.FromString)
+        return lambda *args, **fields: self._watch(partial(send, request(*args, **fields).SerializeToString()))
+
+    def _call(self, send: Callable[..., Reply]) -> Reply:
+        """Makes a unary call, and returns the reply.
 
         The call is retried while the service is unavailable, until the timeout. This is safe because all calls are
         idempotent.
         """
         from lockd_client._rpc.channels import grpc
 
-        send = self._prepare("unary_unary", method, fields)
         began = time.monotonic()
         end = began + self.access.timeout
         while True:
@@ -74,17 +88,7 @@ class Connection:
                     self._exit(failure)
                 time.sleep(RETRY_PAUSE_S)
 
-    def pages(self, items: str, limit: int, /, **filters: Any) -> Iterator[Any]:
-        """Yields the replies of List until their repeated field `items` has had `limit` elements, or none are left."""
-        token = ""
-        while limit > 0:
-            page = self.call("List", page_size=min(PAGE_SIZE, limit), page_token=token, **filters)
-            yield page
-            limit, token = limit - len(getattr(page, items)), page.next_page_token
-            if not token:
-                return
-
-    def watch(self, method: str, /, **fields: Any) -> Iterator[Any]:
+    def _watch(self, send: Callable[..., Iterator[Reply]]) -> Iterator[Reply]:
         """Yields the replies of a streaming call.
 
         If the connection breaks, the stream starts again from the beginning, so the caller must skip replies that it
@@ -93,7 +97,6 @@ class Connection:
         from lockd_client._engine.watch_cursor import as_lost_connection
         from lockd_client._rpc.channels import grpc
 
-        send = self._prepare("unary_stream", method, fields)
         failing_since: float | None = None
         while True:
             try:
@@ -109,17 +112,6 @@ class Connection:
                 time.sleep(RETRY_PAUSE_S)
             else:
                 return
-
-    def _prepare(self, kind: str, method: str, fields: dict[str, Any]) -> Callable[..., Any]:
-        """Builds the request of a method, and returns a function that sends it. `kind` is the channel's method."""
-        from google.protobuf.descriptor_pool import Default
-        from google.protobuf.message_factory import GetMessageClass
-
-        protocol = self.access.service.protocol
-        described = Default().FindMethodByName(f"{protocol}.{method}")
-        request, reply = GetMessageClass(described.input_type), GetMessageClass(described.output_type)
-        send = getattr(self._channel, kind)(f"/{protocol}/{method}", request.SerializeToString, reply.FromString)
-        return partial(send, request(**fields))
 
     def _failure(self, error: Any) -> "Failure":
         from lockd_client._rpc.channels import failure_of
@@ -153,8 +145,8 @@ class Connection:
 
 
 @contextmanager
-def connected(access: Access) -> Iterator[Connection]:
-    """Yields a connection to the workflow service that the options or the environment name."""
+def connected(access: Access, stub: Callable[[Connection], Stub]) -> Iterator[Stub]:
+    """Yields a stub for the workflow service that the options or the environment name."""
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # Otherwise gRPC's C core logs to stderr among our messages.
     from lockd_client._config.settings import ClientArguments, resolve
     from lockd_client._rpc.channels import grpc, make
@@ -162,7 +154,6 @@ def connected(access: Access) -> Iterator[Connection]:
     from lockd_client.errors import InvalidArgument
 
     service = access.service
-    import_module(f"lockd_client.proto.{service.name}_pb2")  # This registers the methods that `Connection` looks up.
     address = access.address or os.environ.get(service.variable) or service.default
     try:
         given = ClientArguments(
@@ -177,7 +168,7 @@ def connected(access: Access) -> Iterator[Connection]:
         exits.fail(escaped(error.last_error), exits.DATA)
     (endpoint,), pem = settings.endpoints, credentials.pem
     with make(grpc, endpoint, pem) as channel:
-        yield Connection(access, endpoint, channel, credentials)
+        yield stub(Connection(access, endpoint, channel, credentials))
 
 
 def refuse_password(name: str, text: str, instead: str) -> None:
@@ -195,22 +186,28 @@ def new_request_id() -> str:
     return str(uuid.uuid4())
 
 
-def as_dict(message: Any) -> Any:
+def as_dict(message: "Message") -> dict[str, Any]:
     """Converts a protobuf message to a dict for JSON output. Unlike protobuf's own mapping, it keeps the field names
     and writes 64-bit integers as numbers.
     """
     found: dict[str, Any] = {}
     for each in message.DESCRIPTOR.fields:
         value = getattr(message, each.name)
-        if each.enum_type is not None:
-            found[each.name] = each.enum_type.values_by_number[value].name
-        elif each.message_type is None:
-            found[each.name] = list(value) if each.is_repeated else value
-        elif each.message_type.full_name == "google.protobuf.Struct":
-            found[each.name] = _struct_as_dict(value) if message.HasField(each.name) else None
+        if each.is_repeated:
+            found[each.name] = [_json_value(each, one) for one in value]
+        elif each.message_type and not message.HasField(each.name):
+            found[each.name] = None
         else:
-            found[each.name] = [as_dict(one) for one in value]
+            found[each.name] = _json_value(each, value)
     return found
+
+
+def _json_value(descriptor: Any, value: Any) -> Any:
+    if descriptor.enum_type:
+        return descriptor.enum_type.values_by_number[value].name
+    if descriptor.message_type is None:
+        return value
+    return _struct_as_dict(value) if descriptor.message_type.full_name == "google.protobuf.Struct" else as_dict(value)
 
 
 def _struct_as_dict(struct: Any) -> Any:

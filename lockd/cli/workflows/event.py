@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -25,10 +25,14 @@ from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import duration, timestamp
 from lockd.cli.params import TEXT
-from lockd.cli.workflows.client import Connection, as_dict, connected, new_request_id, refuse_password
+from lockd.cli.workflows.client import PAGE_SIZE, as_dict, connected, new_request_id, refuse_password
 from lockd.cli.workflows.options import listen_options, run, server_options
 from lockd.cli.workflows.services import EVENT, Access, service_options
+from lockd.cli.workflows.stubs import EventStub
 from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client.proto import event_pb2 as pb
 
 SUBMIT_TIMEOUT_S = 60.0
 EXACT_MAX = 2**53
@@ -120,8 +124,8 @@ def submit_command(
       lockd event submit new_genebuild mus_musculus --field event_id=17 --follow
     """
     event = {**dict(map(_field, fields)), "type": type, "genome": genome}
-    with connected(access) as service:
-        jobs = service.call("Submit", event=event, if_running=if_running.upper(), id=new_request_id()).jobs
+    with connected(access, EventStub) as service:
+        jobs = service.submit(event=event, if_running=if_running.upper(), id=new_request_id()).jobs
         if follow and jobs:
             _follow(service, jobs, output)
             return
@@ -158,9 +162,9 @@ def _exact_integer(name: str, digits: str) -> int:
     return int(digits)
 
 
-def _follow(service: Connection, jobs: Sequence[Any], output: str) -> None:
+def _follow(service: EventStub, jobs: Sequence["pb.Job"], output: str) -> None:
     """Prints the progress of the jobs until all have finished. Exits with 1 unless all of them succeeded."""
-    updates: queue.SimpleQueue[Any] = queue.SimpleQueue()
+    updates: queue.SimpleQueue[pb.Job | exits.Failure | None] = queue.SimpleQueue()
     for job in jobs:
         arguments = (service, job.process, job.id, updates)
         threading.Thread(target=_watch, args=arguments, name=f"lockd-{job.process}", daemon=True).start()
@@ -193,10 +197,12 @@ def _follow(service: Connection, jobs: Sequence[Any], output: str) -> None:
         exits.fail(f"{len(bad)} of {len(seen)} jobs did not succeed", exits.ANSWER_IS_NO)
 
 
-def _watch(service: Connection, process: str, id: str, updates: "queue.SimpleQueue[Any]") -> None:
+def _watch(
+    service: EventStub, process: str, id: str, updates: "queue.SimpleQueue[pb.Job | exits.Failure | None]"
+) -> None:
     """Puts the job into the queue after each change, then None once it has finished, or the error if the call fails."""
     try:
-        for each in service.watch("Watch", process=process, id=id):
+        for each in service.watch(process=process, id=id):
             updates.put(each.job)
         updates.put(None)
     except exits.Failure as error:  # The main thread raises it, which ends the command.
@@ -216,8 +222,8 @@ def get_command(process: str, id: str, follow: bool, output: str, access: Access
     Example:
       lockd event get dump_dna 21
     """
-    with connected(access) as service:
-        job = service.call("Get", process=process, id=id).job
+    with connected(access, EventStub) as service:
+        job = service.get(process=process, id=id).job
         if follow:
             _follow(service, [job], output)
             return
@@ -227,7 +233,7 @@ def get_command(process: str, id: str, follow: bool, output: str, access: Access
     click.echo("\n".join(_details(job)))
 
 
-def _details(job: Any) -> Iterator[str]:
+def _details(job: "pb.Job") -> Iterator[str]:
     content = as_dict(job)
     facts = {
         "Job": escaped(f"{job.process} {job.id}"),
@@ -244,14 +250,14 @@ def _details(job: Any) -> Iterator[str]:
             yield f"{name:10} {value}"
 
 
-def _state_line(job: Any) -> str:
+def _state_line(job: "pb.Job") -> str:
     """Describes a job's state in one line, with the owners that block it and its last message."""
     waits = f", blocked by {', '.join(job.waits_for)}" if job.waits_for and _state(job) != "queued" else ""
     message = f": {job.message}" if job.message else ""
     return escaped(f"{_state(job)}{waits}{message}")
 
 
-def _state(job: Any) -> str:
+def _state(job: "pb.Job") -> str:
     from lockd_client.proto import event_pb2 as pb
 
     name = str(pb.State.Name(job.state)).lower()
@@ -285,12 +291,17 @@ def list_command(process: str, genome: str, states: tuple[str, ...], limit: int,
     """
     in_protocol = {shown: name for name, shown in _SHOWN_AS.items()}
     wanted = [in_protocol.get(state, state).upper() for state in states]
-    found: list[Any] = []
-    with connected(access) as service:
-        for page in service.pages("jobs", limit + 1, process=process, genome=genome, states=wanted):
+    found: list[pb.Job] = []
+    token = ""
+    with connected(access, EventStub) as service:
+        while (size := min(PAGE_SIZE, limit + 1 - len(found))) > 0:
+            page = service.list(process=process, genome=genome, states=wanted, page_size=size, page_token=token)
             found += page.jobs
             if page.missing:
                 print_stderr(escaped(page.missing))
+            token = page.next_page_token
+            if not token:
+                break
     if output == "json":
         click.echo(as_json({"jobs": list(map(as_dict, found[:limit]))}))
     elif found:
@@ -301,7 +312,7 @@ def list_command(process: str, genome: str, states: tuple[str, ...], limit: int,
         note_more(limit, "jobs")
 
 
-def _row(job: Any) -> tuple[str, ...]:
+def _row(job: "pb.Job") -> tuple[str, ...]:
     event = as_dict(job)["event"] or {}
     return (
         escaped(job.process),
@@ -336,20 +347,21 @@ def retry_command(process: str, ids: tuple[str, ...], yes: bool, follow: bool, o
       lockd event retry dump_dna 21 --follow
       lockd event retry dump_dna 21 22 25
     """
-    with connected(access) as service:
-        jobs = [service.call("Get", process=process, id=id).job for id in dict.fromkeys(ids)]
+    with connected(access, EventStub) as service:
+        jobs = [service.get(process=process, id=id).job for id in dict.fromkeys(ids)]
         _check_retries(jobs, is_confirmed=yes)
         retried = []
         for job in sorted(jobs, key=lambda job: job.created_ms):
-            fields = {"request_id": new_request_id(), "out_of_order": yes or bool(job.overtaken_by)}
-            retried.append(job := service.call("Retry", process=process, id=job.id, **fields).job)
+            is_late = yes or bool(job.overtaken_by)
+            queued = service.retry(process=process, id=job.id, request_id=new_request_id(), out_of_order=is_late).job
+            retried.append(queued)
             if not follow:
-                click.echo(as_json(as_dict(job)) if output == "json" else _name(job))
+                click.echo(as_json(as_dict(queued)) if output == "json" else _name(queued))
         if follow:
             _follow(service, retried, output)
 
 
-def _check_retries(jobs: Sequence[Any], *, is_confirmed: bool) -> None:
+def _check_retries(jobs: Sequence["pb.Job"], *, is_confirmed: bool) -> None:
     """Exits if one of several jobs cannot be retried, or if the user does not want an older one to run last."""
     for job in jobs if len(jobs) > 1 else ():  # The service gives the reason for a single one.
         if _state(job) not in ("failed", "cancelled"):
@@ -364,7 +376,7 @@ def _check_retries(jobs: Sequence[Any], *, is_confirmed: bool) -> None:
         terminal.confirm("Retry anyway?")
 
 
-def _name(job: Any) -> str:
+def _name(job: "pb.Job") -> str:
     return f"{escaped(job.process)} {escaped(job.id)}"
 
 
@@ -384,8 +396,8 @@ def cancel_command(process: str, id: str, output: str, access: Access) -> None:
     Example:
       lockd event cancel dump_dna 21
     """
-    with connected(access) as service:
-        job = service.call("Cancel", process=process, id=id).job
+    with connected(access, EventStub) as service:
+        job = service.cancel(process=process, id=id).job
     click.echo(as_json(as_dict(job)) if output == "json" else f"{_name(job)}: {_state_line(job)}")
 
 
@@ -403,9 +415,9 @@ def delete_command(process: str, id: str, yes: bool, access: Access) -> None:
     Example:
       lockd event delete dump_dna 21
     """
-    with connected(access) as service:
+    with connected(access, EventStub) as service:
         if not yes:
-            job = service.call("Get", process=process, id=id).job
+            job = service.get(process=process, id=id).job
             print_stderr("\n".join(_details(job)))
             terminal.confirm("Delete it?")
-        service.call("Delete", process=process, id=id)
+        service.delete(process=process, id=id)

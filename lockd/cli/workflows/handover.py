@@ -5,7 +5,7 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from importlib import resources
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -24,11 +24,15 @@ from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import duration, timestamp
 from lockd.cli.params import TEXT
-from lockd.cli.workflows.client import Connection, as_dict, connected, new_request_id, refuse_password
+from lockd.cli.workflows.client import PAGE_SIZE, as_dict, connected, new_request_id, refuse_password
 from lockd.cli.workflows.handover_bulk import SUBMIT_TIMEOUT_S, bulk_command, drop_unreadable_option
 from lockd.cli.workflows.options import listen_options, run, server_options
 from lockd.cli.workflows.services import HANDOVER, Access, service_options
+from lockd.cli.workflows.stubs import HandoverStub
 from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client.proto import handover_pb2 as pb
 
 DRY_RUN_TIMEOUT_S = 3600.0  # A dry run includes the datachecks, which can take long.
 STATES = ("queued", "running", "waiting", "retrying", "succeeded", "failed", "cancelled")
@@ -145,8 +149,8 @@ def submit_command(
     if dry_run:
         _dry_run(fields, output, access)
         return
-    with connected(access) as service:
-        found = service.call("Submit", **fields).handover
+    with connected(access, HandoverStub) as service:
+        found = service.submit(**fields).handover
         if not follow:
             click.echo(as_json(as_dict(found)) if output == "json" else found.token)
             if output == "text" and terminal.is_terminal(sys.stderr):
@@ -160,8 +164,8 @@ def submit_command(
 def _dry_run(fields: dict[str, Any], output: str, access: Access) -> None:
     if not is_given("timeout"):
         access = replace(access, timeout=DRY_RUN_TIMEOUT_S)
-    with connected(access) as service:
-        forecast = service.call("DryRun", **fields)
+    with connected(access, HandoverStub) as service:
+        forecast = service.dry_run(**fields)
     if output == "json":
         click.echo(as_json(as_dict(forecast)))
     else:
@@ -197,14 +201,14 @@ def _follow_line(token: str) -> str:
     return command_line("handover get", token, "--follow")
 
 
-def _follow(service: Connection, token: str, output: str, *, after: int = 0, expected: str = "SUCCEEDED") -> None:
+def _follow(service: HandoverStub, token: str, output: str, *, after: int = 0, expected: str = "SUCCEEDED") -> None:
     """Prints a handover's reports whose IDs are above `after`, until it finishes. Exits with 1 unless its final state
     is `expected`.
     """
     last, handover = after, None
     try:
         with Progress() as progress:
-            for response in service.watch("Watch", token=token):
+            for response in service.watch(token=token):
                 handover = response.handover
                 new_reports = [report for report in response.reports if report.id > last]
                 last = new_reports[-1].id if new_reports else last
@@ -226,7 +230,7 @@ def _follow(service: Connection, token: str, output: str, *, after: int = 0, exp
         exits.fail(f"{escaped(handover.database)} {outcome}", exits.ANSWER_IS_NO)
 
 
-def _activity(handover: Any) -> str:
+def _activity(handover: "pb.Handover") -> str:
     """Returns the text for the progress bar: the handover's current step, or what it is waiting for."""
     if handover.waits_for:
         return f"waiting for {escaped(', '.join(handover.waits_for))}"
@@ -235,7 +239,7 @@ def _activity(handover: Any) -> str:
     return escaped(handover.step)
 
 
-def _report_line(report: Any) -> str:
+def _report_line(report: "pb.Report") -> str:
     level = "" if report.level == "INFO" else f"{report.level}: "
     return f"{timestamp(report.time_ms)}  {level}{_message(report.message)}"
 
@@ -260,12 +264,12 @@ def get_command(id_or_database: str, follow: bool, output: str, access: Access) 
       lockd handover get homo_sapiens_core_100_38
       lockd handover get 0a2b6c1e-54f8-4b7d-9f7e-3f1f2c9d8e01 --follow
     """
-    with connected(access) as service:
+    with connected(access, HandoverStub) as service:
         token = _resolve_id(service, id_or_database)
         if follow:
             _follow(service, token, output)
             return
-        found = service.call("Get", token=token)
+        found = service.get(token=token)
     if output == "json":
         click.echo(as_json(as_dict(found.handover) | {"reports": list(map(as_dict, found.reports))}))
         return
@@ -276,13 +280,13 @@ def get_command(id_or_database: str, follow: bool, output: str, access: Access) 
         click.echo(f"  {_report_line(report)}")
 
 
-def _resolve_id(service: Connection, id_or_database: str) -> str:
+def _resolve_id(service: HandoverStub, id_or_database: str) -> str:
     """Resolves a database name to the ID of its latest handover. Anything else is taken to be a handover ID."""
-    found = service.call("List", database=id_or_database, page_size=1).handovers
-    return str(found[0].token) if found else id_or_database
+    found = service.list(database=id_or_database, page_size=1).handovers
+    return found[0].token if found else id_or_database
 
 
-def _details(handover: Any) -> Iterator[str]:
+def _details(handover: "pb.Handover") -> Iterator[str]:
     state = _state(handover)
     waits = f", blocked by {', '.join(handover.waits_for)}" if handover.waits_for else ""
     step = f", step {handover.step}" if handover.step and state not in _FINAL_STATES else ""
@@ -303,7 +307,7 @@ def _details(handover: Any) -> Iterator[str]:
             yield f"{name:10} {escaped(value)}"
 
 
-def _state(handover: Any) -> str:
+def _state(handover: "pb.Handover") -> str:
     from lockd_client.proto import handover_pb2 as pb
 
     return str(pb.State.Name(handover.state))
@@ -333,7 +337,7 @@ def list_command(
       lockd handover list --state failed
       lockd handover list --release 100 --contact ann@example.org -n 1000
     """
-    with connected(access) as service:
+    with connected(access, HandoverStub) as service:
         wanted = [state.upper() for state in states]
         found = _list_handovers(service, limit + 1, release=release or 0, contact=contact, states=wanted)
     _show(found[:limit], output)
@@ -341,11 +345,21 @@ def list_command(
         note_more(limit, "handovers")
 
 
-def _list_handovers(service: Connection, limit: int, **filters: Any) -> list[Any]:
-    return [handover for page in service.pages("handovers", limit, **filters) for handover in page.handovers]
+def _list_handovers(
+    service: HandoverStub, limit: int, *, release: int, contact: str, states: Sequence[str] = ()
+) -> list["pb.Handover"]:
+    found: list[pb.Handover] = []
+    token = ""
+    while (size := min(PAGE_SIZE, limit - len(found))) > 0:
+        page = service.list(release=release, contact=contact, states=states, page_size=size, page_token=token)
+        found += page.handovers
+        token = page.next_page_token
+        if not token:
+            break
+    return found
 
 
-def _show(found: Sequence[Any], output: str) -> None:
+def _show(found: Sequence["pb.Handover"], output: str) -> None:
     if output == "json":
         click.echo(as_json({"handovers": list(map(as_dict, found))}))
     elif found:
@@ -354,7 +368,7 @@ def _show(found: Sequence[Any], output: str) -> None:
         print_stderr("no matching handovers")
 
 
-def _row(handover: Any) -> tuple[str, ...]:
+def _row(handover: "pb.Handover") -> tuple[str, ...]:
     return (
         escaped(handover.database),
         _state(handover).lower(),
@@ -380,10 +394,10 @@ def summary_command(contact: str, release: int | None, output: str, access: Acce
     Example:
       lockd handover summary ann@example.org --release 100
     """
-    with connected(access) as service:
+    with connected(access, HandoverStub) as service:
         found = _list_handovers(service, sys.maxsize, contact=contact, release=release or 0)
     last = {each.database: each for each in reversed(found)}
-    latest = sorted(last.values(), key=lambda each: str(each.database))
+    latest = sorted(last.values(), key=lambda each: each.database)
     _show(latest, output)
     failed = sum(_state(each) in ("FAILED", "CANCELLED") for each in latest)
     if failed:
@@ -405,10 +419,10 @@ def retry_command(id_or_database: str, recheck: bool, follow: bool, output: str,
     Example:
       lockd handover retry homo_sapiens_core_100_38 --follow
     """
-    with connected(access) as service:
+    with connected(access, HandoverStub) as service:
         token = _resolve_id(service, id_or_database)
         known = _last_report(service, token) if follow else 0
-        found = service.call("Retry", token=token, recheck=recheck, request_id=new_request_id()).handover
+        found = service.retry(token=token, recheck=recheck, request_id=new_request_id()).handover
         if follow:
             _follow(service, token, output, after=known)
         else:
@@ -429,19 +443,19 @@ def cancel_command(id_or_database: str, follow: bool, output: str, access: Acces
     Example:
       lockd handover cancel homo_sapiens_core_100_38 --follow
     """
-    with connected(access) as service:
+    with connected(access, HandoverStub) as service:
         token = _resolve_id(service, id_or_database)
         known = _last_report(service, token) if follow else 0
-        found = service.call("Cancel", token=token).handover
+        found = service.cancel(token=token).handover
         if follow:
             _follow(service, token, output, after=known, expected="CANCELLED")
         else:
             click.echo(as_json(as_dict(found)) if output == "json" else _message(found.message))
 
 
-def _last_report(service: Connection, token: str) -> int:
-    reports = service.call("Get", token=token).reports
-    return int(reports[-1].id) if reports else 0
+def _last_report(service: HandoverStub, token: str) -> int:
+    reports = service.get(token=token).reports
+    return reports[-1].id if reports else 0
 
 
 @handover_command.command("delete", short_help="Delete a handover, and stop it if it is running.")
@@ -458,13 +472,13 @@ def delete_command(id_or_database: str, yes: bool, access: Access) -> None:
     Example:
       lockd handover delete homo_sapiens_core_100_38
     """
-    with connected(access) as service:
+    with connected(access, HandoverStub) as service:
         token = _resolve_id(service, id_or_database)
         if not yes:
-            found = service.call("Get", token=token).handover
+            found = service.get(token=token).handover
             print_stderr("\n".join(_details(found)))
             terminal.confirm("Delete it?")
-        service.call("Delete", token=token)
+        service.delete(token=token)
 
 
 handover_command.add_command(bulk_command)

@@ -6,7 +6,7 @@ import sys
 import uuid
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
@@ -18,9 +18,13 @@ from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.params import TEXT
 from lockd.cli.workflows.bulk_file import BadLine, entries
-from lockd.cli.workflows.client import Connection, as_dict, connected
+from lockd.cli.workflows.client import as_dict, connected
 from lockd.cli.workflows.services import HANDOVER, Access, service_options
+from lockd.cli.workflows.stubs import HandoverStub
 from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client.proto import handover_pb2 as pb
 
 SUBMIT_TIMEOUT_S = 120.0
 """The default timeout of a submission. It is long because the service queries the databases before it replies."""
@@ -81,7 +85,7 @@ def bulk_command(file: Path, contact: str, comment: str, drop_unreadable: bool, 
     if not lines:
         print_stderr(f"{escaped(str(file))} lists no databases")
     refused, code = 0, exits.DATA
-    with connected(access) as service:
+    with connected(access, HandoverStub) as service:
         for line in lines:
             try:
                 found, is_new = _submit(service, line, drop_unreadable)
@@ -102,7 +106,7 @@ def bulk_command(file: Path, contact: str, comment: str, drop_unreadable: bool, 
         exits.fail(f"{refused} of {len(lines)} handovers were refused", code)
 
 
-def _submit(service: Connection, line: Line, drop_unreadable: bool) -> tuple[Any, bool]:
+def _submit(service: HandoverStub, line: Line, drop_unreadable: bool) -> tuple["pb.Handover", bool]:
     """Submits a line, and returns its handover and whether that is new.
 
     If the earlier attempts failed or were cancelled, it submits the line under the ID of the next attempt.
@@ -110,8 +114,8 @@ def _submit(service: Connection, line: Line, drop_unreadable: bool) -> tuple[Any
     from lockd_client.proto import handover_pb2 as pb
 
     for attempt in itertools.count(1):
-        options = {"token": line.token(attempt), "drop_unreadable": drop_unreadable, "unless_submitted": True}
-        found = service.call("Submit", **options, **line.fields)
+        token = line.token(attempt)
+        found = service.submit(token=token, drop_unreadable=drop_unreadable, unless_submitted=True, **line.fields)
         if not (found.existed and found.handover.state in (pb.FAILED, pb.CANCELLED)):
             break
     return found.handover, not found.existed
