@@ -1,7 +1,7 @@
 """Defines the interface between the job engine and a workflow: its steps, their context and their exceptions.
 
 A step may be restarted at any time: after a crash, on another worker, or after a transient error. It must therefore be
-idempotent, and use Run.recall() to find out what an earlier attempt has done.
+idempotent, and use the job's memory (memory.py) to find out what an earlier attempt has done.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -9,10 +9,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
-OUTPUT = "output"
-"""The key in a job's memory for the output that its callers see."""
-STARTS = "starts"
-"""The key in a job's memory for how often its command has been started. A new start is no progress."""
+from lockd.workflows.memory import Store
 
 
 class Failed(Exception):
@@ -54,7 +51,7 @@ class Mark(NamedTuple):
     """Details for the jobs that read the mark, in up to 128 characters."""
 
 
-class Run(Protocol):
+class Run(Store, Protocol):
     """The context that a step receives: the job's input, its stored values, its reports and its locks."""
 
     @property
@@ -65,16 +62,8 @@ class Run(Protocol):
         """The job's input, as it was submitted."""
         ...
 
-    def recall(self, key: str, default: Any = None) -> Any:
-        """Returns a value that this or an earlier step stored with remember(), even in an earlier attempt."""
-        ...
-
-    def remember(self, **values: Any) -> None:
-        """Stores JSON-serializable values with the job. They are durable when this returns. Raises Stopped."""
-        ...
-
     def show_output(self, output: Mapping[str, Any]) -> None:
-        """Stores the output so far under OUTPUT, also while the job is being stopped. It never raises."""
+        """Stores the output so far in the job's memory, also while the job is being stopped. It never raises."""
         ...
 
     def report(self, message: str, level: str = "INFO") -> None:

@@ -3,36 +3,29 @@
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from lockd.workflows.event.values import KIND, name_of
+from lockd.workflows.event.memory import EventMemory
+from lockd.workflows.event.values import KIND, PROCESS_STEP, name_of
 from lockd.workflows.jobs import Job, Jobs
+from lockd.workflows.memory import Phase
 from lockd.workflows.steps import Place
 
-UNDER_WAY: Final = "under_way"
-"""The key in a job's memory that is true while its process runs, false afterwards, and absent before."""
-WAS_UNDER_WAY: Final = "was_under_way"
-"""The key in a job's memory for the value that UNDER_WAY had when the job was retried."""
-OUT_OF_ORDER: Final = "out_of_order"
-"""The key in a job's memory that is true if an operator has let it run after a newer job."""
-OVERTAKEN_BY: Final = "overtaken_by"
-"""The key in a job's memory for the id of a newer job that has run, and has then been deleted."""
 COMMANDS: Final = "commands"
 """The lane of all commands. Each eHive pipeline has a lane of its own."""
 _FOLLOW_UPS: Final = "follow-ups"  # the lane of the jobs whose process has succeeded
-FOLLOW_UP_SEED: Final = "follow_up_seed"
-"""The key in a job's memory for the random value from which the ids of its follow-up events are derived."""
 
 
-def place_of(id: str, spec: Mapping[str, Any], memory: Mapping[str, Any]) -> Place:
+def place_of(id: str, spec: Mapping[str, Any], stored: Mapping[str, Any]) -> Place:
     """Returns the place of an event's job. See steps.PlaceOf."""
     event, process, hive = spec.get("event"), str(spec.get("process")), spec.get("hive")
     genome = event.get("genome") if isinstance(event, dict) else None
+    memory = EventMemory.of(stored)
     return Place(
         queue=f"{process}:{genome}",
         name=f"{process} {spec.get('job', id)}",
-        lane=_FOLLOW_UPS if FOLLOW_UP_SEED in memory else str(hive or COMMANDS),
+        lane=_FOLLOW_UPS if memory.has_succeeded else str(hive or COMMANDS),
         group=process,
-        is_under_way=bool(hive and memory.get(UNDER_WAY)),  # A command ends with its worker, but eHive goes on.
-        stage=str(memory.get("state", "")),
+        is_under_way=bool(hive) and memory.phase is Phase.BEGUN,  # A command ends with its worker, but eHive goes on.
+        stage=str(memory.stage),
     )
 
 
@@ -50,26 +43,30 @@ def ahead_of(job: Job, others: Iterable[Job]) -> Job | None:
 def overtaker_of(job: Job, others: Iterable[Job]) -> str:
     """Returns the id of the newest job that is newer than this one and has started its process, or else ""."""
     started = [each for each in others if each.number > job.number and has_started(each)]
-    return name_of(started[-1])[1] if started else str(job.memory.get(OVERTAKEN_BY, ""))
+    return name_of(started[-1])[1] if started else EventMemory.of(job.memory).overtaken_by
 
 
 def has_started(job: Job) -> bool:
     """Returns whether a job has started its process. A run does not count while a retry is about to repeat it."""
-    return bool(job.done) or UNDER_WAY in job.memory or (job.ended is not None and WAS_UNDER_WAY in job.memory)
+    memory = EventMemory.of(job.memory)
+    if PROCESS_STEP in job.done or memory.phase is not Phase.NOT_BEGUN:
+        return True
+    return job.ended is not None and memory.phase_before_retry is not Phase.NOT_BEGUN
 
 
 def is_untracked(job: Job) -> bool:
     """Returns whether a job has ended or been retried without having seen its end in eHive, where it may still run."""
     if not job.spec.get("hive"):
         return False
-    if UNDER_WAY in job.memory:
-        return job.ended is not None and bool(job.memory[UNDER_WAY])
-    return bool(job.memory.get(WAS_UNDER_WAY))
+    memory = EventMemory.of(job.memory)
+    if memory.phase is Phase.NOT_BEGUN:
+        return memory.phase_before_retry is Phase.BEGUN
+    return job.ended is not None and memory.phase is Phase.BEGUN
 
 
 def will_run_again(job: Job) -> bool:
     """Returns whether a job is a command that was interrupted, and so has yet to run from the beginning."""
-    return job.ended is None and not job.spec.get("hive") and bool(job.memory.get(UNDER_WAY))
+    return job.ended is None and not job.spec.get("hive") and EventMemory.of(job.memory).phase is Phase.BEGUN
 
 
 def _rank(job: Job) -> tuple[bool, int]:

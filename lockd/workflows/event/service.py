@@ -15,11 +15,13 @@ from lockd.workflows.databases import Address
 from lockd.workflows.event import ehive, order
 from lockd.workflows.event.checks import DEPTH_MAX, check_for_ehive, processes_of, validate
 from lockd.workflows.event.lookups import PROCESS_MAX, Process
+from lockd.workflows.event.memory import EventMemory
 from lockd.workflows.event.settings import Settings
 from lockd.workflows.event.submit import check_runnable, create_jobs, hive_of, jobs_of_event, jobs_of_request, origin_of
 from lockd.workflows.event.values import (
     IN_PROGRESS,
     KIND,
+    PROCESS_STEP,
     AlreadyRunning,
     EventJob,
     State,
@@ -34,10 +36,10 @@ from lockd.workflows.event.values import (
 )
 from lockd.workflows.jobs import Backlog, Job, Jobs, Page, UnknownJob, WrongState
 from lockd.workflows.jobs.backlog import EXPLAIN_AGE_S
-from lockd.workflows.jobs.store import RETRY_REQUEST
 from lockd.workflows.jobs.tables import ID_MAX as TASK_MAX
 from lockd.workflows.jobs.values import FINAL, Rejected
 from lockd.workflows.jobs.values import State as EngineState
+from lockd.workflows.memory import Values
 from lockd.workflows.steps import Failed, TryAgain
 from lockd_client import LockdClient, LockdError
 
@@ -46,7 +48,6 @@ ID_MAX: Final = TASK_MAX - PROCESS_MAX - 1
 FOREIGN_MAX: Final = 100
 LIST_BATCH: Final = 50  # jobs that list() loads at a time
 MARIADB_DEPTH_MAX: Final = 29  # its JSON columns refuse 32 levels, and an event is stored inside another object
-RESET_FAILED: Final = "reset_failed"  # the key in a job's memory by which a retry asks its worker to reset eHive jobs
 UNFINISHED: Final = frozenset(EngineState) - FINAL
 
 _ID: Final = re.compile(rf"[A-Za-z0-9._@:+-]{{1,{ID_MAX}}}")
@@ -208,12 +209,12 @@ class Events:
         if job is None:
             self.get(process, id)
             raise WrongState(f"{process} {id} was not started by an event; reset it with eHive's beekeeper.pl")
-        if request_id and job.memory.get(RETRY_REQUEST) == request_id:
+        if request_id and EventMemory.of(job.memory).retry_request == request_id:
             return self.view(job)
         if state_of(job) not in _UNSUCCESSFUL:
             raise WrongState(f"{process} {id} has not failed; only a failed or cancelled job can be retried")
         try:
-            if not job.damage and not job.done:
+            if not job.damage and PROCESS_STEP not in job.done:
                 check_runnable(job.spec, self.settings.lookups)
             if not job.state.is_final:
                 self._check_no_worker_runs(job)
@@ -225,9 +226,8 @@ class Events:
                 "a retry could replace newer results with older ones. To retry it anyway, set out_of_order, or use "
                 "`lockd event retry --yes`"
             )
-        memory = {RETRY_REQUEST: request_id, order.OUT_OF_ORDER: out_of_order}
-        memory[order.OVERTAKEN_BY] = job.memory.get(order.OVERTAKEN_BY, "")
-        return self.view(self.jobs.retry(KIND, job.id, by=by, rewind=partial(_rewind, memory), has_failed=_has_failed))
+        rewind = partial(_rewind, request_id=request_id, out_of_order=out_of_order)
+        return self.view(self.jobs.retry(KIND, job.id, by=by, rewind=rewind, has_failed=_has_failed))
 
     def delete(self, process: str, id: str) -> None:
         """Deletes one job, but not its descendants in eHive.
@@ -239,9 +239,11 @@ class Events:
             self._delete_foreign(process, id)
             return
         self._withdraw_from_ehive(found, ehive.remove)
+        note = Values()
+        EventMemory(note).overtaken_by = id
         for other in order.competitors_of(self.jobs, found) if order.has_started(found) else ():
             if other.number < found.number:
-                self.jobs.annotate(KIND, other.id, **{order.OVERTAKEN_BY: id})
+                self.jobs.annotate(KIND, other.id, **note)
         self.jobs.delete(KIND, found.id)
         self._withdraw_again(found)
 
@@ -397,16 +399,20 @@ class Events:
                     lock.release()
 
 
-def _rewind(memory: Mapping[str, Any], job: Job) -> Job:
+def _rewind(job: Job, *, request_id: str, out_of_order: bool) -> Job:
     """Prepares a job for a retry.
 
     A failed process starts over; after a successful one, only follow-up events remain.
     """
-    if not job.done and order.FOLLOW_UP_SEED not in job.memory:
-        was_under_way = job.memory.get(order.UNDER_WAY, job.memory.get(order.WAS_UNDER_WAY))
-        kept = {} if was_under_way is None else {order.WAS_UNDER_WAY: was_under_way}
-        job = replace(job, memory={RESET_FAILED: True, **kept}, progress_complete=0)
-    return replace(job, memory={**job.memory, **memory})
+    before = EventMemory.of(job.memory)
+    if PROCESS_STEP not in job.done and not before.has_succeeded:
+        job = replace(job, memory=before.for_new_attempt(), progress_complete=0)
+    values = Values(job.memory)
+    memory = EventMemory(values)
+    memory.retry_request = request_id
+    memory.may_run_late = out_of_order
+    memory.overtaken_by = before.overtaken_by
+    return replace(job, memory=values)
 
 
 def _locks(event: Mapping[str, Any], processes: Sequence[Process]) -> tuple[str, ...]:

@@ -18,10 +18,9 @@ from lockd.workflows.databases.stalls import reporting_stalls
 from lockd.workflows.event import ehive
 from lockd.workflows.event.checks import check_for_ehive
 from lockd.workflows.event.lookups import Process
-from lockd.workflows.event.order import UNDER_WAY
+from lockd.workflows.event.memory import EventMemory
 from lockd.workflows.event.polling import Poller
 from lockd.workflows.event.portable import portable
-from lockd.workflows.event.service import RESET_FAILED
 from lockd.workflows.event.values import State, label_of
 from lockd.workflows.jobs import Job
 from lockd.workflows.jobs.values import Rejected
@@ -33,10 +32,6 @@ POLL_MAX_S: Final = 30.0
 ALERT_AFTER_S: Final = 300.0
 """A failure is reported as an error when the job ends, or once its other eHive jobs have not changed for this long."""
 RECHECK_S: Final = 5.0
-
-_BEGAN: Final = "began"  # the key in a job's memory for the Unix time at which eHive could first claim it
-_ALERTED: Final = "alerted"  # the key in a job's memory that is true once its failure has been reported as an error
-_TIMED_OUT: Final = "timed_out"  # the key in a job's memory for its reason to fail, once its time limit has passed
 
 
 class Success(NamedTuple):
@@ -53,8 +48,9 @@ def run_in_ehive(
 
     `on_blocked` is called whenever `wait_for` rules begin to hold the job up.
     """
+    memory = EventMemory(run)
     try:
-        if not run.recall(_BEGAN):
+        if not memory.ready_since:
             with reporting_stalls(run):
                 _start(run, poller.address, origin)
         remote = _follow(run, process, origin, poller, on_blocked)
@@ -71,7 +67,7 @@ def run_in_ehive(
             f"eHive jobs that were marked as done by hand, and that no worker finished: {remote.skipped}", "WARN"
         )
     if failure := _failure(run, remote):
-        run.remember(output=output, **{UNDER_WAY: False})
+        memory.fail(output)
         raise Failed(failure)
     return Success(output, remote.reused)
 
@@ -95,26 +91,27 @@ def wait_for_untracked(
 
 def _start(run: Run, hive: Address, origin: ehive.Origin) -> None:
     id = int(run.spec["job"])
+    memory = EventMemory(run)
     try:
         check_for_ehive(run.spec["event"])
     except Rejected as error:  # an earlier release accepted the event
-        if run.recall(RESET_FAILED) or ehive.read_state(hive, id, origin).status is ehive.Status.SUBMITTED:
+        if memory.must_reset_failed or ehive.read_state(hive, id, origin).status is ehive.Status.SUBMITTED:
             ehive.withdraw(hive, {id: origin})
             raise Failed(str(error)) from None
-    run.remember(**{UNDER_WAY: True})
-    if run.recall(RESET_FAILED):
+    memory.begin_in_ehive()
+    if memory.must_reset_failed:
         run.check()
         count = 0 if _restore(run, hive, origin) else ehive.reset_failed(hive, id, origin)
         if count:
             run.report(f"failed jobs reset in eHive: {count}")
-        run.remember(**{RESET_FAILED: False})
+        memory.must_reset_failed = False
     try:
         ehive.start(hive, id, origin)
     except ehive.NoSuchJob:
         if ehive.can_queue(hive, origin.analysis) or not _restore(run, hive, origin):
             raise
         ehive.start(hive, id, origin)
-    run.remember(**{_BEGAN: time.time()})
+    memory.ready_since = time.time()
 
 
 def _restore(run: Run, hive: Address, origin: ehive.Origin) -> bool:
@@ -136,7 +133,8 @@ def _follow(
 ) -> ehive.JobState:
     """Polls the eHive job until it is complete, or has failed and nothing of it can run. Returns its last state."""
     id = int(run.spec["job"])
-    limit_at = run.recall(_BEGAN) + (process.time_limit or math.inf)
+    memory = EventMemory(run)
+    limit_at = memory.ready_since + (process.time_limit or math.inf)
     last: ehive.JobState | None = None
     changed = time.monotonic()
     wait = POLL_MIN_S
@@ -145,7 +143,7 @@ def _follow(
         try:
             remote = poller.read(run, id, origin)
         except TryAgain as error:
-            if time.time() >= limit_at and not run.recall(_TIMED_OUT):
+            if time.time() >= limit_at and not memory.timeout_reason:
                 raise Failed(f"{_overdue(process)}, and its pipeline cannot be read: {error}") from None
             raise
         # A worker marks a job as done before it releases the job's funnel, so one reading without work is not enough.
@@ -161,11 +159,11 @@ def _follow(
             wait = POLL_MIN_S
         if remote.status is ehive.Status.COMPLETE:
             return remote
-        if time.time() >= limit_at and not run.recall(_TIMED_OUT):
-            run.remember(**{_TIMED_OUT: _overdue(process)})
+        if time.time() >= limit_at and not memory.timeout_reason:
+            memory.timeout_reason = _overdue(process)
             run.status(_failure(run, remote))  # A watcher stops at the first failed state, so the reason comes first.
-            run.remember(state=State.FAILED)
-        if run.recall(_TIMED_OUT) or remote.is_blocked or time.monotonic() - changed > ALERT_AFTER_S:
+            memory.stage = State.FAILED
+        if memory.timeout_reason or remote.is_blocked or time.monotonic() - changed > ALERT_AFTER_S:
             _alert(run, remote)
         until_limit = limit_at - time.time()
         run.pause(min(wait, until_limit) if until_limit > 0 else wait)
@@ -177,7 +175,8 @@ def _overdue(process: Process) -> str:
 
 def _failure(run: Run, remote: ehive.JobState) -> str:
     """Returns why the job has failed and what remains of it in eHive, or "" if it has not failed."""
-    reasons = [run.recall(_TIMED_OUT)] if run.recall(_TIMED_OUT) else []
+    timeout = EventMemory(run).timeout_reason
+    reasons = [timeout] if timeout else []
     if remote.status is ehive.Status.FAILED:
         reasons.append(remote.message)
     failure = "; ".join(reasons)
@@ -191,9 +190,10 @@ def _failure(run: Run, remote: ehive.JobState) -> str:
 def _alert(run: Run, remote: ehive.JobState) -> None:
     """Tells the contact of a job that has failed, but may not end for a long time. This happens only once."""
     failure = _failure(run, remote)
-    if failure and remote.may_run and not run.recall(_ALERTED):
+    memory = EventMemory(run)
+    if failure and remote.may_run and not memory.has_alerted:
         run.report(failure, "ERROR")
-        run.remember(**{_ALERTED: True})
+        memory.has_alerted = True
 
 
 def _report_state(run: Run, remote: ehive.JobState, last: ehive.JobState | None) -> None:
@@ -209,4 +209,4 @@ def _report_state(run: Run, remote: ehive.JobState, last: ehive.JobState | None)
         run.report(message, "WARN" if failure else "INFO")
     elif failure or remote.is_blocked or last.is_blocked:
         run.status(message)
-    run.remember(state=State.FAILED if failure else State[remote.status.name])
+    EventMemory(run).stage = State.FAILED if failure else State[remote.status.name]

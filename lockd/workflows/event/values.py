@@ -7,6 +7,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from lockd.workflows.event.ehive import JobState
+from lockd.workflows.event.memory import EventMemory
 from lockd.workflows.event.portable import portable
 from lockd.workflows.jobs import Job, WrongState
 from lockd.workflows.jobs import State as EngineState
@@ -15,7 +16,8 @@ from lockd.workflows.passwords import mask_passwords
 
 KIND: Final = "event"
 ALL_LOCKS: Final = "event:"  # the prefix of the locks of all processes
-STEP_NAMES: Final = ("process", "events")
+PROCESS_STEP: Final = "process"
+STEP_NAMES: Final = (PROCESS_STEP, "events")
 LATEST: Final = 1e11  # a Unix time in the year 5138; a greater number must be in another unit
 
 
@@ -91,7 +93,7 @@ def view_of(job: Job) -> EventJob:
         steps=job.step_states(STEP_NAMES),
         progress_complete=job.progress_complete,
         progress_total=job.progress_total,
-        output=_displayable(job.memory.get("output"), "output"),
+        output=_displayable(EventMemory.of(job.memory).output, "output"),
         created=job.created,
         completed=job.ended,
         locks=(lock_of(process, genome) if genome else ALL_LOCKS,),
@@ -156,7 +158,7 @@ def _as_object(value: Any, name: str) -> Any:
 
 def state_of(job: Job) -> State:
     """Returns the state in which callers see a job."""
-    return shown_state(job.state, str(job.memory.get("state", "")))
+    return shown_state(job.state, str(EventMemory.of(job.memory).stage))
 
 
 def shown_state(stored: EngineState, stage: str) -> State:

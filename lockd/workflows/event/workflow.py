@@ -19,7 +19,8 @@ from lockd.workflows.databases import Address
 from lockd.workflows.event import ehive, order
 from lockd.workflows.event.client import post
 from lockd.workflows.event.lookups import Process
-from lockd.workflows.event.order import COMMANDS, FOLLOW_UP_SEED, OUT_OF_ORDER, UNDER_WAY
+from lockd.workflows.event.memory import EventMemory
+from lockd.workflows.event.order import COMMANDS
 from lockd.workflows.event.polling import Pollers
 from lockd.workflows.event.service import Events
 from lockd.workflows.event.submit import check_runnable, hive_of, origin_of, process_of
@@ -28,12 +29,12 @@ from lockd.workflows.event.values import KIND, STEP_NAMES, State, label_of, lock
 from lockd.workflows.jobs import IdConflict, Job, UnknownJob
 from lockd.workflows.jobs.values import Rejected
 from lockd.workflows.jobs.values import State as EngineState
+from lockd.workflows.memory import Phase
 from lockd.workflows.passwords import mask_passwords, secret_variables
-from lockd.workflows.steps import STARTS, Failed, Place, Run, Step, Stopped, TryAgain, Workflow, duration
+from lockd.workflows.steps import Failed, Place, Run, Step, Stopped, TryAgain, Workflow, duration
 
 AT_ONCE: Final = 1000  # jobs per process; nearly all of them only wait for eHive
 STARTS_MAX: Final = 30  # per command; above the limit on crashes, so that a job that kills its worker fails first
-_ACCEPTED: Final = "accepted"  # the key in a job's memory for the types of the follow-up events that were accepted
 _NAMESPACE: Final = uuid.UUID("0c3a1f0e-6f1b-4b44-9d0a-1f3c5d2b7e90")  # for the ids of follow-up events
 
 
@@ -51,7 +52,7 @@ def build_workflow(events: Events) -> Workflow:
 def _place_of(events: Events, id: str, spec: Mapping[str, Any], memory: Mapping[str, Any]) -> Place:
     """Returns a job's place, with an obstacle if this process's lookup files cannot run it."""
     place = order.place_of(id, spec, memory)
-    check = process_of if FOLLOW_UP_SEED in memory else check_runnable
+    check = process_of if EventMemory.of(memory).has_succeeded else check_runnable
     try:
         with suppress(KeyError, TypeError):  # A job with an incomplete spec fails in whichever process takes it.
             check(spec, events.settings.lookups)
@@ -61,7 +62,8 @@ def _place_of(events: Events, id: str, spec: Mapping[str, Any], memory: Mapping[
 
 
 def _process(events: Events, pollers: Pollers, run: Run) -> None:
-    if run.recall(FOLLOW_UP_SEED):  # The process has succeeded, but the worker stopped before it had recorded the step.
+    memory = EventMemory(run)
+    if memory.has_succeeded:  # The last worker stopped before it had recorded the step.
         return
     lookups = events.settings.lookups
     check_runnable(run.spec, lookups)
@@ -74,14 +76,14 @@ def _process(events: Events, pollers: Pollers, run: Run) -> None:
     else:
         poller = pollers.of(hive)
         for other in others:
-            if order.is_untracked(other) and other.spec["hive"] == hive.resource and not run.recall(UNDER_WAY):
+            if order.is_untracked(other) and other.spec["hive"] == hive.resource and memory.phase is not Phase.BEGUN:
                 wait_for_untracked(
                     run, other, origin_of(other.spec, lookups), poller, partial(_check_turn, events, run)
                 )
         on_blocked = partial(_withdraw_queued, events, run, hive, process)
         output, reused = run_in_ehive(run, process, origin_of(run.spec, lookups), poller, events.depth_max, on_blocked)
         note = f"; eHive reused {reused} of its jobs from an earlier run with the same input" if reused else ""
-    run.remember(output=output, **{UNDER_WAY: False, FOLLOW_UP_SEED: str(uuid.uuid4())})
+    memory.succeed(output)
     run.report(f"{process.name} has succeeded{note}")
 
 
@@ -97,7 +99,7 @@ def _check_turn(events: Events, run: Run) -> list[Job]:
     others = order.competitors_of(events.jobs, job)
     if first := order.ahead_of(job, others):
         raise Stopped(f"{label_of(first)} must end first")
-    may_be_late = run.recall(OUT_OF_ORDER) or order.place_of(job.id, job.spec, job.memory).is_under_way
+    may_be_late = EventMemory(run).may_run_late or order.place_of(job.id, job.spec, job.memory).is_under_way
     if not may_be_late and (
         newer := order.overtaker_of(job, (each for each in others if not order.will_run_again(each)))
     ):
@@ -139,11 +141,12 @@ def _run_command(process: Process, run: Run) -> dict[str, Any]:
         "EVENT_PROCESS": process.name,
         "EVENT_JOB": run.spec["job"],
     }
-    starts = run.recall(STARTS, 0)
+    memory = EventMemory(run)
+    starts = memory.starts
     if starts >= STARTS_MAX:
-        run.remember(**{UNDER_WAY: False})
+        memory.fail(memory.output)
         raise Failed(f"{process.name} was cut off {starts} times, because its worker stopped, died or lost its locks")
-    run.remember(state=State.RUNNING, output=None, **{UNDER_WAY: True, STARTS: starts + 1})
+    memory.begin_command(State.RUNNING)
     run.report(f"{process.name} is running")
     result = subprocesses.run(
         process.command,
@@ -160,7 +163,7 @@ def _run_command(process: Process, run: Run) -> dict[str, Any]:
         run.report(f"{process.name} left {left} running, which was killed. It should wait for its work", "WARN")
     if not result.status and not result.has_timed_out:
         return output
-    run.remember(output=output, **{UNDER_WAY: False})
+    memory.fail(output)
     last_line = (result.stderr.strip() or result.stdout.strip()).rpartition("\n")[2]
     how = f"ended with signal {-result.status}" if result.status < 0 else f"ended with exit status {result.status}"
     if result.has_timed_out:
@@ -171,9 +174,10 @@ def _run_command(process: Process, run: Run) -> dict[str, Any]:
 def _follow_up(events: Events, run: Run) -> None:
     """Submits each follow-up event that has not been accepted yet. One that cannot be does not hold up the others."""
     process = process_of(run.spec, events.settings.lookups)
+    memory = EventMemory(run)
     refusals, outage = [], None
     for type in process.events:
-        if type in run.recall(_ACCEPTED, ()):
+        if type in memory.accepted_follow_ups:
             continue
         try:
             _submit(events, run, type)
@@ -182,7 +186,7 @@ def _follow_up(events: Events, run: Run) -> None:
         except TryAgain as error:
             outage = error
         else:
-            run.remember(**{_ACCEPTED: [*run.recall(_ACCEPTED, ()), type]})
+            memory.accepted_follow_ups = [*memory.accepted_follow_ups, type]
             run.report(f"Submitted the follow-up event {type}")
     if outage:
         raise outage
@@ -193,7 +197,7 @@ def _follow_up(events: Events, run: Run) -> None:
 def _submit(events: Events, run: Run, type: str) -> None:
     """Submits one follow-up event, under an id that is the same for each attempt and for no other job."""
     event: dict[str, Any] = {**run.spec["event"], "type": type}
-    seed = run.recall(FOLLOW_UP_SEED)  # It is missing if release 0.10 or older ran the process, and used the job's id.
+    seed = EventMemory(run).follow_up_seed  # Releases up to 0.10 stored none, and used the job's id.
     id = str(uuid.uuid5(_NAMESPACE, f"{seed or run.job_id} {type}"))
     run.check()
     if not events.settings.event_uri:

@@ -1,6 +1,7 @@
 """The handover workflow, which checks a database, copies it to its target, records its metadata and announces it.
 
 workflow            lists the steps, which are in steps/; start reading here
+memory              declares what the steps remember
 submission          turns a request into a job
 checks, targets     validate the source and the target of a request
 access, servers     decide which databases may be used, under any of their names

@@ -19,6 +19,7 @@ from lockd.workflows.credentials import ServiceCredentials, is_local
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.interruption import current_scope, shut_down
 from lockd.workflows.databases.waits import Wait, waiting
+from lockd.workflows.handover.memory import Receipt, RemoteJob
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, Run, TryAgain
@@ -59,7 +60,7 @@ class Service:
 
 def run_remote_job(
     run: Run,
-    key: str,
+    remote: RemoteJob,
     service: Service,
     request: Mapping[str, Any],
     matches: Callable[[Mapping[str, Any]], bool],
@@ -68,10 +69,11 @@ def run_remote_job(
 ) -> Mapping[str, Any]:
     """Submits a request unless an earlier attempt has, and returns the remote job once it has succeeded or failed.
 
-    The remote job's id is remembered under `key`. `matches` recognizes this request's job in the service's list. Raises
+    The remote job's id is remembered in `remote`. `matches` recognizes this request's job in the service's list. Raises
     Failed, TryAgain or Stopped.
     """
-    id, since = _submit_once(run, key, service, request, matches)
+    receipt = remote.receipt or _submit(run, remote, service, request, matches)
+    id = receipt["id"]
     wait, refusals = FIRST_WAIT_S, 0
     while True:
         try:
@@ -86,15 +88,10 @@ def run_remote_job(
                 raise TryAgain(f"{service.name} returned no status for its job {id}")
             if has_ended(job):
                 return job
-        if time.time() - since > settings.service_max_s:
+        if time.time() - receipt["since"] > settings.service_max_s:
             raise Failed(f"{service.name} has not finished its job {id} within {settings.service_max_s / 3600:g} hours")
         run.pause(min(wait, settings.retry_wait_s))
         wait *= BACKOFF_FACTOR
-
-
-def reset_jobs(*keys: str) -> dict[str, Any]:
-    """Returns the values to pass to Run.remember() so that run_remote_job() submits the jobs with these keys again."""
-    return dict.fromkeys(keys) | {f"{key}_asked": False for key in keys} | {f"{key}_errors": 0 for key in keys}
 
 
 def part_of(job: Mapping[str, Any], name: str) -> Mapping[str, Any]:
@@ -111,43 +108,41 @@ def shared_uri(address: Address, user: str = "") -> str:
     return replace(address, user=user or address.user).safe_uri
 
 
-def _submit_once(
+def _submit(
     run: Run,
-    key: str,
+    remote: RemoteJob,
     service: Service,
     request: Mapping[str, Any],
     matches: Callable[[Mapping[str, Any]], bool],
-) -> tuple[Any, float]:
-    """Submits the job unless an earlier attempt has, and returns its id and the time of the submission."""
-    if known := run.recall(key):
-        return known["id"], known["since"]
-    id, earlier = None, run.recall(f"{key}_earlier", [])
-    if run.recall(f"{key}_asked", False):  # an earlier attempt may have submitted it, and lost the answer
-        listed = _matching_ids(service, matches) if earlier is not None else None
-        id = next((each for each in listed or () if each not in earlier), None)
-    elif run.recall(key, False) is None:  # after reset_jobs(), the jobs listed so far look the same but are outdated
-        run.remember(**{f"{key}_earlier": _matching_ids(service, matches)})
+) -> Receipt:
+    """Submits the job, unless an earlier attempt has done so and has lost the answer."""
+    id = None
+    if remote.was_requested:
+        if (outdated := remote.outdated_ids) is not None:
+            id = next((each for each in _matching_ids(service, matches) or () if each not in outdated), None)
+    elif remote.was_reset:
+        remote.outdated_ids = _matching_ids(service, matches)
     if id is None:
-        run.remember(**{f"{key}_asked": True})
+        remote.was_requested = True
         run.check()
-        answer = _post(run, key, service, request)
+        answer = _post(remote, service, request)
         id = answer.get("job_id") if isinstance(answer, dict) else None
         if id is None:
             raise Failed(f"{service.name} accepted a job, but returned no job_id")
-    since = time.time()
-    run.remember(**{key: {"id": id, "since": since}})
+    receipt = Receipt(id=id, since=time.time())
+    remote.receipt = receipt
     run.report(f"Waiting for {service.name}, job {id}: {mask_passwords(service.jobs)}/{id}")
-    return id, since
+    return receipt
 
 
-def _post(run: Run, key: str, service: Service, request: Mapping[str, Any]) -> Any:
+def _post(remote: RemoteJob, service: Service, request: Mapping[str, Any]) -> Any:
     try:
         return call(service, "POST", service.jobs, request)
     except ServerError as error:
-        errors = run.recall(f"{key}_errors", 0) + 1
+        errors = remote.server_errors + 1
         if errors >= SERVER_ERRORS_MAX:
             raise Failed(f"{error} ({errors} attempts){service.hint and '. '}{service.hint}") from None
-        run.remember(**{f"{key}_errors": errors})
+        remote.server_errors = errors
         raise
 
 

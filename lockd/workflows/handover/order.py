@@ -12,16 +12,14 @@ from lockd.workflows import databases
 from lockd.workflows.databases import Address, metadata
 from lockd.workflows.databases.fingerprint import Fingerprint, digest
 from lockd.workflows.databases.identity import identity_of
+from lockd.workflows.handover.memory import Copy, HandoverMemory
 from lockd.workflows.handover.names import BadName, DatabaseName
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.source_state import fingerprint_in, is_from_earlier_version
-from lockd.workflows.handover.spec import LOADED, Plan
-from lockd.workflows.handover.steps.datachecks import CHECKED
+from lockd.workflows.handover.spec import Plan
 from lockd.workflows.steps import Failed, Mark, Run
 
 ADVICE = "If you want the older source there, submit it again"
-RESUMED = "resumed"
-"""The key in a job's memory that is set by a retry after the target has got its new content for good."""
 
 _UNKNOWN = "-"
 
@@ -65,10 +63,10 @@ def subject_of(database: Address) -> str:
     return _hash(metadata.family_of(name.lower())[0])
 
 
-def leave_mark(run: Run, key: str, source: Address, target: Address) -> None:
+def leave_mark(run: Run, copy: Copy, source: Address, target: Address) -> None:
     """Tells older handovers that this one has replaced a database. The caller must hold the database's lock."""
     copied = Copied.between(source, target)._replace(identity=_hash(identity_of(target)), rows=_checked_rows(run))
-    run.set_mark(key, copied.as_mark(target))
+    run.set_mark(copy.name, copied.as_mark(target))
 
 
 def check_not_overtaken(settings: Settings, run: Run, target: Address) -> None:
@@ -93,16 +91,16 @@ def check_not_overtaken(settings: Settings, run: Run, target: Address) -> None:
 
 def check_if_resumed(settings: Settings, run: Run) -> None:
     """Keeps a retried handover from announcing content that a newer one has replaced or dropped. Raises Failed."""
-    if run.recall(RESUMED):
+    if HandoverMemory(run).is_resumed:
         check_not_overtaken(settings, run, Plan.of(settings, run.spec).target)
-        run.remember(**{RESUMED: False})
+        HandoverMemory(run).is_resumed = False
 
 
 def _other_assemblies(settings: Settings, run: Run, plan: Plan) -> dict[str, str]:
     """Returns the names of the databases that supersede the target or that it would, by the hash of their address."""
     if not plan.has_metadata or plan.target.name != plan.source.name:
         return {}
-    is_copied = run.recall(LOADED) or databases.is_swapped_in(plan.target, run.job_id)
+    is_copied = HandoverMemory(run).is_loaded or databases.is_swapped_in(plan.target, run.job_id)
     content = plan.target if is_copied else plan.source  # The source may be gone once it has been copied.
     names = metadata.other_assemblies(settings.metadata_store, plan.target, content, plan.name.release)
     return {_hash(plan.target.with_name(name).resource): name for name in names}
@@ -119,7 +117,7 @@ def _is_alias(run: Run, target: Address, theirs: Copied) -> bool:
 
 
 def _checked_rows(run: Run) -> str:
-    state = run.recall(CHECKED)
+    state = HandoverMemory(run).checked
     return _UNKNOWN if state is None or is_from_earlier_version(state) else _rows(fingerprint_in(state))
 
 

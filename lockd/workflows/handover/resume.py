@@ -5,16 +5,15 @@ from dataclasses import replace
 
 from lockd.workflows.databases import Address
 from lockd.workflows.handover import order
-from lockd.workflows.handover.ensembl_services import reset_jobs
-from lockd.workflows.handover.spec import LOADED
-from lockd.workflows.handover.steps import copy, datachecks, metadata
-from lockd.workflows.handover.steps.drop_superseded import RETRY_PREFIXES
+from lockd.workflows.handover.memory import HandoverMemory
+from lockd.workflows.handover.workflow import steps_before_copy
 from lockd.workflows.jobs import Job, Jobs, State, WrongState, marks
+from lockd.workflows.memory import Values
 
 
 def check_order(jobs: Jobs, job: Job) -> None:
     """Refuses a retry at once if it is bound to fail order.check_not_overtaken(). Raises WrongState."""
-    if job.damage or job.memory.get(LOADED) or job.state not in (State.FAILED, State.CANCELLED):
+    if job.damage or HandoverMemory.of(job.memory).is_loaded or job.state not in (State.FAILED, State.CANCELLED):
         return
     target = Address.parse(job.spec["tgt_uri"])
     own = order.Copied.between(Address.parse(job.spec["src_uri"]), target)
@@ -32,7 +31,7 @@ def check_order(jobs: Jobs, job: Job) -> None:
             )
 
 
-def rewind(job: Job, *, recheck: bool = False, prefixes: Sequence[str] = ()) -> Job:
+def rewind(job: Job, *, recheck: bool = False, prefixes: Sequence[str] = (), request_id: str = "") -> Job:
     """Returns the job as it should resume; see Jobs.retry().
 
     Until its metadata are loaded, a handover that ends is rolled back, so it resumes at the copy. The copy step repeats
@@ -41,14 +40,21 @@ def rewind(job: Job, *, recheck: bool = False, prefixes: Sequence[str] = ()) -> 
 
     Raises WrongState if `recheck` comes too late.
     """
-    memory = {**job.memory, RETRY_PREFIXES: list(prefixes)}
-    if memory.get(LOADED):
+    values = Values(job.memory)
+    memory = HandoverMemory(values)
+    memory.retry_prefixes = list(prefixes)
+    memory.retry_request = request_id
+    if memory.is_loaded:
         if recheck:
             raise WrongState(
                 f"the target of handover {job.id} already has the new content, so its datachecks cannot be repeated. "
                 "Retry it without a recheck, or submit the database again"
             )
-        return replace(job, memory=memory | reset_jobs(copy.DISPATCH) | {order.RESUMED: True})
-    memory |= reset_jobs(datachecks.KEY, copy.COPY, metadata.KEY)
-    done = () if recheck or not memory.get(datachecks.CHECKED) else job.done[:1]
-    return replace(job, memory=memory, done=done, progress_complete=len(done))
+        memory.dispatch.job.reset()
+        memory.is_resumed = True
+        return replace(job, memory=values)
+    for remote in (memory.datacheck_job, memory.copy.job, memory.metadata_job):
+        remote.reset()
+    kept = [step for step in steps_before_copy() if step.name in job.done] if memory.checked and not recheck else []
+    stages = [step for step in kept if step.is_stage]
+    return replace(job, memory=values, done=tuple(step.name for step in kept), progress_complete=len(stages))

@@ -8,9 +8,6 @@ from lockd.workflows.databases import Address
 from lockd.workflows.handover.names import DatabaseName
 from lockd.workflows.handover.settings import Settings
 
-LOADED = "loaded"
-"""The key in a job's memory that is set once the target keeps its new content, whatever happens next."""
-
 
 @dataclass(frozen=True, slots=True)
 class Plan:
@@ -45,11 +42,6 @@ class Plan:
             dispatch = None  # that database is already the source or the target
         prefixes, drop_unreadable = tuple(spec.get("prefixes", ())), spec.get("drop_unreadable", False)
         return cls(source, target, name, has_metadata, dispatch, prefixes, drop_unreadable)
-
-    @property
-    def total(self) -> int:
-        """The number of stages in the progress count: datachecks and copy, plus metadata and dispatch if they apply."""
-        return 2 + self.has_metadata + (self.dispatch is not None)
 
     @property
     def targets(self) -> tuple[Address, ...]:

@@ -11,6 +11,7 @@ from lockd.workflows.handover.errors import rejecting
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.targets import requested_target
+from lockd.workflows.handover.workflow import stages_of
 from lockd.workflows.jobs import Job, Jobs, State, Submission
 from lockd.workflows.jobs.receipts import REQUEST
 from lockd.workflows.passwords import mask_passwords
@@ -31,7 +32,7 @@ def check(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[str] 
         "database": plan.name.text,
         REQUEST: _fingerprint(fields),
     }
-    return Submission(spec, labels=labels, progress_total=plan.total, id=fields["token"])
+    return Submission(spec, labels=labels, progress_total=len(stages_of(plan)), id=fields["token"])
 
 
 def is_repeat(settings: Settings, given: Mapping[str, Any], job: Job) -> bool:

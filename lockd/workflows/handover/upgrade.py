@@ -10,13 +10,14 @@ from sqlalchemy import Connection, select, update
 from lockd.workflows.databases import announcements
 from lockd.workflows.databases.interruption import interrupting
 from lockd.workflows.handover import order, required_checks
+from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.settings import Settings
-from lockd.workflows.handover.spec import LOADED, Plan
-from lockd.workflows.handover.steps import copy
+from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps.metadata import announcement_of
 from lockd.workflows.handover.workflow import KIND
 from lockd.workflows.jobs import Job, Jobs, State, UnknownJob, marks, tables
 from lockd.workflows.jobs.store import PAGE_MAX
+from lockd.workflows.memory import Phase
 from lockd.workflows.steps import Failed, Mark, TryAgain
 
 TIMEOUT_S = 30.0  # A blocked metadata database must not keep the service from starting.
@@ -33,11 +34,12 @@ def record_unsent_events(settings: Settings, jobs: Jobs) -> list[str]:
     try:
         with interrupting(lambda: time.monotonic() > end):
             for job in _readable(jobs, (State.FAILED, State.CANCELLED)):
-                if not job.memory.get(LOADED):
+                memory = HandoverMemory.of(job.memory)
+                if not memory.is_loaded:
                     continue
                 plan = Plan.of(settings, job.spec)
                 if plan.has_metadata:
-                    remembered = announcement_of(job.id, plan, job.memory.get)
+                    remembered = announcement_of(job.id, plan, memory)
                     announcements.record_abandoned(settings.metadata_store, job.id, remembered)
     except (Failed, TryAgain) as error:
         return [f"the unsent events of failed handovers will be looked for again at the next start: {error}"]
@@ -73,9 +75,10 @@ def record_required_checks(settings: Settings, jobs: Jobs) -> None:
 
 def _marks_of(settings: Settings, job: Job) -> Iterator[tuple[Job, str, Mark]]:
     plan = Plan.of(settings, job.spec)
-    for key, target in ((copy.COPY, plan.target), (copy.DISPATCH, plan.dispatch)):
-        if target and copy.is_final(job.memory.get, key):
-            yield job, key, order.Copied.between(plan.source, target).as_mark(target)
+    memory = HandoverMemory.of(job.memory)
+    for copy, target in ((memory.copy, plan.target), (memory.dispatch, plan.dispatch)):
+        if target and copy.phase is Phase.FINISHED:
+            yield job, copy.name, order.Copied.between(plan.source, target).as_mark(target)
 
 
 def _locked_spec(connection: Connection, job: Job) -> dict[str, Any] | None:

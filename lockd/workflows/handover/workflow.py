@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.databases.interruption import interrupting
@@ -12,11 +12,12 @@ from lockd.workflows.databases.stalls import reporting_stalls
 from lockd.workflows.handover import order, required_checks
 from lockd.workflows.handover.checks import check_access
 from lockd.workflows.handover.locking import lock_databases
+from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.settings import Settings
-from lockd.workflows.handover.spec import LOADED, Plan
+from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps.announce import send_events
-from lockd.workflows.handover.steps.copy import DISPATCH, copy_to_target, dispatch, roll_back
-from lockd.workflows.handover.steps.datachecks import CHECKED, check_data
+from lockd.workflows.handover.steps.copy import copy_to_target, dispatch, roll_back
+from lockd.workflows.handover.steps.datachecks import check_data
 from lockd.workflows.handover.steps.drop_superseded import drop_superseded
 from lockd.workflows.handover.steps.metadata import abandon, keep_if_loaded, load_metadata, roll_back_target
 from lockd.workflows.handover.steps.verify_legacy import verify_earlier_copies
@@ -25,7 +26,7 @@ from lockd.workflows.steps import Place, Run, Step, TryAgain, Workflow
 KIND = "handover"
 
 
-def _check(settings: Settings, run: Run) -> None:
+def _check(settings: Settings, run: Run) -> str:
     """Runs the datachecks, which may take hours, once the checks and the rehearsal have passed."""
     required_checks.enforce(settings, run.spec)
     plan = Plan.of(settings, run.spec)
@@ -38,24 +39,25 @@ def _check(settings: Settings, run: Run) -> None:
                 plan.source, target, settings.copy_options, run.check, drop_unreadable=plan.drop_unreadable
             )
             found.raise_for_problems(plan.source, target)
-    check_data(settings, run)
+    return check_data(settings, run)
 
 
-def _copy(settings: Settings, run: Run) -> None:
+def _copy(settings: Settings, run: Run) -> str:
     plan = Plan.of(settings, run.spec)
     run.lock(exclusive=[plan.target.resource], shared=[plan.source.resource])
     check_access(settings, plan, plan.target)
-    copy_to_target(settings, run)
+    return copy_to_target(settings, run)
 
 
-def _dispatch(settings: Settings, run: Run) -> None:
+def _dispatch(settings: Settings, run: Run) -> str | None:
     order.check_if_resumed(settings, run)
     plan = Plan.of(settings, run.spec)
-    if plan.dispatch:
-        verify_earlier_copies(settings, run, has_dispatched=False)
-        run.lock(exclusive=[plan.dispatch.resource], shared=[plan.source.resource])
-        check_access(settings, plan, plan.dispatch)
-        dispatch(settings, run)
+    if not plan.dispatch:
+        return None
+    verify_earlier_copies(settings, run, has_dispatched=False)
+    run.lock(exclusive=[plan.dispatch.resource], shared=[plan.source.resource])
+    check_access(settings, plan, plan.dispatch)
+    return dispatch(settings, run)
 
 
 def _drop_superseded(settings: Settings, run: Run) -> None:
@@ -70,24 +72,43 @@ def _send_events(settings: Settings, run: Run) -> None:
     send_events(settings, run)
 
 
-_STEPS: Mapping[str, Callable[[Settings, Run], None]] = {
-    "datachecks": _check,
-    "copy": _copy,
-    "metadata": load_metadata,
-    "dispatch": _dispatch,
-    "superseded": _drop_superseded,
-    "events": _send_events,
-}
-STEP_NAMES = tuple(_STEPS)
+class HandoverStep(NamedTuple):
+    """Describes one step. Its action may return a report, which is sent once the progress has been stored."""
+
+    name: str
+    action: Callable[[Settings, Run], str | None]
+    is_stage: Callable[[Plan], bool] | None = None
+    """Says whether the step counts towards a handover's progress. By default, it does not."""
+
+
+_STEPS = (
+    HandoverStep("datachecks", _check, is_stage=lambda _plan: True),
+    HandoverStep("copy", _copy, is_stage=lambda _plan: True),
+    HandoverStep("metadata", load_metadata, is_stage=lambda plan: plan.has_metadata),
+    HandoverStep("dispatch", _dispatch, is_stage=lambda plan: plan.dispatch is not None),
+    HandoverStep("superseded", _drop_superseded),
+    HandoverStep("events", _send_events),
+)
+STEP_NAMES = tuple(step.name for step in _STEPS)
+
+
+def stages_of(plan: Plan) -> list[HandoverStep]:
+    """Returns the steps that count towards a handover's progress."""
+    return [step for step in _STEPS if step.is_stage and step.is_stage(plan)]
+
+
+def steps_before_copy() -> tuple[HandoverStep, ...]:
+    """Returns the steps that a rollback does not undo."""
+    return _STEPS[: STEP_NAMES.index("copy")]
 
 
 def build_workflow(settings: Settings, *, is_worker: bool = False) -> Workflow:
     """Returns the workflow for a service or, with `is_worker`, for one of its separate workers."""
-    steps = tuple(Step(name, partial(_run_step, act, settings)) for name, act in _STEPS.items())
+    steps = tuple(Step(step.name, partial(_run_step, step, settings)) for step in _STEPS)
     return Workflow(
         KIND,
         steps,
-        rollback=lambda run, _reason: _run_step(_roll_back, settings, run),
+        rollback=lambda run, _reason: _run_step(HandoverStep("undo", _roll_back), settings, run),
         place_of=partial(_place_with_obstacle, settings, is_worker),
     )
 
@@ -96,7 +117,7 @@ def _place_with_obstacle(
     settings: Settings, is_worker: bool, id: str, spec: Mapping[str, Any], memory: Mapping[str, Any]
 ) -> Place:
     place = place_of(id, spec, memory)
-    if memory.get(CHECKED):
+    if HandoverMemory.of(memory).checked:
         return place
     return place._replace(obstacle=required_checks.obstacle(settings, spec, is_worker=is_worker))
 
@@ -108,13 +129,18 @@ def place_of(id: str, spec: Mapping[str, Any], memory: Mapping[str, Any]) -> Pla
     except (KeyError, BadAddress):  # Its first step fails.
         return Place()
     # A handover that has loaded its metadata reports its success without another look at its target.
-    return Place(queue=order.queue_of(target), name=f"{KIND}:{id}", is_under_way=bool(memory.get(LOADED)))
+    return Place(queue=order.queue_of(target), name=f"{KIND}:{id}", is_under_way=HandoverMemory.of(memory).is_loaded)
 
 
-def _run_step(action: Callable[[Settings, Run], None], settings: Settings, run: Run) -> None:
+def _run_step(step: HandoverStep, settings: Settings, run: Run) -> None:
     """Runs a step, reports its stalls, and interrupts whichever statement it is waiting for if the run is halted."""
     with interrupting(run.is_halted), reporting_stalls(run):
-        action(settings, run)
+        report = step.action(settings, run)
+    stages = stages_of(Plan.of(settings, run.spec))
+    if step in stages:
+        run.progress(stages.index(step) + 1, len(stages))
+    if report:
+        run.report(report)
 
 
 def _roll_back(settings: Settings, run: Run) -> None:
@@ -124,6 +150,6 @@ def _roll_back(settings: Settings, run: Run) -> None:
     roll_back_target(settings, run, plan)
     abandon(settings, run, plan)
     if plan.dispatch:
-        roll_back(settings, run, DISPATCH, plan.source, plan.dispatch)
-    if run.recall(LOADED, False):
+        roll_back(settings, run, HandoverMemory(run).dispatch, plan.source, plan.dispatch)
+    if HandoverMemory(run).is_loaded:
         run.report(f"{plan.target} keeps its new content, because its metadata are loaded", "WARN")

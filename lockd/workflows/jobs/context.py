@@ -18,12 +18,12 @@ from lockd.workflows.jobs.store import now_ms
 from lockd.workflows.jobs.texts import fit_message
 from lockd.workflows.jobs.trace import Trace, join
 from lockd.workflows.jobs.values import Job, Level, State
+from lockd.workflows.memory import JobMemory, Values
 from lockd.workflows.passwords import mask_passwords
-from lockd.workflows.steps import OUTPUT, Failed, Mark, Step, Stopped
+from lockd.workflows.steps import Failed, Mark, Step, Stopped
 from lockd_client.errors import LockdError
 
 DATABASE_BACKOFF_MAX_S = 10.0  # the longest delay between two attempts to write to the job database
-CRASHES = "crashes"  # the key in a job's memory for the count that crashes.py keeps
 STABLE_S = 60.0  # a run that is still polling after this long has got past whatever killed its predecessors
 
 _T = TypeVar("_T")
@@ -88,7 +88,8 @@ class JobRun:
             self.last_progress = time.monotonic()
 
     def show_output(self, output: Mapping[str, Any]) -> None:
-        memory = self._memory | {OUTPUT: dict(output)}
+        memory = Values(self._memory)
+        JobMemory(memory).output = dict(output)
         with suppress(TooLarge):
             with suppress(ClaimLost, DatabaseDown):  # the next write deals with these
                 self._claim.write({"memory": join(memory, self._trace)}, also_cancelled=True)
@@ -179,8 +180,8 @@ class JobRun:
         self.wait(seconds)
         if seconds:
             self.last_progress = time.monotonic()
-        if self.recall(CRASHES) and time.monotonic() - self._started >= STABLE_S:
-            self.remember(**{CRASHES: None})
+        if JobMemory(self).crashes and time.monotonic() - self._started >= STABLE_S:
+            JobMemory(self).crashes = None
 
     # ---- methods for the executor
 
@@ -207,10 +208,12 @@ class JobRun:
         try:
             self.write({**values, "memory": join(memory, trace)}, reports)
         except TooLarge as error:
-            if memory.get(OUTPUT) is None:
+            smaller = Values(memory)
+            if JobMemory(smaller).output is None:
                 raise Failed(str(error)) from None
             warning = self.new_report(f"Its output is not kept, because {error}", Level.WARN)
-            self._write_memory(memory | {OUTPUT: None}, trace, values, [warning, *reports])
+            JobMemory(smaller).output = None
+            self._write_memory(smaller, trace, values, [warning, *reports])
         else:
             self._memory = memory
             self._trace = trace

@@ -7,9 +7,10 @@ import hashlib
 import json
 import random
 
-from lockd.workflows.jobs.context import CRASHES, JobRun
+from lockd.workflows.jobs.context import JobRun
 from lockd.workflows.jobs.values import Job, State
-from lockd.workflows.steps import OUTPUT, STARTS, Failed
+from lockd.workflows.memory import JobMemory, progress_in
+from lockd.workflows.steps import Failed
 
 CRASHES_MAX = 20
 STAGGER_FROM = 5  # crashes after which a job waits for a random time before it resumes
@@ -21,14 +22,13 @@ def check_crashes(run: JobRun, job: Job, *, is_rollback: bool) -> None:
 
     Raises Failed after CRASHES_MAX crashes, or Stopped if the run is halted.
     """
-    memory = {key: value for key, value in job.memory.items() if key not in (CRASHES, OUTPUT, STARTS)}
-    progress = json.dumps([job.done, job.progress_complete, memory, is_rollback], sort_keys=True)
+    progress = json.dumps([job.done, job.progress_complete, progress_in(job.memory), is_rollback], sort_keys=True)
     position = hashlib.sha256(progress.encode()).hexdigest()[:16]
-    known = run.recall(CRASHES) or {}
+    known = JobMemory(run).crashes or {}
     count = known["count"] if known.get("position") == position else 0
     if job.state in (State.RUNNING, State.CANCELLED):  # A job that was only waiting has not caused the crash.
         count += 1
-        run.remember(**{CRASHES: {"position": position, "count": count}})
+        JobMemory(run).crashes = {"position": position, "count": count}
     if count >= CRASHES_MAX:
         where = "its rollback" if is_rollback else f"the step {job.step}"
         raise Failed(

@@ -18,14 +18,13 @@ from lockd.workflows.jobs.rows import CANCEL_REQUESTED, COLUMNS, HAS_ENDED, job_
 from lockd.workflows.jobs.tables import ID_MAX, LABEL_MAX
 from lockd.workflows.jobs.texts import label_key, stored_message
 from lockd.workflows.jobs.values import Job, Level, Page, Report, State, Submission
+from lockd.workflows.memory import JobMemory, Values
 from lockd.workflows.passwords import mask_passwords
 
 PAGE_MAX = 1000
 REPORTS_MAX = 1000  # the most reports that one call of Jobs.reports() returns
 TRIES_MAX = 10
 RETRY_REQUESTED = "Retry requested"  # the start of the report that a retry adds
-RETRIES = "retries"  # the key in a job's memory that counts calls of Jobs.retry()
-RETRY_REQUEST = "retry_request"  # the key in a job's memory for the request_id of its latest retry
 REVOKED = -1  # the fence of a job that was taken from its worker; 0 would mean that it never had one
 MAIL = "mail"  # the delivery channel for email; unsent mail is deleted with its job
 
@@ -217,8 +216,7 @@ class Jobs:
 
         `by` names the caller in the report. `rewind` receives the job and returns it with the `done`, `memory` and
         `progress_complete` to resume from, for example without the id of a remote job that failed. It runs inside the
-        transaction, so it must not block, and it may raise WrongState. Steps find the number of retries in
-        `run.recall(RETRIES, 0)`.
+        transaction, so it must not block, and it may raise WrongState.
 
         `has_failed` says whether an unfinished job already counts as failed. Such a job is taken from its worker.
 
@@ -236,7 +234,8 @@ class Jobs:
             if erasure.has_lost_passwords(connection, job):
                 raise WrongState(f"{kind} {id} cannot be retried, because its passwords were erased. Submit it again")
             resumed = rewind(job)
-            memory = {**resumed.memory, RETRIES: job.memory.get(RETRIES, 0) + 1}
+            memory = Values(resumed.memory)
+            JobMemory(memory).retries = JobMemory.of(job.memory).retries + 1
             message = f"{RETRY_REQUESTED} by {by}" if by else RETRY_REQUESTED
             update_job(
                 connection,

@@ -20,8 +20,9 @@ from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.handover.workflow import KIND, STEP_NAMES, place_of
 from lockd.workflows.jobs import Backlog, Job, Level, Page, Report, Submission, UnknownJob
 from lockd.workflows.jobs.context import storable
-from lockd.workflows.jobs.store import PAGE_MAX, RETRY_REQUEST
+from lockd.workflows.jobs.store import PAGE_MAX
 from lockd.workflows.jobs.tables import ID_MAX
+from lockd.workflows.memory import JobMemory
 from lockd.workflows.passwords import MASK, mask_passwords
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.health import ServiceHealth
@@ -111,14 +112,10 @@ class HandoverService:
         job = await self._get(message.token, caller, Role.LOCK)
         if len(message.request_id) > ID_MAX:
             raise Refused(Reason.INVALID_ARGUMENT, f"request_id is too long; the limit is {ID_MAX} characters")
-        if message.request_id and job.memory.get(RETRY_REQUEST) == message.request_id:
+        if message.request_id and JobMemory.of(job.memory).retry_request == message.request_id:
             return pb.RetryResponse(handover=handover_message(job))
         prefixes = self._callers.prefixes(caller)
-
-        def rewind(job: Job) -> Job:
-            job = handover.rewind(job, recheck=message.recheck, prefixes=prefixes)
-            return replace(job, memory={**job.memory, RETRY_REQUEST: message.request_id})
-
+        rewind = partial(handover.rewind, recheck=message.recheck, prefixes=prefixes, request_id=message.request_id)
         await self._api.run(partial(handover.check_order, self._api.jobs, job))
         job = await self._api.run(partial(self._api.jobs.retry, KIND, job.id, by=caller.identity, rewind=rewind))
         log.info("handover retried", handover=job.id, identity=caller.identity, peer=caller.peer)

@@ -10,10 +10,10 @@ from lockd.workflows.handover import Settings
 from lockd.workflows.handover.ensembl_services import (
     Service,
     clean_message,
-    reset_jobs,
     run_remote_job,
     shared_uri,
 )
+from lockd.workflows.handover.memory import RemoteJob
 from lockd.workflows.steps import Failed, Stopped, TryAgain
 from tests.workflows.handover.ensembl import Ensembl, serving
 from tests.workflows.handover.small_run import SmallRun
@@ -37,7 +37,7 @@ def ask(run, ensembl, settings=SETTINGS):
     service = Service("the datacheck service", f"{ensembl.url}/jobs")
     return run_remote_job(
         run,
-        "key",
+        RemoteJob(run, "key"),
         service,
         REQUEST,
         lambda job: job["input"]["tag"] == "job-1",
@@ -112,7 +112,7 @@ def test_job_rejected_by_a_remote_ensembl_service_fails_with_that_services_error
 
 def test_unreachable_ensembl_service_raises_a_retryable_error(run, ensembl):
     with pytest.raises(TryAgain, match="does not answer: .*Connection refused"):
-        run_remote_job(run, "key", Service("it", "http://127.0.0.1:1/jobs"), {}, bool, bool, SETTINGS)
+        run_remote_job(run, RemoteJob(run, "key"), Service("it", "http://127.0.0.1:1/jobs"), {}, bool, bool, SETTINGS)
 
 
 def test_remote_job_fails_after_the_time_limit(run, ensembl):
@@ -135,7 +135,7 @@ def test_a_long_error_message_is_truncated():
 
 def test_resubmitting_to_an_ensembl_service_creates_a_new_job_even_if_the_first_attempt_fails(run, ensembl):
     assert ask(run, ensembl)["id"] == 1
-    run.remember(**reset_jobs("key"))
+    RemoteJob(run, "key").reset()
 
     def fail_the_submission() -> None:
         run.at = lambda: None

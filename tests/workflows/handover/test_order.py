@@ -13,7 +13,7 @@ import pytest
 
 from lockd.workflows.databases import Address
 from lockd.workflows.handover import order, record_order
-from lockd.workflows.handover.spec import LOADED
+from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.jobs import State
 from tests.support.eventually import eventually
 from tests.support.proxy import Proxy
@@ -222,7 +222,7 @@ def test_staging_ends_with_the_last_submitted_of_the_handovers_that_succeeded(se
         ]:
             act(action)
         for token in tokens_in(State.FAILED, State.CANCELLED):
-            if service.job(token).memory.get(LOADED):  # Its target has kept the new content, so it must be completed.
+            if HandoverMemory.of(service.job(token).memory).is_loaded:  # Its target has kept the new content.
                 retry(service, token)
         while tokens_in(State.QUEUED):
             act("finish")

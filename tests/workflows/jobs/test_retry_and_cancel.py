@@ -6,8 +6,9 @@ from dataclasses import replace
 import pytest
 from sqlalchemy import text
 
-from lockd.workflows.jobs import RETRIES, Backlog, Jobs, State, Submission, WrongState, claims
+from lockd.workflows.jobs import Backlog, Jobs, State, Submission, WrongState, claims
 from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost
+from lockd.workflows.memory import JobMemory
 from lockd.workflows.steps import Failed, Place, Run, Step, TryAgain, Workflow
 from lockd_client import LockdClient
 from tests.support.eventually import eventually
@@ -29,7 +30,7 @@ def test_queued_job_can_be_cancelled_and_retried_on_every_database_engine(jobs: 
         Claim(jobs.database, number, 1).take(0)
 
     job = jobs.retry(KIND, "a", by="bob", rewind=lambda job: replace(job, memory={"from": "start"}))
-    assert (job.state, job.ended, job.memory) == (State.QUEUED, None, {"from": "start", RETRIES: 1})
+    assert (job.state, job.ended, job.memory) == (State.QUEUED, None, {"from": "start", "retries": 1})
     assert job.spec == {"name": "Zoë 🧬"}
 
     claim = Claim(jobs.database, number, 1)
@@ -54,7 +55,7 @@ def test_retried_job_resumes_at_the_step_that_failed(local_jobs: Jobs, serve: Se
 
     def second(run: Run) -> None:
         calls.append("second")
-        if not run.recall(RETRIES):
+        if not JobMemory(run).retries:
             raise Failed("the disk is full")
 
     serve(first, second)

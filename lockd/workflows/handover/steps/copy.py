@@ -15,35 +15,36 @@ from lockd.workflows.handover import order
 from lockd.workflows.handover.checks import check_replacement
 from lockd.workflows.handover.copy_progress import CopyProgress
 from lockd.workflows.handover.copy_slots import copy_slots
-from lockd.workflows.handover.ensembl_services import Service, clean_message, reset_jobs, run_remote_job
+from lockd.workflows.handover.ensembl_services import Service, clean_message, run_remote_job
 from lockd.workflows.handover.locking import lock_databases
+from lockd.workflows.handover.memory import Copy, HandoverMemory
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.source_state import fingerprint_in, is_from_earlier_version
 from lockd.workflows.handover.spec import Plan
-from lockd.workflows.handover.steps.datachecks import CHECKED, check_data, is_as_checked
+from lockd.workflows.handover.steps.datachecks import check_data, is_as_checked
+from lockd.workflows.memory import Phase
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, Run, TryAgain
-
-COPY = "copy"
-DISPATCH = "dispatch"
 
 TRIES = 3
 """The number of attempts at a copy if the source keeps changing, or if the copy service keeps leaving tables out."""
 
 
-def copy_to_target(settings: Settings, run: Run) -> None:
+def copy_to_target(settings: Settings, run: Run) -> str:
     """Copies the content that passed the datachecks. If the source has changed since, they are run again first."""
     plan = Plan.of(settings, run.spec)
     lock_databases(run, exclusive=[plan.target], shared=[plan.source])
+    memory = HandoverMemory(run)
     is_checked = is_as_checked(run, plan)
     for attempt in range(1, TRIES + 1):
         if not is_checked:
-            is_old = is_from_earlier_version(run.recall(CHECKED))
+            is_old = is_from_earlier_version(memory.checked)
             reason = "was checked by an earlier version of lockd" if is_old else "has changed since it was checked"
             run.report(f"{plan.source} {reason}: repeating the datachecks", "WARN")
-            check_data(settings, run)
+            outcome = check_data(settings, run)
+            run.report(outcome)
         try:
-            _copy_and_swap(settings, run, COPY, plan.source, plan.target)
+            _copy_and_swap(settings, run, memory.copy, plan.source, plan.target)
             break
         except SourceChanged as error:
             if attempt == TRIES:
@@ -51,27 +52,25 @@ def copy_to_target(settings: Settings, run: Run) -> None:
             is_checked = False
     if not plan.dispatch:
         run.unlock(plan.source.resource)
-    run.progress(2, plan.total)
-    run.report(f"Copying complete: {plan.target}")
+    return f"Copying complete: {plan.target}"
 
 
-def dispatch(settings: Settings, run: Run) -> None:
-    """Copies the source to a second target, if the setting `dispatch_targets` has one for such a database."""
+def dispatch(settings: Settings, run: Run) -> str:
+    """Copies the source to the second target that the setting `dispatch_targets` has for such a database."""
     plan = Plan.of(settings, run.spec)
-    if not plan.dispatch:
-        return
+    assert plan.dispatch
+    copy = HandoverMemory(run).dispatch
     lock_databases(run, exclusive=[plan.dispatch], shared=[plan.source])
     if not is_as_checked(run, plan):
         raise _changed_before_dispatch(plan)
     try:
-        _copy_and_swap(settings, run, DISPATCH, plan.source, plan.dispatch)
+        _copy_and_swap(settings, run, copy, plan.source, plan.dispatch)
     except SourceChanged:
         raise _changed_before_dispatch(plan) from None
-    order.leave_mark(run, DISPATCH, plan.source, plan.dispatch)
-    make_final(run, DISPATCH, plan.dispatch)
+    order.leave_mark(run, copy, plan.source, plan.dispatch)
+    make_final(run, copy, plan.dispatch)
     run.unlock(plan.dispatch.resource, plan.source.resource)
-    run.progress(4, plan.total)
-    run.report(f"Database dispatch complete: {plan.dispatch}")
+    return f"Database dispatch complete: {plan.dispatch}"
 
 
 def _changed_before_dispatch(plan: Plan) -> Failed:
@@ -80,11 +79,13 @@ def _changed_before_dispatch(plan: Plan) -> Failed:
     )
 
 
-def _copy_and_swap(settings: Settings, run: Run, key: str, source: Address, target: Address) -> None:
+def _copy_and_swap(settings: Settings, run: Run, copy: Copy, source: Address, target: Address) -> None:
     """Replaces the target with a verified copy of the checked content, unless an earlier attempt has made that copy."""
-    token, state = run.job_id, run.recall(CHECKED)
-    if run.recall(_begun(key), False) and run.recall(_content(key)) != digest(state):
-        _discard(settings, run, key, source, target)
+    token = run.job_id
+    state = HandoverMemory(run).checked
+    assert state is not None
+    if copy.phase is Phase.BEGUN and copy.content != digest(state):
+        _discard(settings, run, copy, source, target)
     if not databases.is_swapped_in(target, token):
         order.check_not_overtaken(settings, run, target)  # This saves a copy that may take hours.
         check_replacement(source, target)
@@ -98,9 +99,9 @@ def _copy_and_swap(settings: Settings, run: Run, key: str, source: Address, targ
             run.report(warning, "WARN")
         expected, options = fingerprint_in(state), settings.copy_options
         with copy_slots(settings, run, source, target):
-            run.remember(**{_begun(key): True, _content(key): digest(state)})
+            copy.begin(digest(state))
             if settings.copies:
-                _copy_with_service(settings, run, key, source, target)
+                _copy_with_service(settings, run, copy, source, target)
                 databases.verify_external(source, target, token, expected, options, run.check)
             else:
                 progress = CopyProgress(run, target, found.size)
@@ -113,16 +114,16 @@ def _copy_and_swap(settings: Settings, run: Run, key: str, source: Address, targ
     databases.replace(target, token, run.check)
 
 
-def _discard(settings: Settings, run: Run, key: str, source: Address, target: Address) -> None:
+def _discard(settings: Settings, run: Run, copy: Copy, source: Address, target: Address) -> None:
     """Undoes an earlier attempt, which copied content that the source no longer has."""
-    roll_back(settings, run, key, source, target)
-    run.remember(**reset_jobs(key))
+    roll_back(settings, run, copy, source, target)
+    copy.job.reset()
 
 
 def roll_back(
     settings: Settings,
     run: Run,
-    key: str,
+    copy: Copy,
     source: Address,
     target: Address,
     withdraw: Callable[[], None] = lambda: None,
@@ -131,67 +132,33 @@ def roll_back(
 
     `withdraw` is called before a target that was already replaced gets its former content back.
     """
-    if not run.recall(_begun(key), False):
+    if copy.phase is not Phase.BEGUN:
         return
     lock_databases(run, exclusive=[target])
-    if settings.copies and run.recall(key):
+    if settings.copies and copy.job.receipt:
         with suppress(Failed):  # The copy service's job cannot be stopped, so wait until it no longer writes.
-            _run_copy_job(settings, run, key, source, target)
+            _run_copy_job(settings, run, copy, source, target)
     was_swapped_in = databases.is_swapped_in(target, run.job_id)
     if was_swapped_in:
         withdraw()
-        run.set_mark(key, None)
+        run.set_mark(copy.name, None)
     databases.restore(target, run.job_id, run.check)
     if was_swapped_in:
         run.report(f"{target} was restored to its former content", "WARN")
 
 
-def make_final(run: Run, key: str, target: Address) -> None:
+def make_final(run: Run, copy: Copy, target: Address) -> None:
     """Drops the target's former content, which makes the new content final."""
     databases.finalize(target, run.job_id, run.check)
-    run.remember(**{_begun(key): False})
+    copy.finish()
 
 
-def was_attempted(run: Run, key: str) -> bool:
-    """Returns whether this handover has ever started the copy with this key."""
-    return run.recall(_begun(key)) is not None
-
-
-def is_final(recall: Callable[[str, Any], Any], key: str) -> bool:
-    """Returns whether make_final() has been called for a handover's copy with this key."""
-    return recall(_begun(key), None) is False
-
-
-def is_verified(run: Run, key: str) -> bool:
-    """Returns whether a finished copy was verified. Only lockd 0.4 and earlier placed copies that were not."""
-    return run.recall(_content(key)) is not None
-
-
-def mark_verified(run: Run, key: str) -> None:
-    """Records that a copy which is already in place has the content that passed the datachecks."""
-    run.remember(**{_content(key): digest(run.recall(CHECKED))})
-
-
-def content_of(recall: Callable[[str, Any], Any]) -> str:
-    """Returns a hash of the content that a handover has copied to its target, or "" if the copy was not verified."""
-    return str(recall(_content(COPY), "") or "")
-
-
-def _begun(key: str) -> str:
-    return f"{key}_begun"
-
-
-def _content(key: str) -> str:
-    """Returns the key under which a job remembers which state of the source it is copying."""
-    return f"{key}_content"
-
-
-def _copy_with_service(settings: Settings, run: Run, key: str, source: Address, target: Address) -> None:
+def _copy_with_service(settings: Settings, run: Run, copy: Copy, source: Address, target: Address) -> None:
     scratch = databases.scratch(target, run.job_id)
-    if not run.recall(f"{key}_asked", False):
+    if not copy.job.was_requested:
         databases.restore_all(target, run.check)
-    job = _run_copy_job(settings, run, key, source, target)
-    id = run.recall(key)["id"]
+    job = _run_copy_job(settings, run, copy, source, target)
+    id = copy.job.id
     if job["overall_status"] == "Failed":
         reason = clean_message(str((job.get("detailed_status") or {}).get("status") or "no reason was given"))
         raise Failed(f"the copy service could not copy {source}: {reason}; see {mask_passwords(settings.copies)}/{id}")
@@ -199,14 +166,15 @@ def _copy_with_service(settings: Settings, run: Run, key: str, source: Address, 
     if missing:
         # While this handover was stalled, another one may have locked the target and removed the copy beside it.
         what = f"the copy that the copy service made of {source} lacks {len(missing)} tables, such as {min(missing)}"
-        tries = run.recall(f"{key}_tries", 0) + 1
+        tries = copy.incomplete_tries + 1
         if tries == TRIES:
             raise Failed(what)
-        run.remember(**reset_jobs(key), **{f"{key}_tries": tries})
+        copy.job.reset()
+        copy.incomplete_tries = tries
         raise TryAgain(f"{what}; copying again")
 
 
-def _run_copy_job(settings: Settings, run: Run, key: str, source: Address, target: Address) -> Mapping[str, Any]:
+def _run_copy_job(settings: Settings, run: Run, copy: Copy, source: Address, target: Address) -> Mapping[str, Any]:
     """Submits the job to the copy service if necessary, and returns it once it has ended."""
     request = {
         "src_host": f"{source.host}:{source.port}",
@@ -227,7 +195,7 @@ def _run_copy_job(settings: Settings, run: Run, key: str, source: Address, targe
         return all(job.get(name) == request[name] for name in ("src_host", "src_incl_db", "tgt_host", "tgt_db_name"))
 
     service = Service("the copy service", settings.copies)
-    return run_remote_job(run, key, service, request, matches, _has_ended, settings)
+    return run_remote_job(run, copy.job, service, request, matches, _has_ended, settings)
 
 
 def _has_ended(job: Mapping[str, Any]) -> bool:

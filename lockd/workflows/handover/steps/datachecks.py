@@ -14,46 +14,39 @@ from lockd.workflows.handover.ensembl_services import (
     call,
     clean_message,
     part_of,
-    reset_jobs,
     run_remote_job,
     shared_uri,
 )
 from lockd.workflows.handover.locking import lock_databases
+from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.source_state import state_of
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, Run
 
-KEY = "datachecks"
-CHECKED = "checked"  # the state of the source that passed the datachecks
-CHECKING = "checking"  # the state of the source that is being checked
 
-
-def check_data(settings: Settings, run: Run) -> None:
-    """Runs the datachecks before a copy, and reports their outcome."""
+def check_data(settings: Settings, run: Run) -> str:
+    """Runs the datachecks before a copy, and returns the report of their outcome."""
     plan = Plan.of(settings, run.spec)
     outcome = check_content(settings, run, plan)
-    run.progress(1, plan.total)
-    run.report(f"{outcome}, starting copy of {plan.source}")
+    return f"{outcome}, starting copy of {plan.source}"
 
 
 def check_content(settings: Settings, run: Run, plan: Plan) -> str:
     """Locks the source against writers, runs the datachecks, and describes the outcome.
 
-    CHECKED is cleared first and set last. However this is interrupted, the source does not count as checked until the
-    checks have passed on its present content.
+    However this is interrupted, the source does not count as checked until the checks have passed on its present
+    content.
     """
     run.lock(shared=[plan.source.resource])
     check_access(settings, plan)
     lock_databases(run, shared=[plan.source])
     state = state_of(plan.source, run.check, settings.copy_options.threads)
-    before = run.recall(CHECKING) or run.recall(CHECKED)
-    outdated = reset_jobs(KEY) if before and before != state else {}  # that job saw other content
-    run.remember(**outdated, **{CHECKING: state, CHECKED: None})
+    HandoverMemory(run).begin_checks(state)
     check_source(settings, plan.source, plan.name)  # the source may have changed since it was submitted
     outcome = run_checks(settings, run, plan)
-    run.remember(**{CHECKING: None, CHECKED: state})
+    HandoverMemory(run).pass_checks(state)
     return outcome
 
 
@@ -76,7 +69,7 @@ def run_checks(settings: Settings, run: Run, plan: Plan) -> str:
 
 def is_as_checked(run: Run, plan: Plan) -> bool:
     """Returns whether the source still has the content that passed the datachecks. The caller must hold its lock."""
-    checked = run.recall(CHECKED)
+    checked = HandoverMemory(run).checked
     return checked is not None and checked == state_of(plan.source, run.check)
 
 
@@ -102,11 +95,12 @@ def _check_with_service(settings: Settings, run: Run, plan: Plan) -> None:
         "tag": run.job_id,
         "target_url": shared_uri(plan.target.location, settings.read_only_user),
     }
+    remote = HandoverMemory(run).datacheck_job
     job = run_remote_job(
-        run, KEY, service, request, lambda job: _tag(job) == run.job_id, partial(_has_ended, service), settings
+        run, remote, service, request, lambda job: _tag(job) == run.job_id, partial(_has_ended, service), settings
     )
     output = part_of(job, "output")
-    id = run.recall(KEY)["id"]
+    id = remote.id
     if _count(output, "failed_total"):
         results = f"{mask_passwords(settings.datachecks)}/download_datacheck_outputs/{id}"
         raise Failed(f"datachecks found problems in {plan.source}; the results are at {results}")

@@ -12,12 +12,11 @@ from lockd.workflows.handover import order
 from lockd.workflows.handover.access import check_not_own, is_covered
 from lockd.workflows.handover.checks import is_loaded
 from lockd.workflows.handover.locking import lock_databases
+from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps.metadata import remaining_work
 from lockd.workflows.steps import Failed, Run
-
-RETRY_PREFIXES = "retry_prefixes"  # the key in a job's memory for the prefixes of the caller who retried it
 
 
 def drop_superseded(settings: Settings, run: Run) -> None:
@@ -25,7 +24,7 @@ def drop_superseded(settings: Settings, run: Run) -> None:
     plan = Plan.of(settings, run.spec)
     for name in remaining_work(settings, run, plan).superseded:
         old = plan.target.with_name(name)
-        if not (is_covered(plan.prefixes, old) and is_covered(run.recall(RETRY_PREFIXES, ()), old)):
+        if not (is_covered(plan.prefixes, old) and is_covered(HandoverMemory(run).retry_prefixes, old)):
             run.report("A superseded database was kept, because it is outside of the caller's prefixes", "WARN")
             continue
         lock_databases(run, exclusive=[old])

@@ -5,7 +5,7 @@ the former content.
 """
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -21,33 +21,32 @@ from lockd.workflows.handover.ensembl_services import (
     call,
     clean_message,
     part_of,
-    reset_jobs,
     run_remote_job,
     shared_uri,
 )
 from lockd.workflows.handover.locking import lock_databases
+from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.names import BadName, DatabaseName
 from lockd.workflows.handover.settings import Settings
-from lockd.workflows.handover.spec import LOADED, Plan
+from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps import copy
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, Run, TryAgain
 
-KEY = "metadata"
 
-
-def load_metadata(settings: Settings, run: Run) -> None:
+def load_metadata(settings: Settings, run: Run) -> str | None:
     """Loads the metadata and drops the target's former content.
 
     After a crash before that drop has been recorded, the step starts over.
     """
     plan = Plan.of(settings, run.spec)
-    if not run.recall(LOADED, False):
+    memory = HandoverMemory(run)
+    if not memory.is_loaded:
         run.lock(exclusive=[plan.target.resource], shared=[plan.source.resource] if plan.dispatch else [])
         lock_databases(run, exclusive=[plan.target])  # The source need not be reachable for this step.
         if not databases.is_swapped_in(plan.target, run.job_id):
             _start_over(settings, run, plan, f"The lock on {plan.target} was lost in the meantime")
-        elif not copy.is_verified(run, copy.COPY) and not run.recall(f"{KEY}_asked"):
+        elif not memory.copy.is_verified and not memory.metadata_job.was_requested:
             # A job in the metadata service cannot be stopped. If there is one, verify_legacy checks the copy later.
             roll_back_target(settings, run, plan)
             _start_over(settings, run, plan, f"An earlier version of lockd did not verify its copy to {plan.target}")
@@ -55,9 +54,7 @@ def load_metadata(settings: Settings, run: Run) -> None:
         order.check_not_overtaken(settings, run, plan.target)
         _load_and_keep(settings, run, plan)
     run.unlock(order.assemblies_lock(plan.target), plan.target.resource)
-    if plan.has_metadata:
-        run.progress(3, plan.total)
-        run.report("Metadata load complete")
+    return "Metadata load complete" if plan.has_metadata else None
 
 
 def _lock_assemblies(run: Run, plan: Plan) -> None:
@@ -72,20 +69,20 @@ def _lock_assemblies(run: Run, plan: Plan) -> None:
 def roll_back_target(settings: Settings, run: Run, plan: Plan) -> None:
     """Gives the target its former content back, and withdraws the record of the content that is gone."""
     withdraw = partial(metadata.withdraw, settings.metadata_store, run.job_id)
-    copy.roll_back(settings, run, copy.COPY, plan.source, plan.target, withdraw)
+    copy.roll_back(settings, run, HandoverMemory(run).copy, plan.source, plan.target, withdraw)
 
 
-def announcement_of(job_id: str, plan: Plan, recall: Callable[[str, Any], Any]) -> Announcement:
+def announcement_of(job_id: str, plan: Plan, memory: HandoverMemory) -> Announcement:
     """Returns a handover's announcement as its job remembers it. Earlier releases stored it nowhere else."""
-    events = announcements.numbered(recall("events", []), job_id, plan.target)
-    sent = set(recall("sent", []))
+    events = announcements.numbered(memory.events or (), job_id, plan.target)
+    sent = set(memory.sent_event_ids)
     events = [replace(event, is_sent=event.event_id in sent) for event in events]
-    return Announcement(copy.content_of(recall), events, recall("superseded", []))
+    return Announcement(memory.copy.content or "", events, memory.superseded)
 
 
 def remaining_work(settings: Settings, run: Run, plan: Plan) -> Announcement:
     """Returns the events to send and the databases to drop, including those that earlier attempts have left."""
-    own = announcement_of(run.job_id, plan, run.recall)
+    own = announcement_of(run.job_id, plan, HandoverMemory(run))
     if not plan.has_metadata:
         return own
     return announcements.take_over(settings.metadata_store, run.job_id, own, plan.source, plan.target)
@@ -93,16 +90,19 @@ def remaining_work(settings: Settings, run: Run, plan: Plan) -> Announcement:
 
 def abandon(settings: Settings, run: Run, plan: Plan) -> None:
     """Leaves the remaining work of a handover that has loaded its metadata to whoever tries again."""
-    if plan.has_metadata and run.recall("events") is not None:
-        announcements.abandon(settings.metadata_store, run.job_id, announcement_of(run.job_id, plan, run.recall))
+    memory = HandoverMemory(run)
+    if plan.has_metadata and memory.events is not None:
+        announcements.abandon(settings.metadata_store, run.job_id, announcement_of(run.job_id, plan, memory))
 
 
 def _start_over(settings: Settings, run: Run, plan: Plan, reason: str) -> None:
     """Repeats the copy, which first repeats the datachecks if the source has changed since they passed."""
     run.report(f"{reason}: repeating the copy", "WARN")
     run.unlock(plan.target.resource)
-    run.remember(**reset_jobs(copy.COPY, KEY))
-    copy.copy_to_target(settings, run)
+    HandoverMemory(run).metadata_job.reset()
+    HandoverMemory(run).copy.job.reset()
+    outcome = copy.copy_to_target(settings, run)
+    run.report(outcome)
 
 
 def keep_if_loaded(settings: Settings, run: Run, plan: Plan) -> None:
@@ -110,7 +110,8 @@ def keep_if_loaded(settings: Settings, run: Run, plan: Plan) -> None:
 
     The service cannot be stopped, and its metadata would otherwise describe content that is gone.
     """
-    if not settings.metadata or not run.recall(KEY) or run.recall(LOADED, False):
+    memory = HandoverMemory(run)
+    if not settings.metadata or not memory.metadata_job.receipt or memory.is_loaded:
         return
     lock_databases(run, exclusive=[plan.target])
     if not databases.is_swapped_in(plan.target, run.job_id):
@@ -120,15 +121,17 @@ def keep_if_loaded(settings: Settings, run: Run, plan: Plan) -> None:
 
 
 def _load_and_keep(settings: Settings, run: Run, plan: Plan) -> None:
-    order.leave_mark(run, copy.COPY, plan.source, plan.target)
-    run.remember(**_load(settings, run, plan))
+    memory = HandoverMemory(run)
+    order.leave_mark(run, memory.copy, plan.source, plan.target)
+    loaded = _load(settings, run, plan)
+    memory.set_remaining_work(loaded.events, loaded.supersedes)
     if settings.metadata and plan.has_metadata:
-        announcements.record(settings.metadata_store, run.job_id, announcement_of(run.job_id, plan, run.recall))
-    copy.make_final(run, copy.COPY, plan.target)
-    run.remember(**{LOADED: True})
+        announcements.record(settings.metadata_store, run.job_id, announcement_of(run.job_id, plan, memory))
+    copy.make_final(run, memory.copy, plan.target)
+    memory.is_loaded = True
 
 
-def _load(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
+def _load(settings: Settings, run: Run, plan: Plan) -> metadata.Loaded:
     """Loads the metadata, and returns the events to send and the names of the databases to drop.
 
     The handover is recorded here even if Ensembl's service keeps the metadata, since only recorded databases are ever
@@ -136,7 +139,7 @@ def _load(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
     """
     if not plan.has_metadata:
         metadata.forget(settings.metadata_store, plan.target)  # what was recorded under this name has been replaced
-        return {"events": [], "superseded": []}
+        return metadata.Loaded([], [])
     loaded = metadata.load(
         settings.metadata_store,
         plan.target,
@@ -145,14 +148,12 @@ def _load(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
         contact=run.spec["contact"],
         comment=mask_passwords(run.spec["comment"]),
         source=plan.source,
-        content=None if settings.metadata else copy.content_of(run.recall),
+        content=None if settings.metadata else HandoverMemory(run).copy.content or "",
     )
-    if settings.metadata:
-        return _load_with_service(settings, run, plan)
-    return {"events": list(loaded.events), "superseded": list(loaded.supersedes)}
+    return _load_with_service(settings, run, plan) if settings.metadata else loaded
 
 
-def _load_with_service(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
+def _load_with_service(settings: Settings, run: Run, plan: Plan) -> metadata.Loaded:
     service = Service("the metadata service", f"{settings.metadata}/jobs", settings.credentials)
     comment = (
         f"{mask_passwords(run.spec['comment'])} (handover {run.job_id})"  # identifies the job in the service's list
@@ -171,9 +172,10 @@ def _load_with_service(settings: Settings, run: Run, plan: Plan) -> Mapping[str,
     def matches(job: Mapping[str, Any]) -> bool:
         return bool(part_of(job, "input").get("comment") == comment)
 
-    job = run_remote_job(run, KEY, service, request, matches, _has_ended, settings)
+    remote = HandoverMemory(run).metadata_job
+    job = run_remote_job(run, remote, service, request, matches, _has_ended, settings)
     if job.get("status") != "complete":
-        url = f"{service.jobs}/{run.recall(KEY)['id']}?format=failures"
+        url = f"{service.jobs}/{remote.id}?format=failures"
         reason = _failure_reason(service, url)
         raise Failed(f"metadata of {plan.target} could not be loaded: {reason}; see {mask_passwords(url)}")
     # The metadata are loaded now, so a malformed event must not fail the step and roll the target back.
@@ -182,7 +184,7 @@ def _load_with_service(settings: Settings, run: Run, plan: Plan) -> Mapping[str,
     if events != listed:
         shown = clean_message(json.dumps(listed))
         run.report(f"The metadata service listed events without a type or genome: {shown}", "WARN")
-    return {"events": events, "superseded": _superseded(events, plan)}
+    return metadata.Loaded(events, _superseded(events, plan))
 
 
 def _is_event(value: Any) -> bool:

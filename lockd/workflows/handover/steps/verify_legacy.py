@@ -6,13 +6,14 @@ the target since, so the copy is compared with the source where it is instead of
 
 from lockd.workflows import databases
 from lockd.workflows.databases import Address
-from lockd.workflows.databases.fingerprint import listed
+from lockd.workflows.databases.fingerprint import digest, listed
 from lockd.workflows.handover.locking import lock_databases
+from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.source_state import fingerprint_in
 from lockd.workflows.handover.spec import Plan
-from lockd.workflows.handover.steps import copy
-from lockd.workflows.handover.steps.datachecks import CHECKED, check_content
+from lockd.workflows.handover.steps.datachecks import check_content
+from lockd.workflows.memory import Phase
 from lockd.workflows.steps import Failed, Run
 
 
@@ -22,12 +23,13 @@ def verify_earlier_copies(settings: Settings, run: Run, *, has_dispatched: bool)
     This does nothing for a handover whose copies were verified when they were made.
     """
     plan = Plan.of(settings, run.spec)
-    copies = {copy.COPY: plan.target}
+    memory = HandoverMemory(run)
+    copies = [(memory.copy, plan.target)]
     # Without the record of a dispatch, dispatch_targets was set only after that step.
-    if has_dispatched and plan.dispatch and copy.was_attempted(run, copy.DISPATCH):
-        copies[copy.DISPATCH] = plan.dispatch
-    for key, target in copies.items():
-        if copy.is_verified(run, key):
+    if has_dispatched and plan.dispatch and memory.dispatch.phase is not Phase.NOT_BEGUN:
+        copies.append((memory.dispatch, plan.dispatch))
+    for copy, target in copies:
+        if copy.is_verified:
             continue
         try:
             check_content(settings, run, plan)
@@ -43,12 +45,14 @@ def verify_earlier_copies(settings: Settings, run: Run, *, has_dispatched: bool)
             "views, routines, triggers and events were not compared. Submit the database again to verify those too",
             "WARN",
         )
-        copy.mark_verified(run, key)
+        copy.content = digest(memory.checked)
         run.unlock(target.resource, plan.source.resource)
 
 
 def _compare_rows(settings: Settings, run: Run, target: Address) -> None:
-    expected = fingerprint_in(run.recall(CHECKED)).tables
+    checked = HandoverMemory(run).checked
+    assert checked is not None
+    expected = fingerprint_in(checked).tables
     found = databases.fingerprint_of(target, run.check, settings.copy_options.threads).tables
     if different := [name for name in sorted({*expected, *found}) if expected.get(name) != found.get(name)]:
         raise Failed(f"these tables differ from the source as it is now: {listed(different)}")

@@ -1,0 +1,55 @@
+"""Declares everything that an event's job remembers between its steps and its attempts."""
+
+import uuid
+from collections.abc import Sequence
+from typing import Any
+
+from lockd.workflows.memory import Field, JobMemory, Phase, Values
+
+
+class EventMemory(JobMemory):
+    """Presents the memory of an event's job."""
+
+    stage = Field("state", "")  # the values.State of its process
+    may_run_late = Field("out_of_order", False)  # An operator has let it run after a newer job.
+    overtaken_by = Field("overtaken_by", "")  # the id of a newer job that has run, and has then been deleted
+    follow_up_seed = Field("follow_up_seed", "")  # the random value behind the ids of its follow-up events
+    accepted_follow_ups = Field[Sequence[str]]("accepted", ())  # their types
+    must_reset_failed = Field("reset_failed", False)  # A retry asks the worker to reset the failed eHive jobs.
+    ready_since = Field("began", 0.0)  # the Unix time at which eHive could first claim it
+    timeout_reason = Field("timed_out", "")  # its reason to fail, once its time limit has passed
+    has_alerted = Field("alerted", False)  # Its failure has been reported as an error.
+
+    @property
+    def phase(self) -> Phase:
+        """How far the process has come since the job was submitted or last retried."""
+        return Phase.of(self.store.recall("under_way"))
+
+    @property
+    def phase_before_retry(self) -> Phase:
+        return Phase.of(self.store.recall("was_under_way"))
+
+    @property
+    def has_succeeded(self) -> bool:
+        """Whether the process has succeeded. Releases up to 0.10 recorded that only as a finished step."""
+        return bool(self.follow_up_seed)
+
+    def begin_in_ehive(self) -> None:
+        self.store.remember(under_way=Phase.BEGUN.value)
+
+    def begin_command(self, stage: str) -> None:
+        self.store.remember(state=stage, output=None, under_way=Phase.BEGUN.value, starts=self.starts + 1)
+
+    def fail(self, output: Any) -> None:
+        self.store.remember(output=output, under_way=Phase.FINISHED.value)
+
+    def succeed(self, output: Any) -> None:
+        self.store.remember(output=output, under_way=Phase.FINISHED.value, follow_up_seed=str(uuid.uuid4()))
+
+    def for_new_attempt(self) -> Values:
+        """Returns the memory with which a retry starts the process over."""
+        values = Values(reset_failed=True)
+        phase = self.phase_before_retry if self.phase is Phase.NOT_BEGUN else self.phase
+        if phase is not Phase.NOT_BEGUN:
+            values.remember(was_under_way=phase.value)
+        return values
