@@ -1,7 +1,7 @@
 """Sphinx's settings for the manual as a site. `make site` builds it.
 
 The pages are read where they lie, and docs/README.md is the table of contents: its headings are the parts of the
-navigation, and the links that begin its list items or table rows are the pages.
+navigation, and the links that begin its list items or table rows are the pages. README.md is the front page.
 """
 
 import re
@@ -17,13 +17,14 @@ if TYPE_CHECKING:
 
 ROOT = Path(__file__).resolve().parents[2]
 CONTENTS = "docs/README"
-PAGES_OF_CONTENTS = (CONTENTS, "docs/adr/README", "docs/clients/languages")
+PAGES_OF_CONTENTS = ("docs/adr/README", "docs/clients/languages")
+OUTSIDE_NAVIGATION = (CONTENTS, "pyclient/README")
 
 project = "lockd"
 release = re.findall(r'^version = "(.+?)"', (ROOT / "pyproject.toml").read_text(), re.MULTILINE)[0]
 html_title = f"lockd {release}"
 
-root_doc = CONTENTS
+root_doc = "README"
 include_patterns = [
     "README.md",
     "CONTRIBUTING.md",
@@ -63,9 +64,15 @@ def navigation(page: str, text: str) -> str:
     return added
 
 
-def add_navigation(_app: "Sphinx", page: str, text: list[str]) -> None:
-    if page in PAGES_OF_CONTENTS:
+def add_navigation(app: "Sphinx", page: str, text: list[str]) -> None:
+    if page == root_doc:
+        contents = ROOT / f"{CONTENTS}.md"
+        app.env.note_dependency(contents)
+        text[0] += navigation(CONTENTS, contents.read_text()).replace(f"\n/{root_doc}\n", "\nOverview <self>\n")
+    elif page in PAGES_OF_CONTENTS:
         text[0] += navigation(page, text[0])
+    elif page in OUTSIDE_NAVIGATION:
+        text[0] = f"---\norphan: true\n---\n{text[0]}"
 
 
 def setup(app: "Sphinx") -> None:

@@ -2,7 +2,8 @@
 
 It runs the page's commands, with one node in place of `make run`. It also runs the commands in the first section of
 docs/locks/inspecting.md and the interpreter session in docs/clients/migrating.md. Then it restarts the node, which must
-still have its locks. With --workflows, it follows the page's handover instead, which needs the `workflows` extra.
+still have its locks. With --workflows, it follows the first event and the first handover of the workflow guides
+instead, which need the `workflows` extra.
 
     python3 -m tests.scripts.readme_session ENVIRONMENT [--workflows]
 
@@ -13,17 +14,20 @@ program itself needs no package.
 import argparse
 import re
 import shlex
+import shutil
 import sys
 import tempfile
 from contextlib import closing
 from pathlib import Path
 
-from tests.support.examples import blocks, section
+from tests.support.eventually import eventually
+from tests.support.examples import EXAMPLES, blocks, section
 from tests.support.reader import Reader, commands
 
 README = "../README.md"
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 COMMAND = re.compile(r"^(?:\$ )?(lockd (?!serve).*?)(?: +#.*)?$", re.MULTILINE)
+GENES = "BRCA2\nCFTR\nTP53\n"
 HELD = "nightly-report"  # The commands of docs/locks/inspecting.md ask about this lock.
 
 PYTHON = """
@@ -43,7 +47,7 @@ def start_node(reader: Reader) -> None:
 def take_locks(reader: Reader) -> None:
     """Takes the README's locks from the command line, from Python, and with grpcurl if that is installed."""
     _activate, command = commands(blocks(README, "", "sh")[1])
-    assert "is held by" in reader.type(command)
+    assert "\nbackup " in reader.type(command)
     python, grpcurl = blocks(README, "Take a lock from a program", "sh")
     assert "working with fencing token" in reader.type(python)
     if reader.has("grpcurl"):
@@ -53,9 +57,20 @@ def take_locks(reader: Reader) -> None:
 
 
 def hand_over(reader: Reader) -> None:
-    headings = ("Start a cluster of your own", "Hand over a database and react to events", "Stop everything")
-    script = "".join(block for heading in headings for block in blocks(README, heading, "sh"))
-    assert "hello" in reader.type(f'export TMPDIR="$HOME"\n{script}')
+    """Starts a node and both services, and checks that the guides' event and handover each dump the genes."""
+    for pattern in ("*.py", "*.json", "*.yml"):
+        for file in (EXAMPLES / "workflows").glob(pattern):
+            shutil.copy(file, reader.home)
+    settings, dump = reader.home / "handover.yml", reader.home / "homo_sapiens.txt"
+    settings.write_text(reader.with_ports(settings.read_text()))
+    reader.follow(blocks("workflows/services.md", "Starting the services", "sh")[0])
+
+    assert reader.follow(blocks("workflows/events.md", "Submit an event", "console")[0]) == GENES
+    dump.write_text("")
+    output = reader.follow(blocks("workflows/handover.md", "Submit a database", "console")[0])
+    assert "Datachecks passed" in output
+    assert "has the new content; 1 event sent" in output
+    eventually(lambda: dump.read_text() == GENES)
 
 
 def inspect_locks(reader: Reader) -> None:
@@ -82,12 +97,12 @@ def main() -> None:
     parser.add_argument("environment", type=Path)
     parser.add_argument("--workflows", action="store_true")
     arguments = parser.parse_args()
-    steps = [hand_over] if arguments.workflows else [take_locks, inspect_locks, run_python, restart_node]
+    steps = [hand_over] if arguments.workflows else [start_node, take_locks, inspect_locks, run_python, restart_node]
     with (
         tempfile.TemporaryDirectory(prefix="lockd-reader-") as home,
         closing(Reader(arguments.environment.resolve() / "bin", Path(home))) as reader,
     ):
-        for step in (start_node, *steps):
+        for step in steps:
             step(reader)
 
 
