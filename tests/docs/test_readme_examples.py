@@ -89,6 +89,9 @@ def test_client_examples_run_and_release_their_locks(here: None, capsys: pytest.
     loaded: list[int] = []
     with LockdClient() as client:
         given: dict[str, Any] = {"client": client, "batches": [1, 2], "load": loaded.append}
+        opening: dict[str, Any] = {}
+        exec(code(GUIDE)[0], opening)
+        opening["client"].close()
         exec(guide_example("except LockLost"), given)
         exec(guide_example("progress_within"), given)
         exec(guide_example("def rewrite"), given)

@@ -1,7 +1,7 @@
-"""Follows the first sections of the workflow guides, and compares their listings with examples/."""
+"""Follows the first sections of several guides, and compares their listings with examples/."""
 
+import json
 import runpy
-import shutil
 import sys
 from collections.abc import Iterator
 from contextlib import closing
@@ -10,11 +10,9 @@ from pathlib import Path
 import pytest
 
 from lockd_client import LockdClient
-from tests.support.eventually import eventually
+from tests.scripts.readme_session import hand_over
 from tests.support.examples import EXAMPLES, blocks
-from tests.support.reader import Reader
-
-GENES = "BRCA2\nCFTR\nTP53\n"
+from tests.support.reader import Reader, commands
 
 
 @pytest.fixture
@@ -49,17 +47,24 @@ def test_leader_example_works_while_it_is_the_leader(lockd_client: LockdClient) 
 
 
 @pytest.mark.slow
-def test_first_event_and_first_handover_of_the_guides_each_dump_the_genes(reader: Reader) -> None:
-    for pattern in ("*.py", "*.json", "*.yml"):
-        for file in (EXAMPLES / "workflows").glob(pattern):
-            shutil.copy(file, reader.home)
-    settings, dump = reader.home / "handover.yml", reader.home / "homo_sapiens.txt"
-    settings.write_text(reader.with_ports(settings.read_text()))
-    reader.follow(blocks("workflows/services.md", "Starting the services", "sh")[0])
+def test_first_crontab_of_the_guide_passes_the_check(reader: Reader) -> None:
+    (reader.home / "jobs.crontab").write_text(blocks("jobs/crontab.md", "", "crontab")[0])
+    _heading, job = reader.type("lockd cron --check jobs.crontab").splitlines()
+    assert job.startswith("cron/backup ")
+    assert "T04:00" in job
 
-    assert reader.follow(blocks("workflows/events.md", "Submit an event", "console")[0]) == GENES
-    dump.write_text("")
-    output = reader.follow(blocks("workflows/handover.md", "Submit a database", "console")[0])
-    assert "Datachecks passed" in output
-    assert "has the new content; 1 event sent" in output
-    eventually(lambda: dump.read_text() == GENES)
+
+@pytest.mark.external
+def test_grpcurl_calls_of_the_guide_take_renew_and_release_a_lock(reader: Reader) -> None:
+    if not reader.has("grpcurl"):
+        pytest.skip("needs grpcurl: make grpcurl")
+    reader.type("lockd serve")
+    lock, renew, unlock = (json.loads(reader.type(each)) for each in commands(blocks("clients/grpc.md", "", "sh")[0]))
+    assert lock["acquired"]
+    assert renew["outcome"] == "RENEWED"
+    assert unlock["released"]
+
+
+@pytest.mark.slow
+def test_first_event_and_first_handover_of_the_guides_each_dump_the_genes(reader: Reader) -> None:
+    hand_over(reader)

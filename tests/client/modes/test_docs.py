@@ -11,6 +11,18 @@ from tests.support.eventually import TIMEOUT_S
 from tests.support.examples import examples
 
 
+def test_shared_and_reentrant_examples_hold_and_release_their_lock(client):
+    def note_holder():
+        (holder,) = client.holders("index")
+        seen.append((holder.mode, holder.count))
+
+    seen: list[tuple[Mode, int]] = []
+    (example,) = examples("locks/kinds.md", "Shared and re-entrant locks")
+    exec(example, {"client": client, "search": note_holder, "rebuild": note_holder})
+    assert seen == [(Mode.SHARED, 1), (Mode.EXCLUSIVE, 2)]
+    assert not client.is_locked("index")
+
+
 def test_semaphore_examples_use_and_release_their_slots(client):
     stated, stored, in_a_set, _ = examples("locks/kinds.md", "Semaphores")
     used = []

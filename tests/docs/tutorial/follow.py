@@ -1,10 +1,10 @@
 """Follows docs/tutorial.md as a reader would: types its commands into the terminals that it names, saves its files, and
 compares what is shown.
 
-    python -m tests.docs.tutorial.follow URL
+    python -m tests.docs.tutorial.follow CLONE
 
-URL replaces `git+URL@COMMIT` in the page, and can be the folder of a checkout. Everything happens in the current folder
-and in $HOME, and the nodes listen on the ports that the page has.
+CLONE is the folder from which pip installs lockd. Everything else happens in the current folder and in $HOME, and the
+nodes listen on the ports that the page has.
 """
 
 import os
@@ -149,14 +149,14 @@ class Shell(Terminal):
         return OF_JOBS.sub("", COLOUR.sub("", text)).replace(f"ann@{socket.gethostname()}", "ann@web1")
 
 
-def follow(page: str, url: str) -> None:
-    """url: what stands for git+URL@COMMIT."""
+def follow(page: str, clone: str) -> None:
+    """Follows the page, but installs lockd from `clone` instead of the current folder."""
     bare = {name: value for name, value in os.environ.items() if not name.startswith(("LOCKD_", "PYTHON"))}
     env = {**bare, "PS1": PROMPT, "PS2": "", "TERM": "dumb", "COLUMNS": "100", "LOGNAME": "ann"}
     env |= {"TZ": midday_zone(), "VIRTUAL_ENV_DISABLE_PROMPT": "1", "LOCKD_CONFIG": os.devnull}
     shells: dict[str, Shell] = {}
     with ExitStack() as open_shells:
-        for step in steps(page.replace("git+URL@COMMIT", url)):
+        for step in steps(page.replace("pip install --quiet ..", f"pip install --quiet {clone}")):
             if isinstance(step, Saved):
                 Path(step.name).write_text(step.text)
                 continue
