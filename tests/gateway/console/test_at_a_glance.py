@@ -123,7 +123,7 @@ def test_elections_of_under_a_second_are_counted_outside_the_banner_of_outages(p
 
     page.route("**/v1/report?*", with_outages)
     page.goto("/")
-    expect(page.locator("#elections")).to_have_text("This period had 2 leader elections of under a second.")
+    expect(page.locator("#elections")).to_have_text("The history records 2 leader elections of under a second.")
     expect(page.locator("#outages li")).to_contain_text(banner)
     expect(page.locator("#outages")).to_be_visible(visible=bool(banner))
     page.unroute_all(behavior="ignoreErrors")

@@ -69,7 +69,7 @@ function showOutages(coverage) {
   const unlisted = coverage.totalOutages - coverage.outages.length;
   const total = outages.length + (hasElections ? 0 : unlisted);
   const elections = plural(coverage.totalOutages - total, "leader election", "leader elections");
-  put(byId("elections"), hasElections && `This period had ${elections} of under a second.`);
+  put(byId("elections"), hasElections && `The history records ${elections} of under a second.`);
 
   const rank = (outage) => (outage.ongoing ? Infinity : lengthOf(outage));
   const longest = outages.toSorted((one, other) => rank(other) - rank(one)).slice(0, OUTAGES_SHOWN);
