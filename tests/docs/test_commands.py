@@ -47,6 +47,6 @@ def test_docs_checker_finds_more_than_twenty_command_examples() -> None:
 
 @pytest.mark.parametrize(("page", "line"), sorted(set(shown())))
 def test_documented_command_has_valid_options_and_arguments(page: str, line: str) -> None:
-    words = shlex.split(line, comments=True)
+    words = shlex.split(re.sub(r"\$\([^()]*\)", "OUTPUT", line), comments=True)
     ends = [place for place, word in enumerate(words) if word in ("|", "||", "&&", ";", ">", "2>", "&", "2>/dev/null")]
     check(words[: ends[0]] if ends else words)
