@@ -1,0 +1,71 @@
+"""Tests that a SQLite target survives a power cut or a lost lock, and that datachecks pass only what they should."""
+
+import json
+import os
+
+import pytest
+
+from lockd.workflows import databases
+from lockd.workflows.databases import datachecks
+from lockd.workflows.steps import Stopped
+from tests.workflows.handover import samples
+
+
+@pytest.fixture
+def target(tmp_path):
+    """Returns a target with one gene, beside which a copy with three is ready."""
+    target = samples.sqlite(tmp_path / "staging" / "target.db", genes=1)
+    databases.copy(samples.sqlite(tmp_path / "source.db", genes=3), target, "job")
+    return target
+
+
+@pytest.fixture
+def disk(monkeypatch):
+    """Returns a list that gets the inode of each file that is synced, and the word `rename` for each renaming."""
+    actions: list[object] = []
+    replace = os.replace
+
+    def rename(source, destination):
+        actions.append("rename")
+        replace(source, destination)
+
+    monkeypatch.setattr(os, "fsync", lambda descriptor: actions.append(os.fstat(descriptor).st_ino))
+    monkeypatch.setattr(os, "replace", rename)
+    return actions
+
+
+def test_swap_and_rollback_check_the_lock_just_before_they_rename_and_are_durable(target, disk):
+    folder = os.stat(target.location.path).st_ino
+    databases.replace(target, "job", lambda: disk.append("check"))
+    assert {os.stat(target.path).st_ino, folder} <= set(disk[:-3])
+    assert disk[-3:] == ["check", "rename", folder]
+    disk.clear()
+    databases.restore(target, "job", lambda: disk.append("check"))
+    assert disk[-3:] == ["check", "rename", folder]
+
+
+def test_database_is_not_dropped_after_its_lock_was_lost(target):
+    def check():
+        raise Stopped("the lock was lost")
+
+    with pytest.raises(Stopped):
+        databases.drop(target, check)
+    assert samples.genes(target) == 1
+
+
+@pytest.mark.parametrize(
+    ("bounds", "passing", "failing"),
+    [
+        ({"at_least": 3}, ["3", "4", "'3'"], ["2", "NULL", "'many'", "3 WHERE 0"]),
+        ({"at_most": 0}, ["0", "-1"], ["1", "NULL", "'few'"]),
+        ({"at_least": 2, "at_most": 3}, ["2", "3"], ["1", "4"]),
+        ({"equals": 1}, ["1", "1.0", "'1'"], ["2", "'01'", "NULL"]),
+        ({"equals": "yes"}, ["'yes'"], ["'no'", "1"]),
+    ],
+)
+def test_datacheck_passes_exactly_the_values_within_its_bounds(tmp_path, bounds, passing, failing):
+    file = tmp_path / "checks.yml"
+    checks = [{"name": each, "expects": "it fits", "value": f"SELECT {each}", **bounds} for each in passing + failing]
+    file.write_text(json.dumps(checks))
+    problems = datachecks.problems(samples.sqlite(tmp_path / "source.db"), datachecks.read(str(file)), ["core"])
+    assert [problem.partition(" expects")[0] for problem in problems] == failing
