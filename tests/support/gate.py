@@ -62,6 +62,7 @@ EXTERNAL = (
     "docs/test_links.py",
     "gateway/console/test_jobs.py",
     "integration/",
+    "packaging/test_debian.py",
 )
 """`.ci/run` installs only the programs that these need. They are in the gate even if FULL_RUN_ONLY lists their file."""
 
