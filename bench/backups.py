@@ -5,13 +5,10 @@ its own `lockd backup` with the default options, and the commits take turns. Thr
 short TTL, and another keeps locking and unlocking. The exit code is 1 if a backup fails or a client is affected.
 """
 
-import argparse
 import asyncio
 import json
-import signal
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -19,7 +16,8 @@ from dataclasses import dataclass, field
 from itertools import chain, islice
 from pathlib import Path
 
-from bench.figures import load, machine, table, with_range
+from bench import harness
+from bench.figures import table, with_range
 from bench.many_locks import CALL_S, MIB, NAME, POLL_S, WITHIN_S, Bystander
 from lockd.backup.rebase import seed_records
 from lockd.backup.restore import BATCH_RECORDS, STORE
@@ -32,7 +30,7 @@ from lockd.persistence.open_store import open_store
 from lockd.proto import log_pb2
 from lockd.raft.codec import STATE
 from lockd_client import LockdError
-from tests.compatibility.released import NoHistory, as_released, unpack_code
+from tests.compatibility.released import as_released
 from tests.support.cluster import ROOT, Cluster
 from tests.support.eventually import eventually
 
@@ -190,26 +188,16 @@ def restore(folder: Path, file: Path, locks: int) -> str:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
-    )
-    parser.add_argument("--locks", type=int, default=100_000, help="default: 100000")
-    parser.add_argument("--rounds", type=int, default=3, help="default: 3")
+    parser = harness.parser(__doc__)
+    parser.add_argument("--locks", type=harness.count, default=100_000, help="default: 100000")
+    parser.add_argument("--rounds", type=harness.count, default=3, help="default: 3")
     parser.add_argument("--baseline", metavar="COMMIT", help="a commit to compare with, from release 0.8 on")
     parser.add_argument("--restore", action="store_true", help="also restore the last backup on three new nodes")
-    parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
     options = parser.parse_args()
-    if min(options.locks, options.rounds) < 1:
-        parser.error("at least 1 lock and 1 round")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
-    with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=options.folder) as scratch:
-        folder, wrappers = Path(scratch), {THIS: list[str]()}
+    with harness.workspace(options.folder) as folder:
+        wrappers = {THIS: list[str]()}
         if options.baseline:
-            try:
-                wrappers[options.baseline] = as_released(unpack_code(options.baseline, folder / "code"))
-            except NoHistory as error:
-                parser.error(str(error))
-        print(f"{machine(folder)}; {load()}", flush=True)
+            wrappers[options.baseline] = as_released(harness.code_of(options.baseline, folder))
         ours, *others = subjects = measure(folder, wrappers, options.locks, options.rounds)
         head = [f"{options.locks:,} locks", "first bytes, s", "whole backup, s", "MiB", "longest call, ms", "failures"]
         print(table(head, [subject.row() for subject in subjects]), "\n")

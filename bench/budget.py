@@ -4,7 +4,6 @@ The counts are the same in every run and on every machine, because the nodes and
 (counting.py). tests/server/test_budget.py fails if one of them exceeds its budget by more than 2 %.
 """
 
-import argparse
 import json
 import os
 import subprocess
@@ -14,9 +13,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from bench import harness
 from bench.counting import SHAPES
 from bench.figures import table
-from tests.compatibility.released import ROOT, NoHistory, unpack_code
+from tests.compatibility.released import ROOT
 
 BUDGET = Path(__file__).with_name("budget.json")
 GROWTH_MAX, SAVING_MAX = 0.02, 0.10
@@ -82,9 +82,7 @@ def functions_table(calls: Counts, title: str, reference: Counts) -> str:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
-    )
+    parser = harness.parser(__doc__, has_folder=False)
     parser.add_argument("--record", action="store_true", help=f"make these counts the budget, in {BUDGET.name}")
     parser.add_argument("--shape", choices=SHAPES, action="append", help="may be given more than once; default: all")
     parser.add_argument(
@@ -95,13 +93,10 @@ def main() -> int:
     if options.functions and not options.baseline:
         parser.error("--functions needs a --baseline, such as HEAD")
     budget, is_kept = recorded(), True
-    with tempfile.TemporaryDirectory(prefix="lockd-bench-") as scratch:
-        try:
-            code = {commit: unpack_code(commit, Path(scratch, str(n))) for n, commit in enumerate(options.baseline)}
-        except NoHistory as error:
-            parser.error(str(error))
+    with harness.workspace() as folder:
+        code = {commit: harness.code_of(commit, folder) for commit in options.baseline}
         for shape in options.shape or SHAPES:
-            work, others = count(shape), {commit: count(shape, folder) for commit, folder in code.items()}
+            work, others = count(shape), {commit: count(shape, path) for commit, path in code.items()}
             references = {"budget": budget.get(shape, {})} | {commit: each.totals for commit, each in others.items()}
             print(totals_table(shape, work.totals, references), "\n", flush=True)
             for commit, other in others.items() if options.functions else ():

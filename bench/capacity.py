@@ -15,12 +15,9 @@ import contextlib
 import json
 import math
 import os
-import shutil
-import signal
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -28,10 +25,11 @@ from pathlib import Path
 import psutil
 import uvloop
 
+from bench import harness
 from bench.compare import rates
 from bench.etcd import Etcd
 from bench.farm import AWAITED, Farm, Plan, cpu_limit, etcd_holder, lockd_holder, lockd_waiter, running_farm
-from bench.figures import load, machine, table, with_range
+from bench.figures import table, with_range
 from bench.loops import in_rounds, own_names
 from bench.services import EtcdService, LockdSingleCalls
 from lockd.machine.constants import NODE_LEASE_MS
@@ -379,30 +377,30 @@ PARTS = {"idle": idle, "failover": failover, "frozen": frozen, "waiting": waitin
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
-    )
+    parser = harness.parser(__doc__)
     parser.add_argument("--part", choices=PARTS, action="append", help="may be given more than once; default: all")
-    parser.add_argument("--clients", type=int, help="default: 4000 for failover, 1000 for waiting, otherwise 2000")
-    parser.add_argument("--processes", type=int, help=f"for the clients of frozen; default: {FROZEN_PROCESSES}")
-    parser.add_argument("--freeze", type=float, help="for how many seconds frozen stops a leader; default: TTL + 2")
+    parser.add_argument(
+        "--clients", type=harness.count, help="default: 4000 for failover, 1000 for waiting, otherwise 2000"
+    )
+    parser.add_argument(
+        "--processes", type=harness.count, help=f"for the clients of frozen; default: {FROZEN_PROCESSES}"
+    )
+    parser.add_argument(
+        "--freeze", type=harness.seconds, help="for how many seconds frozen stops a leader; default: TTL + 2"
+    )
     parser.add_argument("--client-cores", type=float, help="limit the CPU of all clients during the failovers")
-    parser.add_argument("--ttl", type=int, default=30, help="in seconds; default: 30")
-    parser.add_argument("--rounds", type=int, default=3, help="default: 3")
-    parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
+    parser.add_argument("--ttl", type=harness.count, default=30, help="in seconds; default: 30")
+    parser.add_argument("--rounds", type=harness.count, default=3, help="default: 3")
     options = parser.parse_args()
-    if options.rounds < 1 or options.ttl < 2 or (options.clients is not None and options.clients < 1):
-        parser.error("at least 1 round, 1 client and a TTL of 2 seconds")
-    if any(value is not None and value <= 0 for value in (options.processes, options.freeze)):
-        parser.error("--processes and --freeze must be positive")
+    if options.ttl < 2:
+        parser.error("--ttl must be at least 2")
     parts = options.part or list(PARTS)
-    if set(parts) - {"failover", "frozen", "waiting", "breaks"} and shutil.which("etcd") is None:
-        parser.error("etcd is not installed; Debian has it in etcd-server")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
+    if set(parts) - {"failover", "frozen", "waiting", "breaks"}:
+        harness.require("etcd")
     for part in parts:
-        with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=options.folder) as scratch:
-            print(f"\n{part}: {machine(Path(scratch))}; {load()}\n", flush=True)
-            print(PARTS[part](Path(scratch), options), flush=True)
+        print(f"{part}:")
+        with harness.workspace(options.folder) as folder:
+            print(PARTS[part](folder, options), flush=True)
     return 0
 
 

@@ -18,8 +18,7 @@ import msgspec
 import psutil
 import uvloop
 
-from bench import loops
-from bench.beside import of_checkout
+from bench import harness, loops
 from bench.delays import with_slow_syncs
 from bench.gaps import FAULTS, gap_of_lockd
 from bench.loops import NameOf, Window
@@ -30,6 +29,11 @@ from tests.support.cluster import Cluster, running
 from tests.support.json_process import JsonProcess, serve
 
 T = TypeVar("T")
+
+
+def of_checkout(folder: Path) -> list[str]:
+    """Returns a wrapper command that runs the code in this folder with the current dependencies."""
+    return ["env", "-C", str(folder), f"PYTHONPATH={folder}:{folder / 'pyclient'}"]
 
 
 def title_in_checkout(title: str) -> str:
@@ -112,10 +116,10 @@ class _Requests:
 
 def main() -> None:
     checkout, folder, tls, sync_ms = sys.argv[1:]
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    harness.exit_on_sigterm()
 
-    def under(id: int) -> list[str]:
-        return [*of_checkout(Path(checkout))(id), *with_slow_syncs(int(sync_ms))]
+    def under(_id: int) -> list[str]:
+        return [*of_checkout(Path(checkout)), *with_slow_syncs(int(sync_ms))]
 
     has_redis_port = not tls and Path(checkout, "lockd", "redis_port").is_dir()
     with (running_with_redis if has_redis_port else running)(Path(folder), under=under, tls=tls or None) as cluster:

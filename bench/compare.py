@@ -12,11 +12,7 @@ With --checkout, another checkout's nodes and client take part in the rounds of 
 to it are printed, and not written into the pages.
 """
 
-import argparse
-import shutil
-import signal
 import sys
-import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
@@ -25,10 +21,10 @@ from pathlib import Path
 
 import uvloop
 
-from bench import many_locks
+from bench import harness, many_locks
 from bench.checkouts import Counterpart, serving, title_in_checkout
 from bench.etcd import Etcd
-from bench.figures import caption, load, machine, table, with_range, write_block
+from bench.figures import caption, load, table, with_range, write_block
 from bench.gaps import longest_gaps
 from bench.loops import NameOf, Rows, in_rounds, one_name, overtaken, own_names
 from bench.services import (
@@ -54,7 +50,6 @@ TASKS = (1, 16, 64, 256)
 REDIS_TASKS = (1, 64, 256)
 NOWAIT_TASKS = (1, 64)
 CONTENDERS = (2, 64, 256)
-NEEDED = ("etcd", "redis-server")
 LOCKS, SESSIONS = 1_000_000, 10_000
 SHARES_S = 4.0
 
@@ -238,34 +233,31 @@ def write(page: Path, part: str, text: str) -> None:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
+    parser = harness.parser(__doc__)
+    parser.add_argument("--rounds", type=harness.count, default=3, help="default: 3")
+    parser.add_argument("--seconds", type=harness.seconds, default=1.0, help="length of each measurement; default: 1")
+    parser.add_argument(
+        "--kills", type=harness.count, default=5, help="times to kill and to freeze each leader; default: 5"
     )
-    parser.add_argument("--rounds", type=int, default=3, help="default: 3")
-    parser.add_argument("--seconds", type=float, default=1.0, help="length of each measurement; default: 1")
-    parser.add_argument("--kills", type=int, default=5, help="times to kill and to freeze each leader; default: 5")
-    parser.add_argument("--tasks-max", type=int, default=max(TASKS), help="skip rows with more tasks; default: 256")
+    parser.add_argument(
+        "--tasks-max", type=harness.count, default=max(TASKS), help="skip rows with more tasks; default: 256"
+    )
     parser.add_argument("--part", choices=PARTS, action="append", help="may be given more than once")
     parser.add_argument("--checkout", type=Path, help="another checkout of lockd to compare with")
     parser.add_argument("--page", type=Path, help="write all tables here; default: the page that has each part")
-    parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
-    arguments = parser.parse_args()
-    plan = Plan(arguments.rounds, arguments.seconds, arguments.kills, arguments.tasks_max)
-    if min(plan.rounds, plan.kills, plan.tasks_max - 1) < 1 or plan.seconds <= 0:
-        parser.error("at least 1 round, 1 kill and 2 tasks, and more than 0 seconds")
-    if missing := [name for name in NEEDED if shutil.which(name) is None]:
-        parser.error(f"{', '.join(missing)}: not installed; Debian has them in etcd-server and redis-server")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
+    options = parser.parse_args()
+    plan = Plan(options.rounds, options.seconds, options.kills, options.tasks_max)
+    if plan.tasks_max < 2:
+        parser.error("--tasks-max must be at least 2")
+    harness.require("etcd", "redis-server")
     began = time.monotonic()
-    with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=arguments.folder) as scratch:
-        folder = Path(scratch)
-        print(f"{machine(folder)}; {load()}", flush=True)
-        parts = arguments.part or PARTS[:-1]
-        for part, text in measured(folder, parts, plan, arguments.checkout):
+    with harness.workspace(options.folder) as folder:
+        parts = options.part or PARTS[:-1]
+        for part, text in measured(folder, parts, plan, options.checkout):
             print(f"\n{part}, after {time.monotonic() - began:.0f} s ({load()}):\n\n{text}", flush=True)
             option = "own" if part == "cpu" else part  # The CPU times come from the rounds of that part.
             source = caption("compare", f"--part {option} --rounds {plan.rounds} --seconds {plan.seconds:g}", folder)
-            write(arguments.page or (MANUAL if part in IN_THE_MANUAL else DETAILS), part, f"{text}\n\n{source}")
+            write(options.page or (MANUAL if part in IN_THE_MANUAL else DETAILS), part, f"{text}\n\n{source}")
     return 0
 
 

@@ -4,8 +4,6 @@ Each round starts the jobs once through a scheduler, and once as separate `lockd
 faked, so that no round waits for a full minute. It needs Linux.
 """
 
-import argparse
-import os
 import re
 import shlex
 import statistics
@@ -20,6 +18,7 @@ from typing import NamedTuple
 
 import psutil
 
+from bench import harness
 from lockd_client import LockdClient
 from tests.cron.schedulers import FakeClock, Scheduler, unix
 from tests.support.cluster import Cluster, running
@@ -139,9 +138,9 @@ def measure(folder: Path, cluster: Cluster, count: int, rounds: int, under: Sequ
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--jobs", type=int, default=50)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser = harness.parser(__doc__)
+    parser.add_argument("--jobs", type=harness.count, default=50)
+    parser.add_argument("--rounds", type=harness.count, default=3)
     parser.add_argument(
         "--under",
         type=shlex.split,
@@ -149,11 +148,10 @@ def main() -> int:
         metavar="COMMAND",
         help=f"start the scheduler with {FEW_JOBS} jobs under this, such as 'systemd-run --scope -p MemoryMax=256M'",
     )
-    arguments = parser.parse_args()
-    load = os.getloadavg()[0]
-    with tempfile.TemporaryDirectory(prefix="lockd-bench-") as name, running(Path(name) / "cluster") as cluster:
-        figures = measure(Path(name), cluster, arguments.jobs, arguments.rounds, arguments.under)
-    sys.stdout.write(f"load average before: {load:.1f}\n\n| | median (range) |\n| --- | ---: |\n")
+    options = parser.parse_args()
+    with harness.workspace(options.folder) as folder, running(folder / "cluster") as cluster:
+        figures = measure(folder, cluster, options.jobs, options.rounds, options.under)
+    sys.stdout.write("| | median (range) |\n| --- | ---: |\n")
     for title, values in figures.items():
         sys.stdout.write(f"| {title} | {statistics.median(values):.3g} ({min(values):.3g} to {max(values):.3g}) |\n")
     return 0

@@ -5,7 +5,6 @@ The two ways of copying take turns, and ratios are taken within each round. The 
 client programs and this process together. Stops what it started.
 """
 
-import argparse
 import os
 import subprocess
 import time
@@ -17,7 +16,8 @@ from pathlib import Path
 
 import psutil
 
-from bench.figures import load, table, with_range
+from bench import harness
+from bench.figures import table, with_range
 from lockd.workflows.databases import Address, drop, finalize, fingerprint_of, replace
 from lockd.workflows.databases.heartbeat import Heartbeat
 from lockd.workflows.databases.mysql.connection import first_column, open_session
@@ -139,7 +139,7 @@ def measure(fillers: Sequence[Callable[[Address], None]], threads: int, rounds: 
                 for run in reversed(runs) if number % 2 else runs:
                     run()
             found = check_copy(source, target, rehearse=False)
-            print(f"\n{os.cpu_count()} cores, {version}, {threads} threads, {rounds} rounds, {load()}")
+            print(f"\n{version}, {threads} threads, {rounds} rounds")
             print(f"{found.tables} tables, {found.size / 1e6:.0f} MB, peak memory {meter.peak / 2**20:.0f} MiB")
             print(table(["", "CPU (s)", "CPU ratio", "elapsed (s)", "elapsed ratio"], results(meter)))
             steps = (f"{name} {with_range(seconds, 1)}" for name, seconds in meter.elapsed.items())
@@ -158,22 +158,22 @@ def results(meter: Meter) -> Iterator[list[str]]:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = harness.parser(__doc__, has_folder=False)
     shape = parser.add_mutually_exclusive_group()
-    shape.add_argument("--megabytes", type=int, default=500, help="size of a database with three large tables")
-    shape.add_argument("--tables", type=int, help="copy this many tables of ten rows instead")
-    parser.add_argument("--definitions", type=int, help="how many of those tables differ; by default, all do")
-    parser.add_argument("--threads", type=int, default=DEFAULT_THREADS, help="the setting copy_threads")
-    parser.add_argument("--rounds", type=int, default=1, help="how often each copy is made")
+    shape.add_argument(
+        "--megabytes", type=harness.count, default=500, help="size of a database with three large tables"
+    )
+    shape.add_argument("--tables", type=harness.count, help="copy this many tables of ten rows instead")
+    parser.add_argument("--definitions", type=harness.count, help="how many of those tables differ; by default, all do")
+    parser.add_argument("--threads", type=harness.count, default=DEFAULT_THREADS, help="the setting copy_threads")
+    parser.add_argument("--rounds", type=harness.count, default=1, help="how often each copy is made")
     options = parser.parse_args()
-    for name, value in vars(options).items():
-        if value is not None and value < 1:
-            parser.error(f"--{name} must be at least 1")
     if options.tables:
         fillers = [partial(fill_small, options.tables, options.definitions or options.tables)]
     else:  # The smaller database shows whether the memory grows.
         fillers = [partial(fill_large, size) for size in (max(options.megabytes // 10, 1), options.megabytes)]
-    measure(fillers, options.threads, options.rounds)
+    with harness.workspace():
+        measure(fillers, options.threads, options.rounds)
 
 
 if __name__ == "__main__":

@@ -16,8 +16,6 @@ import asyncio
 import contextlib
 import math
 import random
-import shutil
-import signal
 import statistics
 import sys
 import tempfile
@@ -29,9 +27,10 @@ from pathlib import Path
 import grpc
 import uvloop
 
+from bench import harness
 from bench.delays import HOST, slow_network, slow_syncs, with_slow_syncs
 from bench.etcd import Etcd
-from bench.figures import caption, load, machine, table, with_range, write_block
+from bench.figures import caption, table, with_range, write_block
 from bench.services import NOT_WAITING, EtcdService, Lockd, Locker
 from lockd_client import LockdError
 from tests.support.cluster import Cluster
@@ -204,24 +203,18 @@ def publish(text: str, block: str, folder: Path, options: argparse.Namespace) ->
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
-    )
+    parser = harness.parser(__doc__)
     parser.add_argument("--part", choices=PARTS, action="append", help="may be given more than once; default: all")
-    parser.add_argument("--rounds", type=int, default=3, help="default: 3")
-    parser.add_argument("--seconds", type=int, default=5, help="per measurement, tripled on a slow leader; default: 5")
-    parser.add_argument("--clients", type=int, default=12, help="default: 12")
+    parser.add_argument("--rounds", type=harness.count, default=3, help="default: 3")
+    parser.add_argument(
+        "--seconds", type=harness.count, default=5, help="per measurement, tripled on a slow leader; default: 5"
+    )
+    parser.add_argument("--clients", type=harness.count, default=12, help="default: 12")
     parser.add_argument("--page", type=Path, help="also write the tables here, such as bench/README.md")
-    parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
     options = parser.parse_args()
-    if min(options.rounds, options.seconds, options.clients) < 1:
-        parser.error("rounds, seconds and clients are at least 1")
-    if missing := [name for name in ("etcd", "strace") if shutil.which(name) is None]:
-        parser.error(f"{', '.join(missing)}: not installed; Debian has them in etcd-server and strace")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
-    with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=options.folder) as scratch:
-        print(f"{machine(Path(scratch))}; {load()}\n", flush=True)
-        uvloop.run(report(Path(scratch), options))
+    harness.require("etcd", "strace")
+    with harness.workspace(options.folder) as folder:
+        uvloop.run(report(folder, options))
     return 0
 
 

@@ -8,8 +8,6 @@ import argparse
 import json
 import os
 import re
-import shutil
-import signal
 import subprocess
 import sys
 import tempfile
@@ -21,11 +19,12 @@ from pathlib import Path
 import httpx
 import psutil
 
-from bench.figures import load, machine, table, with_range
+from bench import harness
+from bench.figures import table, with_range
 from lockd.workflows.databases import Address
 from lockd.workflows.event import Events, Settings
 from lockd.workflows.jobs import Database, Jobs
-from tests.compatibility.released import ROOT, as_released, unpack_code
+from tests.compatibility.released import ROOT, as_released
 from tests.support import databases
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually
@@ -111,27 +110,21 @@ def measure(folder: Path, under: Sequence[str], options: argparse.Namespace) -> 
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--in-ehive", type=int, default=1000)
-    parser.add_argument("--queued", type=int, default=10_000)
+    parser = harness.parser(__doc__)
+    parser.add_argument("--in-ehive", type=harness.count, default=1000)
+    parser.add_argument("--queued", type=harness.count, default=10_000)
     parser.add_argument("--settle", type=float, default=90, help="seconds in which the polls of eHive slow down")
-    parser.add_argument("--seconds", type=float, default=60, help="how long the CPU time is measured")
+    parser.add_argument("--seconds", type=harness.seconds, default=60, help="how long the CPU time is measured")
     parser.add_argument("--mariadb", action="store_true", help="keep the pipeline in MariaDB instead of SQLite")
     parser.add_argument("--baseline", metavar="COMMIT", help="also measure this commit; 0.10 needs a small backlog")
-    parser.add_argument("--folder", type=Path, default=Path(tempfile.gettempdir()))
     options = parser.parse_args()
-    if options.in_ehive < 1 or options.queued < 10:
-        parser.error("--in-ehive must be at least 1, and --queued at least 10")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the servers are stopped too
-    folder = Path(tempfile.mkdtemp(prefix="lockd-bench-", dir=options.folder))
-    print(f"{machine(folder)}\nbefore: {load()}", flush=True)
-    try:
+    if options.queued < 10:
+        parser.error("--queued must be at least 10")
+    with harness.workspace(options.folder) as folder:
         sides = {"this checkout": ["env", f"PYTHONPATH={ROOT}"]}
         if options.baseline:
-            sides[options.baseline] = as_released(unpack_code(options.baseline, folder / "code"))
+            sides[options.baseline] = as_released(harness.code_of(options.baseline, folder))
         results = [measure(Path(tempfile.mkdtemp(dir=folder)), under, options) for under in sides.values()]
-    finally:
-        shutil.rmtree(folder)
     head = [f"{options.in_ehive:,} in eHive, {options.queued:,} queued", *sides]
     print(table(head, ([name, *(figures[name] for figures in results)] for name in results[0])))
 

@@ -51,11 +51,6 @@ def milliseconds(seconds: float) -> str:
     return f"{1000 * seconds:.3f}"
 
 
-def spread(seconds: Sequence[float]) -> str:
-    """Formats the median, minimum and maximum as three table cells, in milliseconds."""
-    return f"{1000 * statistics.median(seconds):.0f} | {1000 * min(seconds):.0f} | {1000 * max(seconds):.0f}"
-
-
 def with_range(values: Sequence[float], digits: int = 0) -> str:
     """Formats the median, followed by the minimum and maximum if they differ."""
     median, low, high = (f"{value:.{digits}f}" for value in (statistics.median(values), min(values), max(values)))

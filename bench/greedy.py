@@ -13,7 +13,6 @@ import itertools
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
@@ -22,7 +21,8 @@ from typing import Any
 
 import grpc
 
-from bench.figures import Series, load, machine, milliseconds, table
+from bench import harness
+from bench.figures import Series, milliseconds, table
 from lockd_client import LockdClient
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
@@ -196,21 +196,19 @@ def measure(kinds: list[str], rounds: int, calls: int, folder: Path) -> str:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=4)
-    parser.add_argument("--calls", type=int, default=100, help="locks that the modest caller takes in a round")
+    parser = harness.parser(__doc__)
+    parser.add_argument("--rounds", type=harness.count, default=4)
+    parser.add_argument(
+        "--calls", type=harness.count, default=100, help="locks that the modest caller takes in a round"
+    )
     parser.add_argument("--kind", choices=KINDS, action="append", help="what the greedy caller sends; default: each")
-    parser.add_argument("--folder", type=Path, help="where to put the nodes' data")
     parser.add_argument("--greedy", nargs=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.greedy:
         asyncio.run(be_greedy(*options.greedy))
         return
-    with tempfile.TemporaryDirectory(dir=options.folder) as folder:
-        print(machine(Path(folder)))
-        print(f"before: {load()}\n")
-        print(measure(options.kind or list(KINDS), options.rounds, options.calls, Path(folder)))
-    print(f"\nafter: {load()}")
+    with harness.workspace(options.folder) as folder:
+        print(measure(options.kind or list(KINDS), options.rounds, options.calls, folder))
 
 
 if __name__ == "__main__":

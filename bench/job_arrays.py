@@ -5,22 +5,19 @@ The prefix is then thawed, half of the jobs are served, and the rest are cancell
 holds a lock with a short TTL and keeps locking a name of its own. The exit code is 1 if a target is missed.
 """
 
-import argparse
 import asyncio
 import gc
 import multiprocessing
-import signal
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
 from multiprocessing.connection import Connection
-from pathlib import Path
 
 import psutil
 
-from bench.figures import Series, load, machine, table
+from bench import harness
+from bench.figures import Series, table
 from lockd_client import AsyncLockdClient, LockdClient, LockdError, LockTimeout, Slots
 from tests.support.cluster import Cluster, running
 
@@ -142,29 +139,37 @@ def measure(cluster: Cluster, title: str, jobs: int) -> tuple[list[list[str]], l
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else None)
-    parser.add_argument("--jobs", type=int, default=10_000, help="default: 10000")
+    parser = harness.parser(__doc__)
+    parser.add_argument("--jobs", type=harness.count, default=10_000, help="default: 10000")
     parser.add_argument("--shape", action="append", choices=SHAPES, help="default: all")
     parser.add_argument("--no-targets", action="store_true", help="exit with 0 even if a target is missed")
-    parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
-    arguments = parser.parse_args()
-    if arguments.jobs // 2 < 1:
-        parser.error("at least 1 job in each half")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
+    options = parser.parse_args()
+    if options.jobs < 2:
+        parser.error("--jobs must be at least 2")
     gc.disable()  # Real jobs do not share a process, and so are not paused by each other's garbage.
     rows, missed = [], []
-    with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=arguments.folder) as scratch:
-        print(f"{machine(Path(scratch))}\n{arguments.jobs} jobs; before: {load()}\n", flush=True)
-        for number, title in enumerate(arguments.shape or SHAPES):
-            with running(Path(scratch) / str(number)) as cluster:
-                found, problems = measure(cluster, title, arguments.jobs)
+    with harness.workspace(options.folder) as folder:
+        for number, title in enumerate(options.shape or SHAPES):
+            with running(folder / str(number)) as cluster:
+                found, problems = measure(cluster, title, options.jobs)
             rows += found
             missed += problems
             gc.collect()
-    print(table(["", "seconds", "busiest node's CPU, s", "unrelated calls", "their p99, ms", "longest, ms"], rows))
+    print(
+        table(
+            [
+                f"{options.jobs} jobs",
+                "seconds",
+                "busiest node's CPU, s",
+                "unrelated calls",
+                "their p99, ms",
+                "longest, ms",
+            ],
+            rows,
+        )
+    )
     print("", *[f"missed: {each}" for each in missed] or ["No election, and the unrelated lock was kept."], sep="\n")
-    print(f"after: {load()}")
-    return 1 if missed and not arguments.no_targets else 0
+    return 1 if missed and not options.no_targets else 0
 
 
 if __name__ == "__main__":

@@ -4,15 +4,14 @@ Two processes take turns, and each job has 1 KB of output. In both histories 20 
 at even distances. The two are measured in turn, in CPU time and without the network.
 """
 
-import argparse
 import json
-import tempfile
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from bench.figures import load, machine, table, with_range
+from bench import harness
+from bench.figures import table, with_range
 from lockd.workflows.event import Events, Settings, State
 from lockd.workflows.jobs import Database, Jobs
 from lockd_client import LockdClient
@@ -52,19 +51,18 @@ def milliseconds_of(events: Events, states: list[State], labels: Mapping[str, st
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--jobs", type=int, default=100_000, help="the length of the long history")
-    parser.add_argument("--rounds", type=int, default=31)
+    parser = harness.parser(__doc__)
+    parser.add_argument("--jobs", type=harness.count, default=100_000, help="the length of the long history")
+    parser.add_argument("--rounds", type=harness.count, default=31)
     options = parser.parse_args()
-    if options.jobs < SHORT or options.jobs % SHORT or options.rounds < 1:
-        parser.error(f"--jobs must be a multiple of {SHORT}, and --rounds at least 1")
+    if options.jobs % SHORT:
+        parser.error(f"--jobs must be a multiple of {SHORT}")
     rows = []
     with (
-        tempfile.TemporaryDirectory(prefix="lockd-bench-") as folder,
-        service(Path(folder, "short"), SHORT) as short,
-        service(Path(folder, "long"), options.jobs) as long,
+        harness.workspace(options.folder) as folder,
+        service(folder / "short", SHORT) as short,
+        service(folder / "long", options.jobs) as long,
     ):
-        print(f"{machine(Path(folder))}\nbefore: {load()}", flush=True)
         for name, filters in LISTS.items():
             pairs = [[milliseconds_of(each, *filters) for each in (short, long)] for _ in range(options.rounds)]
             times = [with_range(side, 1) for side in zip(*pairs, strict=True)]

@@ -5,13 +5,10 @@ for comparison. Finally the sessions expire, while another client that keeps loc
 and a third waits for the lock that expires last. The leader's longest pause is measured during each step.
 """
 
-import argparse
 import gc
 import itertools
-import signal
 import statistics
 import sys
-import tempfile
 import threading
 import time
 from collections.abc import Iterator
@@ -24,7 +21,8 @@ from typing import Self
 
 import psutil
 
-from bench.figures import Series, load, machine, table
+from bench import harness
+from bench.figures import Series, table
 from bench.pipeline import Pipeline
 from lockd_client import LockdClient, LockdError
 from lockd_client._operator import backup
@@ -377,30 +375,22 @@ def rows(results: Results, locks: int) -> Iterator[tuple[str, str]]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else None)
-    parser.add_argument("--locks", type=int, default=100_000, help="default: 100000")
-    parser.add_argument("--sessions", type=int, default=1_000, help="default: 1000")
-    parser.add_argument("--rounds", type=int, default=20, help="default: 20")
-    parser.add_argument("--calls", type=int, default=50, help="pairs a round, default: 50")
-    parser.add_argument("--ttl", type=float, default=30, help="session TTL in seconds; default: 30")
-    parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
-    arguments = parser.parse_args()
-    counts = (arguments.locks, arguments.sessions, arguments.rounds, arguments.calls)
-    if min(counts) < 1:
-        parser.error("at least 1 of each")
-    if arguments.sessions > arguments.locks:
+    parser = harness.parser(__doc__)
+    parser.add_argument("--locks", type=harness.count, default=100_000, help="default: 100000")
+    parser.add_argument("--sessions", type=harness.count, default=1_000, help="default: 1000")
+    parser.add_argument("--rounds", type=harness.count, default=20, help="default: 20")
+    parser.add_argument("--calls", type=harness.count, default=50, help="pairs a round, default: 50")
+    parser.add_argument("--ttl", type=harness.seconds, default=30, help="session TTL in seconds; default: 30")
+    options = parser.parse_args()
+    counts = (options.locks, options.sessions, options.rounds, options.calls)
+    if options.sessions > options.locks:
         parser.error("--sessions must not exceed --locks")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
-    before = load()
-    with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=arguments.folder) as scratch:
-        folder = Path(scratch)
-        print(f"{machine(folder)}\n{arguments.locks} locks in {arguments.sessions} sessions; before: {before}\n")
-        sys.stdout.flush()
-        results = measured(folder, *counts, arguments.ttl)
-    print(table(["", "measured"], rows(results, arguments.locks)))
+    with harness.workspace(options.folder) as folder:
+        print(f"{options.locks} locks in {options.sessions} sessions", flush=True)
+        results = measured(folder, *counts, options.ttl)
+    print(table(["", "measured"], rows(results, options.locks)))
     for failure in results.failures:
         print(f"failed: {failure}")
-    print(f"\nafter: {load()}")
     return 1 if results.failures else 0
 
 

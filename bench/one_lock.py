@@ -4,15 +4,12 @@ It starts a three-node cluster, a single node and a gRPC echo server on free loo
 alternating rounds, so background load affects them equally: ratios are comparable between runs, but times are not.
 """
 
-import argparse
 import asyncio
 import contextlib
 import itertools
 import os
-import signal
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -22,7 +19,8 @@ from typing import Any, Self
 
 import grpc
 
-from bench.figures import Series, load, machine, milliseconds, table
+from bench import harness
+from bench.figures import Series, milliseconds, table
 from lockd.persistence.leveldb import WRITE_BUFFER_BYTES, plyvel
 from lockd.persistence.open_store import open_store
 from lockd_client import LockdClient
@@ -289,22 +287,15 @@ def lines(rows: Rows) -> Iterator[list[str]]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else None)
-    parser.add_argument("--rounds", type=int, default=20, help="default: 20")
-    parser.add_argument("--calls", type=int, default=50, help="Lock and Unlock pairs per round; default: 50")
-    parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
-    arguments = parser.parse_args()
-    if arguments.rounds < 1 or arguments.calls < 1:
-        parser.error("rounds and calls are at least 1")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
-    before = load()
-    with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=arguments.folder) as scratch:
-        folder = Path(scratch)
-        print(f"{machine(folder)}\n{arguments.rounds} rounds of {arguments.calls}; before: {before}\n", flush=True)
-        rows, dropped = measured(folder, arguments.rounds, arguments.calls)
+    parser = harness.parser(__doc__)
+    parser.add_argument("--rounds", type=harness.count, default=20, help="default: 20")
+    parser.add_argument("--calls", type=harness.count, default=50, help="Lock and Unlock pairs per round; default: 50")
+    options = parser.parse_args()
+    with harness.workspace(options.folder) as folder:
+        rows, dropped = measured(folder, options.rounds, options.calls)
     head = ["milliseconds", "median", "p90", "p99", "× the echo", "× a LevelDB write"]
     print(table(head, lines(rows)))
-    print(f"\nafter: {load()}; rounds dropped because the leader changed: {dropped}")
+    print(f"\n{options.rounds} rounds of {options.calls}; dropped because the leader changed: {dropped}")
     return 0
 
 

@@ -10,7 +10,6 @@ contains 0.97. Measure those for longer with --shape and --seconds. The exit cod
 
 import argparse
 import math
-import signal
 import statistics
 import sys
 import tempfile
@@ -22,12 +21,13 @@ from fnmatch import fnmatchcase
 from itertools import product
 from pathlib import Path
 
+from bench import harness
 from bench.checkouts import serving
 from bench.compare import CONTENDERS, REDIS_TASKS, TASKS
-from bench.figures import load, machine, median_interval, table, with_range
+from bench.figures import median_interval, table, with_range
 from bench.gaps import FAULTS
 from bench.loops import NameOf, one_name, own_names
-from tests.compatibility.released import NEWEST, ROOT, NoHistory, unpack_code
+from tests.compatibility.released import NEWEST, ROOT
 from tests.support.json_process import JsonProcess
 
 RATIO_MIN = 0.97
@@ -187,30 +187,23 @@ class Comparison:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
-    )
+    parser = harness.parser(__doc__)
     parser.add_argument("--baseline", metavar="COMMIT", default=NEWEST, help="default: the latest release")
     parser.add_argument("--shape", metavar="GLOB", action="append", help="such as 'own/*/1'; may be repeated")
-    parser.add_argument("--passes", type=int, default=3, help="default: 3")
-    parser.add_argument("--seconds", type=float, default=3.0, help="for each shape in each pass; default: 3")
-    parser.add_argument("--slice", type=float, default=0.06, help="length of a slice in seconds; default: 0.06")
+    parser.add_argument("--passes", type=harness.count, default=3, help="default: 3")
+    parser.add_argument("--seconds", type=harness.seconds, default=3.0, help="for each shape in each pass; default: 3")
+    parser.add_argument(
+        "--slice", type=harness.seconds, default=0.06, help="length of a slice in seconds; default: 0.06"
+    )
     parser.add_argument("--kills", type=int, default=2, help="times to kill and freeze a leader per pass; default: 2")
-    parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
     options = parser.parse_args()
-    if options.passes < 1 or options.kills < 0 or min(options.seconds, options.slice) <= 0:
-        parser.error("at least 1 pass, at least 0 kills, and more than 0 seconds")
+    if options.kills < 0:
+        parser.error("--kills must be at least 0")
     shapes = [each for each in default_shapes() if any(fnmatchcase(each.name, glob) for glob in options.shape or "*")]
     if not shapes:
         parser.error(f"--shape matches none of {', '.join(each.name for each in default_shapes())}")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
-    with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=options.folder) as scratch:
-        folder = Path(scratch)
-        try:
-            comparison = Comparison(folder, (ROOT, unpack_code(options.baseline, folder / "code")), shapes, options)
-        except NoHistory as error:
-            parser.error(str(error))
-        print(f"{machine(folder)}; {load()}", flush=True)
+    with harness.workspace(options.folder) as folder:
+        comparison = Comparison(folder, (ROOT, harness.code_of(options.baseline, folder)), shapes, options)
         began = time.monotonic()
         for number in range(options.passes):
             comparison.run_pass(number)

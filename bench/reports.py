@@ -13,7 +13,6 @@ import shutil
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
@@ -25,7 +24,7 @@ from typing import NamedTuple
 import httpx
 import psutil
 
-from bench import figures
+from bench import figures, harness
 from lockd.history.retention import Retention
 from lockd.machine import commands as c
 from lockd.persistence.open_store import open_store
@@ -211,41 +210,39 @@ def _meets(node: Node, other: Node, ratio_max: float) -> bool:
 
 
 def _arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--holds", type=int, default=3_000_000)
+    parser = harness.parser(__doc__)
+    parser.add_argument("--holds", type=harness.count, default=3_000_000)
     parser.add_argument("--notable", type=float, default=0.03, help="the share of the holds that are notable")
-    parser.add_argument("--hours", type=int, default=8)
+    parser.add_argument("--hours", type=harness.count, default=8)
     parser.add_argument("--limits", type=float, default=1.0, help="scales the history's default size limits")
     parser.add_argument("--baseline", type=Path, help="a checkout of release 0.7, with its .venv, to compare with")
     parser.add_argument("--rounds", type=int, default=5, help="0 measures only the size on disk")
     parser.add_argument("--no-targets", action="store_true", help="only print the figures")
-    parser.add_argument("--folder", type=Path, help="keeps the nights here, for later runs on the same day")
+    parser.add_argument("--nights", type=Path, help="keeps the nights here, for later runs on the same day")
     return parser.parse_args()
 
 
 def main() -> int:
-    arguments = _arguments()
-    notable = int(arguments.holds * arguments.notable)
-    busy = Night(arguments.holds - notable, notable, arguments.hours, arguments.limits)
-    print(f"before: {figures.load()}")
-    with ExitStack() as stack:
-        folder, nodes = Path(stack.enter_context(tempfile.TemporaryDirectory())), []
-        period_ms = (arguments.hours + 16) * HOUR_MS
+    options = _arguments()
+    notable = int(options.holds * options.notable)
+    busy = Night(options.holds - notable, notable, options.hours, options.limits)
+    with harness.workspace(options.folder) as folder, ExitStack() as stack:
+        nodes = []
+        period_ms = (options.hours + 16) * HOUR_MS
         for title, night in (("busy", busy), ("quiet", busy._replace(routine=busy.routine // 10))):
-            data = night.stored_in(arguments.folder or folder)
-            if not arguments.rounds:
+            data = night.stored_in(options.nights or folder)
+            if not options.rounds:
                 return 0
             cluster = Cluster(folder / title, 1)
             shutil.copytree(data, cluster.nodes[1].data)
             nodes.append(Node(stack, title, cluster, period_ms))
-        if arguments.baseline:
+        if options.baseline:
             baseline = Baseline(folder / "baseline", 1)
-            baseline.prepare(arguments.baseline)
+            baseline.prepare(options.baseline)
             nodes.append(Node(stack, "baseline", baseline, period_ms))
         gc.freeze()  # A full collection in this process would look like a slow lock call.
-        for _, call, node in product(range(arguments.rounds), PATHS, nodes):
+        for _, call, node in product(range(options.rounds), PATHS, nodes):
             node.measure(call)
-        print(figures.machine(folder))
     head = ["call", "night", "s", "node CPU s", "lock ms meanwhile, median", "longest"]
     print(figures.table(head, [node.row(call) for call, node in product(PATHS, nodes)]))
     for node in nodes:
@@ -253,7 +250,7 @@ def main() -> int:
         print(f"{node.title}: {int(totals['holds']):,} holds, {int(totals['waits']):,} waits, first row {first}")
     met = [_meets(nodes[0], other, most) for other, most in zip(nodes[1:], (SLOWDOWN_MAX, 1), strict=False)]
     met.append(nodes[0].report["holders"][0]["owner"] == CULPRIT)
-    if arguments.no_targets:
+    if options.no_targets:
         return 0
     print("all targets are met" if all(met) else "a target is missed")
     return int(not all(met))

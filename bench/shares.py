@@ -4,14 +4,12 @@ It starts three nodes on free loopback ports. Time in C functions, such as proto
 that calls them. Profiling slows Python down more than C, so the shares are approximate.
 """
 
-import argparse
 import cProfile
 import json
 import pstats
 import runpy
 import signal
 import sys
-import tempfile
 import time
 from collections import defaultdict
 from pathlib import Path
@@ -104,11 +102,13 @@ async def leaders_shares(folder: Path, seconds: float) -> str:
 def main() -> int:
     import uvloop
 
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else None)
-    parser.add_argument("--seconds", type=float, default=5.0, help="default: 5")
-    arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="lockd-bench-") as scratch:
-        print(uvloop.run(leaders_shares(Path(scratch), arguments.seconds)))
+    from bench import harness
+
+    parser = harness.parser(__doc__)
+    parser.add_argument("--seconds", type=harness.seconds, default=5.0, help="default: 5")
+    options = parser.parse_args()
+    with harness.workspace(options.folder) as folder:
+        print(uvloop.run(leaders_shares(folder, options.seconds)))
     return 0
 
 

@@ -6,8 +6,6 @@ and once with syncs that take 5 ms longer.
 """
 
 import argparse
-import shutil
-import signal
 import sys
 import tempfile
 from contextlib import ExitStack
@@ -15,14 +13,15 @@ from pathlib import Path
 
 import grpc
 
+from bench import harness
 from bench.checkouts import serving
-from bench.figures import load, machine, table
+from bench.figures import table
 from bench.loops import own_names
 from bench.regressions import COLUMNS, Shape
 from bench.services import CALL_S
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
-from tests.compatibility.released import ROOT, NoHistory, unpack_code
+from tests.compatibility.released import ROOT
 from tests.support.cluster import Cluster, running
 
 BASELINE = "a9a92fbf"
@@ -84,33 +83,24 @@ def compare(folder: Path, baseline: Path, sync_ms: int, options: argparse.Namesp
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
-    )
+    parser = harness.parser(__doc__)
     parts = ("backlog", "disk", "slow-disk")
     parser.add_argument("--part", choices=parts, action="append", help="may be given more than once; default: all")
     parser.add_argument("--baseline", metavar="COMMIT", default=BASELINE, help=f"default: {BASELINE}")
-    parser.add_argument("--callers", type=int, action="append", help="may be repeated; default: 1, 16 and 256")
-    parser.add_argument("--passes", type=int, default=3, help="default: 3")
-    parser.add_argument("--seconds", type=float, default=6.0, help="for each row in each pass; default: 6")
-    parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
+    parser.add_argument(
+        "--callers", type=harness.count, action="append", help="may be repeated; default: 1, 16 and 256"
+    )
+    parser.add_argument("--passes", type=harness.count, default=3, help="default: 3")
+    parser.add_argument("--seconds", type=harness.seconds, default=6.0, help="for each row in each pass; default: 6")
     options = parser.parse_args()
-    if min(options.passes, *options.callers or CALLERS) < 1 or options.seconds <= 0:
-        parser.error("at least 1 pass, at least 1 caller, and more than 0 seconds")
     chosen = options.part or parts
-    if "slow-disk" in chosen and shutil.which("strace") is None:
-        parser.error("strace is not installed; Debian has it in the package strace")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
-    with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=options.folder) as scratch:
-        folder = Path(scratch)
-        print(f"{machine(folder)}; {load()}\n", flush=True)
+    if "slow-disk" in chosen:
+        harness.require("strace")
+    with harness.workspace(options.folder) as folder:
         if "backlog" in chosen:
             print(backlogs(folder), "\n", flush=True)
         if delays_ms := [ms for part, ms in (("disk", 0), ("slow-disk", SLOW_SYNC_MS)) if part in chosen]:
-            try:
-                baseline = unpack_code(options.baseline, folder / "code")
-            except NoHistory as error:
-                parser.error(str(error))
+            baseline = harness.code_of(options.baseline, folder)
             rows = [shape.row() for sync_ms in delays_ms for shape in compare(folder, baseline, sync_ms, options)]
             print(table(["pairs per second", "this checkout", options.baseline, *COLUMNS], rows))
     return 0

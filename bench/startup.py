@@ -3,16 +3,15 @@
 The programs run in alternating rounds against a single node on loopback, so background load affects them equally.
 """
 
-import argparse
 import os
 import resource
 import subprocess
 import sys
-import tempfile
 import time
 from pathlib import Path
 
-from bench.figures import Series, load, milliseconds, table
+from bench import harness
+from bench.figures import Series, milliseconds, table
 from tests.support.cluster import running
 
 LOCKD = str(Path(sys.executable).with_name("lockd"))
@@ -41,20 +40,16 @@ def measure(command: list[str], environment: dict[str, str]) -> tuple[float, flo
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=40, help="how often each program runs")
-    parser.add_argument("--folder", type=Path, help="where the node keeps its data")
-    arguments = parser.parse_args()
-    if arguments.rounds < 1:
-        parser.error("--rounds must be at least 1")
+    parser = harness.parser(__doc__)
+    parser.add_argument("--rounds", type=harness.count, default=40, help="how often each program runs")
+    options = parser.parse_args()
     elapsed, cpu = ({title: Series(title) for title in PROGRAMS} for _ in range(2))
-    print(f"before: {load()}")
-    with tempfile.TemporaryDirectory(dir=arguments.folder) as folder, running(Path(folder), size=1) as cluster:
+    with harness.workspace(options.folder) as folder, running(folder, size=1) as cluster:
         environment = {**os.environ, "LOCKD_ENDPOINTS": cluster.nodes[1].endpoint, "LOCKD_CONFIG": os.devnull}
         environment.pop("PYTHONDONTWRITEBYTECODE", None)  # An installed package has its bytecode.
         for command in PROGRAMS.values():
             measure(command, environment)
-        for _ in range(arguments.rounds):
+        for _ in range(options.rounds):
             for title, command in PROGRAMS.items():
                 for series, seconds in zip((elapsed, cpu), measure(command, environment), strict=True):
                     series[title].rounds.append([seconds])

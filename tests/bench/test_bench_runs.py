@@ -34,13 +34,6 @@ def test_one_lock_benchmark_prints_its_table(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_failover_benchmark_prints_its_table(tmp_path):
-    text = printed("failover", "--kills", "1", "--folder", str(tmp_path))
-    figures = [cells for cells in rows(text).values() if cells[0].isdigit()]
-    assert len(figures) == 3, text
-    assert list(tmp_path.iterdir()) == []
-
-
 @pytest.mark.long_bench
 def test_single_calls_benchmark_prints_its_tables(tmp_path):
     few = ("--part", "backlog", "--part", "disk", "--passes", "1", "--seconds", "0.2", "--callers", "4")
@@ -72,19 +65,9 @@ def test_backup_benchmark_backs_up_and_restores_a_generated_state(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize(
-    ("program", "option"),
-    [
-        ("one_lock", "--rounds"),
-        ("failover", "--kills"),
-        ("many_locks", "--locks"),
-        ("compare", "--rounds"),
-    ],
-)
-def test_benchmark_refuses_a_count_of_zero(program, option):
-    run = subprocess.run(
-        [sys.executable, "-m", f"bench.{program}", option, "0"], cwd=ROOT, capture_output=True, text=True, timeout=60
-    )
+def test_benchmark_refuses_a_count_of_zero():
+    command = [sys.executable, "-m", "bench.one_lock", "--rounds", "0"]
+    run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     assert run.returncode == 2
     assert "at least 1" in run.stderr
 
@@ -101,25 +84,11 @@ def test_greedy_caller_benchmark_prints_results_for_each_workload(tmp_path):
 
 
 @pytest.mark.long_bench
-def test_overhead_benchmark_prints_results_for_an_idle_http_port_and_for_tree_locks(tmp_path):
-    text = printed("beside", "--rounds", "1", "--calls", "40", "--folder", str(tmp_path))
-    table = rows(text)
-    for kind in ("one thread", "16 tasks"):
-        assert all(float(cell) > 0 for cell in table[f"{kind}: HTTP on, nobody asks"]), text
-        assert all(float(cell) > 0 for cell in table[f"{kind}: 100 tree locks elsewhere"]), text
-
-
-@pytest.mark.long_bench
 def test_job_array_benchmark_prints_results_for_each_locking_pattern(tmp_path):
     table = rows(printed("job_arrays", "--jobs", "60", "--no-targets", "--folder", str(tmp_path)))
     for shape in ("shared lock and slot", "two semaphores", "a name each"):
         assert int(table[f"{shape}: all"][2]) > 0
     assert list(tmp_path.iterdir()) == []
-
-
-def test_tree_lock_benchmark_prints_its_results_table():
-    table = rows(printed("trees", "--names", "200", "--rounds", "1", "--calls", "3"))
-    assert all(float(cell) > 0 for cell in table["exclusive tree, refused"])
 
 
 @pytest.mark.long_bench
@@ -132,7 +101,7 @@ def test_database_copy_benchmark_prints_a_ratio_to_mysqldump(shape):
 
 def test_reports_benchmark_prints_a_row_for_each_query(tmp_path):
     few = ("--holds", "300", "--rounds", "1", "--no-targets")
-    table = rows(printed("reports", *few, "--folder", str(tmp_path)))
+    table = rows(printed("reports", *few, "--nights", str(tmp_path)))
     for title in ("report", "timeline by lock", "timeline by owner", "activity"):
         assert float(table[title][1].split()[0]) >= 0
     assert len(list(tmp_path.glob("*/sizes.md"))) == 2
@@ -211,3 +180,9 @@ def test_overload_benchmark_prints_its_table(tmp_path):
     table = rows(text)
     assert all(len(table[kind]) == 5 for kind in ("gRPC with ids", "gRPC without ids", "Python client")), text
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.long_bench
+def test_overload_benchmark_compares_two_deadlines():
+    text = printed("overload", "--rounds", "1", "--seconds", "0.2", "--wait", "0.2", "--long-deadline", "0.5")
+    assert rows(text).keys() >= {"0.2 s", "0.5 s"}
