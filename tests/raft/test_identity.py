@@ -214,6 +214,7 @@ def test_sole_voter_grants_nothing_beside_one_foreign_node_until_that_is_emptied
     cluster.until(lambda: refused.outcome)
     assert isinstance(refused.outcome, NoLeader)
     assert problems(one) == [(ProblemKind.FOREIGN_NODE, 1)]
+    assert not one.replica.status().config_warning
     attach(two, {})
     cluster.do(range(1, 2), through=one)
 
