@@ -59,7 +59,7 @@ class Execution:
         self._variables = variables
         self._launches = find_launches(command.arguments, os.environ | variables)
         may_have_record = has_ticket or bool(options.record_option)
-        self._child = Child(command.arguments, has_witness=may_have_record or options.single_sigterm)
+        self._child = Child(command.arguments, needs_witness=may_have_record or options.single_sigterm)
         self._signals = Signals(self._child, options.forward_to, single_sigterm=options.single_sigterm)
         self._messages = Messages(console)
         self.nesting = Nesting(independent=options.independent, may_keep_hold=options.at_least > 0)
@@ -184,6 +184,7 @@ class Execution:
             killed_by=max(0, -child.status),
             termination=supervisor.termination,
             exceeded_limit=supervisor.exceeded_limit,
+            crashed_by=supervisor.crashed_by,
             lost_helper=child.lost_helper,
             stopped_by=self._signals.stopped_by,
             was_told_to_stop=self._signals.was_told_to_stop,

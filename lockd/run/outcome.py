@@ -46,6 +46,8 @@ class Termination(NamedTuple):
     at: str
     is_killed: bool = True
     """This is false if the work belongs to another user, and so went on until it exited by itself."""
+    pause: float = 0.0
+    """The seconds for which the supervisor did not run, if that may have cost the lock."""
 
 
 class Release(Enum):
@@ -101,6 +103,8 @@ class Facts(NamedTuple):
     termination: Termination | None = None
     exceeded_limit: float = 0.0
     """The value of --time-limit, if the work was ended because of it."""
+    crashed_by: int = 0
+    """The signal with which the command crashed, if it left processes behind that had to be stopped."""
     lost_helper: str = ""
     """This is "watchdog" or "witness" if someone killed that process."""
     stopped_by: int = 0
@@ -164,7 +168,7 @@ def decide(facts: Facts) -> Outcome:
     """Returns the outcome of a run. The release never depends on `answer`, `error` or `loss`."""
     if facts.termination:
         outcome = _after_termination(facts, facts.termination)
-    elif facts.exceeded_limit or facts.lost_helper:
+    elif facts.exceeded_limit or facts.crashed_by or facts.lost_helper:
         outcome = _after_kill(facts)
     else:
         outcome = _after_exit(facts)
@@ -182,7 +186,13 @@ def _after_termination(facts: Facts, termination: Termination) -> Outcome:
         Cause.EXPIRED: f"{facts.names} was lost because it could not be renewed; {end}",
         Cause.TAKEN: f"{facts.loss}; {end}",
     }[termination.cause]
-    return Outcome(release, os.EX_TEMPFAIL, error=f"{termination.at}: {text}{_what_goes_on(facts)}")
+    text += _what_goes_on(facts)
+    if termination.pause:
+        text += (
+            f". `lockd run` did not run for {duration(termination.pause)}, usually because it or its host was "
+            "suspended or overloaded. To survive such a pause, set --ttl to more than twice its length"
+        )
+    return Outcome(release, os.EX_TEMPFAIL, error=f"{termination.at}: {text}")
 
 
 def _after_kill(facts: Facts) -> Outcome:
@@ -191,6 +201,11 @@ def _after_kill(facts: Facts) -> Outcome:
         code = TIMED_OUT
         text = f"{facts.what} was stopped at its time limit of {duration(facts.exceeded_limit)}"
         text += f", so {facts.work} is not recorded as done" if facts.work else ""
+    elif facts.crashed_by:
+        code = facts.code
+        name = signal_name(facts.crashed_by)
+        how = f"was killed by {name}" if facts.killed_by else f"exited with {code}, which stands for {name}"
+        text = f"{facts.what} {how}, so the processes that it left behind were stopped"
     else:
         code = facts.code or BY_SIGNAL + signal.SIGKILL
         text = f"the {facts.lost_helper} of {facts.what} was killed, so {facts.what} was killed too"

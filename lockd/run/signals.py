@@ -36,7 +36,7 @@ class Signals:
 
     Before the command starts, a terminating signal interrupts the wait for the lock. Afterwards, signals are forwarded
     to the command or, once it has exited, to its background processes. `recipients` is the value of --forward-to.
-    With `single_sigterm`, which needs a witness, SIGTERM is forwarded only to work that has not had one.
+    With `single_sigterm`, SIGTERM is forwarded only to work that has not had one.
     """
 
     def __init__(self, child: Child, recipients: Recipients = "all", *, single_sigterm: bool = False) -> None:
@@ -46,6 +46,8 @@ class Signals:
         """The first signal that told the work to stop, whoever delivered it, or 0 if there was none."""
         self.was_told_to_stop = False
         """Whether the run itself was told to stop: by a signal to this process, by its terminal or by a notice."""
+        self.was_group_signalled = False
+        """Whether the command's whole group has had a stopping signal, even if the command itself sent it."""
         self.got_sigint = self.got_ctrl_c = False
         """These say whether this process or the command's group got SIGINT, and whether it came from the terminal."""
         self.is_over = False
@@ -53,7 +55,7 @@ class Signals:
         self.pending_stop = 0
         """The stop signal that arrived inside `job_control()` and has not been handled yet, or 0."""
         self._child = child
-        self._recipients = recipients
+        self.recipients = recipients
         self._single_sigterm = single_sigterm
         self._sigterm_due_at = math.inf
         self._interruptible_from = math.inf
@@ -177,9 +179,11 @@ class Signals:
         if not self.is_over:
             self._prepare_for(number)
             forward = self._child.signal_all if number in (*_TERMINATING, signal.SIGKILL) else self._child.signal
-            if self._recipients != "all" and number != signal.SIGKILL:
+            if self.recipients != "all" and number != signal.SIGKILL:
                 forward = self._child.signal_command
             forward(number)
+            if number in STOPPING:
+                self._child.interrupt_terminal_wait()
             self._work_had_sigterm |= number == signal.SIGTERM
             if self.ended_by == signal.SIGINT:  # Shells start background processes with SIGINT ignored.
                 self._child.signal(signal.SIGTERM)
@@ -196,8 +200,9 @@ class Signals:
             self._sigterm_due_at = math.inf
             self._child.flush_received_signals()
         for number, is_from_command, is_from_outside in self._child.take_received_signals():
+            self.was_group_signalled = True
             self._work_had_sigterm |= number == signal.SIGTERM and not is_from_command
-            may_be_from_terminal = self._child.has_terminal and not is_from_outside
+            may_be_from_terminal = self._child.terminal.exists and not is_from_outside
             is_typed = may_be_from_terminal and number in _KEYBOARD
             is_hangup = may_be_from_terminal and number == signal.SIGHUP
             if number in self._ignored or (is_from_command and not is_typed):
@@ -227,8 +232,8 @@ class Signals:
             self.was_told_to_stop = True
             self.stopped_by = self.stopped_by or number
             self.got_sigint |= number == signal.SIGINT
-            self.got_ctrl_c |= number == signal.SIGINT and self._child.is_in_foreground()
-        if self._recipients != "none":
+            self.got_ctrl_c |= number == signal.SIGINT and self._child.terminal.is_ours()
+        if self.recipients != "none":
             if not (self._single_sigterm and number == signal.SIGTERM):
                 self.send(number)
                 return

@@ -14,9 +14,11 @@ from lockd.run.messages import Messages
 from lockd.run.notices import Notices
 from lockd.run.outcome import Cause, Termination
 from lockd.run.signals import Signals
-from lockd.supervision.child import POLL_S, Child
+from lockd.supervision.child import BY_SIGNAL, POLL_S, Child
 from lockd.supervision.kernel import clock
+from lockd.supervision.launchers import PARALLEL, launcher_named
 from lockd.supervision.processes import Process
+from lockd.supervision.witness import NEEDS_TERMINAL, SPREAD_S, STOPPING
 from lockd.wording import duration, log_time, time_of_day
 
 if TYPE_CHECKING:
@@ -37,6 +39,11 @@ LEFTOVER_WAIT_S = 0.3
 MESSAGE_WAIT_S = 0.5
 """Before this process suspends itself, it waits this long for its message to be printed."""
 
+_FATAL = {signal.Signals[f"SIG{name}"] for name in ("KILL", "SEGV", "ABRT", "BUS", "ILL", "FPE", "TRAP", "SYS", "XFSZ")}
+"""A command that dies of one of these signals has crashed."""
+_ORDINARY_CODES = (129, 130)
+"""Programs exit with these by themselves, as git does after a usage error, so they do not stand for signals."""
+
 
 @dataclass(slots=True)
 class Supervisor:
@@ -45,7 +52,7 @@ class Supervisor:
     The command gets SIGKILL shortly before the lease expires, and SIGTERM `stop_timeout` seconds before that. If
     someone breaks the lock, or `time_limit` is reached, it gets SIGTERM at once, and SIGKILL after `break_timeout`
     seconds. With `waits_for_background`, the lock is also kept until the command's background processes have exited,
-    except daemons.
+    except daemons. If the command has crashed, they are stopped as at a time limit.
     """
 
     child: Child
@@ -62,9 +69,13 @@ class Supervisor:
     """Why the work was ended, if that was because of the lock."""
     exceeded_limit: float = field(default=0.0, init=False)
     """The time limit, once the work has been told to stop because of it."""
+    crashed_by: int = field(default=0, init=False)
+    """The signal that ended the command, once the processes that it left behind have been told to stop."""
     has_survivors: bool = field(default=False, init=False)
     _limit_ends: float = field(default=math.inf, init=False)
-    _kill_at: float = field(default=math.inf, init=False)  # When SIGKILL follows a break or the time limit.
+    _kill_at: float = field(default=math.inf, init=False)  # When SIGKILL follows a break, a crash or the time limit.
+    _checked_at: float = field(default=math.inf, init=False)
+    _last_pause: tuple[float, float] = field(default=(0.0, 0.0), init=False)  # When it began and ended.
     _is_broken: bool = field(default=False, init=False)
     _has_reported_denial: bool = field(default=False, init=False)
     _ended: float = field(default=0.0, init=False)  # The monotonic time at which the command exited.
@@ -73,7 +84,8 @@ class Supervisor:
     def start(self, environment: dict[str, str]) -> None:
         """Starts the command, unless the lock has been lost in the meantime."""
         self._enforce()
-        self.child.start(environment)
+        # Ctrl-C reaches a command without the terminal only if it is forwarded.
+        self.child.start(environment, shares_terminal=self.signals.recipients == "all")
         self._limit_ends = clock() + (self.time_limit or math.inf)
 
     def watch(self) -> None:
@@ -94,7 +106,9 @@ class Supervisor:
                 self.signals.stopped_by = self.signals.stopped_by or number
                 self.signals.was_told_to_stop = True
                 self.signals.send(number)
-            self._sleep(self._enforce())
+            pause = self._enforce()
+            terminal_pause = self.child.serve_terminal()
+            self._sleep(min(pause, terminal_pause))
 
     def _enforce(self) -> float:
         """Signals the command if its time is up or the lock is about to pass on. Returns how soon to check again."""
@@ -102,7 +116,7 @@ class Supervisor:
         if self.time_limit and clock() >= self._limit_ends:
             self._limit_ends = math.inf
             self.exceeded_limit = self.time_limit
-        is_due = self._is_broken or bool(self.exceeded_limit)
+        is_due = self._is_broken or bool(self.exceeded_limit or self.crashed_by)
         if is_due:
             self._kill_at = min(self._kill_at, clock() + self.break_timeout)
         pause = self.child.enforce(self._time_left, math.inf if is_due else self.stop_timeout)
@@ -121,7 +135,8 @@ class Supervisor:
     def _note_termination(self) -> None:
         """Records and reports the signals that this process or the watchdog has sent because of the lock."""
         child, before, what = self.child, self.termination, self._running_name()
-        has_other_cause = self.exceeded_limit or child.lost_helper
+        pause = self._measure_pause()
+        has_other_cause = self.exceeded_limit or self.crashed_by or child.lost_helper
         if has_other_cause and before is None and not self._is_broken and self._lock_time_left() > 0:
             if not child.may_kill and not self._has_reported_denial:
                 self._has_reported_denial = True
@@ -132,7 +147,7 @@ class Supervisor:
         elif child.is_killed or (child.is_terminated and self._is_broken):
             if before is None or before.cause is Cause.EXPIRING:
                 cause = Cause.EXPIRED if before and not self._is_broken else Cause.TAKEN
-                self.termination = Termination(cause, what, log_time())
+                self.termination = Termination(cause, what, log_time(), pause=pause)
             if not child.may_kill and self.termination and self.termination.is_killed:
                 self.termination = found = self.termination._replace(is_killed=False)
                 self._say(
@@ -140,11 +155,20 @@ class Supervisor:
                     "killed and keeps running. Someone else may hold the lock now"
                 )
         elif child.is_terminated and before is None:
-            self.termination = found = Termination(Cause.EXPIRING, what, log_time())
+            self.termination = found = Termination(Cause.EXPIRING, what, log_time(), pause=pause)
             self._say(
                 f"{found.at}: {self.names()} could not be renewed and expires in {duration(self.lock.remaining())}: "
                 f"sending SIGTERM to {found.what}, then SIGKILL"
             )
+
+    def _measure_pause(self) -> float:
+        """Returns for how long this process did not run, if a recent pause has used up much of the lease, or 0."""
+        now = clock()
+        if now - self._checked_at > max(1.5 * POLL_S, self.lock.ttl / 3):
+            self._last_pause = self._checked_at, now
+        self._checked_at = now
+        began, ended = self._last_pause
+        return ended - began if now - ended < self.lock.ttl / 2 and not self._is_broken else 0.0
 
     def warn_about_daemons(self) -> None:
         """Warns on stderr about daemons that the command started, because they keep running without the lock."""
@@ -177,7 +201,7 @@ class Supervisor:
         self.messages.say(f"lockd: {text}")
 
     def _was_ended(self) -> bool:
-        return bool(self.termination or self.exceeded_limit or self.child.lost_helper)
+        return bool(self.termination or self.exceeded_limit or self.crashed_by or self.child.lost_helper)
 
     def _running_name(self) -> str:
         return f"the background work of {self.what}" if self._ended else self.what
@@ -214,13 +238,31 @@ class Supervisor:
             return True
         tracked = self.child.remaining_work()
         if not tracked:
-            self.child.take_terminal()
+            self.child.terminal.take_back()
             return True
         self._ended = self._ended or time.monotonic()
-        if not self._has_reported and not was_ended and time.monotonic() - self._ended >= LEFTOVER_WAIT_S:
+        if was_ended:
+            return False
+        waited = time.monotonic() - self._ended
+        crash = self._crash_signal()
+        if crash and not any(map(_waits_for_remote_work, tracked)):
+            if waited >= SPREAD_S:  # Until then, the signal may turn out to be meant for the whole job.
+                self.crashed_by = crash
+        elif not self._has_reported and waited >= LEFTOVER_WAIT_S:
             self._has_reported = True
             self.messages.say("\n".join(self._leftover_message(tracked)))
         return False
+
+    def _crash_signal(self) -> int:
+        """Returns the signal with which the command has crashed, or 0. A shell reports it as an exit code.
+
+        A stopping signal counts if it went to the command alone. Otherwise its children may be cleaning up.
+        """
+        if self.child.code is None or self.child.status in _ORDINARY_CODES:
+            return 0
+        number = self.child.code - BY_SIGNAL
+        is_job_stopping = self.signals.stopped_by or self.signals.was_group_signalled
+        return number if number in _FATAL or (number in STOPPING and not is_job_stopping) else 0
 
     def _leftover_message(self, tracked: list[Process]) -> list[str]:
         """Returns the message that the lock stays held for the command's background processes."""
@@ -239,7 +281,7 @@ class Supervisor:
 
     def _handle_stop(self, number: int) -> None:
         """Handles a stop signal that our job received. The command did not get it, because it has its own group."""
-        if number in (signal.SIGTTIN, signal.SIGTTOU) and self.child.lend_terminal():
+        if number in NEEDS_TERMINAL and self.child.lend_terminal():
             self.signals.cancel_stop()
         else:
             self._stop(number, whole_job=False)
@@ -266,7 +308,7 @@ class Supervisor:
         left = self.lock.remaining()
         if left > 0:
             what = self._running_name()
-            how = "`fg` resumes" if self.child.has_terminal else "SIGCONT resumes"
+            how = "`fg` resumes" if self.child.terminal.exists else "SIGCONT resumes"
             self._say(
                 f"{what} is stopped, so {self.names()} is not being renewed and expires at "
                 f"{time_of_day(left)}, in {duration(left)}. {how} {what} until then, and kills it afterwards."
@@ -288,3 +330,8 @@ class Supervisor:
         self._enforce()  # The watchdog needs the latest deadline.
         self.child.stop()
         return True
+
+
+def _waits_for_remote_work(process: Process) -> bool:
+    """Returns whether this is a program such as ssh, whose work would go on without the lock if it were stopped."""
+    return launcher_named(process.name) not in (None, *PARALLEL)

@@ -2,7 +2,7 @@
 
 The child is forked first, while this process has one thread and has not loaded gRPC. It waits on a pipe until the lock
 is held, and then executes the command. It has its own process group, so that the whole group can be killed. It also
-gets the terminal, if there is one, and job control is relayed in both directions. A watchdog process stands between
+gets the terminal (see `terminal.py`), and job control is relayed in both directions. A watchdog process stands between
 this process and the child (see `watchdog.py`).
 
 The *tracked* processes are the command and its descendants, in any process group, except daemons. A daemon is a process
@@ -30,8 +30,9 @@ from lockd.supervision.inherited import restore_locale
 from lockd.supervision.kernel import is_readable, try_signal
 from lockd.supervision.launchers import LAUNCHERS, launcher_named
 from lockd.supervision.processes import Process, attached, descendants, group_of
+from lockd.supervision.terminal import Terminal
 from lockd.supervision.watchdog import Report, Watchdog
-from lockd.supervision.witness import ReceivedSignal, Witness
+from lockd.supervision.witness import NEEDS_TERMINAL, ReceivedSignal, Witness
 
 CANNOT_RUN = 126
 NOT_FOUND = 127
@@ -50,6 +51,9 @@ POLL_S = 1.0
 
 _POLL_MIN_S = 0.01
 _START_WAIT_S = 1.0
+_TERMINAL_POLL_S = 0.2
+_LATE_STOP_S = 3.0
+"""A process that stops within this time after its group was given the terminal is continued too."""
 _ENVIRONMENT_MAX = 1 << 20
 _IGNORED_BY_PYTHON = (signal.SIGPIPE, getattr(signal, "SIGXFSZ", signal.SIGPIPE))
 """Python ignores these signals. The command must not inherit that, so their default action is restored."""
@@ -63,13 +67,12 @@ class Child:
         command: list[str],
         *,
         streams: tuple[int, int, int] | None = None,
-        has_witness: bool = False,
+        needs_witness: bool = False,
         ends_daemons: bool = False,
     ) -> None:
         """Forks the process. `streams` replaces its stdin, stdout and stderr.
 
-        With `has_witness`, or on a terminal, the signals to its process group are recorded. With `ends_daemons`,
-        daemons are tracked like other processes.
+        With `ends_daemons`, daemons are tracked like other processes.
         """
         # Some parents leave SIGCHLD ignored, which would discard the exit code.
         ignores_children = signal.getsignal(signal.SIGCHLD) is signal.SIG_IGN
@@ -79,7 +82,6 @@ class Child:
         """These process groups are not the command's: our own, and those that a shell started before it exec'd us.
         """
         kernel.become_subreaper()
-        self._terminal = next((fd for fd in (0, 1, 2) if os.isatty(fd)), None)
         # In a pipeline, another process such as a pager may need the terminal too.
         self._wants_terminal = not (_is_pipe(0) or _is_pipe(1))
         read_fd, self._write_fd = os.pipe()
@@ -98,7 +100,10 @@ class Child:
         self.pid = self._watchdog.command_pid
         os.close(read_fd)
         os.close(closed_at_exec)
-        self._witness = Witness(self.pid) if has_witness or _has_terminal() else None
+        self._witness: Witness | None = Witness(self.pid)
+        self.terminal = Terminal(self.pid)
+        self._terminal_request = 0  # While the command waits for the terminal, this is the signal that stopped it.
+        self._late_stops_end = 0.0
         self._received_signals: list[ReceivedSignal] = []
         self.is_started = self.is_stopped = False
         self.status: int | None = None
@@ -111,7 +116,7 @@ class Child:
         """These say whether the work was sent SIGTERM or SIGKILL because of its deadline, here or by the watchdog."""
         self.may_kill = True
         """This is false if the work belongs to another user, so that SIGKILL was denied."""
-        self.needs_witness = has_witness
+        self.needs_witness = needs_witness
         """If this is true, the work is killed when its witness dies, because its exit code can no longer be trusted."""
         self.lost_helper = ""
         """This is "watchdog" or "witness" once someone has killed that process."""
@@ -131,18 +136,21 @@ class Child:
         """The command's exit code as a shell reports it, or None until it has exited."""
         return None if self.status is None else exit_code(self.status)
 
-    def start(self, environment: Mapping[str, str]) -> None:
+    def start(self, environment: Mapping[str, str], *, shares_terminal: bool = False) -> None:
         """Lets the child execute the command, with `environment` added to the inherited variables.
 
-        Call `enforce()` first, so that the command never runs without a deadline.
+        Call `enforce()` first, so that the command never runs without a deadline. With `shares_terminal`, a command
+        that runs beside other programs does not get the terminal until it uses it.
         """
         if self._witness and not self._witness.forget():  # The signals so far did not reach the command.
             self._note_lost_witness()
         if self.lost_helper:
             self.kill()
         self.is_started = True
+        if shares_terminal and self._wants_terminal and self.terminal.is_shared():
+            self._wants_terminal = False
         if self._wants_terminal:
-            self._give_terminal()
+            self.terminal.give()
         text = b"".join(_packed(part) for pair in environment.items() for part in pair)
         # A signal may already have killed the child.
         with contextlib.suppress(BrokenPipeError), open(self._write_fd, "wb") as pipe:
@@ -313,10 +321,10 @@ class Child:
             if os.WIFSTOPPED(status):
                 if pid == self.pid or self.code is not None:
                     self.is_stopped = True
-                    was_stopped |= self._was_stopped(os.WSTOPSIG(status))
+                    was_stopped |= self._was_stopped(pid, os.WSTOPSIG(status))
             elif pid == self.pid:
                 self.status = os.waitstatus_to_exitcode(status)
-                self.take_terminal()
+                self.terminal.take_back()
                 self._wants_terminal = False  # Its background processes may still ask for it.
         return was_stopped
 
@@ -326,17 +334,18 @@ class Child:
         Until the next `enforce()`, the watchdog sends only SIGKILL, because SIGTERM would have to resume them.
         """
         self._watchdog.spare_sigterm()
+        self._terminal_request = 0
         outside = (process for process in self._attached() if process.group != self.pid)
         self._stopped_outside = [process.pid for process in outside if not process.is_stopped]
         for pid in self._stopped_outside:
             try_signal(os.kill, pid, signal.SIGSTOP)
         self.signal(signal.SIGSTOP)
-        self.take_terminal()
+        self.terminal.take_back()
 
     def resume(self) -> None:
         """Continues the processes that `stop()` stopped, and gives the terminal back to the command if it wants it."""
         if self._wants_terminal:
-            self._give_terminal()
+            self.terminal.give()
         for pid in self._stopped_outside:
             try_signal(os.kill, pid, signal.SIGCONT)
         self._continue()
@@ -346,13 +355,14 @@ class Child:
 
         It returns whether the command had the terminal.
         """
-        if not self.take_terminal():
+        if not self.terminal.take_back():
             return False
         self._wants_terminal = False
         return True
 
     def _continue(self) -> None:
         self.is_stopped = False
+        self._terminal_request = 0
         self.signal(signal.SIGCONT)
 
     def _changes(self) -> Iterator[tuple[int, int]]:
@@ -430,59 +440,49 @@ class Child:
 
     # ---- the terminal
 
-    def _was_stopped(self, number: int) -> bool:
-        """Handles a stop by signal `number`, and returns whether the whole job should stop too."""
+    def serve_terminal(self) -> float:
+        """Continues a command that waits for the terminal once it can have it. Returns how soon to call this again."""
+        if self._witness and self._witness.terminal_request:
+            self._request_terminal(self._witness.terminal_request)
+            self._witness.terminal_request = 0
+        if self._terminal_request:
+            if self.terminal.claim(to_read=self._terminal_request == signal.SIGTTIN):
+                self._late_stops_end = kernel.clock() + _LATE_STOP_S
+                self._continue()
+        elif kernel.clock() < self._late_stops_end:
+            self._continue_late_stops()
+        else:
+            return math.inf
+        return _TERMINAL_POLL_S
+
+    def interrupt_terminal_wait(self) -> None:
+        """Continues a command that waits for the terminal, so that it can handle a signal."""
+        if self._terminal_request:
+            self._continue()
+
+    def _request_terminal(self, number: int) -> None:
+        self.terminal.open()
+        if self.terminal.exists:
+            self._wants_terminal = True
+            self._terminal_request = number
+
+    def _continue_late_stops(self) -> None:
+        """Continues programs such as ssh, which catch the terminal's signals and stop themselves afterwards."""
+        stopped = [each.pid for each in self._descendants() if each.group == self.pid and each.is_stopped]
+        if self.pid not in stopped:  # Otherwise `poll()` finds out why.
+            for pid in stopped:
+                try_signal(os.kill, pid, signal.SIGCONT)
+
+    def _was_stopped(self, pid: int, number: int) -> bool:
+        """Handles the stop of a process by signal `number`, and returns whether the whole job should stop too."""
         if number == signal.SIGSTOP:  # This is not job control. Whoever sent it may continue only the command.
             return False
-        if number in (signal.SIGTTIN, signal.SIGTTOU):  # The command tried to use the terminal.
-            self._wants_terminal = True
-            if self._terminal is None:
-                self._terminal = _controlling_terminal()  # It opened /dev/tty itself, for example to read a password.
-            if self._give_terminal():
-                self._continue()
+        if number in NEEDS_TERMINAL:
+            self._request_terminal(number)
+            if kernel.group_id(pid) in (self.pid, None) and self.terminal.is_in_our_job():
                 return False
-        self.take_terminal()
-        return self._terminal is not None
-
-    def take_terminal(self) -> bool:
-        """Takes the terminal back from the command, and returns whether the command had it."""
-        if self._foreground() != self.pid:
-            return False
-        self._set_foreground(os.getpgrp())
-        return True
-
-    def _give_terminal(self) -> bool:
-        """Gives the terminal to the command if this process has it, and returns whether it did."""
-        if self._foreground() != os.getpgrp():
-            return False
-        self._set_foreground(self.pid)
-        return True
-
-    def is_in_foreground(self) -> bool:
-        """Returns whether this process has the terminal, and so gets the signals of Ctrl-C and the like."""
-        return self._foreground() == os.getpgrp()
-
-    @property
-    def has_terminal(self) -> bool:
-        return self._terminal is not None
-
-    def _foreground(self) -> int | None:
-        """Returns the terminal's foreground process group.
-
-        It returns None if there is no terminal, if it belongs to another session, or if it was hung up.
-        """
-        try:
-            return None if self._terminal is None else os.tcgetpgrp(self._terminal)
-        except OSError:
-            return None
-
-    def _set_foreground(self, group: int) -> None:
-        """Makes a group the terminal's foreground group. A background process must block SIGTTOU to do so."""
-        assert self._terminal is not None
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
-        with contextlib.suppress(OSError):  # The group or the terminal is gone.
-            os.tcsetpgrp(self._terminal, group)
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        self.terminal.take_back()
+        return self.terminal.exists
 
 
 def exit_code(status: int) -> int:
@@ -509,20 +509,6 @@ def _is_pipe(fd: int) -> bool:
         return stat.S_ISFIFO(os.fstat(fd).st_mode)
     except OSError:  # The descriptor is closed.
         return False
-
-
-def _has_terminal() -> bool:
-    fd = _controlling_terminal()
-    if fd is not None:
-        os.close(fd)
-    return fd is not None
-
-
-def _controlling_terminal() -> int | None:
-    try:
-        return os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY | os.O_NONBLOCK)
-    except OSError:  # There is no controlling terminal.
-        return None
 
 
 def _packed(part: str) -> bytes:

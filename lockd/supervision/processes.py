@@ -33,6 +33,13 @@ class Process(NamedTuple):
     def is_stopped(self) -> bool:
         return self.state in _STOPPED
 
+    def has_input(self) -> bool:
+        """Returns whether the process is known to have a standard input other than /dev/null."""
+        try:
+            return os.readlink(f"/proc/{self.proc_pid or self.pid}/fd/0") != os.devnull
+        except OSError:
+            return False
+
     def described(self) -> str:
         """Describes the process for a message, by its shortened command line and its ID."""
         if self.pid < 0:

@@ -76,7 +76,7 @@ class _Runner:
         stdout = os.pipe()
         stderr = os.pipe()
         streams = stdin, stdout[1], stderr[1]
-        self._child = Child(request["command"], streams=streams, has_witness=True, ends_daemons=True)
+        self._child = Child(request["command"], streams=streams, needs_witness=True, ends_daemons=True)
         for fd in streams:
             os.close(fd)
         self._kept = {stdout[0]: b"", stderr[0]: b""}

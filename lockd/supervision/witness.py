@@ -1,7 +1,8 @@
 """Reports the stopping signals that are sent to a command's process group, such as the SIGINT of Ctrl-C.
 
 The supervisor is not in that group, so it would not know that a command which then exits with 0 was told to stop. The
-witness is a member of the group that does nothing but wait for those signals.
+witness is a member of the group that does nothing but wait for those signals. It also reports when any member is
+stopped for using the terminal, which otherwise only that member's parent would know.
 """
 
 import contextlib
@@ -11,9 +12,12 @@ import struct
 from typing import NamedTuple
 
 from lockd.supervision import kernel
+from lockd.supervision.processes import Process
 
 STOPPING = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGXCPU})
 """Work that gets one of these signals has been told to stop."""
+NEEDS_TERMINAL = frozenset({signal.SIGTTIN, signal.SIGTTOU})
+"""A group gets one of these signals if a member uses the terminal while another group has it."""
 SPREAD_S = 0.5
 """A sender that signals one process after another, as systemd and Slurm do, gets this long to reach them all."""
 
@@ -55,14 +59,19 @@ class Witness:
         os.close(write_fd)
         os.set_blocking(self._fd, False)
         self._collected: list[ReceivedSignal] = []
+        self.terminal_request = 0
+        """The latest signal of `NEEDS_TERMINAL` that has been read, or 0. Whoever handles it resets it."""
         self.was_killed = False
         """This is true if `dismiss()` found that someone had killed the witness."""
 
     def received_signals(self) -> list[ReceivedSignal]:
-        """Returns the newly received signals, without blocking."""
+        """Returns the newly received stopping signals, without blocking."""
         found = self._collected + self._read()
         self._collected = []
-        return [each for each in found if each.number != _FLUSH]
+        for each in found:
+            if each.number in NEEDS_TERMINAL:
+                self.terminal_request = each.number
+        return [each for each in found if each.number in STOPPING]
 
     def catch_up(self) -> bool:
         """Waits until the witness has reported all signals that have been sent so far. Returns false if it is dead.
@@ -103,12 +112,16 @@ class Witness:
         return [ReceivedSignal(*fields) for fields in _SIGNAL_RECORD.iter_unpack(kernel.read_available(self._fd))]
 
 
+def is_witness(process: Process) -> bool:
+    return process.name.startswith("witness-")
+
+
 def _watch(parent: int, group: int, write_fd: int) -> None:
     kernel.signal_when_parent_dies(signal.SIGKILL)
     kernel.become_helper(f"witness {parent}", {write_fd})
     os.set_blocking(write_fd, False)
     while os.getppid() == parent:
-        number, sender = kernel.wait_for_signal({*STOPPING, _FLUSH})
+        number, sender = kernel.wait_for_signal({*STOPPING, *NEEDS_TERMINAL, _FLUSH})
         if number == _FLUSH and os.getpgrp() != group:
             return
         if number == _FLUSH or sender != parent:

@@ -35,16 +35,18 @@ def test_cluster_knows_why_each_job_has_failed(hosts, lockd_client):
     hosts.write(
         **{"hung --time-limit 0.1": UNTIL_GO, "delayed --time-limit 0.1 --lock-delay 5": UNTIL_GO},
         killed="kill -USR1 $$",
+        crashed="sh -c 'sleep 600 & kill -KILL $$' && echo done",
         stopped=UNTIL_GO,
     )
     scheduler = hosts.start()
     hosts.reach()
-    for awaited in ("hung: failed", "delayed: failed", "killed: failed", "stopped: started"):
+    for awaited in ("hung: failed", "delayed: failed", "killed: failed", "crashed: failed", "stopped: started"):
         scheduler.wait_for(awaited)
     for awaited in ("lockd cron: waiting for", "stopped: failed"):
         scheduler.send(signal.SIGTERM)
         scheduler.wait_for(awaited)
     assert {each.name: (each.failure, each.failure_code, each.is_final) for each in lockd_client.runs()} == {
+        "crashed": ("exit_code", 137, True),
         "delayed": ("time_limit", 0, True),
         "hung": ("time_limit", 0, True),
         "killed": ("signal", signal.SIGUSR1, True),

@@ -1,5 +1,6 @@
 """Tests that `lockd run` holds the lock until the command's background processes have exited, except daemons."""
 
+import os
 import signal
 import sys
 from collections.abc import Iterator
@@ -9,7 +10,7 @@ import psutil
 import pytest
 
 from tests.cli.command import Started
-from tests.cli.running import ended_by, lockd_run, on_a_terminal, renewing_run, renews_from_now_on, run_of
+from tests.cli.running import ended_by, is_alive, lockd_run, on_a_terminal, renewing_run, renews_from_now_on, run_of
 from tests.cli.stacks import MAIN
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
@@ -37,7 +38,7 @@ def end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 
 def rest(process: Started) -> list[psutil.Process]:
     """Returns the processes below the watchdog of `lockd run`."""
-    (watchdog,) = psutil.Process(process.popen.pid).children()
+    (watchdog,) = [each for each in psutil.Process(process.popen.pid).children() if "watchdog" in each.name()]
     return watchdog.children(recursive=True)
 
 
@@ -103,6 +104,48 @@ def test_run_does_not_wait_for_child_processes_inherited_from_the_shell(node: Fa
         assert process.end() == (3, "", "")
     assert not node.holds
     end.touch()
+
+
+# ---- crashes
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
+@pytest.mark.parametrize(
+    ("crash", "code"),
+    [("kill -KILL $$", 137), ("kill -TERM $$", 143), ("ulimit -c 0; sh -c 'kill -SEGV $$'; exit $?", 139)],
+    ids=["killed", "terminated alone", "reported by a shell"],
+)
+def test_crash_stops_the_processes_that_the_command_left_behind(
+    node: FakeNode, end: Path, crash: str, code: int
+) -> None:
+    with Started(node, *lockd_run(f"trap '' TERM; ({UNTIL_TOLD}) & trap - TERM; echo $!; {crash}")) as process:
+        status, worker, said = process.end()
+    assert status == code
+    assert "so the processes that it left behind were stopped" in said
+    assert not is_alive(int(worker))
+    assert not node.holds
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
+def test_signal_to_the_whole_group_is_no_crash_and_lets_children_clean_up(node: FakeNode, end: Path) -> None:
+    with Started(node, *lockd_run(f"(trap '' TERM; echo $$; {UNTIL_TOLD}; echo clean) & wait")) as process:
+        os.killpg(int(process.line()), signal.SIGTERM)
+        assert "a is held until " in says_what_it_waits_for(process)
+        end.touch()
+        assert process.end() == (143, "clean\n", "")
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
+def test_crash_keeps_the_lock_while_ssh_waits_for_remote_work(node: FakeNode, end: Path, tmp_path: Path) -> None:
+    (tmp_path / "ssh").symlink_to("/bin/sh")
+    script = f"sleep 600 & {tmp_path}/ssh -c 'kill -KILL $PPID; {UNTIL_TOLD}; echo over'; true"
+    with Started(node, *lockd_run(script)) as process:
+        assert "a is held until " in says_what_it_waits_for(process)
+        end.touch()
+        assert process.end()[:2] == (137, "over\n")
 
 
 # ---- signals, and the loss of the lock

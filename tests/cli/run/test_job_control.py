@@ -180,6 +180,7 @@ def test_command_is_not_resumed_if_the_lock_was_lost_while_suspended(node: FakeN
         sleep_in_real_time(2.0)  # the ttl
         terminal.type('fg; echo "co"de $?\n')
         terminal.sees("the lock a was lost; sh was killed")
+        terminal.sees("`lockd run` did not run for ")
         terminal.sees("code 75")
         assert went_on.read_text() == before
 
@@ -303,3 +304,65 @@ def test_a_command_that_opens_the_terminal_by_itself_can_read_from_it(node: Fake
         terminal.type("7\n")
         terminal.sees("code 7")
         assert has_ended(lockd)
+
+
+# ---- several programs in one job
+
+
+@contextmanager
+def script_in_a_shell(node: FakeNode, folder: Path, script: str) -> Iterator[Terminal]:
+    """Runs a script as one job. It can call `run` for `lockd run`, and `./await FILE` to wait for a file."""
+    (folder / "await").write_text("#!/bin/sh\nuntil [ -e $1 ]; do sleep 0.05; done")
+    (folder / "await").chmod(0o755)
+    (folder / "script").write_text(f'run() {{ {sys.executable} -m lockd run "$@" </dev/tty; }}\n{script}')
+    with shell(node) as terminal:
+        terminal.type(f'cd {folder}; sh script; echo "co"de $?\n')
+        yield terminal
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+@pytest.mark.usefixtures("stall_free_clock")
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [("true", "stty sane"), ("stty sane", "run b -- stty sane"), ("stty sane", "run b -- timeout 600 stty sane")],
+    ids=["step without lockd", "two runs", "only a grandchild is stopped"],
+)
+def test_parallel_steps_that_use_the_terminal_finish(node: FakeNode, tmp_path: Path, first: str, second: str) -> None:
+    script = f"""
+        (./await a; {second}; touch b) </dev/tty &
+        run a -c '{first}; touch a; ./await b; {first}'
+    """
+    with script_in_a_shell(node, tmp_path, script) as terminal:
+        terminal.sees("code 0")
+    assert not node.holds
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+@pytest.mark.usefixtures("stall_free_clock")
+def test_run_gets_its_input_while_a_parallel_run_has_the_terminal(node: FakeNode, tmp_path: Path) -> None:
+    script = """
+        run a -c 'stty sane; touch a; ./await b' &
+        run b -c './await a; echo ready; read x; echo got $x; touch b'
+        wait
+    """
+    with script_in_a_shell(node, tmp_path, script) as terminal:
+        terminal.sees("ready")
+        terminal.type("hello\n")
+        terminal.sees("got hello")
+        terminal.sees("code 0")
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
+def test_only_run_of_a_script_starts_its_command_in_the_foreground(node: FakeNode, tmp_path: Path) -> None:
+    """Otherwise top would fail, and git would not show its progress."""
+    script = f"""
+        ./await end &
+        run a -- {sys.executable} -c 'import os; print(os.tcgetpgrp(0) == os.getpgrp())'
+        touch end
+    """
+    with script_in_a_shell(node, tmp_path, script) as terminal:
+        terminal.sees("True")
+        terminal.sees("code 0")

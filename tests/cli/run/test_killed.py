@@ -39,7 +39,7 @@ def test_killing_run_kills_all_descendants_but_daemons_before_the_lock_expires(
     process = sh.start("exec lockd run a -- sh job")
     daemon, workers = worker(sh, "daemon"), [worker(sh, name) for name in DESCENDANTS]
     try:
-        (watchdog,) = psutil.Process(process.pid).children()
+        (watchdog,) = [each for each in psutil.Process(process.pid).children() if "watchdog" in each.name()]
         eventually(lambda: daemon.parent() == watchdog)
         assert "lockd" not in " ".join([watchdog.name(), *watchdog.cmdline()]), "pkill -f lockd would kill it too"
         kill(process.pid, signal.SIGKILL)

@@ -44,7 +44,8 @@ def test_killed_srun_can_still_cancel_its_tasks(sh, lockd_client, failure):
         lockd_client.break_hold(token, reason="stuck")
     else:
         run = psutil.Process(process.pid)
-        (run if failure == "run is killed" else run.children()[0]).kill()
+        (watchdog,) = eventually(lambda: [each for each in run.children() if "watchdog" in each.name()])
+        (run if failure == "run is killed" else watchdog).kill()
     _, stdout, stderr = finish(process)
     assert (sh.folder / "cancelled").exists()
     assert not stdout

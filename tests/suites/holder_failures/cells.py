@@ -20,6 +20,7 @@ class Cell(NamedTuple):
         none                    The work finishes, which must be recorded.
         kill:ROLE               A supervising process gets SIGKILL.
         kill:witness            The innermost witness gets SIGKILL, and then the command's group gets SIGTERM.
+        crash                   The command gets SIGKILL, and leaves work behind that would never finish.
         time-limit              The work outlasts --time-limit.
         hidepid                 /proc hides the work, whose parents then die. It finishes later. This needs root.
         stop:ROLE               It gets SIGSTOP, and the cluster falls silent, so that the others must end the work.
@@ -47,6 +48,7 @@ def failures(holder: type[Holder]) -> list[str]:
         "none",
         *(f"{action}:{role}" for action in ("kill", "stop") for role in holder.roles),
         "kill:witness",
+        *(["crash"] if holder.has_running_command else []),
         *(["time-limit"] if holder.has_time_limit else []),
         *(["hidepid"] if os.geteuid() == 0 else []),
         "silence",

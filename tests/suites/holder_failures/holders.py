@@ -56,6 +56,7 @@ class Holder(ABC):
     """The supervising processes, from the outermost to the command's parent."""
     lock_roles: ClassVar[tuple[str, ...]] = ("lock",)
     has_time_limit: ClassVar[bool] = False
+    has_running_command: ClassVar[bool] = True
     locks: list[str]
     process: "subprocess.Popen[bytes]"
 
@@ -133,6 +134,8 @@ class NestedRun(PlainRun):
 
 class BackgroundRun(PlainRun):
     """This holder is a `lockd run --once` whose command has exited with 0, and left the work in the background."""
+
+    has_running_command = False
 
     def start(self) -> None:
         self.command = ["sh", "-c", '"$@" &', "sh", *self.command]

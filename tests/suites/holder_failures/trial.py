@@ -158,9 +158,12 @@ class _Trial:
             (self._folder / "finish").touch()
         elif action == "time-limit":
             pass  # The holder was started with a limit.
+        elif action == "crash":
+            (command,) = supervisors[self._holder.roles[-1]].children()
+            command.kill()
         elif action == "hidepid":
             shells = takewhile(lambda each: each not in supervisors.values(), worker.parents())
-            _signal_each(list(shells)[::-1], signal.SIGKILL)
+            _signal_each(list(shells)[::-1], signal.SIGUSR1)  # After SIGKILL, the work would be stopped at once.
             sleep_in_real_time(HIDDEN_S)
             (self._folder / "finish").touch()
         elif target == "witness":
