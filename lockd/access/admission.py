@@ -16,12 +16,14 @@ from msgspec import Struct
 from lockd.access import audit
 from lockd.access.authorization import AccessPolicy
 from lockd.access.idless_calls import IdlessCalls, has_generated_id, with_new_id
+from lockd.access.limits.long_calls import LongCalls
 from lockd.access.limits.per_caller import CallerLimits
 from lockd.access.limits.quotas import over_quota
 from lockd.access.prerequisites import catch_up, enable_version
 from lockd.access.revoked_waiters import RevokedWaiters
 from lockd.access.rules import rule_of
 from lockd.config import Limits
+from lockd.fd_limit import ConnectionLimits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.apply import VERSION, required_version
@@ -93,11 +95,17 @@ entry arrive in one call.
 class Admission:
     """Guards the Raft log: every command from a caller is checked and submitted through this class."""
 
-    def __init__(self, replica: ReplicaApi, limits: Limits, policy: AccessPolicy) -> None:
+    def __init__(
+        self, replica: ReplicaApi, limits: Limits, policy: AccessPolicy, ports: ConnectionLimits | None = None
+    ) -> None:
+        """`ports` has the limits on connections, if they may be lower than the configured one."""
         self.replica, self.limits, self.policy = replica, limits, policy
         self.is_stopping = False
         self.idless_calls = IdlessCalls()
         self.caller_limits = CallerLimits(replica, limits)
+        ports = ports or ConnectionLimits(limits.connections_max, limits.connections_max)
+        self.grpc_calls = LongCalls(ports.grpc, is_http=False)
+        self.http_calls = LongCalls(ports.http or limits.connections_max, is_http=True)
         self.parked: dict[Pending, asyncio.Future[o.Outcome]] = {}
         """The commands submitted by commit() that are waiting for a lock, with the futures for their outcomes."""
         self._revoked_waiters = RevokedWaiters(replica, policy)
@@ -117,6 +125,10 @@ class Admission:
         """
         return Timeout((work_ms or self.limits.default_deadline_ms) / 1000, adds_wait=True)
 
+    def long_calls(self, caller: Caller) -> LongCalls:
+        """Returns the long calls of the port that a caller uses."""
+        return self.http_calls if caller.peer.startswith("http:") else self.grpc_calls
+
     # -- one command
 
     async def commit(self, command: c.Command, caller: Caller, timeout: Timeout | None = None) -> o.Outcome:
@@ -125,7 +137,11 @@ class Admission:
         The timeout defaults to the caller's own deadline. Cancelling the task is treated as a disconnect of the caller.
         """
         timeout = timeout or (self.timeout() if caller.timeout_s is None else Timeout(caller.timeout_s))
-        with self.idless_calls.call() if has_generated_id(command) else nullcontext():
+        may_wait = type(command) is c.Acquire and command.wait_ms
+        with (
+            self.long_calls(caller).track(caller) if may_wait else nullcontext(),
+            self.idless_calls.call() if has_generated_id(command) else nullcontext(),
+        ):
             pending = Pending(command, weight(command), caller, time.monotonic())
             ended: asyncio.Future[o.Outcome] = asyncio.get_running_loop().create_future()
             self.submit([pending], timeout, partial(self._resolve, ended))

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Sequence
 
 from lockd.access.authorization import AccessPolicy
+from lockd.access.expiring_clients import ExpiringClients, client_name
 from lockd.pki.names import CLIENT
 from lockd.serving.errors import Reason, Refused
 from lockd.serving.identity import Certificate, Identity, secret_of
@@ -14,13 +15,14 @@ CatchUp = Callable[[], Awaitable[bool]]
 class Authentication:
     """Authenticates callers against the access tokens and client certificates that the cluster accepts."""
 
-    def __init__(self, policy: AccessPolicy, catch_up: CatchUp, is_node: IsNode) -> None:
+    def __init__(self, policy: AccessPolicy, catch_up: CatchUp, is_node: IsNode, expiring: ExpiringClients) -> None:
         """Sets up authentication with two callbacks.
 
         `catch_up` waits until this node has applied everything committed so far, and returns whether that succeeded.
         `is_node` returns whether a certificate with the given subject alternative names belongs to a cluster member.
         """
         self._policy, self._catch_up, self._is_node = policy, catch_up, is_node
+        self._expiring = expiring
 
     async def identity(self, authorization: Sequence[str], certificate: Certificate | None) -> Identity:
         """Returns the caller's identity, given all its `authorization` headers. Raises Refused if
@@ -56,7 +58,7 @@ class Authentication:
         """
         if self._is_node(certificate.names):
             raise Refused(Reason.UNAUTHENTICATED, "a node's certificate cannot be used as a client certificate")
-        ours = sorted(name.removeprefix(CLIENT) for name in certificate.names if name.startswith(CLIENT))
-        if len(ours) > 1:
+        if sum(name.startswith(CLIENT) for name in certificate.names) > 1:
             raise Refused(Reason.UNAUTHENTICATED, "the client certificate names more than one client")
-        return ours[0] if ours else certificate.common_name
+        self._expiring.note(certificate)
+        return client_name(certificate)

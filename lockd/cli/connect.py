@@ -118,7 +118,7 @@ def _fail(error: "LockdError") -> NoReturn:
         exits.fail(f"{escaped(shorten_grpc_error(error.last_error))}\n{what}", exits.UNAVAILABLE)
     code, what = outcomes.get(type(error), (exits.SOFTWARE, "the call failed on the node"))
     tried = f" (tried {', '.join(error.endpoints)})" if len(error.endpoints) > 1 else ""
-    if isinstance(error, client.Unavailable) and error.reason != "NO_LEADER":
+    if isinstance(error, client.Unavailable) and error.reason not in ("NO_LEADER", "NODE_FULL"):
         what = f"no node answered, and {what}"
     message = f"{what}{tried}: {escaped(shorten_grpc_error(error.last_error))}"
     if error.reason == "QUOTA_REACHED":  # The node's message needs no additions.

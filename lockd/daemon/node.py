@@ -28,7 +28,7 @@ from lockd.daemon.cpu_time import cpu_clock
 from lockd.daemon.reload import Reloader, client_cert_status
 from lockd.daemon.services import Services
 from lockd.daemon.systemd import SystemdNotifier
-from lockd.fd_limit import connection_limits
+from lockd.daemon.usage import measure
 from lockd.history.attached import AttachedHistory
 from lockd.history.retention import IN_MEMORY, Retention
 from lockd.metrics.leaderless import LeaderlessWarning
@@ -63,6 +63,9 @@ HEALTH_INTERVAL_S = 0.1
 POLL_INTERVAL_S = 1.0
 """The interval, in seconds, of slower checks, such as for changed certificate and token files and for free disk space.
 """
+
+USAGE_INTERVAL_S, CLIENTS_INTERVAL_S = 5.0, 600.0
+"""The intervals, in seconds, at which the node measures its usage and checks the certificates of open connections."""
 
 RECONNECT_BATCH = 20
 """After certificates change, this many streams and watches are asked to reconnect every HEALTH_INTERVAL_S."""
@@ -202,11 +205,7 @@ class Node:
         self.services.cluster.has_next_peer_secret = bool(config.next_peer_secret)
         self._systemd = SystemdNotifier(os.environ, self.services.health.live, self.services.health.serving)
         self._reconnecting: asyncio.Task[None] | None = None
-        connections = connection_limits(
-            config.limits.connections_max,
-            serves_http=config.http is not None,
-            serves_redis=config.redis_listen is not None,
-        )
+        connections = self.services.connection_limits
         requires_client_certs = config.tls is not None and config.tls.client_certificates == "required"
         http = HttpListener(
             self.services.web,
@@ -416,6 +415,7 @@ class Node:
         logged_leader: int | None = None
         serving = False
         remind_at = poll_at = loop.time() + POLL_INTERVAL_S
+        measure_at = check_clients_at = loop.time()
         election_max_ms = self._config.timing.election_timeout_max_ms
         leaderless = LeaderlessWarning(
             self.replica.status, self.services.diagnosis.peer_leaders, election_max_ms, loop.time()
@@ -434,6 +434,13 @@ class Node:
                 leaderless.poll(loop.time(), votes=replica.has_joined)
                 if self._tls:
                     self._tls.client_certs.sweep()
+            if loop.time() >= measure_at:
+                measure_at = loop.time() + USAGE_INTERVAL_S
+                usages = measure(self._config, self.services, self.listeners, self.redis)
+                self.services.cluster.capacity.update(usages, loop.time())
+            if loop.time() >= check_clients_at:
+                check_clients_at = loop.time() + CLIENTS_INTERVAL_S
+                self._note_client_certificates()
             leader = replica.leader
             if leader != logged_leader:
                 logged_leader = leader
@@ -442,6 +449,15 @@ class Node:
                 remind_at = loop.time() + (GRACE_REMINDER_S if replica.grace else JOIN_REMINDER_S)
                 self._log_why_not_joined()
             await asyncio.sleep(HEALTH_INTERVAL_S)
+
+    def _note_client_certificates(self) -> None:
+        """Records the certificates of long-lived connections, which may have authenticated months ago."""
+        ports = (self.services.admission.grpc_calls, self.services.admission.http_calls)
+        certificates = {caller.certificate for port in ports for caller in port.callers.values()}
+        if self.redis:
+            certificates |= {connection.session.certificate for connection in self.redis.connections}
+        for certificate in sorted(filter(None, certificates), key=lambda each: -each.expires):  # The last one counts.
+            self.services.cluster.expiring_clients.note(certificate)
 
     def _log_why_not_joined(self) -> None:
         replica = self.replica

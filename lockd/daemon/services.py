@@ -15,6 +15,7 @@ from lockd.access.read_barrier import ReadBarrier
 from lockd.clock import Clock
 from lockd.config import Config, NodeAddress, address
 from lockd.daemon.precheck import precheck
+from lockd.fd_limit import connection_limits
 from lockd.gateway.application import application
 from lockd.history.recorder import History
 from lockd.machine.outcomes import Event
@@ -81,7 +82,12 @@ class Services:
         """
         limits, history = config.limits, replica.history
         assert isinstance(history, History)
-        self.admission = Admission(replica, limits, policy)
+        self.connection_limits = connection_limits(
+            config.limits.connections_max,
+            serves_http=config.http is not None,
+            serves_redis=config.redis_listen is not None,
+        )
+        self.admission = Admission(replica, limits, policy, self.connection_limits)
         self.watch_hub = WatchHub(replica.state.scalars.revision, limits.events_kept_max, limits.watchers_max)
         calls = self._calls = CallMetrics(spans.if_configured())
         self._locks, self._writes = LockMetrics(), WriteMetrics()
@@ -126,7 +132,9 @@ class Services:
         )
         services: dict[ServiceDescriptor, tuple[object, ...]] = dict.fromkeys(_LOCKD.values(), parts)
         services[_LOCKAPI["Locking"]] = (Locking(self.admission),)
-        authentication = Authentication(policy, ReadBarrier(replica.calls.pass_barrier).catch_up, is_node)
+        authentication = Authentication(
+            policy, ReadBarrier(replica.calls.pass_barrier).catch_up, is_node, cluster.expiring_clients
+        )
         self.health = NodeHealth(self.admission, expires)
         monitor = Exporter(
             Sources(
@@ -142,6 +150,8 @@ class Services:
                 runs_max=limits.runs_max,
                 expires=expires,
                 disk=self.disk,
+                capacity=cluster.capacity,
+                expiring_clients=cluster.expiring_clients,
                 redis_connections=redis_connections,
             )
         )

@@ -15,6 +15,7 @@ from lockd.diagnosis.health import (
     is_newest_in_force,
     pending_version,
     reported_problems,
+    reported_warnings,
     second_peer_secret,
     several_clusters,
     waiting_nodes,
@@ -94,9 +95,9 @@ def diagnose(
     yield from quotas(statuses, suggest)
     yield from (Finding("redis", what, do) for what, do in refused_commands(statuses))
     yield from clocks(answers)
-    for line in expiring(answers, file):
+    for line, about in (dict.fromkeys(expiring(answers, file), "certificates") | reported_warnings(statuses)).items():
         what, _, do = line.partition(". ")
-        yield Finding("certificates", what, do)
+        yield Finding(about, what, do)
 
 
 def largest_cluster(answers: tuple[StatusResult, ...]) -> tuple[StatusResult, ...]:
@@ -183,6 +184,11 @@ def _connection_advice(error: str) -> str:
         return "Correct the port in --endpoint, LOCKD_ENDPOINTS or client.toml."
     if "refused" in error:
         return "Check that lockd is running on that host (systemctl status lockd) and listening on this address."
+    if "connections_max" in error:
+        return (
+            "If the node's log warns of too many connections, follow its advice. Otherwise pass this cluster's CA "
+            "certificate with --cacert or --cluster FILE, and a valid client certificate if the nodes require one."
+        )
     if "TLS" in error or "cacert" in error or "certificate" in error:
         return "Pass this cluster's CA certificate with --cacert, or use --cluster FILE."
     if "resol" in error.lower() or "DNS" in error:
@@ -398,7 +404,9 @@ def limits(statuses: Statuses, suggest: Suggest = shell_command) -> Iterator[Fin
         for limit, count in sorted(status.recently_refused.items()):
             if count >= REPEATED_REFUSALS and not limit.isupper():
                 advice = f"If it needs more, raise limits.{escaped(limit)} in cluster.yml."
-                if limit in FIXED_LIMITS:
+                if limit == "connections_max":
+                    advice += " The limit on open files (ulimit -n) must allow for it."
+                elif limit in FIXED_LIMITS:
                     advice = "The limit cannot be raised, so it must make fewer of these calls at a time."
                 yield Finding(
                     "limits",

@@ -70,9 +70,7 @@ def why_no_leader(answers: tuple[StatusResult, ...]) -> str:
         return "there is no leader until the grace period of the restore is over"
     if not no_quorum(up, total) and no_quorum(up - len(found.uncounted), total):
         return f"there is no leader: {nodes_up(up, total)}, but {named_nodes(found.uncounted)} cannot vote"
-    return (
-        no_quorum(up, total) or f"there is no leader, but {nodes_up(up, total)}: they should elect one within seconds"
-    )
+    return no_quorum(up, total) or f"there is no leader, although {nodes_up(up, total)}"
 
 
 def health(answers: tuple[StatusResult, ...]) -> str:
@@ -98,16 +96,23 @@ def expiring(answers: tuple[StatusResult, ...], cluster: Path | None) -> list[st
 
     `cluster` is the path of cluster.yml, if it is known.
     """
-    file, found = shell_word(str(cluster)) if cluster else "FILE", []
+    file, found = shell_word(str(cluster)) if cluster else "cluster.yml", []
     for status in (answer.status for answer in answers if answer.status is not None):
         left = status.certificate_expires - time.time()
         if status.certificate_expires and left < EXPIRES_SOON_S:
             expiry = f"expires in {duration(left)}" if left > 0 else "has expired"
             found.append(
-                f"the certificate of node {status.node_id} {expiry}. Run on its host: "
-                f"lockd certs node --cluster {file} --id {status.node_id} --renew"
+                f"the certificate of node {status.node_id} {expiry}. "
+                f"Run `lockd certs node --cluster {file} --id {status.node_id} --renew` where the CA's key is, and "
+                "copy the new files to the node. If it is the CA that expires, see "
+                "docs/operations/security.md#replace-the-ca."
             )
     return found
+
+
+def reported_warnings(statuses: Iterable["Status"]) -> dict[str, str]:
+    """Returns the nodes' warnings of what will soon fill up or expire, as a map from each message to its kind."""
+    return {escaped(each.message): escaped(each.kind) for status in statuses for each in status.warnings}
 
 
 def pending_upgrade(answers: tuple[StatusResult, ...]) -> list[str]:

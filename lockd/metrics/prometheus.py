@@ -13,10 +13,12 @@ from prometheus_client.registry import Collector, CollectorRegistry
 
 from lockd import __version__
 from lockd.access.authorization import AccessPolicy
+from lockd.access.expiring_clients import ExpiringClients, client_name
 from lockd.access.redis_refusals import Cause
 from lockd.machine.apply import VERSION
 from lockd.machine.state import State
 from lockd.metrics import modes, runs
+from lockd.metrics.capacity import Capacity
 from lockd.metrics.disk import Disk
 from lockd.metrics.health import NodeHealth
 from lockd.metrics.labels import fixed_prefix
@@ -81,6 +83,8 @@ class Sources:
     expires: Callable[[], datetime | None]
     """Returns when the node's certificate expires, or None without TLS."""
     disk: Disk
+    capacity: Capacity
+    expiring_clients: ExpiringClients
     redis_connections: Callable[[], int] | None = None
 
 
@@ -124,6 +128,7 @@ class NodeCollector(Collector):
         if not self._is_restricted:
             yield from self._calls()
             yield from self._totals()
+            yield from self._running_out()
         yield from self._quotas()
         yield from modes.semaphores(self._sources.replica.state, self._sources.locks.templates, self._can_see)
         yield from runs.jobs(self._sources.replica.state, self._can_see)
@@ -217,6 +222,21 @@ class NodeCollector(Collector):
         )
         yield from modes.totals(self._sources.replica.state)
         yield from runs.totals(self._sources.replica.state, self._sources.runs_max)
+
+    def _running_out(self) -> Iterator[Metric]:
+        used = Gauge("lockd_capacity_used", "How much of a resource this node uses.", labels=["resource"])
+        limit = Gauge("lockd_capacity_max", "The effective limit of a resource on this node.", labels=["resource"])
+        for usage in self._sources.capacity.usages:
+            used.add_metric([usage.resource], usage.used)
+            limit.add_metric([usage.resource], usage.limit)
+        expiry = Gauge(
+            "lockd_client_certificate_expiry_timestamp_seconds",
+            "When a client's certificate expires, in Unix time. Only those that are due for renewal are listed.",
+            labels=["client", "address"],
+        )
+        for client in self._sources.expiring_clients.current():
+            expiry.add_metric([client_name(client.certificate), client.certificate.host], client.certificate.expires)
+        yield from (used, limit, expiry)
 
     def _quotas(self) -> Iterator[Metric]:
         """Yields the metrics of the quotas that the caller may see, or nothing if there are none."""

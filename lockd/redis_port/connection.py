@@ -3,7 +3,6 @@
 import asyncio
 import select
 import socket
-import ssl
 import time
 from collections import deque
 from collections.abc import Callable
@@ -71,16 +70,15 @@ class Connection(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(WRITE_BUFFER_BYTES)
-        peer_cert = transport.get_extra_info("peercert")
-        if peer_cert:
-            self._expires = ssl.cert_time_to_seconds(peer_cert["notAfter"])
+        if certificate := certificate_of(transport):
+            self._expires = certificate.expires
         self.session = Session(
             id=self._id,
             address=address(*_host_and_port(transport.get_extra_info("peername"))),
             local_address=_host_and_port(transport.get_extra_info("sockname")),
             is_connected=self._is_connected,
             wait_for_turn=self._wait_for_turn,
-            certificate=certificate_of(peer_cert) if peer_cert else None,
+            certificate=certificate,
         )
         self._socket: socket.socket = transport.get_extra_info("socket")
         self.task = asyncio.get_running_loop().create_task(self._serve())

@@ -57,6 +57,11 @@ class RedisListener:
         """Whether any client is waiting for a reply."""
         return any(connection.is_busy for connection in self.connections)
 
+    @property
+    def busy_connections(self) -> int:
+        """The number of connections that a new one could not replace."""
+        return max(0, len(self.connections) - len(self._evictable))
+
     def open(self) -> None:
         """Starts serving. Raises OSError if the port cannot be bound."""
         try:

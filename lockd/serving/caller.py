@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 
 from lockd.config import Limits
+from lockd.serving.identity import Certificate
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,6 +19,7 @@ class Caller:
     credential: str = ""
     limits: Limits | None = None
     """The limits on the fields of this caller's commands, if its front end needs others than the node's."""
+    certificate: Certificate | None = None
     key: str = field(init=False)
     """The key under which per-caller limits count this call. Without an identity, each connection counts
     as a caller.

@@ -22,6 +22,7 @@ class Reason(Enum):
     OUTCOME_UNKNOWN = "the request may or may not have been done; retry with the same request ID"
     DEADLINE_REACHED = "the call's deadline passed while the request was waiting for the lock"
     LIMIT_REACHED = "a limit of this node was reached; nothing was done"
+    NODE_FULL = "this node has no room for another call that waits: try another node; nothing was done"
     QUOTA_REACHED = "the request would exceed a quota; nothing was done"
     OLDER_NODES = "some nodes run an older lockd that does not support this: upgrade all nodes first; nothing was done"
     STOPPING = "this node is stopping; nothing was done"

@@ -1,5 +1,6 @@
 """Defines what a caller presents to authenticate, who it then is, and what it is allowed to do."""
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
@@ -33,11 +34,15 @@ class Grant:
 
 
 class Certificate(NamedTuple):
-    """Contains the names in a verified client certificate."""
+    """Contains the names and the validity of a verified client certificate."""
 
     common_name: str = ""
     names: frozenset[str] = frozenset()
     """The subject alternative names: URIs, DNS names and IP addresses."""
+    begins: float = 0.0
+    expires: float = math.inf
+    host: str = ""
+    """The address from which the certificate was presented."""
 
 
 class Authenticator(Protocol):

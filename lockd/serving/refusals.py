@@ -24,6 +24,7 @@ class Refusals:
         """The number of refusals, by the name of the limit that was reached, or else by reason."""
         self._minutes: deque[tuple[float, Counter[str]]] = deque(maxlen=RECENT_MINUTES)
         self._log = RateLimitedLog(log)
+        self._limits_log = RateLimitedLog(structlog.get_logger("lockd"))
 
     @property
     def recent(self) -> Counter[str]:
@@ -32,14 +33,16 @@ class Refusals:
         return sum((counts for minute, counts in self._minutes if minute > too_old), Counter())
 
     def record(self, refused: Refused, peer: str, identity: str = "") -> None:
-        """Counts one refusal, and logs it if access was denied. `peer` is the caller's address and port in gRPC's
-        format.
+        """Counts one refusal, and logs it if access was denied or a limit was reached. `peer` is the caller's address
+        and port in gRPC's format.
         """
         self.count(refused.limit or refused.reason.name)
         if refused.reason in _DENIED:
             host = peer.rpartition(":")[0]
             fields = {"reason": refused.reason.name, "identity": identity, "peer": host}
             self._log.warning("access denied", detail=str(refused), **fields)
+        elif refused.limit and refused.reason in (Reason.LIMIT_REACHED, Reason.NODE_FULL):
+            self._limits_log.warning("a limit has refused a call", limit=refused.limit, detail=str(refused))
 
     def count(self, cause: str) -> None:
         minute = monotonic() // 60

@@ -5,11 +5,12 @@ groups:
   - name: lockd
     rules:
       - alert: LockdNoLeader
-        expr: sum by (job) (lockd_raft_role{role="leader"}) == 0
+        # The followers know their leader, even if Prometheus does not scrape it.
+        expr: max by (job) (lockd_raft_leader_id) == 0
         for: 30s
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.job }} has no leader and cannot grant, renew or release locks"
+          summary: "The scraped nodes of {{ $labels.job }} have no leader, and cannot grant, renew or release locks"
           runbook: docs/alerts.md#lockdnoleader
           description: >-
             The cluster elects a leader as soon as a quorum of nodes can reach each other. Start the nodes that are
@@ -21,11 +22,11 @@ groups:
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} is not responding"
+          summary: "Prometheus cannot scrape {{ $labels.instance }}"
           runbook: docs/alerts.md#lockdnodedown
           description: >-
-            The cluster works as long as it has a quorum, but now tolerates one failure fewer. The end of the node's log
-            shows why it stopped. If its disk is lost, start it with an empty data directory.
+            If the node is down, the cluster tolerates one failure fewer, and the end of the node's log shows why it
+            stopped. If it is running, or was moved or removed, check Prometheus's targets and credentials.
 
       - alert: LockdNoTargets
         expr: >-
@@ -49,7 +50,7 @@ groups:
           runbook: docs/alerts.md#lockdnotready
           description: >-
             Find the failing check at {{ $labels.instance }}/readyz, over HTTPS if the cluster has TLS. If it is
-            "leader", the node cannot reach its peers. Check the network, the peer_port and the certificates. If it is
+            "leader", check the other nodes, the network and the certificates, or after a restore lockd grace. If it is
             "disk", the node's disk hangs, or is far slower than those of the others. If it is "certificate", the
             node's certificate has expired.
 
@@ -85,9 +86,11 @@ groups:
             restart the process, which would also lose the lines that wait in its memory.
 
       - alert: LockdCallsFail
+        # The second condition keeps a few brief elections from adding up to five minutes.
         expr: >-
           sum by (job) (rate(lockd_calls_total{outcome=~"NO_LEADER|NO_ANSWER|OUTCOME_UNKNOWN|INTERNAL"}[5m]))
           / sum by (job) (rate(lockd_calls_total[5m])) > 0.01
+          and sum by (job) (rate(lockd_calls_total{outcome=~"NO_LEADER|NO_ANSWER|OUTCOME_UNKNOWN|INTERNAL"}[2m])) > 0
         for: 5m
         labels: {severity: page}
         annotations:
@@ -123,8 +126,10 @@ groups:
 
       - alert: LockdManyElections
         # A node that has restarted may cause two elections: one as it stops, and one if it has the highest priority.
+        # A node without a leader may have an old term, and a restore raises the term by billions.
         expr: >-
-          max by (job) (lockd_raft_term) - min_over_time(max by (job) (lockd_raft_term)[15m:30s])
+          max by (job) (lockd_raft_term)
+          - min_over_time(max by (job) (lockd_raft_term unless lockd_raft_leader_id == 0)[15m:30s]) < 2 ^ 32
           > 3 + 2 * (
             sum by (job) (time() - process_start_time_seconds < bool 20 * 60) or 0 * max by (job) (lockd_raft_term)
           )
@@ -141,7 +146,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "Node {{ $labels.peer }} of {{ $labels.job }} is {{ $value }} log entries behind"
+          summary: "Node {{ $labels.peer }} of {{ $labels.job }} is down, or over 1,000 log entries behind"
           runbook: docs/alerts.md#lockdpeerlags
           description: >-
             The node cannot help to commit new entries until it has caught up. If it is down, start it. Otherwise, check
@@ -159,14 +164,49 @@ groups:
             Free some space on the file system of data_dir; the node needs a few hundred MiB.
 
       - alert: LockdCertificateExpires
-        expr: lockd_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: lockd_certificate_expiry_timestamp_seconds < time() + 14 * 86400
         labels: {severity: ticket}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          summary: "The certificate of {{ $labels.instance }} is only valid until {{ $value | humanizeTimestamp }}"
           runbook: docs/alerts.md#lockdcertificateexpires
           description: >-
-            After that, clients and peers cannot connect to the node. Replace the files listed under tls in cluster.yml,
-            and the node picks them up within a second.
+            After that, clients and peers cannot connect to it. For a node, lockd status prints the command that renews
+            it. For a workflow service, replace tls_cert and tls_key. Neither needs a restart.
+
+      - alert: LockdClientCertificateExpires
+        expr: min by (job, client, address) (lockd_client_certificate_expiry_timestamp_seconds)
+        labels: {severity: ticket}
+        annotations:
+          summary: >-
+            The certificate of the client {{ $labels.client }} at {{ $labels.address }} is only valid until
+            {{ $value | humanizeTimestamp }}
+          runbook: docs/alerts.md#lockdclientcertificateexpires
+          description: >-
+            After that, the client cannot connect. If lockd issued the certificate, run
+            `lockd certs client {{ $labels.client }} --cluster cluster.yml --renew` where the CA's key is. Install the
+            new files on the client's host, and run `lockd status` with them, so that every node sees them.
+
+      - alert: LockdNodeNearlyFull
+        # Run records and the manifest have alerts of their own.
+        expr: lockd_capacity_used{resource!~"run_record.*|manifest_bytes"} / lockd_capacity_max > 0.8
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its {{ $labels.resource }}"
+          runbook: docs/alerts.md#lockdnodenearlyfull
+          description: >-
+            Near the limit, the node turns newcomers away. Its log and lockd doctor name the setting in cluster.yml, or
+            else the limit on open files. Raise that, and restart the nodes one at a time, the fullest last.
+
+      - alert: LockdRestartDue
+        expr: lockd_capacity_used{resource="manifest_bytes"} / lockd_capacity_max > 0.8
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} needs a restart to shrink the manifest of its store"
+          runbook: docs/alerts.md#lockdrestartdue
+          description: >-
+            LevelDB's manifest grows while a node runs, and so does the memory that its next start needs. Restart the
+            nodes one at a time, and run lockd status --wait after each.
 
       - alert: LockdLimitReached
         expr: sum by (job, limit) (rate(lockd_limit_refusals_total[5m])) > 0.1
@@ -176,8 +216,8 @@ groups:
           summary: "{{ $labels.job }} is rejecting calls because of {{ $labels.limit }}"
           runbook: docs/alerts.md#lockdlimitreached
           description: >-
-            Find the client that gets LIMIT_REACHED errors. It may be retrying without a delay, or leaking locks or
-            sessions. If it needs more, raise {{ $labels.limit }} under limits in cluster.yml.
+            Find the client that gets LIMIT_REACHED or NODE_FULL. It may be retrying without a delay, or leaking locks
+            or sessions. If it needs more, lockd doctor says how to raise the limit.
 
       - alert: LockdRedisCommandsRefused
         expr: sum by (job, instance, cause) (increase(lockd_redis_refusals_total[1h])) > 0
@@ -217,10 +257,11 @@ groups:
         expr: min by (job, name) (lockd_periodic_job_failed unless on (job, instance) lockd_ready == 0) > 0
         labels: {severity: ticket}
         annotations:
-          summary: "The last attempt of the scheduled job {{ $labels.name }} failed"
+          summary: "The last attempt of the scheduled job {{ $labels.name }} failed, or its result was lost"
           runbook: docs/alerts.md#lockdperiodicjobfailed
           description: >-
-            Its command failed, or its holder died or lost the lock. Use lockd runs list NAME to see where and when.
+            Its command failed, its holder died or lost the lock, or a backup from during the run was restored.
+            Use lockd runs list NAME to see where and when.
             The alert ends with the job's next success, or with lockd runs forget NAME --job.
 
       - alert: LockdPeriodicJobOverdue
@@ -245,15 +286,15 @@ groups:
           summary: "{{ $labels.job }} has used {{ $value | humanizePercentage }} of its room for run records"
           runbook: docs/alerts.md#lockdrunrecordsnearlyfull
           description: >-
-            At 100%, work with a new key is refused, except for scheduled jobs that have run before. Use lockd runs list
+            From 90%, new keys can be refused, except for scheduled jobs that have run before. Use lockd runs list
             to see whose records these are, and lockd runs forget --prefix to remove them. Keep them for a shorter time,
             set a quota, or raise limits.runs_max and limits.state_bytes_max in cluster.yml.
 
       - alert: LockdLeasesExpire
+        # A node that catches up counts old events too, and one that is cut off counts none.
         expr: >-
-          max by (job) (increase(lockd_lock_events_total{event="expired"}[30m])) > 10
-          and max by (job) (increase(lockd_lock_events_total{event="expired"}[30m]))
-          > 0.1 * max by (job) (increase(lockd_lock_events_total{event="granted"}[30m]))
+          min by (job) (increase(lockd_lock_events_total{event="expired"}[30m]) and on (job, instance) lockd_ready == 1)
+          > 10 > 0.1 * max by (job) (increase(lockd_lock_events_total{event="granted"}[30m]))
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value | humanize }} locks of {{ $labels.job }} expired instead of being released"

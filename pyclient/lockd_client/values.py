@@ -689,6 +689,7 @@ class Status:
             is empty if the node does not know.
         restored_token: Holds with a fencing token up to this one come from the backup that the cluster was restored
             from. It is 0 unless the node took part in the restore.
+        warnings: What will soon fill up or expire, with the kind ``limits`` or ``certificates``.
     """
 
     node_id: int
@@ -735,6 +736,7 @@ class Status:
     has_next_peer_secret: bool = False
     commit: str = ""
     restored_token: int = 0
+    warnings: tuple[Problem, ...] = ()
 
 
 class Role(StrEnum):

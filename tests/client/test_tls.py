@@ -141,6 +141,7 @@ def test_error_suggests_omitting_cacert_if_the_node_has_no_tls(authority: Certif
 def test_error_suggests_setting_cacert_if_the_node_requires_tls(node: FakeNode) -> None:
     for error in failing(node):
         assert "the node closed the connection immediately: if it requires TLS, set cacert" in str(error)
+        assert "the node may be full: check connections_max" in str(error)
 
 
 @pytest.mark.slow

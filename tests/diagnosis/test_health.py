@@ -9,7 +9,7 @@ import pytest
 
 from lockd.cli.commands.status import _row
 from lockd.diagnosis.findings import machine_version, peer_secrets, versions
-from lockd.diagnosis.health import StatusResult, expiring, health, pending_upgrade
+from lockd.diagnosis.health import StatusResult, expiring, health, pending_upgrade, why_no_leader
 from lockd_client import Member
 from lockd_client._rpc.translate import status_of
 from lockd_client.proto import lockd_pb2
@@ -25,25 +25,22 @@ def asked(days: float, **fields: object) -> StatusResult:
 
 
 @pytest.mark.parametrize(
-    ("days", "cluster", "line"),
+    ("days", "cluster", "expiry", "file"),
     [
-        (
-            12.1,
-            Path("/etc/my nodes.yml"),
-            (
-                "the certificate of node 2 expires in 12d02h. Run on its host: "
-                "lockd certs node --cluster '/etc/my nodes.yml' --id 2 --renew"
-            ),
-        ),
-        (
-            -1,
-            None,
-            ("the certificate of node 2 has expired. Run on its host: lockd certs node --cluster FILE --id 2 --renew"),
-        ),
+        (12.1, Path("/etc/my nodes.yml"), "expires in 12d02h", "'/etc/my nodes.yml'"),
+        (-1, None, "has expired", "cluster.yml"),
     ],
 )
-def test_expiring_certificate_is_reported_with_renewal_advice(days: float, cluster: Path | None, line: str) -> None:
-    assert expiring((StatusResult("db1:2080", None, "silent"), asked(days), asked(31)), cluster) == [line]
+def test_expiring_certificate_is_reported_with_renewal_advice(
+    days: float, cluster: Path | None, expiry: str, file: str
+) -> None:
+    (line,) = expiring((StatusResult("db1:2080", None, "silent"), asked(days), asked(31)), cluster)
+    assert line.startswith(f"the certificate of node 2 {expiry}.")
+    assert f"`lockd certs node --cluster {file} --id 2 --renew` where the CA's key is" in line
+
+
+def test_missing_leader_is_reported_without_promising_an_election() -> None:
+    assert why_no_leader((asked(90, role="joining"),)) == "there is no leader, although 1 of 1 node is up"
 
 
 def test_node_without_tls_has_no_expiry_warning() -> None:

@@ -10,8 +10,7 @@ tests:
       - {series: 'lockd_ready{job="lockd", instance="db1"}', values: '1x120'}
       - {series: 'lockd_problems{job="lockd", instance="db1", kind="diverged"}', values: '0x120'}
       - {series: 'lockd_problems{job="lockd", instance="db1", kind="rolled_back"}', values: '0x118 1 0'}
-      - {series: 'lockd_raft_role{job="lockd", instance="db1", role="leader"}', values: '1x120'}
-      - {series: 'lockd_raft_role{job="lockd", instance="db2", role="leader"}', values: '0x120'}
+      - {series: 'lockd_raft_leader_id{job="lockd", instance="db1"}', values: '1x120'}
       - {series: 'lockd_raft_term{job="lockd", instance="db1"}', values: '3x60 4x60'}
       - {series: 'lockd_raft_peer_lag_entries{job="lockd", instance="db1", peer="2"}', values: '1x120'}
       - {series: 'lockd_calls_total{job="lockd", instance="db1", method="Lock", outcome="GRANTED"}', values: '0+300x120'}
@@ -71,7 +70,13 @@ tests:
     input_series:
       - {series: 'up{job="lockd", instance="db1"}', values: '0x120'}
       - {series: 'lockd_ready{job="lockd", instance="db2"}', values: '0x120'}
-      - {series: 'lockd_raft_role{job="lockd", instance="db2", role="leader"}', values: '0x120'}
+      - {series: 'lockd_raft_leader_id{job="lockd", instance="db2"}', values: '1x110 0x9'}
+      - {series: 'lockd_ready{job="lockd", instance="db3"}', values: '1x120'}
+      - {series: 'lockd_capacity_used{job="lockd", instance="db2", resource="streams"}', values: '9x120'}
+      - {series: 'lockd_capacity_max{job="lockd", instance="db2", resource="streams"}', values: '10x120'}
+      - {series: 'lockd_capacity_used{job="lockd", instance="db2", resource="manifest_bytes"}', values: '9x120'}
+      - {series: 'lockd_capacity_max{job="lockd", instance="db2", resource="manifest_bytes"}', values: '10x120'}
+      - {series: 'lockd_client_certificate_expiry_timestamp_seconds{job="lockd", instance="db2", client="jobs"}', values: '86400x120'}
       - {series: 'lockd_problems{job="lockd", instance="db2", kind="diverged"}', values: '1x120'}
       - {series: 'lockd_problems{job="lockd", instance="db2", kind="foreign_node"}', values: '1x120'}
       - {series: 'lockd_raft_term{job="lockd", instance="db2"}', values: '0+1x120'}
@@ -86,8 +91,8 @@ tests:
       - {series: 'lockd_store_write_duration_seconds_bucket{job="lockd", instance="db2", le="0.1"}', values: '0x120'}
       - {series: 'lockd_store_write_duration_seconds_bucket{job="lockd", instance="db2", le="0.25"}', values: '0+300x120'}
       - {series: 'lockd_store_write_duration_seconds_bucket{job="lockd", instance="db2", le="+Inf"}', values: '0+300x120'}
-      - {series: 'lockd_lock_events_total{job="lockd", instance="db2", event="granted"}', values: '0+10x120'}
-      - {series: 'lockd_lock_events_total{job="lockd", instance="db2", event="expired"}', values: '0+5x120'}
+      - {series: 'lockd_lock_events_total{job="lockd", instance="db3", event="granted"}', values: '0+10x120'}
+      - {series: 'lockd_lock_events_total{job="lockd", instance="db3", event="expired"}', values: '0+5x120'}
       - {series: 'lockd_certificate_expiry_timestamp_seconds{job="lockd", instance="db2"}', values: '86400x120'}
       - {series: 'process_open_fds{job="lockd", instance="db2"}', values: '19000x120'}
       - {series: 'process_max_fds{job="lockd", instance="db2"}', values: '20000x120'}
@@ -104,6 +109,9 @@ tests:
         exp_samples:
           - {labels: '{alertname="LockdCallsFail"}', value: 1}
           - {labels: '{alertname="LockdCertificateExpires"}', value: 1}
+          - {labels: '{alertname="LockdClientCertificateExpires"}', value: 1}
+          - {labels: '{alertname="LockdNodeNearlyFull"}', value: 1}
+          - {labels: '{alertname="LockdRestartDue"}', value: 1}
           - {labels: '{alertname="LockdFilesRunOut"}', value: 1}
           - {labels: '{alertname="LockdLeasesExpire"}', value: 1}
           - {labels: '{alertname="LockdLimitReached"}', value: 1}
@@ -122,6 +130,54 @@ tests:
           - {labels: '{alertname="LockdSlowDisk"}', value: 1}
           - {labels: '{alertname="LockdStateFull"}', value: 1}
           - {labels: '{alertname="LockdWrongNode"}', value: 1}
+
+  - name: the leader is not scraped
+    interval: 30s
+    input_series:
+      - {series: 'up{job="lockd", instance="db2"}', values: '1x120'}
+      - {series: 'lockd_raft_leader_id{job="lockd", instance="db2"}', values: '1x120'}
+      - {series: 'lockd_raft_role{job="lockd", instance="db2", role="leader"}', values: '0x120'}
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h, exp_samples: []}
+
+  - name: a restore raises the term
+    interval: 30s
+    input_series:
+      - {series: 'up{job="lockd", instance="db2"}', values: '1x120'}
+      - {series: 'lockd_raft_term{job="lockd", instance="db2"}', values: '3x60 8589934593x60'}
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h, exp_samples: []}
+
+  - name: for a moment, only an empty node is scraped
+    interval: 30s
+    input_series:
+      - {series: 'up{job="lockd", instance="db2"}', values: '1x120'}
+      - {series: 'lockd_raft_term{job="lockd", instance="db2"}', values: '50x60 0 50x60'}
+      - {series: 'lockd_raft_leader_id{job="lockd", instance="db2"}', values: '1x60 0 1x60'}
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h, exp_samples: []}
+
+  - name: a few calls fail in each of two elections on a quiet cluster
+    interval: 30s
+    input_series:
+      - {series: 'up{job="lockd", instance="db2"}', values: '1x120'}
+      - {series: 'lockd_calls_total{job="lockd", instance="db2", outcome="GRANTED"}', values: '0+3x120'}
+      - {series: 'lockd_calls_total{job="lockd", instance="db2", outcome="NO_LEADER"}', values: '0x60 2x5 4x60'}
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h, exp_samples: []}
+
+  - name: a node that catches up counts old expiries
+    interval: 30s
+    input_series:
+      - {series: 'up{job="lockd", instance="db2"}', values: '1x120'}
+      - {series: 'lockd_ready{job="lockd", instance="db1"}', values: '1x120'}
+      - {series: 'lockd_lock_events_total{job="lockd", instance="db1", event="expired"}', values: '500x120'}
+      - {series: 'lockd_lock_events_total{job="lockd", instance="db1", event="granted"}', values: '500x120'}
+      - {series: 'lockd_ready{job="lockd", instance="db2"}', values: '1x120'}
+      - {series: 'lockd_lock_events_total{job="lockd", instance="db2", event="expired"}', values: '0x60 500x60'}
+      - {series: 'lockd_lock_events_total{job="lockd", instance="db2", event="granted"}', values: '0x60 500x60'}
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h, exp_samples: []}
 
   - name: three elections are not too many
     interval: 30s

@@ -9,6 +9,7 @@ import grpc
 import pytest
 
 from lockd.access.authorization import AccessPolicy
+from lockd.access.limits.long_calls import LongCalls
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine.apply import apply
@@ -354,6 +355,7 @@ def test_message_with_many_operations_yields_to_the_event_loop():
 
     class Roomy:
         limits, policy = Limits(), AccessPolicy(None, State)
+        grpc_calls = LongCalls(10, is_http=False)
         clock_ms = 0
         replica = SimpleNamespace(calls=SimpleNamespace(new_call=None), has_slow_disk=False, leader=1)
 

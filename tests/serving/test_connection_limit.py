@@ -24,6 +24,12 @@ LIMIT = 3
 Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
+@pytest.fixture(autouse=True)
+def _no_patience(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes a full port turn connections away at once."""
+    monkeypatch.setattr(web_server, "PATIENCE_S", 0.0)
+
+
 async def app(scope: Any, receive: Any, send: Any) -> None:
     """Answer every request. The response to /stream goes on until the client leaves."""
     is_stream = scope["path"] == "/stream"
@@ -125,3 +131,17 @@ def test_the_oldest_idle_connection_makes_room_for_a_new_one(loop: str, monkeypa
                 writer.transport.abort()
 
     run_on(loop, scenario())
+
+
+async def test_burst_of_short_requests_is_delayed_but_not_turned_away(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The clients would keep their connections, so the server has to close each after its response."""
+    monkeypatch.setattr(web_server, "PATIENCE_S", 3600.0)
+    monkeypatch.setattr(web_server, "EVICT_AFTER_S", 3600.0)
+    async with serving() as address:
+        with ExitStack() as stack:
+            clients = [stack.enter_context(socket.create_connection(address)) for _ in range(5 * LIMIT)]
+            for client in clients:
+                client.sendall(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                client.setblocking(False)
+            for client in clients:
+                assert b"200 OK" in await asyncio.wait_for(asyncio.get_running_loop().sock_recv(client, 1000), 60)

@@ -127,7 +127,7 @@ class ClusterSecrets:
         if self.client_certificates == "required":
             cert, key = self.folder / f"client-{certificate}.crt", self.folder / f"client-{certificate}.key"
             if not cert.exists():
-                self.authority.client(certificate)
+                self.authority.client(certificate, days=DAYS)
             arguments.update(cert=cert, key=key)
         return arguments
 
@@ -137,7 +137,7 @@ def new_secret() -> str:
 
 
 DAYS = 90.0
-"""The validity of node certificates, which is long enough that no node warns of their expiry."""
+"""The validity of certificates, which is long enough that no node warns of their expiry."""
 
 GRANTS: Mapping[str, Any] = {
     "tokens": (

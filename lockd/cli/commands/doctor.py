@@ -48,8 +48,8 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
 
     It also checks that the nodes can reach each other, use the same cluster.yml and version, have enough disk space and
     fast disks, agree on the time and have certificates that do not expire soon. It reports limits that have refused
-    three or more calls in the last five minutes, any Redis command that was refused in that time, and quotas that are
-    nearly used up.
+    three or more calls in the last five minutes, any Redis command that was refused in that time, quotas and limits
+    that are nearly used up, and client certificates that expire soon.
 
     With --cluster, it validates that file too. On a node's host, this includes host names, certificates and secrets,
     and the disk if the node is down.

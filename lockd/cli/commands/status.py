@@ -30,6 +30,7 @@ from lockd.diagnosis.health import (
     health,
     pending_upgrade,
     reported_problems,
+    reported_warnings,
     second_peer_secret,
     several_clusters,
     tolerance_of,
@@ -123,7 +124,7 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
     unreachable = [escaped(shorten_grpc_error(answer.error)) for answer in answers if answer.status is None]
     if not any(answer.status is not None and answer.status.leader_id for answer in answers):
         exits.fail("\n".join([why_no_leader(answers), *unreachable]), exits.UNAVAILABLE)
-    used_up = [finding.what for finding in quotas(statuses)]
+    used_up = [*(finding.what for finding in quotas(statuses)), *reported_warnings(statuses)]
     unfinished = [*pending_upgrade(answers), *second_peer_secret(answers)]
     uncounted = [] if missing or several_clusters(answers) else uncounted_voters(answers)
     for line in (*unreachable, *uncounted, *expiring(answers, cluster.cluster), *unfinished, *used_up):

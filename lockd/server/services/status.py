@@ -7,7 +7,9 @@ from typing import Any, Final
 
 from lockd import build_info
 from lockd.access.authorization import AccessPolicy
+from lockd.access.expiring_clients import ExpiringClient, ExpiringClients
 from lockd.machine.apply import VERSION
+from lockd.metrics.capacity import Capacity
 from lockd.metrics.disk import Disk
 from lockd.metrics.writes import WriteMetrics
 from lockd.raft.api import ReplicaApi
@@ -19,8 +21,20 @@ from lockd.serving.caller import Caller
 from lockd.serving.refusals import Refusals
 from lockd_client.proto import lockd_pb2 as pb
 
-TOTALS: Final = ("held_locks", "request_records", "waiters", "sessions", "state_bytes", "refused", "recently_refused")
+TOTALS: Final = (
+    "held_locks",
+    "request_records",
+    "waiters",
+    "sessions",
+    "state_bytes",
+    "refused",
+    "recently_refused",
+    "warnings",
+)
 """These fields of a status are hidden from callers that are restricted to prefixes."""
+
+CERTIFICATES_MAX = 5
+"""A status names only this many expiring client certificates, because every client and peer receives it."""
 
 
 class ClusterService:
@@ -57,6 +71,8 @@ class ClusterService:
         self._policy = policy
         self._refusals = refusals
         self.has_next_peer_secret = False
+        self.capacity = Capacity(replica.me)
+        self.expiring_clients = ExpiringClients()
 
     @property
     def leader_address(self) -> str:
@@ -91,6 +107,9 @@ class ClusterService:
                 quotas=nearly_used(self._policy, caller.credential),
             )
         )
+        for client in self.expiring_clients.current():
+            if client.certificate == caller.certificate and (own := self._expiry(client)) not in status.warnings:
+                status.warnings.append(own)
         return status
 
     def shared_status(self) -> pb.StatusResponse:
@@ -142,8 +161,17 @@ class ClusterService:
             restored_from=[format_id(each) for each in scalars.restored_from if each],
             restored_token=status.restored_token,
             problems=_problems(status),
+            warnings=self._warnings(),
             **self._totals(),
         )
+
+    def _warnings(self) -> list[pb.Problem]:
+        me = self._replica.me
+        full = [pb.Problem(kind="limits", node_id=me, message=each.message(me)) for each in self.capacity.nearly_full]
+        return [*full, *map(self._expiry, self.expiring_clients.current()[:CERTIFICATES_MAX])]
+
+    def _expiry(self, client: ExpiringClient) -> pb.Problem:
+        return pb.Problem(kind="certificates", node_id=self._replica.me, message=client.message)
 
     def _disk_fields(self) -> dict[str, Any]:
         space = self._disk.space()
@@ -156,7 +184,7 @@ class ClusterService:
         }
 
     def _totals(self) -> dict[str, Any]:
-        """Returns the usage totals across all callers, which are the fields in TOTALS."""
+        """Returns the usage totals across all callers."""
         state = self._replica.state
         return {
             "held_locks": len(state.holds),

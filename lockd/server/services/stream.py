@@ -13,6 +13,8 @@ from typing import Any
 import structlog
 
 from lockd.access.admission import Admission, Answer, Pending
+from lockd.access.limits.long_calls import node_full, room_for_waits
+from lockd.machine.commands import Acquire
 from lockd.machine.outcomes import Queued
 from lockd.raft.proposals import weight
 from lockd.server.api import BY_FIELD, METHODS, NAMES
@@ -86,13 +88,22 @@ class Streams:
             raise Refused(Reason.STOPPING)
         self.admission.policy.check_valid(caller.credential)
         stream = _Stream(self, caller, receive, send)
-        with self._slots.slot(caller.key):
+        with self._slots.slot(caller.key), self.admission.grpc_calls.track(caller, may_use_reserve=True):
             self._open.add(stream)
+            stream.is_in_reserve = self.wait_refusal() is not None
             try:
                 await stream.run()
             finally:
                 self._open.discard(stream)
                 self.notices.forget(stream)
+
+    def wait_refusal(self) -> Refused | None:
+        """Returns the error for a newcomer's wait if the streams or their connections reach into the reserve."""
+        limit = self.admission.limits.streams_max
+        refusal = self.admission.grpc_calls.refusal()
+        if refusal is None and len(self._open) > room_for_waits(limit):
+            return node_full("streams_max", limit, "streams")
+        return refusal
 
     def count(self) -> int:
         return len(self._open)
@@ -128,6 +139,9 @@ class _Stream:
         self._admission, self._cluster, self.caller = service.admission, service.cluster, caller
         self._refusals, self._shared, self._calls = service.refusals, service.shared, service.calls
         self._notices, self._receive, self._send = service.notices, receive, send
+        self._wait_refusal = service.wait_refusal
+        self.is_in_reserve = False
+        """True if the node had no room for more waiters when this stream was opened."""
         self._in_flight: dict[int, _Operation] = {}
         """The operations that have no final result yet, by ID."""
         self._results: list[tuple[bytes, Sequence[_Operation | None]]] = []
@@ -258,6 +272,8 @@ class _Stream:
                     return 1
                 assert method is not None
                 command = method.command(message, new_call(), context)
+                if self.is_in_reserve and type(command) is Acquire and command.wait_ms:
+                    self._check_room_to_wait()
             except Exception as error:  # noqa: BLE001  # only this operation fails
                 if batch:
                     break
@@ -268,6 +284,13 @@ class _Stream:
             capacity -= pending.weight
         admission.submit(batch, admission.timeout(timeout_ms), self._on_answers)
         return len(batch)
+
+    def _check_room_to_wait(self) -> None:
+        """Raises Refused if the node is still nearly full. While nobody waits, holders may fill it completely."""
+        refusal = self._wait_refusal()
+        self.is_in_reserve = refusal is not None
+        if refusal and self._admission.replica.state.waiters:
+            raise refusal
 
     def _answer_locally(
         self, operation: pb.Operation, field: str | None, method: Method | None, context: RequestContext
@@ -333,7 +356,7 @@ class _Stream:
         """Builds the result for an operation that was refused or failed with an internal error."""
         if isinstance(error, Refused):
             refused = error
-            self._refused += refused.reason is Reason.LIMIT_REACHED
+            self._refused += refused.reason in (Reason.LIMIT_REACHED, Reason.NODE_FULL)
             self._refusals.record(refused, self.caller.peer, self.caller.identity)
         else:
             log.error("an operation failed", operation=field, exc_info=error)

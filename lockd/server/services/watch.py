@@ -66,7 +66,11 @@ class Watches:
         policy, credential = self._admission.policy, caller.credential
         validation.check_text("prefix", message.prefix, self._admission.limits.name_bytes, "name_bytes")
         policy.check_read(credential, message.prefix)
-        with self._slots.slot(caller.key), self._admission.replica.events.watched():
+        with (
+            self._slots.slot(caller.key),
+            self._admission.long_calls(caller).track(caller),
+            self._admission.replica.events.watched(),
+        ):
             await self._watch(message, caller, send)
 
     async def _watch(self, message: pb.WatchRequest, caller: Caller, send: Send) -> None:

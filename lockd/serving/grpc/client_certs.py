@@ -60,8 +60,8 @@ class ClientCertTracker:
         self._close_at = 0.0
         self._sweep_at = CONNECTIONS_MAX
 
-    def check(self, peer: str, certificate: bytes) -> None:
-        """Records the certificate of a call's connection, and raises Refused if it has expired.
+    def check(self, peer: str, certificate: bytes) -> CertStatus:
+        """Records the certificate of a call's connection, and returns its status. Raises Refused if it has expired.
 
         `peer` is the client's address in gRPC's format.
         """
@@ -70,6 +70,7 @@ class ClientCertTracker:
             self._statuses[certificate] = self._verify(self._ca, certificate)
         if _has_expired(self._statuses[certificate]):
             raise Refused(Reason.RECONNECT, "the client certificate of this connection has expired: reconnect")
+        return self._statuses[certificate]
 
     def renew(self, ca: bytes) -> None:
         """Replaces the trusted CAs. After DRAIN_S, connections whose certificates they did not issue are closed."""

@@ -10,6 +10,9 @@ from urllib.parse import unquote
 
 _OPEN_FILES = "/dev/fd"
 
+EXAMINED_MAX = 500
+"""Connections are counted exactly only up to this many open files, because examining each would delay calls."""
+
 
 class Peer(NamedTuple):
     """Contains the address of the remote end of a connection."""
@@ -28,6 +31,17 @@ def peer_of(text: str) -> Peer | None:
 def connected(port: int) -> frozenset[Peer]:
     """Returns the remote addresses of all connections to this local port."""
     return frozenset(peer for peer, _ in _connections(port))
+
+
+def count_connections(port: int, others: int) -> int:
+    """Returns the number of connections to this local port, given the number of those to the other client ports.
+
+    A large result also includes the few dozen files that the process has open for itself.
+    """
+    with suppress(OSError):  # some systems cannot list open files
+        if (files := len(os.listdir(_OPEN_FILES))) > EXAMINED_MAX:
+            return files - others
+    return len(connected(port))
 
 
 def disconnect(peers: Container[Peer], port: int) -> int:

@@ -21,6 +21,7 @@ CODES = {
     Reason.OUTCOME_UNKNOWN: grpc.StatusCode.UNKNOWN,
     Reason.DEADLINE_REACHED: grpc.StatusCode.DEADLINE_EXCEEDED,
     Reason.LIMIT_REACHED: grpc.StatusCode.RESOURCE_EXHAUSTED,
+    Reason.NODE_FULL: grpc.StatusCode.UNAVAILABLE,
     Reason.QUOTA_REACHED: grpc.StatusCode.RESOURCE_EXHAUSTED,
     Reason.OLDER_NODES: grpc.StatusCode.FAILED_PRECONDITION,
     Reason.STOPPING: grpc.StatusCode.UNAVAILABLE,

@@ -104,7 +104,7 @@ class HttpContext:
         identity = await self.authentication.identity(headers.getlist(HEADER), certificate)
         if any(expected != self.cluster_id() for expected in headers.getlist(CLUSTER_HEADER)):
             raise Refused(Reason.CLUSTER_MISMATCH)
-        return Caller(f"http:{host}:{port}", None, identity.name, identity.credential)
+        return Caller(f"http:{host}:{port}", None, identity.name, identity.credential, certificate=certificate)
 
     async def json_body(self, scope: Scope, receive: Receive, bytes_max: int) -> bytes:
         """Reads a JSON body. Long ones are returned one at a time, so that other work runs between their parsing."""

@@ -109,6 +109,10 @@ class HttpListener:
                 self._server.renew()
             self._ca = material.ca
 
+    def count_connections(self) -> tuple[int, int]:
+        """Returns how many connections are open, and how many of those are not idle."""
+        return self._server.count_connections() if self._server else (0, 0)
+
     async def close(self) -> None:
         if self._server:
             await self._server.stop()

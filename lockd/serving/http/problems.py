@@ -23,6 +23,7 @@ STATUS = {
     Reason.OUTCOME_UNKNOWN: 504,
     Reason.DEADLINE_REACHED: 504,
     Reason.LIMIT_REACHED: 429,
+    Reason.NODE_FULL: 503,
     Reason.QUOTA_REACHED: 429,
     Reason.OLDER_NODES: 409,
     Reason.STOPPING: 503,
@@ -59,6 +60,8 @@ def to_response(error: Refused | Problem) -> Response:
         return _response(error.status, error.title, error.detail, headers=error.headers)
     status = STATUS[error.reason]
     headers = {401: {"www-authenticate": 'Bearer realm="lockd"'}, 429: {"retry-after": "1"}, 503: {"retry-after": "1"}}
+    if error.reason is Reason.NODE_FULL:
+        headers[status]["connection"] = "close"
     return _response(status, error.reason.value, str(error), error.reason.name, headers.get(status))
 
 

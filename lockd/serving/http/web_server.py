@@ -7,11 +7,10 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator
-from typing import Any
 
 import h11
 import uvicorn
-from starlette.types import ASGIApp
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from lockd.serving.http.acceptor import Acceptor
@@ -34,6 +33,9 @@ EVICT_AFTER_S = 1.0
 Otherwise a proxy's idle pool could lock out health probes. A connection that was just used is likely to be used again.
 """
 
+PATIENCE_S = 1.5
+"""A full port turns connections away after this many seconds without room. A burst of requests only delays them."""
+
 DRAIN_S = 2
 """At shutdown, requests in progress get this many seconds to finish."""
 
@@ -48,8 +50,10 @@ class WebServer:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         # Malformed requests are reported to the client, and need not be logged.
         logging.getLogger("uvicorn.error").setLevel(logging.CRITICAL)
+        self._app = app
         config = uvicorn.Config(
-            app,
+            self._serve,
+            interface="asgi3",
             http=_Protocol,
             ws="none",
             lifespan="off",
@@ -65,7 +69,13 @@ class WebServer:
         self._idle: dict[_Protocol, float] = {}
         """The idle keep-alive connections and the times when they became idle, oldest first."""
         self._acceptor = Acceptor(
-            sock, self._create_protocol, self._evict_idle, limit=connections_max, tls=tls, handshake_s=HEAD_S
+            sock,
+            self._create_protocol,
+            self._evict_idle,
+            limit=connections_max,
+            tls=tls,
+            handshake_s=HEAD_S,
+            patience_s=PATIENCE_S,
         )
         self._task: asyncio.Task[None] | None = None
 
@@ -73,6 +83,20 @@ class WebServer:
         """Starts serving. Clients can connect as soon as this returns."""
         self._task = asyncio.ensure_future(self._server.serve(sockets=[]))
         self._acceptor.start()
+
+    def count_connections(self) -> tuple[int, int]:
+        """Returns how many connections are open, and how many of those are not idle."""
+        return self._acceptor.open_connections, self._acceptor.open_connections - len(self._idle)
+
+    async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Runs the application. While others wait for a connection, none is kept alive after its response."""
+
+        async def send_or_close(message: Message) -> None:
+            if message["type"] == "http.response.start" and self._acceptor.is_crowded:
+                message = {**message, "headers": [*message.get("headers", ()), (b"connection", b"close")]}
+            await send(message)
+
+        await self._app(scope, receive, send_or_close)
 
     def _create_protocol(self, on_lost: Callable[[], None]) -> "_Protocol":
         protocol = _Protocol(config=self._server.config, server_state=self._server.server_state, app_state={})
@@ -131,9 +155,9 @@ class _Protocol(H11Protocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # uvicorn's signature
         super().connection_made(transport)
-        if peer_cert := transport.get_extra_info("peercert"):
-            self.app_state = {**self.app_state, CERTIFICATE: certificate_of(peer_cert)}
-            self.close_after(ssl.cert_time_to_seconds(peer_cert["notAfter"]) - time.time() + CERTIFICATE_DRAIN_S)
+        if certificate := certificate_of(transport):
+            self.app_state = {**self.app_state, CERTIFICATE: certificate}
+            self.close_after(certificate.expires - time.time() + CERTIFICATE_DRAIN_S)
         self._start_header_timer()
 
     def on_response_complete(self) -> None:
@@ -176,9 +200,17 @@ class _Protocol(H11Protocol):
             self._header_timer = None
 
 
-def certificate_of(peer_cert: dict[str, Any]) -> Certificate:
-    """Extracts the common name and the alternative names from the result of SSLSocket.getpeercert()."""
+def certificate_of(transport: asyncio.BaseTransport) -> Certificate | None:
+    """Returns the client certificate of a connection, if it has one."""
+    peer_cert = transport.get_extra_info("peercert")
+    if not peer_cert:
+        return None
+    host, *_ = transport.get_extra_info("peername") or ("",)
     common = [value for name in peer_cert.get("subject", ()) for key, value in name if key == "commonName"]
     return Certificate(
-        common[0] if common else "", frozenset(value for _, value in peer_cert.get("subjectAltName", ()))
+        common[0] if common else "",
+        frozenset(value for _, value in peer_cert.get("subjectAltName", ())),
+        ssl.cert_time_to_seconds(peer_cert["notBefore"]),
+        ssl.cert_time_to_seconds(peer_cert["notAfter"]),
+        host.removeprefix("::ffff:"),
     )

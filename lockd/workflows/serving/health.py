@@ -4,6 +4,7 @@ Dependencies are polled in the background, so that health checks are answered at
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Executor
 from dataclasses import dataclass, replace
@@ -52,6 +53,7 @@ class ServiceHealth:
         self._callers = callers
         self.calls = calls
         self.is_stopping = False
+        self.certificate_expires = math.inf
         self.lockd_console = ""
         """The URL of lockd's own console, to which the service's pages link, if it is known."""
         self.count_shown: Callable[[], Mapping[str, int]] = dict
@@ -151,6 +153,12 @@ class _Families(Collector):
             bool(health.problem),
         )
         yield dropped_log_lines()
+        if health.certificate_expires < math.inf:
+            yield Gauge(
+                "lockd_certificate_expiry_timestamp_seconds",
+                "When the service's certificate expires, in Unix time.",
+                health.certificate_expires,
+            )
         if not self._has_totals:
             return
         jobs = Gauge("lockd_workflow_jobs", "Jobs of this service, by state.", labels=["state"])

@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,7 +13,8 @@ from starlette.routing import BaseRoute, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from lockd.fd_limit import connection_limits
-from lockd.pki.files import FileWatcher
+from lockd.pki.files import EXPIRES_SOON, FileWatcher
+from lockd.pki.validity import validity
 from lockd.serving.grpc.callers import Callers as GrpcCallers
 from lockd.serving.grpc.client_certs import CertStatus
 from lockd.serving.grpc.rpc import FrontEnd
@@ -43,6 +45,7 @@ RESERVED_DESCRIPTORS = 512  # for the jobs: their databases, files and subproces
 WATCHERS_MAX = 1000
 DRAIN_S = 2.0
 POLL_S = 1.0
+DAY_S = 24 * 3600
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,6 +96,9 @@ class Server:
         )
         material = listen.material()
         tls = ServerTls(*material, _accept_any_certificate, requires_client_certs=False) if material else None
+        if material:
+            _, health.certificate_expires = validity(material.cert)
+        self._remind_at = 0.0
         self._files = FileWatcher(listen.tls or ())
         self._files.changed()
         limits = connection_limits(CONNECTIONS_MAX, serves_http=True, reserve=RESERVED_DESCRIPTORS)
@@ -137,10 +143,19 @@ class Server:
                 self._listeners.health.set_status(serving=not any(self._health.ready().values()))
                 if self._files.changed():
                     self._reload_certificate()
+                self._warn_of_expiry()
                 await asyncio.sleep(POLL_S)
             health.result()
         finally:
             health.cancel()
+
+    def _warn_of_expiry(self) -> None:
+        """Logs a daily warning while the certificate is about to expire."""
+        now = time.time()
+        left = self._health.certificate_expires - now
+        if left < EXPIRES_SOON.total_seconds() and now >= self._remind_at:
+            self._remind_at = now + DAY_S
+            log.warning("the certificate is due for renewal: replace tls_cert and tls_key", days_left=int(left / DAY_S))
 
     def _reload_certificate(self) -> None:
         """Reloads the certificate and key for new connections, unless the files are unusable."""
@@ -151,6 +166,7 @@ class Server:
             return
         if material:
             self._listeners.renew(material)
+            _, self._health.certificate_expires = validity(material.cert)
             log.info("certificate renewed")
 
 

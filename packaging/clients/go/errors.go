@@ -24,7 +24,7 @@ func (r *Refused) Error() string { return r.Reason + ": " + r.Message }
 
 var (
 	// These reasons mean that nothing changed, and that the call can be retried on another node.
-	notExecuted = map[string]bool{"NO_LEADER": true, "STOPPING": true, "RECONNECT": true}
+	notExecuted = map[string]bool{"NO_LEADER": true, "STOPPING": true, "RECONNECT": true, "NODE_FULL": true}
 	// These reasons mean that nothing is held under this request id, whatever happened to earlier attempts.
 	final = map[string]bool{"TOO_OLD": true, "ANSWERED": true, "WITHDRAWN": true, "CANCELLED": true,
 		"INVALID_ARGUMENT": true, "ID_REUSED": true}

@@ -11,7 +11,7 @@ const CLOCK_FRESH = 60
 const LONGEST_TIMER = 2 ** 31 - 1
 
 /** These reasons mean that nothing changed, and that the call can be retried on another node. */
-const NOT_EXECUTED = new Set(['NO_LEADER', 'STOPPING', 'RECONNECT'])
+const NOT_EXECUTED = new Set(['NO_LEADER', 'STOPPING', 'RECONNECT', 'NODE_FULL'])
 /** These reasons mean that nothing is held under this request id, whatever happened to earlier attempts. */
 export const FINAL = new Set(['TOO_OLD', 'ANSWERED', 'WITHDRAWN', 'CANCELLED', 'INVALID_ARGUMENT', 'ID_REUSED'])
 

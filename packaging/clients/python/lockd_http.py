@@ -53,7 +53,7 @@ _MAX_SLOTS = 4096
 _MAX_NAME_BYTES = 512
 
 # These reasons mean that the attempt changed nothing, and can be repeated on another node.
-_NOT_EXECUTED = {"NO_LEADER", "STOPPING", "RECONNECT", "CLUSTER_MISMATCH"}
+_NOT_EXECUTED = {"NO_LEADER", "STOPPING", "RECONNECT", "NODE_FULL", "CLUSTER_MISMATCH"}
 # These reasons mean that nothing is held under a lock request's id, and that a new request may succeed.
 _START_AGAIN = {"WITHDRAWN", "TOO_OLD"}
 

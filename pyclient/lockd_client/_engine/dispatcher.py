@@ -25,7 +25,7 @@ from lockd_client._engine.request_ids import RequestIds, cancel
 from lockd_client._rpc import calls, methods
 from lockd_client._rpc.calls import Call, OnAbandon
 from lockd_client._rpc.credentials import Credentials
-from lockd_client._rpc.retry import NO_LEADER, RECONNECT, REFUSED_PAUSE_S, WAIT_REFUSED, Failure, Repeat
+from lockd_client._rpc.retry import NO_LEADER, NODE_FULL, RECONNECT, REFUSED_PAUSE_S, WAIT_REFUSED, Failure, Repeat
 from lockd_client.errors import ClientClosed, LockdError, OutcomeUnknown, RequestTooOld, Unavailable, WaitCancelled
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import RequestId
@@ -388,7 +388,9 @@ class Dispatcher:
         if failure.is_timeout:
             self._unanswered(operation, link, time)
         failure = self.links.credentials.classify(failure, operation.credentials_version)
-        error = operation.attempt_log.failed(failure)
+        # A client with other calls in flight may have reached a limit by itself, and moving would disturb them.
+        may_move = link is not None and link.is_idle
+        error = operation.attempt_log.failed(failure, self.links.picker.endpoints if may_move else ())
         if isinstance(error, RequestTooOld) and operation.discard_stale_id(self._requests, time):
             self._clock = None
             self._queue.append(operation)
@@ -403,6 +405,8 @@ class Dispatcher:
                 self._requeue(self.links.fail_over(link, failure, time), failure, time)
                 if failure.reason == NO_LEADER:
                     self.links.ask_status(link, time)  # find out how many nodes it reaches
+                elif failure.reason == NODE_FULL and may_move and not self.leases and not self._unary_calls:
+                    self.links.disconnect(link)
             self._retry(operation, time, self.links.picker.not_before)
             self._pause_reconnect(failure, time)
         self._dispatch(time)
@@ -462,7 +466,7 @@ class Dispatcher:
         has_failed_permanently = self.links.picker.has_failed_permanently(time)
         for operation in list(self._queue):
             if operation.result is None and not operation.key:
-                error = operation.attempt_log.failed(unsent)
+                error = operation.attempt_log.failed(unsent, self.links.picker.endpoints)
                 # A proxy whose nodes are down closes connections, just like a node that expects TLS.
                 keeps_trying = operation.is_background or (operation.outlasts_outages and failure.give_up_after > 0)
                 if has_failed_permanently and not keeps_trying and not operation.attempt_log.in_doubt:

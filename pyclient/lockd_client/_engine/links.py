@@ -395,6 +395,12 @@ class Links:
             return self._set_aside(link, time)
         return self.drop(link)
 
+    def disconnect(self, link: Link) -> None:
+        """Closes an idle link and all unused connections, so that a client takes up no room while it backs off."""
+        if link in self.all:
+            self.drop(link)
+        self.actions.append(KeepOnly(""))
+
     def close_if_idle(self, link: Link) -> None:
         """Closes a draining link once its last call has finished."""
         if link.is_idle:

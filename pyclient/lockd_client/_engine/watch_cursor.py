@@ -80,7 +80,7 @@ class WatchCursor:
             self.picker.reconnecting(time)
         else:
             self.picker.failed(failure.endpoint, time, failure.give_up_after)
-        error = self._attempt_log.failed(as_lost_connection(failure))
+        error = self._attempt_log.failed(as_lost_connection(failure), self.picker.endpoints)
         if error is None and (time - self._without_since >= self._timeout or self.picker.has_failed_permanently(time)):
             return self._attempt_log.exhausted()
         return error

@@ -69,7 +69,7 @@ _HANDSHAKES = (
     ("Failed to create security handshaker", "cacert, cert or key is unusable: check these files"),
     ("handshake failed", "check cacert, cert and key"),
 )
-# A node that requires TLS or a client certificate closes the connection without an explanation.
+# A node that is full, or requires TLS or a client certificate, closes the connection without an explanation.
 _CLOSED = ("Socket closed", "Connection reset by peer")
 _HTTP = ("Failed parsing HTTP/2", "Trying to connect an http1.x server", "missing selected ALPN property")
 """Fragments of gRPC's errors for a server that speaks only HTTP/1.1, without and with TLS."""
@@ -117,11 +117,12 @@ def _never_sent(endpoint: str, details: str, pem: Pem | None) -> Failure:
     elif any(word in details for word in _CLOSED):
         give_up_after = GIVE_UP_AFTER_S
         if pem is None:
-            details = f"the node closed the connection immediately: if it requires TLS, set cacert ({details})"
+            remedy = "the node closed the connection immediately: if it requires TLS, set cacert"
         elif pem.cert is None:
-            details = f"TLS handshake failed: if the node requires a client certificate, set cert and key ({details})"
+            remedy = "TLS handshake failed: if the node requires a client certificate, set cert and key"
         else:
-            details = f"TLS handshake failed: the node may not accept this client's certificate: check cert ({details})"
+            remedy = "TLS handshake failed: the node may not accept this client's certificate: check cert and its dates"
+        details = f"{remedy}. Otherwise the node may be full: check connections_max and its log ({details})"
     return Failure(endpoint=endpoint, code="UNAVAILABLE", details=details, sent=False, give_up_after=give_up_after)
 
 
@@ -251,11 +252,13 @@ class Channels:
 
     def record_failure(self, pooled: PooledChannel, failure: Failure) -> None:
         """Retires a channel if a failure shows that it is unusable or needs more time for its handshake, or that its
-        node wants a reconnect or may have moved.
+        node wants a reconnect, may be full or may have moved.
         """
         pooled.has_responded |= failure.from_node
         is_slow = pooled.has_slow_handshake(failure)
         is_over = is_slow or failure.reason == RECONNECT or failure.is_unusable or pooled.needs_replacing(failure)
+        # gRPC would reconnect in the background, and take up a full node's next free connection without using it.
+        is_over |= not failure.sent and any(word in failure.details for word in _CLOSED)
         if is_over and self._current.get(pooled.endpoint) is pooled:
             del self._current[pooled.endpoint]
             if is_slow:

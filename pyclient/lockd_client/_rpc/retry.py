@@ -5,6 +5,7 @@ that and on the kind of call (Repeat). The final error depends on whether any at
 """
 
 import math
+from collections.abc import Collection
 from dataclasses import dataclass
 from enum import Enum, auto
 
@@ -62,8 +63,11 @@ RECONNECT = "RECONNECT"  # the node wants the call repeated over a new connectio
 OUTCOME_UNKNOWN = "OUTCOME_UNKNOWN"  # the node stopped waiting for the call to be committed
 NO_LEADER = "NO_LEADER"  # the node cannot reach a leader
 MISMATCH = "CLUSTER_MISMATCH"  # the node belongs to another cluster than the client
-_NO_EFFECT = frozenset({NO_LEADER, "STOPPING", RECONNECT, MISMATCH})
+NODE_FULL = "NODE_FULL"  # the node keeps its last connections for calls that do not wait
+_NO_EFFECT = frozenset({NO_LEADER, NODE_FULL, "STOPPING", RECONNECT, MISMATCH})
 """The reasons by which a node says that a call had no effect and may be retried."""
+_NODE_LIMITS = ("streams_max:", "watchers_max:", "waits_per_caller_max:", "calls_per_caller_max:")
+"""A rejection starts with one of these words if each node counts that limit for itself."""
 
 
 class Repeat(Enum):
@@ -200,14 +204,18 @@ class AttemptLog:
         """Whether the latest attempt was rejected for the client's credentials."""
         return self._last is not None and self._last.code in ("UNAUTHENTICATED", "PERMISSION_DENIED")
 
-    def failed(self, failure: Failure) -> LockdError | None:
-        """Records a failed attempt. Returns the error to raise, or None if the call may be retried."""
+    def failed(self, failure: Failure, endpoints: Collection[str] = ()) -> LockdError | None:
+        """Records a failed attempt. Returns the error to raise, or None if the call may be retried.
+
+        A limit of one node ends the call only once all `endpoints` have been tried.
+        """
         self._previous, self._last = self._last, failure
         if failure.endpoint not in self._tried:
             self._tried.append(failure.endpoint)
         verdict = _verdict(failure)
         if verdict is _Verdict.REFUSED:
-            return self._refusal(failure)
+            is_node_limit = failure.reason == "LIMIT_REACHED" and failure.details.startswith(_NODE_LIMITS)
+            return None if is_node_limit and set(endpoints).difference(self._tried) else self._refusal(failure)
         in_doubt = verdict in (_Verdict.UNKNOWN, _Verdict.BROKEN)
         self.in_doubt |= in_doubt and self._repeat is not Repeat.READ
         if verdict is _Verdict.BROKEN:

@@ -263,10 +263,13 @@ def status_of(message: lockd_pb2.StatusResponse) -> Status:
         restored_from=tuple(message.restored_from),
         restored_token=message.restored_token,
         slow_disk=message.slow_disk,
-        problems=tuple(
-            Problem(kind=problem.kind, node_id=problem.node_id, message=problem.message) for problem in message.problems
-        ),
+        problems=tuple(map(_problem, message.problems)),
+        warnings=tuple(map(_problem, message.warnings)),
     )
+
+
+def _problem(message: lockd_pb2.Problem) -> Problem:
+    return Problem(kind=message.kind, node_id=message.node_id, message=message.message)
 
 
 def quota(message: lockd_pb2.Quota) -> Quota:

@@ -8,6 +8,7 @@ from typing import Any
 import httpx
 import pytest
 from click.testing import CliRunner
+from structlog.testing import capture_logs
 
 from lockd.cli import main
 from lockd.workflows.serving.listen_settings import ListenSettings
@@ -46,6 +47,21 @@ def test_mismatched_exposed_or_missing_tls_key_is_refused(tmp_path: Path) -> Non
         ListenSettings.of({"tls_cert": str(cert), "tls_key": str(other)}, 2180)
     with pytest.raises(BadSetting, match="must be set together"):
         ListenSettings.of({"tls_cert": str(cert)}, 2180)
+
+
+@pytest.mark.slow
+async def test_service_logs_and_exports_the_expiry_of_its_certificate(tmp_path: Path) -> None:
+    authority = CertificateAuthority(tmp_path / "pki")
+    cert, key = authority.node(1, days=5.5)
+    context = ssl.create_default_context(cafile=authority.ca)
+    with capture_logs() as lines:
+        async with (
+            serving(tmp_path, place={"tls_cert": str(cert), "tls_key": str(key)}) as service,
+            httpx.AsyncClient(verify=context, timeout=TIMEOUT_S, trust_env=False) as http,
+        ):
+            metrics = await http.get(f"https://127.0.0.1:{service.server.http_port}/metrics")
+    assert "lockd_certificate_expiry_timestamp_seconds" in metrics.text
+    assert [line["days_left"] for line in lines if "days_left" in line] == [5]
 
 
 @pytest.mark.slow

@@ -7,7 +7,7 @@ module Lockd
   # Describes why one attempt at a call failed. If it is in doubt, the attempt may have taken effect.
   class Failure < StandardError
     # These reasons mean that nothing changed, and that the call can be retried on another node.
-    NOT_EXECUTED = %w[NO_LEADER STOPPING RECONNECT].freeze
+    NOT_EXECUTED = %w[NO_LEADER STOPPING RECONNECT NODE_FULL].freeze
     # These reasons mean that nothing is held under this request id, whatever happened to earlier attempts.
     FINAL = %w[TOO_OLD ANSWERED WITHDRAWN CANCELLED INVALID_ARGUMENT ID_REUSED].freeze
     RETRYABLE = %i[UNAVAILABLE DEADLINE_EXCEEDED CANCELLED ABORTED UNKNOWN INTERNAL]

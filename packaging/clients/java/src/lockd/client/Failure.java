@@ -12,7 +12,7 @@ final class Failure extends Exception {
     private static final long serialVersionUID = 1;
 
     /** These reasons mean that nothing changed, and that the call can be retried on another node. */
-    private static final Set<String> NOT_EXECUTED = Set.of("NO_LEADER", "STOPPING", "RECONNECT");
+    private static final Set<String> NOT_EXECUTED = Set.of("NO_LEADER", "STOPPING", "RECONNECT", "NODE_FULL");
     /** These reasons mean that nothing is held under this request id, whatever happened to earlier attempts. */
     static final Set<String> FINAL =
             Set.of("TOO_OLD", "ANSWERED", "WITHDRAWN", "CANCELLED", "INVALID_ARGUMENT", "ID_REUSED");

@@ -1,0 +1,96 @@
+"""Remembers the clients whose certificates expire soon. A node learns of a certificate only when it is used."""
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+import structlog
+
+from lockd.pki.names import CLIENT
+from lockd.serving.identity import Certificate
+from lockd.wording import shell_command
+
+log = structlog.get_logger("lockd")
+
+DAY_S = 24 * 3600
+NOTICE_S = 30 * DAY_S
+CLIENTS_MAX = 200
+
+UNUSED_S, REPLACED_S = 8 * DAY_S, DAY_S + 3600
+"""An unused certificate is forgotten after UNUSED_S, which allows for weekly jobs. If another host has presented a new
+one of the same name, the client has probably moved, and REPLACED_S applies.
+"""
+
+
+@dataclass(slots=True)
+class ExpiringClient:
+    """Describes the certificate that a client on one host has presented last."""
+
+    certificate: Certificate
+    used_at: float = 0.0
+    logged_at: float = 0.0
+
+    @property
+    def message(self) -> str:
+        """The warning. Its first sentence is the problem, and the rest is the remedy."""
+        certificate = self.certificate
+        name = client_name(certificate)
+        until = f"{datetime.fromtimestamp(certificate.expires, UTC):%Y-%m-%d %H:%M} UTC"
+        how = "Get a new one from its issuer"
+        if _is_from_lockd(certificate):
+            how = f"Run `{shell_command('certs client', name, '--cluster cluster.yml --renew')}` where the CA's key is"
+        return (
+            f"the certificate of the client {name} at {certificate.host} is only valid until {until}. {how}. "
+            "Install the new files on that host, and run `lockd status` with them, so that every node sees them."
+        )
+
+
+class ExpiringClients:
+    """Tracks expiring client certificates by name and host, and logs each once a day while it is in use."""
+
+    def __init__(self, wall: Callable[[], float] = time.time) -> None:
+        self._wall = wall
+        self._clients: dict[tuple[str, str], ExpiringClient] = {}
+        self._renewed: set[str] = set()
+
+    def note(self, certificate: Certificate) -> None:
+        """Records that a certificate is in use."""
+        now = self._wall()
+        is_expiring = certificate.expires - now < NOTICE_S
+        if is_expiring and not _is_from_lockd(certificate):
+            # Other CAs often issue short-lived certificates, and renew them when a third of the time is left.
+            is_expiring = certificate.expires - now < (certificate.expires - certificate.begins) / 4
+        if not is_expiring and not self._clients:
+            return
+        name = client_name(certificate)
+        key = (name, certificate.host)
+        if not is_expiring:
+            self._clients.pop(key, None)
+            self._renewed.add(name)
+        elif key in self._clients or len(self._clients) < CLIENTS_MAX:
+            client = self._clients.setdefault(key, ExpiringClient(certificate))
+            client.certificate = certificate
+            client.used_at = now
+            if now - client.logged_at >= DAY_S:
+                client.logged_at = now
+                log.warning(client.message)
+
+    def current(self) -> list[ExpiringClient]:
+        """Forgets the certificates that are no longer used, and returns the others in the order of their expiry."""
+        now = self._wall()
+        for (name, host), client in list(self._clients.items()):
+            if now - client.used_at > (REPLACED_S if name in self._renewed else UNUSED_S):
+                del self._clients[name, host]
+        self._renewed &= {name for name, _ in self._clients}
+        return sorted(self._clients.values(), key=lambda client: client.certificate.expires)
+
+
+def client_name(certificate: Certificate) -> str:
+    """Returns the name that lockd has put into a client certificate, or else its common name."""
+    ours = (name.removeprefix(CLIENT) for name in certificate.names if name.startswith(CLIENT))
+    return next(ours, certificate.common_name)
+
+
+def _is_from_lockd(certificate: Certificate) -> bool:
+    return any(name.startswith(CLIENT) for name in certificate.names)
