@@ -24,8 +24,10 @@ class Hosts(FullCluster):
     `released` is the folder with the code of the previous release. `file` is the operator's copy of cluster.yml.
     """
 
-    def __init__(self, folder: Path, released: Path | None = None) -> None:
-        super().__init__(folder, tls="none", settings={"compact_entries": COMPACT_ENTRIES}, under=self._wrapper)
+    def __init__(self, folder: Path, released: Path | None = None, *, client_certificates: str = "none") -> None:
+        super().__init__(
+            folder, tls=client_certificates, settings={"compact_entries": COMPACT_ENTRIES}, under=self._wrapper
+        )
         self._released = released
         self.on_old_release = set(self.nodes if released else ())
         """The hosts on which the previous release is installed."""

@@ -1,7 +1,8 @@
 """Runs an upgrade, a rollback, a new peer secret, a repair and a restore on one cluster, under load.
 
 A second, new cluster then has its lost leader removed. No lock may be lost before the disks are, and none may ever be
-held twice.
+held twice. Prometheus watches all this, and may raise only the alerts that are true. A third cluster has the problems
+that must raise one.
 """
 
 import os
@@ -24,8 +25,10 @@ from tests.suites.faults.workloads.catalog import WORKLOADS
 from tests.suites.faults.workloads.holders import HELD
 from tests.suites.faults.workloads.host import RELIABLE
 from tests.suites.upgrade_and_recovery import procedures
+from tests.suites.upgrade_and_recovery.alerts import raise_and_end_alerts
 from tests.suites.upgrade_and_recovery.holders import TTL_S, Contest
 from tests.suites.upgrade_and_recovery.hosts import Hosts
+from tests.suites.upgrade_and_recovery.prometheus import Prometheus, watching
 from tests.support.load import LoadProcesses
 
 LOAD = [name for name, kind in WORKLOADS.items() if kind.is_default and name != "holders"]
@@ -40,8 +43,22 @@ STEPS = {
     "repair a diverged node": procedures.repair_diverged_node,
 }
 
+FROM_LOAD = {"LockdLeasesExpire", "LockdPeriodicJobFailed", "LockdPeriodicJobOverdue"}
+"""The workloads let leases expire and jobs fail on purpose, which raises these tickets."""
 
-def maintain(hosts: Hosts, contests: list[Contest], steps: Mapping[str, Callable[[Hosts], None]]) -> None:
+NODE_ABSENT = {"LockdNodeDown", "LockdNotReady", "LockdPeerLags", "LockdCallsFail"}
+TRUE_ALERTS: Mapping[object, set[str]] = {
+    procedures.return_with_old_secret: NODE_ABSENT,
+    procedures.repair_diverged_node: {*NODE_ABSENT, "LockdReplicasDiverged"},
+    procedures.remove_lost_leader: NODE_ABSENT,
+    procedures.restore: {"LockdNoLeader", "LockdNodeDown", "LockdNotReady", "LockdCallsFail"},
+}
+"""These procedures may raise further alerts. The others, which include all rolling restarts, must page nobody."""
+
+
+def maintain(
+    hosts: Hosts, prometheus: Prometheus, contests: list[Contest], steps: Mapping[str, Callable[[Hosts], None]]
+) -> None:
     """Runs the steps during which no call may fail, no lock may be lost, and no sound node may diverge."""
 
     def check_health() -> None:
@@ -56,7 +73,8 @@ def maintain(hosts: Hosts, contests: list[Contest], steps: Mapping[str, Callable
         addresses = {id: node.host for id, node in hosts.nodes.items()}
         trial.start_workloads(LOAD, addresses, seed=1, rate=30, pace=10, ttl=TTL_S)
         for name, step in steps.items():
-            trial.do(name, partial(step, hosts))
+            with prometheus.allowing(FROM_LOAD | TRUE_ALERTS.get(step, set())):
+                trial.do(name, partial(step, hosts))
         trial.end()
     assert all(held_through(hosts, id, HELD) == held for id in hosts.nodes)
 
@@ -88,7 +106,8 @@ def shrink(folder: Path) -> None:
         hosts.start()
         hosts.wait()
         steps = {"remove the lost leader of a new cluster": procedures.remove_lost_leader}
-        maintain(hosts, [Contest(hosts, "holder", processes)], steps)
+        prometheus = processes.enter_context(watching(hosts))
+        maintain(hosts, prometheus, [Contest(hosts, "holder", processes)], steps)
 
 
 @click.command()
@@ -96,15 +115,23 @@ def main() -> None:
     """Follow the manual through an upgrade, a rollback, a new peer secret, a repair, a restore and a removal."""
     os.environ["GRPC_VERBOSITY"] = "NONE"  # gRPC would log every node that is killed.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # Unwind the stack, so that no node is left running.
+    if not shutil.which("prometheus"):
+        raise click.ClickException("this suite needs Prometheus, which is in Debian's package prometheus")
     folder = Path(tempfile.mkdtemp(prefix="lockd-drill-"))
     click.echo(f"starting on {NEWEST}, logs in {folder}")
     with Hosts(folder / "cluster", unpack_code(NEWEST, folder / NEWEST)) as hosts, ExitStack() as processes:
         hosts.start()
         hosts.wait(is_old=True)
         contests = [Contest(hosts, "old-holder", processes, is_old=True), Contest(hosts, "new-holder", processes)]
-        maintain(hosts, contests, STEPS)
-        recover(hosts, contests, processes)
+        prometheus = processes.enter_context(watching(hosts))
+        maintain(hosts, prometheus, contests, STEPS)
+        with prometheus.allowing(FROM_LOAD | TRUE_ALERTS[procedures.restore]):
+            recover(hosts, contests, processes)
+            prometheus.let_pass(60)
+        for name in sorted(TRUE_ALERTS[procedures.restore]):
+            prometheus.wait_for_end(name)
     shrink(folder / "new-cluster")
+    raise_and_end_alerts(folder / "alerts")
     click.echo("no lock was lost before the disks were, and none had two holders")
     shutil.rmtree(folder)  # After a failure the folder is kept for inspection.
 
