@@ -43,9 +43,6 @@ STEPS = {
     "repair a diverged node": procedures.repair_diverged_node,
 }
 
-FROM_LOAD = {"LockdLeasesExpire", "LockdPeriodicJobFailed", "LockdPeriodicJobOverdue"}
-"""The workloads let leases expire and jobs fail on purpose, which raises these tickets."""
-
 NODE_ABSENT = {"LockdNodeDown", "LockdNotReady", "LockdPeerLags", "LockdCallsFail"}
 TRUE_ALERTS: Mapping[object, set[str]] = {
     procedures.return_with_old_secret: NODE_ABSENT,
@@ -53,7 +50,7 @@ TRUE_ALERTS: Mapping[object, set[str]] = {
     procedures.remove_lost_leader: NODE_ABSENT,
     procedures.restore: {"LockdNoLeader", "LockdNodeDown", "LockdNotReady", "LockdCallsFail"},
 }
-"""These procedures may raise further alerts. The others, which include all rolling restarts, must page nobody."""
+"""These procedures may raise alerts. The others, which include all rolling restarts, must raise none."""
 
 
 def maintain(
@@ -73,7 +70,7 @@ def maintain(
         addresses = {id: node.host for id, node in hosts.nodes.items()}
         trial.start_workloads(LOAD, addresses, seed=1, rate=30, pace=10, ttl=TTL_S)
         for name, step in steps.items():
-            with prometheus.allowing(FROM_LOAD | TRUE_ALERTS.get(step, set())):
+            with prometheus.allowing(TRUE_ALERTS.get(step, set())):
                 trial.do(name, partial(step, hosts))
         trial.end()
     assert all(held_through(hosts, id, HELD) == held for id in hosts.nodes)
@@ -125,7 +122,7 @@ def main() -> None:
         contests = [Contest(hosts, "old-holder", processes, is_old=True), Contest(hosts, "new-holder", processes)]
         prometheus = processes.enter_context(watching(hosts))
         maintain(hosts, prometheus, contests, STEPS)
-        with prometheus.allowing(FROM_LOAD | TRUE_ALERTS[procedures.restore]):
+        with prometheus.allowing(TRUE_ALERTS[procedures.restore]):
             recover(hosts, contests, processes)
             prometheus.let_pass(60)
         for name in sorted(TRUE_ALERTS[procedures.restore]):
