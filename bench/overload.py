@@ -75,11 +75,14 @@ class Callers:
             wait_ms=-1 if has_deadline else round(1000 * wait_s),
             request=pb.RequestId(id=os.urandom(16), not_after_ms=self._clock_ms + NOT_AFTER_MS) if has_id else None,
         )
+        began = time.monotonic()
         try:
             response: pb.LockResponse = await self._locks.Lock(request, timeout=wait_s if has_deadline else None)
         except grpc.aio.AioRpcError as error:
             if has_deadline and error.code() in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNKNOWN):
                 return False
+            if has_deadline and error.code() is grpc.StatusCode.CANCELLED and time.monotonic() - began > 0.95 * wait_s:
+                return False  # gRPC in the node has noticed the deadline first, and has reset the stream.
             raise
         if response.acquired:
             await self._locks.Unlock(pb.UnlockRequest(token=response.token))
