@@ -20,7 +20,7 @@ from tests.support.reader import GRPCURL
 
 pytestmark = [pytest.mark.slow, pytest.mark.external, pytest.mark.linux]
 
-BLOCK = re.compile(r"^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```$)?", re.MULTILINE | re.DOTALL)
+BLOCK = re.compile(r"^```sh\n(.*?)^```\n(?:\n[^\n]+:\n\n```text\n(.*?)^```$)?", re.MULTILINE | re.DOTALL)
 """This matches a block of commands, and its output if the page shows any."""
 
 NOT_SHOWN = {"grpcurl": '{…"acquired": true…}\n', "cd": "… 127.0.0.1:3080 leader …"}

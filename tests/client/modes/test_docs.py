@@ -48,7 +48,7 @@ def test_dispatcher_example_gives_each_task_a_slot_and_releases_it(client):
 
 
 def test_handover_example_passes_the_lock_to_a_worker_only_once(client, other):
-    request, task = examples("locks/kinds.md", "Handing a lock over")
+    request, task = examples("locks/kinds.md", "Passing a lock on")
     queue, written = list[int](), list[int]()
     web = {"client": client, "export": SimpleNamespace(delay=queue.append)}
     exec(request, web)
