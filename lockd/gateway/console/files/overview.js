@@ -12,7 +12,7 @@ import { jobRow, loadJobs } from "./job_list.js";
 import { lockLink, pageUrl } from "./links.js";
 import { findLocks, loadLocks, showLocks, summary } from "./lock_list.js";
 import { isFreeze } from "./modes.js";
-import { periodPicker, queryOf } from "./period.js";
+import { periodPicker } from "./period.js";
 import { whyFailed } from "./runs.js";
 import { timelineOf, timelineOfRefusals } from "./spans.js";
 import { briefMoment, clock, count, duration, plural, preciseDuration, syncClock } from "./times.js";
@@ -22,7 +22,7 @@ const LINES = 3;
 const PAST_EVERY_MS = 60_000;
 const JOBS_EVERY_MS = 10_000;
 const JOBS_SEARCHED = 250;
-const USUAL_PERIOD = { last: "12h" };
+const USUAL_HOURS = 12;
 const MINUTE_MS = 60_000;
 
 // -- the present
@@ -100,12 +100,15 @@ function showJobs({ prefix, jobs, isCut, problem }) {
 
 // -- the past
 
-const period = periodPicker(USUAL_PERIOD.last, () => reloadPast());
+const period = periodPicker(`${USUAL_HOURS}h`, () => reloadPast());
 const drawCharts = activityCharts(byId("charts"), (range) => location.assign(pageUrl("timeline", range)));
 
-/** Returns the period since the cluster began, in whole minutes, or null if it began before an ActivityResponse does. */
-function lifetimeIn({ coverage, buckets }) {
+/** Returns the period since the cluster began, in whole minutes, or null if that is not shorter than the usual one. */
+async function loadLifetime(signal) {
+  const durationMs = USUAL_HOURS * 60 * MINUTE_MS;
   syncClock(node.clockMs);
+  if (clock() >= durationMs) return null;
+  const { coverage, buckets } = await scan("activity", { durationMs, buckets: USUAL_HOURS }, signal);
   // The cluster clock starts at 0, and stops while there is no leader.
   const age = coverage.outages.reduce((sum, outage) => sum + lengthOf(outage), clock());
   const until = Number(coverage.untilUnixMs);
@@ -115,19 +118,12 @@ function lifetimeIn({ coverage, buckets }) {
   return earlier.length && !hidesRecords ? { from, until } : null;
 }
 
-/** Loads the activity of the chosen period. If none is chosen, a new cluster's period begins when the cluster did. */
-async function loadActivity(signal) {
-  const activity = await scan("activity", queryOf(period.chosen() ?? USUAL_PERIOD), signal);
-  if (period.chosen()) return activity;
-  const lifetime = lifetimeIn(activity);
-  period.suggest(lifetime);
-  return lifetime ? scan("activity", period.query(), signal) : activity;
-}
-
 /** Loads the history. If that fails, the rest of the page still works, so the error is shown in its place. */
 async function loadPast(signal) {
   try {
-    drawCharts(await loadActivity(signal));
+    if (!period.chosen()) period.suggest(await loadLifetime(signal));
+    const activity = await scan("activity", period.query(), signal);
+    drawCharts(activity);
     return { report: await scan("report", { ...period.query(), limit: LINES }, signal) };
   } catch (problem) {
     if (problem instanceof Problem && ![0, 401].includes(problem.status)) return { problem };
