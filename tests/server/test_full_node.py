@@ -10,6 +10,7 @@ import grpc
 import httpx
 import pytest
 
+from lockd.access.limits import long_calls
 from lockd.daemon import node as daemon
 from lockd.daemon.usage import MANIFEST_BYTES_MAX
 from lockd.diagnosis.findings import diagnose
@@ -27,13 +28,13 @@ WAIT = pb.LockRequest(name="db", wait_ms=-1)
 
 
 @asynccontextmanager
-async def crowd(node: Node) -> AsyncIterator[list[StreamClient]]:
-    """Fills the node's room for waiters with streams that each have a connection, and wait for the lock `db`."""
+async def crowd(node: Node, request: pb.LockRequest = WAIT) -> AsyncIterator[list[StreamClient]]:
+    """Fills the node's room for waiters with streams that each have a connection, and make this request."""
     async with AsyncExitStack() as stack:
         streams = []
         for _ in range(ROOM):
             stream = StreamClient(LockServiceStub(await stack.enter_async_context(node.connect())).Stream())
-            await stream.send(pb.Operation(id=1, lock=WAIT))
+            await stream.send(pb.Operation(id=1, lock=request))
             await stream.result()
             streams.append(stream)
         yield streams
@@ -82,6 +83,17 @@ async def test_grpc_newcomer_may_release_but_not_wait(limit: str, monkeypatch: p
             assert f"raise limits.{limit}" in (await async_eventually(warnings))[0].message
             await newcomer.send(pb.Operation(id=2, unlock=pb.UnlockRequest(token=token)))
             assert (await newcomer.result()).unlock.outcome == pb.RELEASED
+
+
+@pytest.mark.slow
+async def test_holders_may_use_the_reserve_except_for_the_spare_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(long_calls, "SPARE_CONNECTIONS", LIMIT - ROOM - 1)
+    share = pb.Operation(id=1, lock=pb.LockRequest(name="db", wait_ms=-1, mode=pb.SHARED))
+    async with running(connections_max=LIMIT) as node, crowd(node, share.lock), node.stream(share) as fitting:
+        assert (await fitting.result()).lock.acquired
+        async with node.connect() as channel, StreamClient(LockServiceStub(channel).Stream()) as last:
+            await last.send(share)
+            assert (await last.result()).error.reason == "NODE_FULL"
 
 
 @pytest.mark.slow

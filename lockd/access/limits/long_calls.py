@@ -7,6 +7,9 @@ from contextlib import contextmanager
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
 
+SPARE_CONNECTIONS = 8
+"""This much of the reserve is kept even while nobody waits, so that `lockd status` and health checks can connect."""
+
 
 def room_for_waits(limit: int) -> int:
     """Returns the part of a limit that waits may fill. The last eighth is reserved for short calls."""
@@ -28,6 +31,11 @@ class LongCalls:
         self._calls: Counter[object] = Counter()
         self.callers: dict[object, Caller] = {}
         """The caller on each of these connections."""
+
+    @property
+    def is_full(self) -> bool:
+        """Whether these connections reach into the spare ones."""
+        return len(self._calls) > self.connections_max - SPARE_CONNECTIONS
 
     def refusal(self) -> Refused | None:
         """Returns the error for a newcomer's wait if these connections reach into the reserve."""

@@ -29,7 +29,7 @@ class Convergence:
         missing += [escaped(problem.message) for problem in reported_problems(statuses.values())]
         leader = next((status for status in statuses.values() if status.leader_id == status.node_id), None)
         if leader is None:
-            return [*missing, "there is no leader"]
+            return [*missing, "there is no leader among the nodes that answered"]
         self._target_index = self._target_index or leader.commit_index
         for peer in leader.peers:
             own = statuses.get(peer.node_id)

@@ -286,10 +286,10 @@ class _Stream:
         return len(batch)
 
     def _check_room_to_wait(self) -> None:
-        """Raises Refused if the node is still nearly full. While nobody waits, holders may fill it completely."""
+        """Raises Refused if the node is still nearly full. While nobody waits, holders may use most of the reserve."""
         refusal = self._wait_refusal()
         self.is_in_reserve = refusal is not None
-        if refusal and self._admission.replica.state.waiters:
+        if refusal and (self._admission.replica.state.waiters or self._admission.grpc_calls.is_full):
             raise refusal
 
     def _answer_locally(

@@ -74,13 +74,13 @@ def fill_node(hosts: Hosts, prometheus: Prometheus) -> None:
             client = stack.enter_context(hosts.client(timeout=TIMEOUT_S))
             stack.enter_context(client.lock(f"crowd/{number}", ttl=3600))
         prometheus.wait_for("LockdNodeNearlyFull")
-        assert "raise limits.connections_max" in hosts.wait_for_log(1, "node 1 has")["event"]
+        assert "raise limits.connections_max" in shell(hosts, "lockd doctor", succeeds=False)
         hosts.configure(limits={"connections_max": 2 * CONNECTIONS_MAX})
         for id in (3, 2, 1):
             hosts.copy(id, "cluster.yml")
             hosts.stop(id)
             hosts.start(id)
-            shell(hosts, f"lockd status --wait --endpoint {hosts.nodes[id].endpoint}")
+            shell(hosts, "lockd status --wait")
         prometheus.wait_for_end("LockdNodeNearlyFull")
 
 
