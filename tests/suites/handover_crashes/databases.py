@@ -1,4 +1,4 @@
-"""Databases that are handed over, and what has become of their targets.
+"""Creates the databases that are handed over, and inspects their targets.
 
 Each content has a number. It stands in every row, and says how many rows there are: so a mixture of two contents, or a
 part of one, is seen.
@@ -36,7 +36,7 @@ class Place:
         return f"{self.uri}{name}.db" if self.folder else f"{self.uri}{name}"
 
     def make(self, name: str, content: int) -> str:
-        """A database with this content. Its URI."""
+        """Creates a database with this content, and returns its URI."""
         if self.folder:
             self.folder.mkdir(parents=True, exist_ok=True)
         else:
@@ -47,7 +47,7 @@ class Place:
         return self.database(name)
 
     def content(self, name: str) -> int | None:
-        """None where there is no such database. Raises AssertionError where it is not whole."""
+        """Returns the number of a database's content, or None if it is missing. Asserts that it is complete."""
         # A rollback may remove the file at any moment, and SQLite's default mode would then create an empty one.
         uri = f"sqlite:///file:{self.folder / name}.db?mode=rw&uri=true" if self.folder else self.database(name)
         try:
@@ -66,7 +66,7 @@ class Place:
         return int(content)
 
     def names(self) -> Sequence[str]:
-        """Of all that is there, also what nobody should see at the end."""
+        """Returns the names of all databases or files here, including temporary ones."""
         if self.folder:
             return sorted(path.name.removesuffix(".db") for path in self.folder.iterdir())
         with connected(self.uri) as connection:
@@ -77,7 +77,7 @@ class Place:
 
 @contextmanager
 def connected(uri: str) -> Iterator[Connection]:
-    """In one view of the database, as a reader has it."""
+    """Yields a connection with an open transaction."""
     address = uri.replace("mysql://", "mysql+pymysql://")
     with create_engine(address, poolclass=NullPool, hide_parameters=True).begin() as connection:
         yield connection

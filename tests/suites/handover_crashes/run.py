@@ -40,6 +40,7 @@ class Handed:
     """A submitted handover. `content` is the number that every row of its database carries."""
 
     token: str
+    source_uri: str
     target: Place
     name: str
     content: int
@@ -67,7 +68,7 @@ class Trial:
             given = {"src_uri": uri, "tgt_uri": target.database(name)}
         given |= {"contact": "ada@example.org", "comment": f"content {content}", "token": token}
         eventually(lambda: self.post(given), ENDS_WITHIN_S)
-        self.handed.append(Handed(token, target, name, content))
+        self.handed.append(Handed(token, uri, target, name, content))
 
     def post(self, given: dict[str, str]) -> bool:
         """Submits a handover, and returns False if the service does not answer. Repeating it is harmless."""
@@ -124,16 +125,34 @@ class Trial:
         eventually(lambda: not self.left(), ENDS_WITHIN_S)
         jobs = {each.token: self.job(each) for each in self.handed}
         assert {job.state for job in jobs.values()} == {State.SUCCEEDED}, [job.message for job in jobs.values()]
-        # Metadata are loaded under the target's lock, so they give the order of the handovers. Reports do not: a job
-        # that is killed just after its load reports it when it resumes, and another handover may have come between.
-        by_token = {handed.token: handed for handed in self.handed}
+        eventually(lambda: not list(self.world.cluster.client().list()))
+        self.check_targets()
+        self.check_loads()
+        self.check_leftovers()
+
+    def check_targets(self) -> None:
+        """Checks that each target has the content that was submitted last."""
+        expected = {(each.target, each.name): each.content for each in self.handed}
+        found = {(place, name): place.content(name) for place, name in expected}
+        assert found == expected, f"the targets have {found}, but were last handed {expected}"
+
+    def check_loads(self) -> None:
+        """Checks that each handover has loaded its metadata once, and for each target in the order of submission."""
         with connected(self.world.metadata_uri) as connection:
             loaded = connection.scalars(text("SELECT token FROM lockd_loads ORDER BY load_id")).all()
-        assert sorted(loaded) == sorted(by_token), f"metadata were loaded for {loaded}"
-        expected = {(by_token[token].target, by_token[token].name): by_token[token].content for token in loaded}
-        found = {(place, name): place.content(name) for place, name in expected}
-        assert found == expected, f"the targets have {found}, but metadata were loaded in the order {loaded}"
-        eventually(lambda: not list(self.world.cluster.client().list()))
+        targets = {each.token: each.target.database(each.name) for each in self.handed}
+        assert sorted(loaded) == sorted(targets), f"metadata were loaded for {loaded}"
+        for target in set(targets.values()):
+            submitted = [token for token in targets if targets[token] == target]
+            found = [token for token in loaded if targets[token] == target]
+            assert found == submitted, f"{target} was handed over in the order {submitted}, but loaded as {found}"
+
+    def check_leftovers(self) -> None:
+        """Checks that only sources and targets remain, and no partial or former copy."""
+        expected = {uri for each in self.handed for uri in (each.source_uri, each.target.database(each.name))}
+        for _, place in self.world.places:
+            leftovers = [name for name in place.names() if place.database(name) not in expected]
+            assert not leftovers, f"{place.uri} still has {leftovers}"
 
 
 def main() -> None:
@@ -150,7 +169,7 @@ def main() -> None:
         trial.run(options.kills)
         trial.check()
         print(f"{dict(trial.killed)} killed in {time.monotonic() - began:.0f} s")
-        print(f"{len(trial.handed)} handovers have succeeded, each once. No lock is left.")
+        print(f"{len(trial.handed)} handovers have succeeded, once each and in order. No lock or partial copy is left.")
         print(f"Targets were whole in each of {trial.looks} looks.")
     shutil.rmtree(folder)  # what has failed can be looked at
 
