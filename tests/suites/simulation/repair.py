@@ -79,6 +79,10 @@ class Repairer:
         choices = healed if sound and healed and set(sound).isdisjoint(named) else sound
         keep = max(choices, key=lambda node: sum(node.id in peers for peers in disputes), default=leader)
         self._counts["disputes decided" if sound else "damage accepted"] += 1
-        self._taint.is_accepted |= keep not in sound
+        self._taint.is_accepted |= not sound
+        if keep not in sound and not self._taint.is_accepted:
+            for node in nodes:
+                if keep.id in node.replica.divergence.mismatches or node.id in keep.replica.divergence.mismatches:
+                    self._taint.overrule(node)
         for node in sorted(nodes, key=lambda node: node is keep):
-            node.process.call(node.replica.divergence.resolve, keep.id)
+            node.process.call(self._taint.resolve, node.replica, keep.replica)

@@ -47,6 +47,18 @@ class Taint:
         self.nodes.add(node.id)
         self._counts["damaged"] += 1
 
+    def overrule(self, node: "SimNode") -> None:
+        """Lets a sound node count as tainted, because the operator has decided a dispute against it."""
+        node.replica.is_tainted = True
+        self._mark(node)
+
+    def resolve(self, replica: "WatchedReplica", keep: "WatchedReplica") -> None:
+        """Tells a node whose state the operator keeps. Only accepting a damaged state may clear an outvoted node."""
+        replica.divergence.resolve(keep.me)
+        if (keep.is_tainted or self.is_accepted) and replica.was_outvoted and not replica.divergence.is_outvoted:
+            replica.was_outvoted = False
+            replica.batch.put(OUTVOTED, None)
+
     def applied(self, index: int, state: State) -> None:
         if index >= self.heals_at and STRAY.id in state.registry:
             state.drop_entry(STRAY)
@@ -66,15 +78,15 @@ class Taint:
         divergence, me = replica.divergence, replica.me
         if not self.nodes and (divergence.mismatches or not divergence.is_trusted):
             return f"node {me} reports a divergence, although no state was damaged"
-        if self.is_accepted:
-            return ""
-        if divergence.is_outvoted and not replica.is_tainted:
-            return f"the sound node {me} is outvoted"
         if replica.was_outvoted and not divergence.is_outvoted:
             return f"node {me} was outvoted, and is trusted again"
         if divergence.is_outvoted and not replica.was_outvoted:
             replica.was_outvoted = True
             replica.batch.put(OUTVOTED, b"1")
             self._counts["outvoted"] += 1
+        if self.is_accepted:
+            return ""
+        if divergence.is_outvoted and not replica.is_tainted:
+            return f"the sound node {me} is outvoted"
         blamed = {peer for peer, mismatch in divergence.mismatches.items() if mismatch.is_settled} - self.nodes
         return f"node {me} asks for the repair of the sound node {min(blamed)}" if blamed else ""
