@@ -24,6 +24,7 @@ from lockd_client.proto import lockd_pb2_grpc
 from tests.conventions.sources import ROOT
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.ports import unreachable_proxy
 
 pytestmark = pytest.mark.external
 
@@ -53,7 +54,8 @@ class Workers:
         self._cluster = cluster
         self._stack = stack
         self.addresses = ",".join(cluster.endpoints())
-        (self.environment,) = cluster.client_environments(1)
+        (environment,) = cluster.client_environments(1)
+        self.environment = {**environment, **unreachable_proxy()}
         self.processes: list[subprocess.Popen[str]] = []
 
     def start(self, language: str, name: str, steps: int) -> "subprocess.Popen[str]":
