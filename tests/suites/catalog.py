@@ -69,7 +69,7 @@ SUITES = [
     Suite(
         "upgrade-and-recovery",
         "The manual's upgrade, rollback, repair and restore work while locks are held.",
-        4,
+        8,
         ("tests.suites.upgrade_and_recovery.run",),
     ),
     Suite(
