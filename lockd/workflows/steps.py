@@ -154,7 +154,10 @@ current_run: ContextVar[Run | None] = ContextVar("run", default=None)
 
 
 class Step(NamedTuple):
-    """One step of a workflow. Its name is stored with running jobs, so it must never change."""
+    """One step of a workflow. Its name is stored with running jobs, so it must never change.
+
+    A job resumes after its last finished step. It therefore never runs a step that a later release adds before that.
+    """
 
     name: str
     action: Callable[[Run], None]

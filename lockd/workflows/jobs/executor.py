@@ -96,8 +96,9 @@ def _set_aside(run: JobRun, job: Job, reason: str, rollback: str = "nothing was 
 def _run_steps(run: JobRun, job: Job, workflow: Workflow, outage_max: float) -> None:
     """Runs the steps that are not done yet, and marks the job SUCCEEDED. Raises Failed or Stopped."""
     done = list(job.done)
+    remaining = job.remaining_steps([step.name for step in workflow.steps])
     for step in workflow.steps:
-        if step.name not in done:
+        if step.name in remaining:
             run.begin_step(step)
             _run_with_retries(run, step.name, step.action, outage_max)
             done = [*done, step.name]

@@ -1,6 +1,6 @@
 """The value types of the job engine. Times are in seconds since the Unix epoch."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, NamedTuple
@@ -93,10 +93,16 @@ class Job:
         """The names of the locks that the job is waiting for."""
         return self.trace.locks if self.state is State.WAITING else ()
 
-    def step_states(self, names: Iterable[str]) -> tuple["StepState", ...]:
-        """Describes each of the workflow's steps, whose names are given in order."""
+    def remaining_steps(self, names: Sequence[str]) -> Sequence[str]:
+        """Returns the steps after the last finished one, given the names of the workflow's steps in order."""
+        position = max((place for place, name in enumerate(names, 1) if name in self.done), default=0)
+        return names[position:]
+
+    def step_states(self, names: Sequence[str]) -> tuple["StepState", ...]:
+        """Describes the workflow's steps, except those that were added after the job had passed their place."""
         times = self.trace.steps
-        return tuple(StepState(name, name in self.done, *times.get(name, StepTime())) for name in names)
+        own = [*(name for name in names if name in self.done), *self.remaining_steps(names)]
+        return tuple(StepState(name, name in self.done, *times.get(name, StepTime())) for name in own)
 
 
 class StepState(NamedTuple):
