@@ -73,6 +73,7 @@ class HandoverMemory(JobMemory):
     retry_prefixes = Field[Sequence[str]]("retry_prefixes", ())  # those of the caller who retried it
     events = Field[Sequence[Mapping[str, Any]] | None]("events", None)  # None until the metadata are loaded
     superseded = Field[Sequence[str]]("superseded", ())  # the names of the databases to drop
+    skipped_steps = Field[Sequence[str]]("skipped", ())  # those that had nothing to do when they last ran
     sent_event_ids = Field[Sequence[str]]("sent", ())  # Only earlier releases wrote this.
 
     def __init__(self, store: Store) -> None:
@@ -94,3 +95,7 @@ class HandoverMemory(JobMemory):
 
     def set_remaining_work(self, events: Sequence[Mapping[str, Any]], superseded: Sequence[str]) -> None:
         self.store.remember(events=events, superseded=superseded)
+
+    def set_skipped(self, step: str, is_skipped: bool) -> None:
+        if is_skipped != (step in self.skipped_steps):
+            self.skipped_steps = sorted({*self.skipped_steps} ^ {step})

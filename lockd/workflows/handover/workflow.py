@@ -139,6 +139,8 @@ def _run_step(step: HandoverStep, settings: Settings, run: Run) -> None:
     stages = stages_of(Plan.of(settings, run.spec))
     if step in stages:
         run.progress(stages.index(step) + 1, len(stages))
+    elif step.is_stage:
+        HandoverMemory(run).set_skipped(step.name, True)
     if report:
         run.report(report)
 

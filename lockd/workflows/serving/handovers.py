@@ -17,6 +17,7 @@ from lockd.serving.grpc.rpc import Send
 from lockd.serving.limits.slots import FairSlots
 from lockd.workflows import handover
 from lockd.workflows.databases import Address, BadAddress
+from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.workflow import KIND, STEP_NAMES, place_of
 from lockd.workflows.jobs import Backlog, Job, Level, Page, Report, Submission, UnknownJob
 from lockd.workflows.jobs.context import storable
@@ -274,6 +275,7 @@ def _safe_uri(uri: Any) -> str:
 
 def handover_message(job: Job) -> pb.Handover:
     """Returns a job as a message, without passwords. Fields that a damaged job lacks are left empty."""
+    skipped = HandoverMemory.of(job.memory).skipped_steps
     release = job.labels.get("release", "")
     return pb.Handover(
         token=job.id,
@@ -286,7 +288,10 @@ def handover_message(job: Job) -> pb.Handover:
         message=mask_passwords(job.message),
         waits_for=job.waits_for,
         waits_for_locks=job.waits_for_locks,
-        steps=[step._asdict() for step in job.step_states(STEP_NAMES)],
+        steps=[
+            pb.Step(**step._asdict(), skipped=step.done and step.name in skipped)
+            for step in job.step_states(STEP_NAMES)
+        ],
         progress_complete=job.progress_complete,
         progress_total=job.progress_total,
         created_ms=milliseconds(job.created),

@@ -68,16 +68,18 @@ class Handover(_message.Message):
     def __init__(self, token: _Optional[str] = ..., src_uri: _Optional[str] = ..., tgt_uri: _Optional[str] = ..., contact: _Optional[str] = ..., comment: _Optional[str] = ..., state: _Optional[_Union[State, str]] = ..., step: _Optional[str] = ..., message: _Optional[str] = ..., waits_for: _Optional[_Iterable[str]] = ..., progress_complete: _Optional[int] = ..., progress_total: _Optional[int] = ..., created_ms: _Optional[int] = ..., changed_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., database: _Optional[str] = ..., release: _Optional[int] = ..., submitted_by: _Optional[str] = ..., waits_for_locks: _Optional[_Iterable[str]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ...) -> None: ...
 
 class Step(_message.Message):
-    __slots__ = ("name", "done", "began_ms", "ended_ms")
+    __slots__ = ("name", "done", "began_ms", "ended_ms", "skipped")
     NAME_FIELD_NUMBER: _ClassVar[int]
     DONE_FIELD_NUMBER: _ClassVar[int]
     BEGAN_MS_FIELD_NUMBER: _ClassVar[int]
     ENDED_MS_FIELD_NUMBER: _ClassVar[int]
+    SKIPPED_FIELD_NUMBER: _ClassVar[int]
     name: str
     done: bool
     began_ms: int
     ended_ms: int
-    def __init__(self, name: _Optional[str] = ..., done: bool = ..., began_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ...) -> None: ...
+    skipped: bool
+    def __init__(self, name: _Optional[str] = ..., done: bool = ..., began_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., skipped: bool = ...) -> None: ...
 
 class Report(_message.Message):
     __slots__ = ("id", "level", "message", "time_ms")

@@ -6,6 +6,7 @@ import pytest
 
 from lockd.workflows.handover import workflow
 from lockd.workflows.jobs import State
+from lockd.workflows.serving.handovers import handover_message
 from tests.workflows.handover.engine import Service
 from tests.workflows.handover.stepwise import restart, retry, work
 
@@ -43,3 +44,8 @@ def test_handover_neither_runs_nor_shows_a_new_step_that_it_has_passed(service, 
     assert job.state is State.SUCCEEDED
     assert "New step" not in service.messages("job")
     assert all(step.done for step in job.step_states(workflow.STEP_NAMES))
+
+
+def test_steps_that_are_not_set_up_are_shown_as_skipped(service):
+    steps = handover_message(work(service, "job")).steps
+    assert [step.name for step in steps if step.skipped] == ["datachecks", "dispatch", "events"]

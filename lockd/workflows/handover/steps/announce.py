@@ -5,6 +5,7 @@ from collections.abc import Collection
 from lockd.workflows.databases import announcements
 from lockd.workflows.databases.announcements import Event
 from lockd.workflows.handover.ensembl_services import Service, call
+from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps.metadata import remaining_work
@@ -14,6 +15,7 @@ from lockd.workflows.steps import Failed, Run
 def send_events(settings: Settings, run: Run) -> None:
     plan = Plan.of(settings, run.spec)
     events = remaining_work(settings, run, plan).events
+    HandoverMemory(run).set_skipped("events", not (settings.events and events))
     if not settings.events:
         outcome = "no events were sent, since event_uri is not set"
     elif not events:
@@ -46,6 +48,7 @@ def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Event]) -
         announcements.mark_sent(settings.metadata_store, plan.target, event)
     sent = [event for event in events if event.is_sent or event.type not in skipped]
     if not sent:
+        HandoverMemory(run).set_skipped("events", True)
         return f"no events were sent, since no process subscribes to {' or '.join(skipped)}"
     types = f" ({', '.join(sorted({event.type for event in sent}))})" if skipped else ""
     return f"{len(sent)} event{'s' * (len(sent) > 1)} sent{types}"

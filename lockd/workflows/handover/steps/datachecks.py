@@ -25,6 +25,8 @@ from lockd.workflows.handover.spec import Plan
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, Run
 
+PASSED = "Datachecks passed"
+
 
 def check_data(settings: Settings, run: Run) -> str:
     """Runs the datachecks before a copy, and returns the report of their outcome."""
@@ -46,6 +48,7 @@ def check_content(settings: Settings, run: Run, plan: Plan) -> str:
     HandoverMemory(run).begin_checks(state)
     check_source(settings, plan.source, plan.name)  # the source may have changed since it was submitted
     outcome = run_checks(settings, run, plan)
+    HandoverMemory(run).set_skipped("datachecks", outcome != PASSED)
     HandoverMemory(run).pass_checks(state)
     return outcome
 
@@ -64,7 +67,7 @@ def run_checks(settings: Settings, run: Run, plan: Plan) -> str:
             raise Failed(f"datachecks found problems in {plan.source}: {'; '.join(found)}")
     else:
         return "No datachecks are set up (dc_uri)"
-    return "Datachecks passed"
+    return PASSED
 
 
 def is_as_checked(run: Run, plan: Plan) -> bool:
