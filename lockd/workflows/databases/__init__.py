@@ -11,8 +11,9 @@ swap              copies a database, swaps the copy in for its target, and drops
 mysql/, sqlite/   implement copying and swapping for each engine
 datachecks        runs lockd's own datachecks
 metadata          records what was handed over
+genomes           works out what is new in it
 announcements     keeps each handover's events until they are sent
-metadata_store    defines the tables of those two
+metadata_store    defines the tables of those three
 """
 
 from lockd.workflows.databases.address import Address, BadAddress

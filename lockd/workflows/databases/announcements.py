@@ -18,8 +18,9 @@ from typing import Any
 
 from sqlalchemy import Connection, delete, exists, insert, select, update
 
+from lockd.workflows.databases import genomes
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.metadata_store import ANNOUNCEMENTS, EVENT_CONTACTS, GENOMES, LOADS, remove_load, writing
+from lockd.workflows.databases.metadata_store import ANNOUNCEMENTS, EVENT_CONTACTS, LOADS, remove_load, writing
 
 OPEN, ABANDONED, DONE = "open", "abandoned", "done"
 
@@ -198,7 +199,7 @@ def _merge(connection: Connection, first: _Record, second: _Record) -> None:
             *(event for event in new.events if (event.genome, event.type) not in announced),
         ]
     else:
-        gone = _species(connection, first) - _species(connection, second)
+        gone = genomes.species_of(connection, first.load.load_id) - genomes.species_of(connection, second.load.load_id)
         unsent = [event for event in old.events if not event.is_sent and event.genome not in gone]
         events = _inheriting(second, unsent)
     second.announcement = Announcement(new.content, events, list(dict.fromkeys([*new.superseded, *old.superseded])))
@@ -211,8 +212,16 @@ def _merge(connection: Connection, first: _Record, second: _Record) -> None:
 
 def _adopt_unsent_events(connection: Connection, elsewhere: _Record, own: _Record) -> None:
     """Adopts the unsent events of an abandoned handover to another target, if they are true of this one too."""
-    species = _species(connection, own)
-    differing = {event.genome for event in own.announcement.events if event.type == "new_assembly"}
+    if elsewhere.load.release > own.load.release:
+        return
+    species = genomes.species_of(connection, own.load.load_id)
+    with_news = {event.genome for event in own.announcement.events if event.type != _OTHER}
+    differing = set()
+    for name in species & genomes.species_of(connection, elsewhere.load.load_id):
+        ours, theirs = (genomes.recorded(connection, each.load.load_id, name) for each in (own, elsewhere))
+        change = ours.change_from(theirs)
+        if change == "new_assembly" or (change == "new_genebuild" and name not in with_news):
+            differing.add(name)
     taken = [
         event
         for event in elsewhere.announcement.events
@@ -272,7 +281,3 @@ def _has_loads_between(connection: Connection, first: Any, second: Any | None) -
         LOADS.c.place == first.place, LOADS.c.name == first.name, LOADS.c.load_id > first.load_id
     )
     return connection.scalar(query.where(LOADS.c.load_id < second.load_id) if second else query) is not None
-
-
-def _species(connection: Connection, of: _Record) -> set[str]:
-    return set(connection.scalars(select(GENOMES.c.species).where(GENOMES.c.load_id == of.load.load_id)))

@@ -1,4 +1,4 @@
-"""Records each handed-over database with its release, species and assembly, and works out what is new in it."""
+"""Records each handed-over database with its release, species and assembly, and finds those that it supersedes."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -6,17 +6,14 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from sqlalchemy import Connection, insert, select, text, update
+from sqlalchemy import Connection, insert, select, update
 
-from lockd.workflows.databases import announcements
+from lockd.workflows.databases import announcements, genomes
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.announcements import Announcement
 from lockd.workflows.databases.connections import connected, exists, tables
 from lockd.workflows.databases.metadata_store import GENOMES, LOADS, remove_load, writing
 
-_SPECIES, _DIVISION = "species.production_name", "species.division"
-_ASSEMBLY = ("assembly.accession", "assembly.default", "assembly.name")  # the first key that exists is used
-_GENEBUILD = ("genebuild.last_geneset_update", "genebuild.version", "genebuild.start_date")
 _NUMBERS = re.compile(r"(_\d+)+$")
 
 
@@ -28,12 +25,6 @@ class Loaded(NamedTuple):
 
     events: Sequence[Mapping[str, Any]]
     supersedes: Sequence[str]
-
-
-class Genome(NamedTuple):
-    species: str
-    assembly: str
-    genebuild: str
 
 
 def load(
@@ -66,7 +57,6 @@ def load(
             renamed = f"{token}/{connection.scalar(select(LOADS.c.load_id).where(LOADS.c.token == token))}"
             connection.execute(update(LOADS).where(LOADS.c.token == token).values(token=renamed))
         remove_load(connection, token)
-        before = {genome.species: _before(connection, genome.species, type_) for genome in found}
         values = {
             "token": token,
             "loaded": datetime.now(UTC).replace(tzinfo=None, microsecond=0),
@@ -82,9 +72,9 @@ def load(
         }
         id = connection.execute(insert(LOADS).values(values)).inserted_primary_key
         assert id is not None
-        connection.execute(insert(GENOMES), [{"load_id": id[0], **genome._asdict()} for genome in found])
+        genomes.record(connection, id[0], found)
         supersedes = _superseded(connection, database)
-        kinds = ((genome.species, kind) for genome in found for kind in _kinds(type_, genome, before[genome.species]))
+        kinds = [(each, kind) for each in sorted(found) for kind in genomes.event_types(connection, id[0], each)]
         about = {"database": database.name, "release": release}
         events = [{"type": kind, "genome": species, **about} for species, kind in kinds]
         prefix = f"{token}.{id[0]}" if is_reused and content is not None else token
@@ -112,7 +102,7 @@ def would_supersede(store: Address, target: Address, source: Address, release: i
     """Returns what superseded() would return after a handover of source to target. Raises Failed, TryAgain."""
     if target.name != source.name or not exists(store) or LOADS.name not in tables(store):
         return []
-    species = {genome.species for genome in _read(source, source.name)[0]}
+    species = set(_read(source, source.name)[0])
     with connected(store) as connection:
         return [row.name for row in _related(connection, target, release, species)]
 
@@ -122,7 +112,7 @@ def other_assemblies(store: Address, target: Address, content: Address, release:
 
     The target's species are read from `content`. If that is gone, any species match. Raises Failed or TryAgain.
     """
-    species = {genome.species for genome in _read(content, target.name)[0]} if exists(content) else set()
+    species = set(_read(content, target.name)[0]) if exists(content) else set()
     with writing(store) as connection:
         siblings = _siblings(connection, target, release)
     return [row.name for row, theirs in siblings if theirs <= species or species <= theirs]
@@ -145,7 +135,9 @@ def is_as_recorded(store: Address, database: Address) -> bool:
     found = _read(database, database.name)[0]
     with connected(store) as connection:
         latest = _latest(connection, database).get(database.name)
-        return latest is not None and _genomes(connection, latest.load_id) == found
+        rows = connection.execute(select(GENOMES).where(GENOMES.c.load_id == latest.load_id)) if latest else ()
+        recorded = {row.species: (row.assembly, row.genebuild) for row in rows}
+    return recorded == {species: (genome.assembly, genome.genebuild) for species, genome in found.items()}
 
 
 def forget(store: Address, database: Address) -> None:
@@ -172,69 +164,17 @@ def family_of(name: str) -> tuple[str, str]:
     return family, words[1] if words[0] == "ensembl" and len(words) > 1 else words[-1]
 
 
-def _kinds(type_: str, new: Genome, old: Genome | None) -> list[str]:
-    if type_ != "core":
-        return ["other"]
-    if old is None:
-        return ["new_genome", "new_assembly"]
-    if new.assembly != old.assembly:
-        return ["new_assembly"]
-    return ["new_genebuild" if new.genebuild != old.genebuild else "other"]
-
-
-# ---- reading the handed-over database
-
-
-def _read(database: Address, called: str) -> tuple[list[Genome], str]:
-    """Returns a database's genomes and division from its `meta` table.
-
-    If that names no species, the species is derived from the database name `called`.
-    """
-    of: dict[object, dict[str, str]] = {}
-    if "meta" in tables(database):
-        with connected(database) as connection:
-            rows = connection.execute(text("SELECT * FROM meta ORDER BY meta_id")).mappings().all()
-        for row in rows:
-            of.setdefault(row.get("species_id"), {}).setdefault(str(row["meta_key"]), str(row["meta_value"]))
-    common = of.get(None, {})
-    genomes = {
-        values[_SPECIES]: Genome(values[_SPECIES], _first(values, _ASSEMBLY), _first(values, _GENEBUILD))
-        for values in ({**common, **values} for values in of.values())
-        if _SPECIES in values
-    }
-    if not genomes:  # a multi-species database such as compara, or one without a species
-        family, type_ = family_of(called)
-        species = family.removesuffix(f"_{type_}")
-        genomes[species] = Genome(species, _first(common, _ASSEMBLY), _first(common, _GENEBUILD))
-    divisions = (values[_DIVISION] for values in of.values() if _DIVISION in values)
-    return sorted(genomes.values()), next(divisions, "")
-
-
-def _first(values: Mapping[str, str], keys: Sequence[str]) -> str:
-    return next((values[key] for key in keys if key in values), "")
-
-
-# ---- reading and writing the store
-
-
-def _before(connection: Connection, species: str, type_: str) -> Genome | None:
-    """Returns a species' genome as of its latest handover of this type to any target, or None if there was none."""
-    query = (
-        select(GENOMES.c.species, GENOMES.c.assembly, GENOMES.c.genebuild)
-        .join(LOADS, LOADS.c.load_id == GENOMES.c.load_id)
-        .where(GENOMES.c.species == species, LOADS.c.type == type_)
-        .order_by(GENOMES.c.load_id.desc())
-        .limit(1)
-    )
-    row = connection.execute(query).first()
-    return Genome(*row) if row else None
+def _read(database: Address, called: str) -> tuple[dict[str, genomes.Genome], str]:
+    """Returns a database's genomes and division. If it names no species, as in compara, the name `called` does."""
+    family, type_ = family_of(called)
+    return genomes.read(database, family.removesuffix(f"_{type_}"))
 
 
 def _superseded(connection: Connection, database: Address, token: str | None = None) -> list[str]:
     own = _latest(connection, database).get(database.name)
     if own is None or token not in (None, own.token) or not _is_in_place(own, database):
         return []
-    species = {genome.species for genome in _genomes(connection, own.load_id)}
+    species = genomes.species_of(connection, own.load_id)
     return [row.name for row in _related(connection, database, own.release, species) if row.load_id < own.load_id]
 
 
@@ -246,7 +186,7 @@ def _related(connection: Connection, database: Address, release: int, species: s
 def _siblings(connection: Connection, database: Address, release: int) -> list[tuple[Any, set[str]]]:
     """Returns the record and the species of each other database of the same family and release."""
     return [
-        (row, {genome.species for genome in _genomes(connection, row.load_id)})
+        (row, genomes.species_of(connection, row.load_id))
         for name, row in sorted(_latest(connection, database).items())
         if name != database.name
         and (row.family, row.release) == (family_of(database.name)[0], release)
@@ -270,11 +210,6 @@ def _is_in_place(row: Any, sibling: Address) -> bool:
         return False
     source_name = str(row.source).rpartition("/")[2]
     return not source_name or source_name == row.name + Path(sibling.path).suffix
-
-
-def _genomes(connection: Connection, load_id: int) -> list[Genome]:
-    query = select(GENOMES.c.species, GENOMES.c.assembly, GENOMES.c.genebuild).where(GENOMES.c.load_id == load_id)
-    return sorted(Genome(*row) for row in connection.execute(query))
 
 
 def _is_of(database: Address) -> Any:

@@ -1,9 +1,9 @@
 """Defines the tables of the metadata database, which is a separate SQLite or MySQL database.
 
-`lockd_loads` has a row for each handover, `lockd_genomes` one for each species in it, and `lockd_announcements` one
-with its events. `lockd_event_contacts` has the contact that is sent with those events. Users may read the tables, but
-only the service writes to them. Each write creates those that are missing, and earlier releases ignore those that they
-do not know.
+`lockd_loads` has a row for each handover, `lockd_genomes` and `lockd_genome_details` one for each species in it, and
+`lockd_announcements` one with its events. `lockd_event_contacts` has the contact that is sent with those events. Users
+may read the tables, but only the service writes to them. Each write creates those that are missing, and earlier
+releases ignore those that they do not know.
 """
 
 import os
@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from sqlalchemy import (
+    BigInteger,
     Column,
     Connection,
     DateTime,
@@ -61,6 +62,17 @@ GENOMES = Table(
     UniqueConstraint("species", "load_id"),  # also an index for searching by species
     **_WIDE,
 )
+GENOME_DETAILS = Table(
+    "lockd_genome_details",
+    _TABLES,
+    Column("load_id", Integer, primary_key=True, autoincrement=False),
+    Column("species", String(190), primary_key=True),
+    Column("assembly_default", Text, nullable=False),
+    Column("assembly_name", Text, nullable=False),
+    Column("base_count", BigInteger, nullable=False),
+    Column("genebuild_version", Text, nullable=False),
+    **_WIDE,
+)
 ANNOUNCEMENTS = Table(
     "lockd_announcements",
     _TABLES,
@@ -84,7 +96,7 @@ EVENT_CONTACTS = Table(
 def remove_load(connection: Connection, token: str) -> None:
     """Removes all rows of the handover with this ID."""
     former = connection.scalar(select(LOADS.c.load_id).where(LOADS.c.token == token))
-    for table in (ANNOUNCEMENTS, GENOMES, LOADS):
+    for table in (ANNOUNCEMENTS, GENOMES, GENOME_DETAILS, LOADS):
         connection.execute(delete(table).where(table.c.load_id == former))
 
 
@@ -97,6 +109,6 @@ def writing(store: Address) -> Iterator[Connection]:
         except OSError as error:
             raise translate_error(store, error) from None
     with connected(store, write=True) as connection:
-        for table in (LOADS, GENOMES, ANNOUNCEMENTS, EVENT_CONTACTS):
+        for table in (LOADS, GENOMES, GENOME_DETAILS, ANNOUNCEMENTS, EVENT_CONTACTS):
             connection.execute(CreateTable(table, if_not_exists=True))
         yield connection
