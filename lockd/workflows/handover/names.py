@@ -65,6 +65,11 @@ class DatabaseName:
         raise BadName(f"{text} is not the name of an Ensembl database: {_FORMS}")
 
     @property
+    def datacheck_groups(self) -> tuple[str, str]:
+        """The groups of the datachecks that apply: the type, and the group that Ensembl's service has for it."""
+        return self.type, "corelike" if self.type in ("rnaseq", "cdna", "otherfeatures") else self.type
+
+    @property
     def is_bacteria(self) -> bool:
         return "bacteria" in (self.species or self.division)
 

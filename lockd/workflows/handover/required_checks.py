@@ -1,18 +1,17 @@
-"""Records the datachecks with which a handover was accepted, so that no process copies it without them.
+"""Records the datachecks with which a handover was accepted, so that no process copies it without any.
 
-A process has those datachecks if its dc_uri names the same file, which may have been edited since, or another file
-that contains all of them. Any URL counts as the datacheck service, because machines may reach it under different names.
+A file of datachecks may be corrected or moved at any time, so any file will do if it has a check for the database. Any
+URL counts as the datacheck service, because machines may reach it under different names.
 """
 
-import os
-from collections.abc import Mapping
-from functools import lru_cache
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from lockd.workflows.databases import datachecks
+from lockd.workflows.databases.datacheck_file import Datacheck
 from lockd.workflows.databases.fingerprint import digest
 from lockd.workflows.handover.settings import Settings
-from lockd.workflows.steps import Failed
+from lockd.workflows.steps import Failed, Run
 
 FIELD = "required_checks"
 """The field of a spec for the result of describe(). Releases up to 0.11 did not store it."""
@@ -21,13 +20,16 @@ _SERVICE = "the datacheck service"
 _COMPARED = ("groups", "no_rows", "value", "equals", "at_least", "at_most", "command")
 
 
-def describe(settings: Settings) -> dict[str, Any] | None:
-    """Returns where this process's datachecks come from and their hashes, or None if it has no datachecks."""
+def describe(settings: Settings, groups: Sequence[str]) -> dict[str, Any] | None:
+    """Returns where this process's datachecks come from and their hashes, or None if it has none for these groups."""
     if settings.datachecks:
         return {"origin": _SERVICE, "hashes": []}
-    if settings.datachecks_file:
-        return {"origin": settings.datachecks_file, "hashes": sorted(_hashes(settings.datachecks_file))}
-    return None
+    try:
+        checks = datachecks.read(settings.datachecks_file) if settings.datachecks_file else []
+    except datachecks.BadDatachecks:  # It fails the handover, unless it is corrected first.
+        return {"origin": settings.datachecks_file, "hashes": []}
+    hashes = sorted(_hashes([check for check in checks if check.applies_to(groups)]))
+    return {"origin": settings.datachecks_file, "hashes": hashes} if hashes else None
 
 
 def obstacle(settings: Settings, spec: Mapping[str, Any], *, is_worker: bool = False) -> str:
@@ -38,29 +40,36 @@ def obstacle(settings: Settings, spec: Mapping[str, Any], *, is_worker: bool = F
     required = spec.get(FIELD)
     if not isinstance(required, dict) or required.get("origin") == origin:
         return ""
-    hashes = required.get("hashes")
-    if hashes and settings.datachecks_file and _hashes(settings.datachecks_file).issuperset(hashes):
+    if settings.datachecks_file and required.get("origin") != _SERVICE:
         return ""
-    here = f"names {origin}, which lacks some of them" if origin else "is not set"
+    here = f"names {origin}" if origin else "is not set"
     return f"it was accepted with the datachecks of {required.get('origin')}, but this process's dc_uri {here}"
 
 
 def enforce(settings: Settings, spec: Mapping[str, Any]) -> None:
-    """Raises Failed unless this process has the datachecks with which a handover was accepted."""
+    """Raises Failed if this process cannot run a handover's datachecks."""
     if reason := obstacle(settings, spec):
         raise Failed(f"{reason}. Restore that setting and retry the handover, or submit the database again")
 
 
-def _hashes(path: str) -> frozenset[str]:
-    """Returns a hash of each datacheck in a file. An invalid file has none, and fails a handover when it is run."""
-    try:
-        status = os.stat(path)
-        return _read_hashes(path, (status.st_ctime_ns, status.st_size))
-    except (OSError, datachecks.BadDatachecks):
-        return frozenset()
+def of_file(run: Run, path: str, groups: Sequence[str]) -> list[Datacheck]:
+    """Returns the checks in a file that apply to a handover.
+
+    If it was accepted with another file, whose checks this one lacks, it gets a warning. It fails if none applies.
+    """
+    found = datachecks.read(path)
+    checks = [check for check in found if check.applies_to(groups)]
+    required = run.spec.get(FIELD)
+    if required and required["origin"] != path and not (required["hashes"] and _hashes(found) >= {*required["hashes"]}):
+        accepted = f"was accepted with the datachecks of {required['origin']}"
+        if not checks:
+            raise Failed(
+                f"it {accepted}, but {path} has none for this database. Add them and retry the handover, or submit "
+                "the database again"
+            )
+        run.report(f"The handover {accepted}, some of which are different or missing in {path}", "WARN")
+    return checks
 
 
-@lru_cache(maxsize=1)
-def _read_hashes(path: str, _version: tuple[int, int]) -> frozenset[str]:
-    """Parses each version of the file only once, since a worker compares it with every queued handover."""
-    return frozenset(digest([getattr(check, name) for name in _COMPARED])[:12] for check in datachecks.read(path))
+def _hashes(checks: Sequence[Datacheck]) -> set[str]:
+    return {digest([getattr(check, name) for name in _COMPARED])[:12] for check in checks}

@@ -3,6 +3,7 @@
 import time
 from collections.abc import Collection, Iterator
 from contextlib import suppress
+from functools import cache, partial
 from typing import Any
 
 from sqlalchemy import Connection, select, update
@@ -63,9 +64,13 @@ def record_order(settings: Settings, jobs: Jobs) -> None:
 
 def record_required_checks(settings: Settings, jobs: Jobs) -> None:
     """Requires the service's datachecks for the handovers that releases up to 0.11 accepted, and that may still run."""
-    required = {required_checks.FIELD: required_checks.describe(settings)}
+    describe = cache(partial(required_checks.describe, settings))
     for job in _readable(jobs, set(State) - {State.SUCCEEDED}):
         if required_checks.FIELD in job.spec:
+            continue
+        try:
+            required = {required_checks.FIELD: describe(Plan.of(settings, job.spec).name.datacheck_groups)}
+        except (KeyError, ValueError):  # Its first step fails.
             continue
         with jobs.database.writing() as connection:
             if spec := _locked_spec(connection, job):

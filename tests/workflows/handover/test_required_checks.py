@@ -41,11 +41,11 @@ def is_left_by_worker(service, settings):
     return bool(build_workflow(settings, is_worker=True).place_of(job.id, job.spec, job.memory).obstacle)
 
 
-@pytest.mark.parametrize("checks", [[], [LAX]])
+@pytest.mark.parametrize("checks", [[], [{**FEW, "groups": ["variation"]}]])
 def test_process_without_the_datachecks_does_not_copy_until_they_are_restored(service, checks):
     original = service.settings
     service.settings = other_settings(service, *checks)
-    assert is_left_by_worker(service, service.settings)
+    assert is_left_by_worker(service, service.settings) is (not checks)
     assert f"accepted with the datachecks of {original.datachecks_file}" in work(service, "job").message
     assert not databases.exists(service.target)
     service.settings = original
@@ -65,6 +65,25 @@ def test_worker_may_keep_the_datachecks_under_another_path(service):
     service.settings = other_settings(service, FEW, {**LAX, "name": "Additional"})
     assert not is_left_by_worker(service, service.settings)
     assert work(service, "job").state is State.SUCCEEDED
+
+
+def test_retry_runs_a_corrected_file_under_another_path_and_says_so(service):
+    service.submit(service.source(9), "large")
+    assert work(service, "large").state is State.FAILED
+    service.settings = other_settings(service, LAX)
+    assert not is_left_by_worker(service, service.settings)
+    retry(service, "large")
+    assert work(service, "large").state is State.SUCCEEDED
+    reports = "\n".join(service.messages("large"))
+    assert f"different or missing in {service.folder}/other.yml" in reports
+    assert f"Ran the datachecks of {service.folder}/other.yml: Genes" in reports
+
+
+def test_database_to_which_no_datacheck_applied_needs_none_in_a_moved_and_corrected_file(service):
+    written(service.folder / "checks.yml", {**FEW, "groups": ["variation"]})
+    service.submit(service.source(9), "unchecked")
+    service.settings = other_settings(service, {**LAX, "groups": ["variation"]})
+    assert work(service, "unchecked").state is State.SUCCEEDED
 
 
 def test_file_of_datachecks_may_be_edited_after_a_submission(service):

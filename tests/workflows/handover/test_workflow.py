@@ -197,7 +197,7 @@ def test_datachecks_from_a_file_pass_or_fail_the_handover(site):
     site.values["dc_uri"] = str(file)
     run = site.run(site.source(5))
     site.work(run)
-    assert run.messages[0] == f"Datachecks passed, starting copy of {run.spec['src_uri']}"
+    assert run.messages[1] == f"Datachecks passed, starting copy of {run.spec['src_uri']}"
     run = site.run(source := site.source(3), "job-2")
     with pytest.raises(Failed) as failure:
         site.work(run)

@@ -59,12 +59,13 @@ def run_checks(settings: Settings, run: Run, plan: Plan) -> str:
     if settings.datachecks:
         _check_with_service(settings, run, plan)
     elif settings.datachecks_file:
-        groups = [plan.name.type, groups_of(plan.name.type)]
-        checks = [check for check in datachecks.read(settings.datachecks_file) if check.applies_to(groups)]
+        groups = plan.name.datacheck_groups
+        checks = required_checks.of_file(run, settings.datachecks_file, groups)
         if not checks:
             return f"No datacheck applies to databases of type {plan.name.type}"
         if found := datachecks.problems(plan.source, checks, groups, run.check, run.lease_remaining):
             raise Failed(f"datachecks found problems in {plan.source}: {'; '.join(found)}")
+        run.report(f"Ran the datachecks of {settings.datachecks_file}: {', '.join(check.name for check in checks)}")
     else:
         return "No datachecks are set up (dc_uri)"
     return PASSED
@@ -74,11 +75,6 @@ def is_as_checked(run: Run, plan: Plan) -> bool:
     """Returns whether the source still has the content that passed the datachecks. The caller must hold its lock."""
     checked = HandoverMemory(run).checked
     return checked is not None and checked == state_of(plan.source, run.check)
-
-
-def groups_of(database_type: str) -> str:
-    """Returns the datacheck group that applies to a database type."""
-    return "corelike" if database_type in ("rnaseq", "cdna", "otherfeatures") else database_type
 
 
 def _check_with_service(settings: Settings, run: Run, plan: Plan) -> None:
@@ -92,7 +88,7 @@ def _check_with_service(settings: Settings, run: Run, plan: Plan) -> None:
         "division": None,
         "db_type": "core" if plan.name.type == "ancestral" else plan.name.type,
         "datacheck_names": [],
-        "datacheck_groups": [groups_of(plan.name.type)],
+        "datacheck_groups": [plan.name.datacheck_groups[-1]],
         "datacheck_types": ["critical"],
         "email": None,
         "tag": run.job_id,
