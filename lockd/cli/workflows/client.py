@@ -181,6 +181,17 @@ def refuse_password(name: str, text: str, instead: str) -> None:
         )
 
 
+def resolve_paths(request: dict[str, str]) -> dict[str, Any]:
+    """Returns a handover request with absolute SQLite paths, or exits if the working directory is gone."""
+    from lockd_client._ensembl.uris import with_absolute_paths
+    from lockd_client.errors import InvalidArgument
+
+    try:
+        return with_absolute_paths(request)
+    except InvalidArgument as error:
+        exits.fail(escaped(error.last_error), exits.DATA)
+
+
 def new_request_id() -> str:
     """Returns a new ID for a request, by which the service recognises a retry of it."""
     return str(uuid.uuid4())

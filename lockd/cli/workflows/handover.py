@@ -24,7 +24,7 @@ from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import duration, timestamp
 from lockd.cli.params import TEXT
-from lockd.cli.workflows.client import PAGE_SIZE, as_dict, connected, new_request_id, refuse_password
+from lockd.cli.workflows.client import PAGE_SIZE, as_dict, connected, new_request_id, refuse_password, resolve_paths
 from lockd.cli.workflows.handover_bulk import SUBMIT_TIMEOUT_S, bulk_command, drop_unreadable_option
 from lockd.cli.workflows.options import listen_options, run, server_options
 from lockd.cli.workflows.services import HANDOVER, Access, service_options
@@ -132,8 +132,6 @@ def submit_command(
       lockd handover submit mysql://ann@db1/mus_musculus_core_100_39 -p --follow \\
         --contact ann@example.org --comment "new assembly"
     """
-    from lockd_client._ensembl.uris import with_absolute_paths
-
     refuse_password("URI", uri, _USE_THE_PROMPT.format("-p"))
     refuse_password("--target", target, _USE_THE_PROMPT.format("--target-password"))
     if password and "@" not in uri:
@@ -144,7 +142,7 @@ def submit_command(
         uri = _with_password(uri, "Password")
     if target_password:
         target = _with_password(target, "Target's password")
-    fields = with_absolute_paths({"src_uri": uri, "tgt_uri": target, "contact": contact, "comment": comment})
+    fields = resolve_paths({"src_uri": uri, "tgt_uri": target, "contact": contact, "comment": comment})
     fields |= {"token": new_request_id(), "drop_unreadable": drop_unreadable}
     if dry_run:
         _dry_run(fields, output, access)

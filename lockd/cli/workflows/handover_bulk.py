@@ -18,7 +18,7 @@ from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.params import TEXT
 from lockd.cli.workflows.bulk_file import BadLine, entries
-from lockd.cli.workflows.client import as_dict, connected
+from lockd.cli.workflows.client import as_dict, connected, resolve_paths
 from lockd.cli.workflows.services import HANDOVER, Access, service_options
 from lockd.cli.workflows.stubs import HandoverStub
 from lockd.escape import escaped
@@ -124,7 +124,6 @@ def _submit(service: HandoverStub, line: Line, drop_unreadable: bool) -> tuple["
 def _read(file: Path, defaults: Mapping[str, str]) -> Iterator[Line]:
     """Yields the handovers in a file, with `defaults` for any fields that they lack. Exits if a line is invalid."""
     from lockd_client._config import files
-    from lockd_client._ensembl.uris import with_absolute_paths
 
     try:
         content = sys.stdin.buffer.read() if str(file) == "-" else file.read_bytes()
@@ -151,4 +150,4 @@ def _read(file: Path, defaults: Mapping[str, str]) -> Iterator[Line]:
                     exits.fail(f"line {number} does not start with a URI; {advice}. Nothing was submitted", exits.DATA)
                 option = f": pass --{name}" if name in defaults else ""
                 exits.fail(f"line {number} has no {name}{option}; nothing was submitted", exits.DATA)
-        yield Line(number, with_absolute_paths(fields))
+        yield Line(number, resolve_paths(fields))

@@ -20,7 +20,6 @@ from lockd.workflows.handover.targets import check_target, requested_target, sta
 from lockd.workflows.jobs.tables import ID_MAX
 from lockd.workflows.jobs.values import Rejected
 from lockd.workflows.steps import Failed, TryAgain
-from lockd_client._ensembl.uris import is_relative
 
 TEXT_MAX = 2000  # characters of a field
 MAIL_MAX = 320
@@ -47,13 +46,6 @@ def fields_of(given: Mapping[str, Any]) -> dict[str, str]:
     """Returns the fields of a request, validated and stripped. Optional ones may be empty. Raises Rejected."""
     fields = {name: _field(given, name) for name in ("src_uri", "contact", "comment")}
     fields |= {name: _field(given, name, needed=False) for name in ("tgt_uri", "token")}
-    for name in (SOURCE, TARGET):
-        if is_relative(fields[name]):
-            raise Rejected(
-                name,
-                "has a relative path, and the service does not know your working directory; "
-                "write the absolute path, with four slashes: sqlite:////PATH",
-            )
     contact = fields["contact"]
     if not _MAIL.fullmatch(contact) or len(contact) > MAIL_MAX or not contact.isprintable():
         raise Rejected("contact", "is not a valid email address")

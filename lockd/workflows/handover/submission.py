@@ -15,6 +15,7 @@ from lockd.workflows.handover.workflow import stages_of
 from lockd.workflows.jobs import Job, Jobs, State, Submission
 from lockd.workflows.jobs.receipts import REQUEST
 from lockd.workflows.passwords import mask_passwords
+from lockd_client._ensembl.uris import is_relative
 
 
 def check(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[str] = ()) -> Submission:
@@ -32,7 +33,13 @@ def check(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[str] 
         "database": plan.name.text,
         REQUEST: _fingerprint(fields),
     }
-    return Submission(spec, labels=labels, progress_total=len(stages_of(plan)), id=fields["token"])
+    warnings = [
+        f"{name} has a relative path, which starts at the service's working directory and means {database.path}. "
+        "Write an absolute path, with four slashes: sqlite:////PATH"
+        for name, database in (("src_uri", plan.source), ("tgt_uri", plan.target))
+        if is_relative(fields[name])
+    ]
+    return Submission(spec, labels=labels, progress_total=len(stages_of(plan)), id=fields["token"], warnings=warnings)
 
 
 def is_repeat(settings: Settings, given: Mapping[str, Any], job: Job) -> bool:

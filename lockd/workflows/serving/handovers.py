@@ -170,6 +170,8 @@ class HandoverService:
         except handover.Rejected as error:
             self._reject(reportable(given), str(error))
             raise
+        for warning in submission.warnings:
+            log.warning(warning, identity=caller.identity, peer=caller.peer)
         if caller.identity:
             submission = replace(submission, labels={**submission.labels, "submitted_by": caller.identity})
         return self._api.jobs.submit(KIND, submission), False
@@ -196,7 +198,9 @@ class HandoverService:
         )
 
     def _dry_run(self, given: Mapping[str, str], caller: Caller, abort: threading.Event) -> handover.Forecast:
-        return handover.dry_run(self._settings, self._validate(given, caller).spec, abort)
+        submission = self._validate(given, caller)
+        forecast = handover.dry_run(self._settings, submission.spec, abort)
+        return replace(forecast, notes=[*submission.warnings, *forecast.notes])
 
     def _validate(self, given: Mapping[str, str], caller: Caller) -> Submission:
         try:

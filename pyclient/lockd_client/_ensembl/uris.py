@@ -5,6 +5,8 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from lockd_client.errors import InvalidArgument
+
 _RELATIVE = re.compile(r"(sqlite(?:\+\w+)?:///)(?!/|:memory:$)(.+)", re.IGNORECASE)
 
 
@@ -28,6 +30,6 @@ def _absolute(uri: str) -> str:
     try:
         # After a symbolic link, only the file system knows where ".." leads.
         folder = os.path.realpath(folder) if os.pardir in folder.split(os.sep) else os.path.abspath(folder)
-    except FileNotFoundError:  # The working directory has been deleted, so the service will refuse the request.
-        return uri
+    except FileNotFoundError:
+        raise InvalidArgument(f"{uri} has a relative path, but the working directory has been deleted") from None
     return scheme + os.path.join(folder, name)

@@ -1,10 +1,11 @@
-"""Tests that a relative SQLite path means the caller's file, or is refused."""
+"""Tests that a relative SQLite path means the caller's file, or else the service's with a warning."""
 
 import json
 
 import httpx
 import pytest
 
+from lockd_client.errors import InvalidArgument
 from lockd_client.handover import HandoverClient
 from tests.cli.handovers import WHO, run
 from tests.support.eventually import TIMEOUT_S
@@ -47,9 +48,24 @@ def test_parent_of_a_symbolic_link_is_resolved_as_the_file_system_does(service, 
 
 
 @pytest.mark.parametrize("field", ["src_uri", "tgt_uri"])
-def test_service_refuses_a_relative_path(service, tmp_path, field):
+def test_service_resolves_a_relative_path_and_names_the_file_in_a_warning(service, tmp_path, field):
     body = REQUEST | {"src_uri": f"sqlite:///{tmp_path}/{FILE}", "tgt_uri": "", field: REQUEST[field]}
-    for route in ("/handovers", "/v1/handovers", "/v1/dry-runs"):
-        response = httpx.post(service.http.base_url.join(route), json=body, timeout=TIMEOUT_S, trust_env=False)
-        assert response.status_code == 400
-        assert f"{field}: has a relative path" in response.text
+    meant = f"means {tmp_path / ('staging' if field == 'tgt_uri' else '') / FILE}."
+
+    def post(route):
+        return httpx.post(service.http.base_url.join(route), json=body, timeout=TIMEOUT_S, trust_env=False).json()
+
+    assert meant in post("/v1/dry-runs")["notes"][0]
+    (report,) = service.jobs.reports("handover", post("/handovers"))
+    assert report.level == "WARN"
+    assert meant in report.message
+
+
+def test_client_whose_directory_was_deleted_does_not_submit_the_file_of_the_service(service, tmp_path, monkeypatch):
+    client = HandoverClient(str(service.http.base_url))
+    (tmp_path / "gone").mkdir()
+    with monkeypatch.context() as patch:
+        patch.chdir(tmp_path / "gone")
+        (tmp_path / "gone").rmdir()
+        with pytest.raises(InvalidArgument, match="working directory has been deleted"):
+            client.submit_handover(REQUEST)
