@@ -46,7 +46,7 @@ def run_in_ehive(
 ) -> Success:
     """Starts the eHive job and waits for its end. Raises Failed if it has failed.
 
-    `on_blocked` is called whenever `wait_for` rules begin to hold the job up.
+    `on_blocked` is called whenever `wait_for` rules or stopped analyses begin to hold the job up.
     """
     memory = EventMemory(run)
     try:

@@ -203,6 +203,20 @@ def test_recommended_command_releases_a_funnel_whose_semaphore_has_a_wrong_count
     says(events, wheat, "eHive has since finished")
 
 
+def test_recommended_commands_resume_a_stopped_analysis(events, pipeline):
+    pipeline.create()
+    stops = {"is_excluded": 1, "analysis_capacity": 0, "hive_capacity": 0}
+    pipeline.run("tweak_pipeline.pl", *(f"-SET=analysis[dump].{name}={value}" for name, value in stops.items()))
+    wheat = submit(events, "wheat")
+    says(events, wheat, "in eHive")
+    pipeline.run("runWorker.pl", "-job_id", wheat.id)
+    message = says(events, wheat, "dump gets no workers")
+    for name, value in stops.items():
+        pipeline.follow_advice(message, f"'analysis[dump].{name}={1 - value}'")
+    pipeline.start_beekeeper()
+    check_success(events, pipeline, wheat)
+
+
 def test_queued_events_do_not_deadlock_a_pipeline_that_waits_for_its_first_analysis(events, pipeline):
     pipeline.create(compress_waits_for="plan dump")
     submitted = [submit(events, "wheat"), submit(events, "wheat", 2), *submit_others(events)]

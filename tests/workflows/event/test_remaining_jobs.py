@@ -207,3 +207,23 @@ def test_job_that_is_cancelled_just_before_its_ehive_job_is_created_leaves_nothi
     serve(events)
     is_now(events, job, State.CANCELLED)
     assert hive.jobs() == {}
+
+
+@pytest.mark.parametrize(
+    ("table", "column", "value"),
+    [
+        ("analysis_stats", "is_excluded", 1),
+        ("analysis_base", "analysis_capacity", 0),
+        ("analysis_base", "hive_capacity", 0),
+    ],
+)
+def test_job_of_a_stopped_analysis_shows_the_command_that_resumes_it(events, hive, serve, table, column, value):
+    hive.execute(f"ALTER TABLE {table} ADD {column} INTEGER DEFAULT {value}")
+    job = submit(events, "assembled")
+    hive.fan_out(1, ["READY"])
+    hive.set(1, "DONE")
+    serve(events)
+    advice = f"{column}={1 - value}'"
+    says(events, job, f"-SET 'analysis[part].{advice}")
+    with pytest.raises(AlreadyRunning, match=advice):
+        events.delete(job.process, job.id)

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Mapping
 from functools import cached_property
 from typing import Final
 
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, select, text
 
 from lockd.workflows.databases import Address
 from lockd.workflows.event.ehive import tables
@@ -18,6 +18,13 @@ from lockd.workflows.event.ehive.rules import awaited_analyses
 from lockd.workflows.event.ehive.tables import analysis_base, analysis_stats, job, role
 
 SHOWN: Final = 3  # the most jobs of one status that are named
+
+_STOPS: Final = {
+    ("is_excluded", 1): ("it is excluded, as happens when its workers keep failing to start", "is_excluded=0"),
+    ("analysis_capacity", 0): ("its analysis_capacity is 0", "analysis_capacity=1"),
+    ("hive_capacity", 0): ("its hive_capacity is 0", "hive_capacity=1"),
+}
+"""Maps a column and the value with which it stops an analysis to an explanation, and to the tweak that undoes it."""
 
 
 class RemainingJobs:
@@ -33,8 +40,12 @@ class RemainingJobs:
         return ". ".join(self._sentences(jobs))
 
     def are_blocked(self, jobs: JobSet) -> bool:
-        """Returns whether no job is running, and `wait_for` rules hold back all of those that are ready."""
-        return not jobs.working and {self._statuses.get(name) for name in self._analyses(jobs.ready)} == {"BLOCKED"}
+        """Returns whether no job is running, and eHive starts no worker for any of those that are ready."""
+        if jobs.working or not jobs.ready:
+            return False
+        return all(
+            self._statuses.get(name) == "BLOCKED" or self._stops.get(name) for name in self._analyses(jobs.ready)
+        )
 
     def _sentences(self, jobs: JobSet) -> Iterator[str]:
         if jobs.working:
@@ -44,6 +55,7 @@ class RemainingJobs:
         if jobs.ready:
             analyses = self._analyses(jobs.ready)
             yield f"Ready in eHive: {self._list(jobs.ready)}"
+            yield from self._explain_stops(analyses)
             start = self._beekeeper(f"-run -analyses_pattern {','.join(analyses)}")
             blocked = [name for name in analyses if self._statuses.get(name) == "BLOCKED"]
             yield f"{start} starts workers for them{' unless they are blocked' if blocked else ''}"
@@ -56,10 +68,19 @@ class RemainingJobs:
     def _explain_block(self, analysis: str) -> Iterator[str]:
         awaited = sorted(name for name in self._awaited.get(analysis, ()) if self._statuses.get(name) != "DONE")
         yield f"A wait_for rule blocks {analysis} until all jobs of {', '.join(awaited) or 'another analysis'} are done"
+        yield from self._explain_stops(awaited)
         failed = [name for name in awaited if self._statuses.get(name) == tables.FAILED]
         if failed:
-            tweak = f"`tweak_pipeline.pl -url {self._url} -SET 'analysis[{','.join(failed)}].failed_job_tolerance=100'`"
+            tweak = self._tweak(",".join(failed), "failed_job_tolerance=100")
             yield f"Some have failed, so retry their events, or go on without them: {tweak}, {self._beekeeper('-sync')}"
+
+    def _explain_stops(self, analyses: Collection[str]) -> Iterator[str]:
+        for name in analyses:
+            for reason, change in self._stops.get(name, ()):
+                yield f"{name} gets no workers, because {reason}. {self._tweak(name, change)} changes that"
+
+    def _tweak(self, analyses: str, change: str) -> str:
+        return f"`tweak_pipeline.pl -url {self._url} -SET 'analysis[{analyses}].{change}'`"
 
     def _beekeeper(self, options: str) -> str:
         return f"`beekeeper.pl -url {self._url} {options}`"
@@ -85,6 +106,15 @@ class RemainingJobs:
         query = select(analysis_base.c.logic_name, analysis_stats.c.status)
         query = query.where(analysis_base.c.analysis_id == analysis_stats.c.analysis_id)
         return {row.logic_name: row.status for row in self._connection.execute(query)}
+
+    @cached_property
+    def _stops(self) -> Mapping[str, list[tuple[str, str]]]:
+        """Maps each analysis to its entries in _STOPS. Not every pipeline has those columns."""
+        rows = self._connection.execute(text("SELECT * FROM analysis_base JOIN analysis_stats USING (analysis_id)"))
+        return {
+            row["logic_name"]: [stop for (column, value), stop in _STOPS.items() if row.get(column) == value]
+            for row in rows.mappings()
+        }
 
     @cached_property
     def _awaited(self) -> Mapping[str, set[str]]:

@@ -68,7 +68,7 @@ class JobState:
     The counts cover the job and its dependencies: `working` are claimed by workers, `waiting` are ready to be claimed,
     `reused` existed before and were not created again, and `skipped` were marked as done by an operator. `completed` is
     when the last one ended, in UTC. `remaining` describes those that have yet to end, and `is_blocked` says whether
-    `wait_for` rules hold them all back.
+    `wait_for` rules or stopped analyses hold them all back.
     """
 
     analysis: str
