@@ -1,10 +1,12 @@
 """Submits jobs to Ensembl's datacheck, copy and metadata services, and polls them until they end.
 
 Each job is submitted only once, even if the worker is killed, because its id is stored before polling starts. If the
-response with the id was lost, the job is searched for in the service's list.
+response with the id was lost, the job is searched for in the service's list. Without that list, it is
+submitted again with a warning.
 """
 
 import json
+import re
 import ssl
 import time
 from collections.abc import Callable, Mapping
@@ -33,10 +35,12 @@ FIRST_WAIT_S = 0.5
 BACKOFF_FACTOR = 1.5  # each polling interval is this many times longer than the previous one
 
 SERVER_ERRORS_MAX = 4  # submissions answered with status 500 before the job counts as refused
+LIST_ERRORS_MAX = 2  # errors of a service's list that are retried before a job is submitted without it
 REFUSALS_MAX = 5  # consecutive refused polls before a job counts as gone
 
 IN_PROGRESS = ("incomplete", "running", "submitted")  # statuses of the datacheck and metadata services
 
+_UNREADABLE = re.compile(r"[^ -~]|\\|#(?=[\w:]+#|expr\()")
 _BUSY = (408, 425, 429)
 _DATABASE_ERROR = "DB error for job"  # Ensembl's services report an outage of their own database like this, as a 404
 
@@ -56,6 +60,8 @@ class Service:
     """Whether a 401 from this service is answered with a token."""
     hint: str = ""
     """The likely cause when the service keeps answering a submission with status 500."""
+    allows_duplicates: bool = True
+    """False if two such jobs must not run at once, so that the list is needed after a lost response."""
 
 
 def run_remote_job(
@@ -72,7 +78,7 @@ def run_remote_job(
     The remote job's id is remembered in `remote`. `matches` recognizes this request's job in the service's list. Raises
     Failed, TryAgain or Stopped.
     """
-    receipt = remote.receipt or _submit(run, remote, service, request, matches)
+    receipt = remote.receipt or _submit(run, remote, service, request, matches, has_ended)
     id = receipt["id"]
     wait, refusals = FIRST_WAIT_S, 0
     while True:
@@ -100,6 +106,14 @@ def part_of(job: Mapping[str, Any], name: str) -> Mapping[str, Any]:
     return value if isinstance(value, dict) else {}
 
 
+def shared_text(text: str) -> str:
+    """Returns a text that survives in a service's job, with a question mark for each character that would not.
+
+    The services cannot read a job back unless it is printable ASCII without backslashes, and eHive evaluates #name#.
+    """
+    return _UNREADABLE.sub("?", text)
+
+
 def shared_uri(address: Address, user: str = "") -> str:
     """Returns an address for another service: without the password, and with another user name if one is given.
 
@@ -114,14 +128,21 @@ def _submit(
     service: Service,
     request: Mapping[str, Any],
     matches: Callable[[Mapping[str, Any]], bool],
+    has_ended: Callable[[Mapping[str, Any]], bool],
 ) -> Receipt:
     """Submits the job, unless an earlier attempt has done so and has lost the answer."""
-    id = None
-    if remote.was_requested:
-        if (outdated := remote.outdated_ids) is not None:
-            id = next((each for each in _matching_ids(service, matches) or () if each not in outdated), None)
+    found: list[Any] | None = []
+    if remote.was_requested and remote.outdated_ids is None:  # Any job that has ended may be outdated.
+        found = (
+            None
+            if service.allows_duplicates
+            else _listed(remote, service, lambda job: matches(job) and not has_ended(job))
+        )
+    elif remote.was_requested:
+        found = _listed(remote, service, matches)
     elif remote.was_reset:
-        remote.outdated_ids = _matching_ids(service, matches)
+        remote.outdated_ids = _listed(remote, service, matches)
+    id = next((each for each in found or () if each not in (remote.outdated_ids or ())), None)
     if id is None:
         remote.was_requested = True
         run.check()
@@ -130,6 +151,8 @@ def _submit(
         if id is None:
             raise Failed(f"{service.name} accepted a job, but returned no job_id")
     receipt = Receipt(id=id, since=time.time())
+    if found is None:
+        run.report(f"Job {id} may repeat one whose answer was lost, since {service.name} did not list its jobs", "WARN")
     remote.receipt = receipt
     run.report(f"Waiting for {service.name}, job {id}: {mask_passwords(service.jobs)}/{id}")
     return receipt
@@ -146,12 +169,19 @@ def _post(remote: RemoteJob, service: Service, request: Mapping[str, Any]) -> An
         raise
 
 
-def _matching_ids(service: Service, matches: Callable[[Mapping[str, Any]], bool]) -> list[Any] | None:
-    """Returns the ids of the matching jobs in the service's list, or None if the service has no list."""
+def _listed(remote: RemoteJob, service: Service, matches: Callable[[Mapping[str, Any]], bool]) -> list[Any] | None:
+    """Returns the ids of the matching jobs in the service's list, or None if the service cannot list them."""
     try:
         answer = call(service, "GET", service.jobs)
     except Failed:
         return None
+    except TryAgain:  # One unreadable job, or too many, can break the list of a service that otherwise works.
+        if remote.was_requested and not service.allows_duplicates:
+            raise
+        if remote.list_errors >= LIST_ERRORS_MAX:
+            return None
+        remote.list_errors += 1
+        raise
     jobs = answer.get("results") if isinstance(answer, dict) else answer
     if not isinstance(jobs, list):
         return None

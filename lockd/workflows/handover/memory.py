@@ -20,6 +20,7 @@ class RemoteJob(View):
     receipt = Field[Receipt | None]("", None)
     was_requested = Field("_asked", False)  # The service may have the job even without a receipt.
     server_errors = Field("_errors", 0)
+    list_errors = Field("_list_errors", 0)
     outdated_ids = Field[Sequence[int | str] | None]("_earlier", ())  # None if the service could not list them
 
     @property
@@ -34,7 +35,9 @@ class RemoteJob(View):
 
     def reset(self) -> None:
         """Forgets the job, so that it is submitted again."""
-        self.store.remember(**{self.prefix: None, f"{self.prefix}_asked": False, f"{self.prefix}_errors": 0})
+        if self.receipt or self.was_requested:
+            initial = {"": None, "_asked": False, "_errors": 0, "_list_errors": 0}
+            self.store.remember(**{self.prefix + key: value for key, value in initial.items()})
 
 
 class Copy(View):

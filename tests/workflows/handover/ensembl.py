@@ -23,6 +23,7 @@ class Ensembl:
         self.id_field = id_field
         self.states: list[Job] = [{"status": "complete"}]
         self.errors: list[tuple[int, str]] = []
+        self.list_status = 200
         self.others: dict[str, Any] = {}
         self.posted: list[Job] = []
         self.asked: list[str] = []
@@ -58,7 +59,7 @@ def serving(service: Ensembl, base: str = "/jobs") -> Iterator[Ensembl]:
             if self.path in service.others:
                 self._answer(200, service.others[self.path])
             elif self.path == base:
-                self._answer(200, service.all())
+                self._answer(service.list_status, service.all())
             elif (number := self.path.removeprefix(f"{base}/")).isdigit() and int(number) <= len(service.posted):
                 self._answer(200, service.job(int(number)))
             else:

@@ -313,3 +313,12 @@ def test_handover_cancelled_during_a_successful_metadata_load_keeps_the_new_targ
     run.die()
     assert genes(services.target) == 3
     assert run.messages[-1] == f"{services.target} keeps its new content, because its metadata are loaded"
+
+
+def test_metadata_service_gets_only_text_that_it_can_read_back(services):
+    run = services.run()
+    run.spec |= {"comment": "Montréal\n魚 C:\\new #12 #name# #expr(1)expr#", "contact": "zoë@example.org"}
+    services.work(run)
+    (sent,) = services.metadata.posted
+    assert sent["comment"] == "Montreal ? C:?new #12 ?name# ?expr(1)expr# (handover job-1)"
+    assert sent["email"] == "zo?@example.org"

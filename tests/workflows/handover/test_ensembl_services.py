@@ -8,6 +8,7 @@ import pytest
 from lockd.workflows.databases import Address
 from lockd.workflows.handover import Settings
 from lockd.workflows.handover.ensembl_services import (
+    LIST_ERRORS_MAX,
     Service,
     clean_message,
     run_remote_job,
@@ -33,8 +34,8 @@ def run(lockd_client) -> SmallRun:
     return SmallRun(lockd_client, {})
 
 
-def ask(run, ensembl, settings=SETTINGS):
-    service = Service("the datacheck service", f"{ensembl.url}/jobs")
+def ask(run, ensembl, settings=SETTINGS, **options):
+    service = Service("the datacheck service", f"{ensembl.url}/jobs", **options)
     return run_remote_job(
         run,
         RemoteJob(run, "key"),
@@ -173,3 +174,43 @@ def test_database_uri_sent_to_a_remote_service_has_no_password():
     address = Address.of("mysql://ensrw:Secret@db1/genes")
     assert shared_uri(address) == "mysql://ensrw@db1:3306/genes"
     assert shared_uri(address.location, "ensro") == "mysql://ensro@db1:3306/"
+
+
+def test_retry_needs_no_list_if_no_earlier_attempt_has_reached_the_service(run, ensembl):
+    ensembl.list_status = 500
+    RemoteJob(run, "key").reset()
+    assert ask(run, ensembl)["id"] == 1
+
+
+def ask_in_vain(run, ensembl, times, **options):
+    for _ in range(times):
+        with pytest.raises(TryAgain):
+            ask(run, ensembl, **options)
+
+
+@pytest.mark.parametrize("allows_duplicates", [True, False])
+def test_retry_submits_a_new_job_although_the_list_keeps_failing(run, ensembl, allows_duplicates):
+    ask(run, ensembl)
+    RemoteJob(run, "key").reset()
+    ensembl.list_status = 504
+    ask_in_vain(run, ensembl, LIST_ERRORS_MAX, allows_duplicates=allows_duplicates)
+    assert ask(run, ensembl, allows_duplicates=allows_duplicates)["id"] == 2
+
+
+def test_job_whose_answer_was_lost_is_repeated_with_a_warning_if_the_list_keeps_failing(run, ensembl):
+    ensembl.errors = [(0, "")]
+    ensembl.list_status = 500
+    ask_in_vain(run, ensembl, 1 + LIST_ERRORS_MAX)
+    assert ask(run, ensembl)["id"] == 2
+    assert run.messages[0].startswith("Job 2 may repeat one")
+
+
+@pytest.mark.parametrize("outdated", [[], None])
+def test_copy_whose_answer_was_lost_waits_for_the_list_instead_of_running_twice(run, ensembl, outdated):
+    RemoteJob(run, "key").outdated_ids = outdated
+    ensembl.shape = lambda body: {"input": body, "status": "running"}
+    ensembl.errors = [(0, "")]
+    ensembl.list_status = 500
+    ask_in_vain(run, ensembl, 2 + LIST_ERRORS_MAX, allows_duplicates=False)
+    ensembl.list_status = 200
+    assert ask(run, ensembl, allows_duplicates=False)["id"] == 1

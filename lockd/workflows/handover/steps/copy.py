@@ -194,7 +194,7 @@ def _run_copy_job(settings: Settings, run: Run, copy: Copy, source: Address, tar
     def matches(job: Mapping[str, Any]) -> bool:
         return all(job.get(name) == request[name] for name in ("src_host", "src_incl_db", "tgt_host", "tgt_db_name"))
 
-    service = Service("the copy service", settings.copies)
+    service = Service("the copy service", settings.copies, allows_duplicates=False)
     return run_remote_job(run, copy.job, service, request, matches, _has_ended, settings)
 
 

@@ -5,6 +5,7 @@ the former content.
 """
 
 import json
+import unicodedata
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -22,6 +23,7 @@ from lockd.workflows.handover.ensembl_services import (
     clean_message,
     part_of,
     run_remote_job,
+    shared_text,
     shared_uri,
 )
 from lockd.workflows.handover.locking import lock_databases
@@ -155,22 +157,22 @@ def _load(settings: Settings, run: Run, plan: Plan) -> metadata.Loaded:
 
 def _load_with_service(settings: Settings, run: Run, plan: Plan) -> metadata.Loaded:
     service = Service("the metadata service", f"{settings.metadata}/jobs", settings.credentials)
-    comment = (
-        f"{mask_passwords(run.spec['comment'])} (handover {run.job_id})"  # identifies the job in the service's list
-    )
+    tag = f"(handover {run.job_id})"  # identifies the job in the service's list
+    decomposed = unicodedata.normalize("NFKD", " ".join(mask_passwords(run.spec["comment"]).split()))
+    unaccented = "".join(each for each in decomposed if not unicodedata.combining(each))
     request = {
         "database_uri": shared_uri(plan.target, settings.read_only_user),
         "e_release": None,
         "eg_release": None,
         "release_date": None,
         "current_release": None,
-        "email": run.spec["contact"],
-        "comment": comment,
+        "email": shared_text(run.spec["contact"]),
+        "comment": f"{shared_text(unaccented)} {tag}",
         "source": "Handover",
     }
 
     def matches(job: Mapping[str, Any]) -> bool:
-        return bool(part_of(job, "input").get("comment") == comment)
+        return str(part_of(job, "input").get("comment")).endswith(tag)
 
     remote = HandoverMemory(run).metadata_job
     job = run_remote_job(run, remote, service, request, matches, _has_ended, settings)
@@ -198,7 +200,7 @@ def _has_ended(job: Mapping[str, Any]) -> bool:
 def _failure_reason(service: Service, url: str) -> str:
     try:
         answer = call(service, "GET", url)
-    except Failed:
+    except (Failed, TryAgain):
         answer = None
     return clean_message(str(answer.get("msg"))) if isinstance(answer, dict) else "the service gave no reason"
 
