@@ -86,6 +86,7 @@ def build_spec(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[
         check_not_own(settings, source)
         name = _name(settings, source)
         check_source(settings, source, name)
+        members = _members_to_dispatch(settings, source, name)
         grch37 = name.is_grch37 or (name.type == "compara" and _compares_grch37(source))
     staging = settings.secondary_staging if grch37 or name.is_bacteria else settings.staging
     target = authorized(TARGET, with_known_host(settings, requested) if requested else staging_target(source, staging))
@@ -102,6 +103,7 @@ def build_spec(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[
         "db_division": _division(settings, source, target, name, prefixes),
         "GRCh37": grch37,
         required_checks.FIELD: required_checks.describe(settings, name.datacheck_groups),
+        **({"dispatch_species": members} if members else {}),
         **({"prefixes": list(prefixes)} if prefixes else {}),
         **({"drop_unreadable": True} if drops_unreadable(given) else {}),
     }
@@ -217,6 +219,13 @@ def _check_not_empty(source: Address) -> None:
         return
     what = "none of its tables has a row" if names else "it has no tables that its user may read"
     raise Failed(f"{source} is empty: {what}. Submit it once it has been loaded")
+
+
+def _members_to_dispatch(settings: Settings, source: Address, name: DatabaseName) -> list[str]:
+    """Returns the species in a collection that the setting dispatch_species names."""
+    if not (name.is_collection and settings.dispatch_species and "meta" in tables(source)):
+        return []
+    return sorted(set(meta(source, "species.production_name")).intersection(settings.dispatch_species))
 
 
 def _compares_grch37(source: Address) -> bool:

@@ -70,6 +70,10 @@ class DatabaseName:
         return self.type, "corelike" if self.type in ("rnaseq", "cdna", "otherfeatures") else self.type
 
     @property
+    def is_collection(self) -> bool:
+        return self.species.endswith("_collection")
+
+    @property
     def is_bacteria(self) -> bool:
         return "bacteria" in (self.species or self.division)
 

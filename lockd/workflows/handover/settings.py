@@ -34,7 +34,7 @@ NAMES: Final[Mapping[str, str]] = {
     "services_cacert": "CA certificate file (PEM) for these services, besides the system's CAs and lockd_cacert",
     "read_only_user": "MySQL user in the URIs sent to the datacheck and metadata services (default: the URI's user)",
     "dispatch_targets": "additional targets by database type: core=mysql://USER:PASSWORD@HOST:PORT/,variation=...",
-    "dispatch_species": "species that are copied to dispatch_targets, separated by commas (default: all)",
+    "dispatch_species": "species or collections to copy to dispatch_targets, separated by commas (default: all)",
     "copy_job_user": "user name under which jobs are submitted to the copy service",
     "production_email": "email address for the copy service's notifications",
     "retry_wait": "longest interval between two polls of an Ensembl service, in seconds",

@@ -33,7 +33,7 @@ class Plan:
         name = DatabaseName.parse(source.name)
         has_metadata = not spec["GRCh37"]
         location = settings.dispatch.get(name.type) if has_metadata else None
-        if location and settings.dispatch_species and name.species not in settings.dispatch_species:
+        if not has_species_to_dispatch(settings, spec, name):
             location = None
         dispatch = (
             location.with_name(source.name, like=source) if location and location.engine == source.engine else None
@@ -52,3 +52,9 @@ class Plan:
     def locks(self) -> tuple[str, ...]:
         """The names of the locks on the source and the targets."""
         return tuple(location.resource for location in (self.source, self.target, self.dispatch) if location)
+
+
+def has_species_to_dispatch(settings: Settings, spec: Mapping[str, Any], name: DatabaseName) -> bool:
+    """Returns whether the setting dispatch_species includes a database, by its name or by a species in it."""
+    species = {name.species, *spec.get("dispatch_species", ())}
+    return not settings.dispatch_species or not species.isdisjoint(settings.dispatch_species)

@@ -14,7 +14,7 @@ from lockd.workflows.handover.checks import check_access
 from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.settings import Settings
-from lockd.workflows.handover.spec import Plan
+from lockd.workflows.handover.spec import Plan, has_species_to_dispatch
 from lockd.workflows.handover.steps.announce import send_events
 from lockd.workflows.handover.steps.copy import copy_to_target, dispatch, roll_back
 from lockd.workflows.handover.steps.datachecks import check_data
@@ -52,6 +52,9 @@ def _copy(settings: Settings, run: Run) -> str:
 def _dispatch(settings: Settings, run: Run) -> str | None:
     order.check_if_resumed(settings, run)
     plan = Plan.of(settings, run.spec)
+    name = plan.name
+    if name.is_collection and name.type in settings.dispatch and not has_species_to_dispatch(settings, run.spec, name):
+        return f"Not dispatched: dispatch_species lacks {name.species}, and no species.production_name in it matched"
     if not plan.dispatch:
         return None
     verify_earlier_copies(settings, run, has_dispatched=False)

@@ -251,3 +251,15 @@ def test_source_that_loses_its_tables_after_submission_does_not_replace_the_targ
         site.work(run)
     run.die()
     assert genes(site.target()) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("species", "is_sent"), [("wild_yeast", True), ("fungi_1_collection", True), ("a_b", False)])
+def test_collection_is_dispatched_for_any_of_its_species_or_says_why_not(site, species, is_sent):
+    site.values |= {"dispatch_targets": f"core=sqlite:///{site.folder}/web/", "dispatch_species": species}
+    source = site.source(3, "fungi_1_collection_core_47_100_1", species__production_name="grey_mould")
+    samples.execute(Path(source.path), "INSERT INTO meta VALUES (NULL, 'species.production_name', 'wild_yeast')")
+    run = site.run(source)
+    site.work(run)
+    assert databases.exists(site.target(source.name, "web")) is is_sent
+    assert any(message.startswith("Not dispatched") for message in run.messages) is not is_sent
