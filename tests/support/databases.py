@@ -46,6 +46,23 @@ def postgresql() -> Iterator[str]:
 
 
 @contextlib.contextmanager
+def pgbouncer(server: str) -> Iterator[str]:
+    """Runs PgBouncer in transaction mode in front of a server from postgresql(), and yields the URL through it."""
+    program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
+    assert program, "PgBouncer is not installed (apt-get install pgbouncer)"
+    with tempfile.TemporaryDirectory(prefix="pgbouncer-") as folder:
+        Path(folder, "pgbouncer.ini").write_text(
+            f"[databases]\n* = host={make_url(server).query['host']} user=lockd\n"
+            f"[pgbouncer]\nunix_socket_dir = {folder}\nlisten_port = 5432\nauth_type = any\n"
+            "pool_mode = transaction\nserver_round_robin = 1\n"
+        )
+        url = str(make_url(server).update_query_dict({"host": folder}))
+        command = [*_not_root(folder), program, f"{folder}/pgbouncer.ini"]
+        with _serving(command, folder, f"{folder}/.s.PGSQL.5432", url, signal.SIGKILL):
+            yield url
+
+
+@contextlib.contextmanager
 def mariadb(port: int = 0, *options: str) -> Iterator[str]:
     """Runs a MariaDB server, and yields the SQLAlchemy URL of an empty database.
 
@@ -87,7 +104,9 @@ def _run(command: Sequence[str], folder: str) -> None:
 
 
 @contextlib.contextmanager
-def _serving(command: Sequence[str], folder: str, address: str, url: str) -> Iterator[None]:
+def _serving(
+    command: Sequence[str], folder: str, address: str, url: str, ended_by: signal.Signals = signal.SIGQUIT
+) -> Iterator[None]:
     def answers() -> bool:
         with contextlib.suppress(OSError, OperationalError):
             _connect(address)  # A driver that fails to connect leaks its socket, which causes a ResourceWarning.
@@ -95,7 +114,7 @@ def _serving(command: Sequence[str], folder: str, address: str, url: str) -> Ite
             return True
         return False
 
-    with serving(command, Path(folder), answers, ended_by=signal.SIGQUIT):
+    with serving(command, Path(folder), answers, ended_by=ended_by):
         yield
 
 

@@ -99,7 +99,12 @@ class Database:
         if self._is_sqlite:
             options |= {"connect_args": {"timeout": TIMEOUT_S, "check_same_thread": False}}
         elif url.get_backend_name() == "postgresql":
-            session = {"client_encoding": "utf8", "fallback_application_name": sessions.APPLICATION_NAME}
+            session: dict[str, Any] = {
+                "client_encoding": "utf8",
+                "fallback_application_name": sessions.APPLICATION_NAME,
+            }
+            if url.get_driver_name() == "psycopg":
+                session["prepare_threshold"] = None  # A pooler may give each transaction another session.
             options |= {"connect_args": _POSTGRESQL | session, "isolation_level": "READ COMMITTED"}
         else:
             options |= {"connect_args": {**_MYSQL, "charset": "utf8mb4"}}
@@ -141,11 +146,14 @@ class Database:
             self._rewrite_sqlite()
             return
         with _translating_errors(self.safe_uri), self._engine.connect() as connection:
-            connection.execution_options(isolation_level="AUTOCOMMIT").detach()  # its timeout must not reach the pool
             if connection.dialect.name == "postgresql":
-                connection.exec_driver_sql(f"SET lock_timeout = '{REWRITE_WAIT_S}s'")
-                connection.exec_driver_sql(f"VACUUM FULL {tables.jobs.name}")
+                # Unlike VACUUM FULL, this runs in a transaction, so its timeout does not stay in a pooler's session.
+                connection.exec_driver_sql(f"SET LOCAL lock_timeout = '{REWRITE_WAIT_S}s'")
+                index = inspect(connection).get_pk_constraint(tables.jobs.name)["name"]
+                connection.exec_driver_sql(f'CLUSTER {tables.jobs.name} USING "{index}"')
+                connection.commit()
                 return
+            connection.execution_options(isolation_level="AUTOCOMMIT").detach()  # its timeout must not reach the pool
             connection.exec_driver_sql(f"SET SESSION lock_wait_timeout = {REWRITE_WAIT_S}")
             for *_, level, message in connection.exec_driver_sql(f"OPTIMIZE TABLE {tables.jobs.name}"):
                 if level.lower() == "error":

@@ -54,6 +54,7 @@ SCHEMES = {
     "postgresql": ("postgresql", "postgres", "postgresql+psycopg", "postgresql+psycopg2"),
     "postgresql-latin1": ("postgresql",),
     "postgresql-sql_ascii": ("postgresql",),
+    "pgbouncer": ("postgresql",),
     "mysql8": MYSQL_SCHEMES,
     "mysql57": ("mysql",),
     "mariadb": MYSQL_SCHEMES,
@@ -78,6 +79,12 @@ TEXTS = (
     "null",
 )
 NUMBERS = (*(n / 255 for n in range(256)), -0.0, 5e-324, 1.7976931348623157e308, 1e22, 2**53, -(2**63) - 1, 10**30)
+
+
+@pytest.fixture(scope="module")
+def pgbouncer(postgresql: str) -> Iterator[str]:
+    with databases.pgbouncer(postgresql) as url:
+        yield url
 
 
 @pytest.fixture(scope="module")
@@ -390,3 +397,11 @@ def test_timeouts_neither_depend_on_the_session_nor_stay_in_it(jobs: Jobs) -> No
     for transaction in (jobs.database.reading, jobs.database.writing):
         with transaction() as connection:
             assert connection.exec_driver_sql(show).scalar() == f"{sessions.IDLE_S}s"
+
+
+@pytest.mark.parametrize("case", ["pgbouncer-postgresql"])
+def test_rewrite_leaves_no_timeout_in_the_sessions_of_a_pooler(jobs: Jobs) -> None:
+    jobs.database.rewrite_jobs()
+    for _ in range(20):  # The pooler uses its sessions in turn, and has at most this many.
+        with jobs.database.reading() as connection:
+            assert connection.exec_driver_sql("SHOW lock_timeout").scalar() == "0"
