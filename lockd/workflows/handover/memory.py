@@ -6,6 +6,10 @@ from typing import Any, TypedDict
 from lockd.workflows.handover.source_state import State
 from lockd.workflows.memory import Field, JobMemory, Phase, Store, View
 
+# These occur in the stored JSON, so that a query can pass over the other jobs without decoding them.
+LOADED_JSON = '"loaded": true'
+FINISHED_COPY_JSON = '_begun": false'
+
 
 class Receipt(TypedDict):
     """Identifies a job that one of Ensembl's services has accepted, at the Unix time `since`."""

@@ -6,18 +6,17 @@ from contextlib import suppress
 from functools import cache, partial
 from typing import Any
 
-from sqlalchemy import Connection, select, update
+from sqlalchemy import ColumnElement, Connection, Text, cast, select, update
 
 from lockd.workflows.databases import announcements
 from lockd.workflows.databases.interruption import interrupting
 from lockd.workflows.handover import order, required_checks
-from lockd.workflows.handover.memory import HandoverMemory
+from lockd.workflows.handover.memory import FINISHED_COPY_JSON, LOADED_JSON, HandoverMemory
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps.metadata import announcement_of
 from lockd.workflows.handover.workflow import KIND
 from lockd.workflows.jobs import Job, Jobs, State, UnknownJob, marks, tables
-from lockd.workflows.jobs.store import PAGE_MAX
 from lockd.workflows.memory import Phase
 from lockd.workflows.steps import Failed, Mark, TryAgain
 
@@ -34,7 +33,7 @@ def record_unsent_events(settings: Settings, jobs: Jobs) -> list[str]:
     end = time.monotonic() + TIMEOUT_S
     try:
         with interrupting(lambda: time.monotonic() > end):
-            for job in _readable(jobs, (State.FAILED, State.CANCELLED)):
+            for job in _readable(jobs, (State.FAILED, State.CANCELLED), _contains("memory", LOADED_JSON)):
                 memory = HandoverMemory.of(job.memory)
                 if not memory.is_loaded:
                     continue
@@ -50,7 +49,7 @@ def record_unsent_events(settings: Settings, jobs: Jobs) -> list[str]:
 def record_order(settings: Settings, jobs: Jobs) -> None:
     """Leaves the marks for the copies that releases up to 0.11 have made, so that no older handover undoes them."""
     with jobs.database.reading() as connection:
-        ids = marks.unmarked(connection, KIND)
+        ids = marks.unmarked(connection, KIND, _contains("memory", FINISHED_COPY_JSON))
     for start in range(0, len(ids), BATCH):
         found: list[tuple[Job, str, Mark]] = []
         for id in ids[start : start + BATCH]:
@@ -65,9 +64,7 @@ def record_order(settings: Settings, jobs: Jobs) -> None:
 def record_required_checks(settings: Settings, jobs: Jobs) -> None:
     """Requires the service's datachecks for the handovers that releases up to 0.11 accepted, and that may still run."""
     describe = cache(partial(required_checks.describe, settings))
-    for job in _readable(jobs, set(State) - {State.SUCCEEDED}):
-        if required_checks.FIELD in job.spec:
-            continue
+    for job in _readable(jobs, marks.MAY_RUN, ~_contains("spec", f'"{required_checks.FIELD}":')):
         try:
             required = {required_checks.FIELD: describe(Plan.of(settings, job.spec).name.datacheck_groups)}
         except (KeyError, ValueError):  # Its first step fails.
@@ -91,11 +88,16 @@ def _locked_spec(connection: Connection, job: Job) -> dict[str, Any] | None:
     return connection.scalar(select(tables.jobs.c.spec).where(tables.jobs.c.number == job.number).with_for_update())
 
 
-def _readable(jobs: Jobs, states: Collection[State]) -> Iterator[Job]:
-    before = 0
-    while True:
-        page = jobs.list(kind=KIND, states=states, before=before, limit=PAGE_MAX)
-        yield from (job for job in page.jobs if not job.damage)
-        if not page.before:
-            return
-        before = page.before
+def _contains(column: str, json_text: str) -> ColumnElement[bool]:
+    return cast(tables.jobs.c[column], Text).contains(json_text, autoescape=True)
+
+
+def _readable(jobs: Jobs, states: Collection[State], condition: ColumnElement[bool]) -> Iterator[Job]:
+    query = select(tables.jobs.c.id).where(tables.jobs.c.kind == KIND, tables.jobs.c.state.in_(states), condition)
+    with jobs.database.reading() as connection:
+        ids = connection.scalars(query).all()
+    for id in ids:
+        with suppress(UnknownJob):
+            job = jobs.get(KIND, id)
+            if job.state in states and not job.damage:
+                yield job

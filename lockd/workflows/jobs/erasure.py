@@ -3,7 +3,8 @@
 They are masked in the job's row when it ends. Every database keeps earlier versions of a row in its free space, even
 SQLite with secure_delete, so the Eraser then rewrites the table.
 
-Progress is kept in the table of labels, so it needs no change to the schema and earlier releases ignore it.
+Progress is kept in the table of labels, so it needs no change to the schema and earlier releases ignore it. The
+first releases deleted jobs without leaving a label, so every database is also rewritten once.
 """
 
 import json
@@ -13,7 +14,7 @@ import time
 from typing import Any
 
 import structlog
-from sqlalchemy import Connection, delete, exists, insert, select, update
+from sqlalchemy import Connection, delete, exists, insert, inspect, select, update
 
 from lockd.workflows.jobs import tables
 from lockd.workflows.jobs.database import Database
@@ -69,7 +70,7 @@ class Eraser:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._has_rewritten = False  # An earlier release may have deleted jobs without leaving a label.
+        self._has_rewritten = False
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="password-eraser", daemon=True)
 
@@ -99,13 +100,18 @@ class Eraser:
         """Rewrites the table of jobs if its free space may hold a password. Raises DatabaseDown."""
         with self._database.reading() as connection:
             numbers = connection.scalars(select(_labels.c.job).where(_has_label(_IN_FREE_SPACE))).all()
-        if numbers or not self._has_rewritten:
+            is_first = not (self._has_rewritten or inspect(connection).has_table(tables.first_rewrite.name))
+        if numbers or is_first:
             self._database.rewrite_jobs()
-            self._has_rewritten = True
+        self._has_rewritten = True
         for start in range(0, len(numbers), BATCH):
             is_done = _labels.c.job.in_(numbers[start : start + BATCH])
             with self._database.writing() as connection:
                 connection.execute(delete(_labels).where(_has_label(_IN_FREE_SPACE), is_done))
+        if is_first:
+            with self._database.writing() as connection:
+                tables.first_rewrite.create(connection, checkfirst=True)
+                connection.execute(insert(tables.first_rewrite).values(time_ms=time.time_ns() // 1_000_000))
 
     def _run(self) -> None:
         failures, next_sweep = 0, 0.0

@@ -4,11 +4,13 @@ A mark is a row in the table of labels, under the negated number of its job. It 
 change to the schema, and is ignored by earlier releases.
 """
 
-from sqlalchemy import Connection, delete, exists, func, insert, select
+from sqlalchemy import ColumnElement, Connection, delete, exists, func, insert, select
 
 from lockd.workflows.jobs import tables
 from lockd.workflows.jobs.values import Job, State
 from lockd.workflows.steps import Mark
+
+MAY_RUN = sorted(set(State) - {State.SUCCEEDED})
 
 _jobs = tables.jobs
 _labels = tables.labels
@@ -44,12 +46,14 @@ def newer_than(connection: Connection, job: Job, subject: str) -> list[tuple[str
     return found
 
 
-def unmarked(connection: Connection, kind: str) -> list[str]:
+def unmarked(connection: Connection, kind: str, *conditions: ColumnElement[bool]) -> list[str]:
     """Returns the ids of the started jobs that have no mark, and that are newer than a job which may still run."""
     is_of_kind = _jobs.c.kind == kind
-    oldest = connection.scalar(select(func.min(_jobs.c.number)).where(is_of_kind, _jobs.c.state != State.SUCCEEDED))
+    firsts = select(func.min(_jobs.c.number)).where(is_of_kind, _jobs.c.state.in_(MAY_RUN)).group_by(_jobs.c.state)
+    oldest = min(connection.scalars(firsts), default=None)
     if oldest is None:
         return []
     has_mark = exists().where(_labels.c.job == -_jobs.c.number)
-    query = select(_jobs.c.id).where(is_of_kind, _jobs.c.number > oldest, _jobs.c.fence != 0, ~has_mark)
+    numbers = select(_jobs.c.number).where(is_of_kind, _jobs.c.number > oldest, ~has_mark)  # This reads only indexes.
+    query = select(_jobs.c.id).where(_jobs.c.number.in_(numbers.correlate(None)), _jobs.c.fence != 0, *conditions)
     return list(connection.scalars(query))

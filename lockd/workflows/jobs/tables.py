@@ -122,3 +122,10 @@ deliveries = Table(
     sqlite_autoincrement=True,
     **_INNODB,
 )
+
+first_rewrite = Table(
+    "lockd_jobs_first_rewrite",
+    MetaData(),  # erasure.py creates it. Earlier releases ignore it, so it is not part of the schema's version.
+    Column("time_ms", BigInteger, primary_key=True, autoincrement=False),
+    **_INNODB,
+)

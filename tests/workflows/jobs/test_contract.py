@@ -8,12 +8,14 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from functools import cache, partial
+from pathlib import Path
 from typing import Any
 
 import psycopg
 import pytest
 from sqlalchemy import Connection, delete, event, make_url, select
 
+from lockd.workflows import handover
 from lockd.workflows.databases import Address
 from lockd.workflows.event.checks import EVENT_MAX
 from lockd.workflows.event.service import MARIADB_DEPTH_MAX
@@ -29,6 +31,7 @@ from lockd.workflows.jobs import (
     WorkerPool,
     claims,
     listing,
+    marks,
     sessions,
     tables,
 )
@@ -405,3 +408,18 @@ def test_rewrite_leaves_no_timeout_in_the_sessions_of_a_pooler(jobs: Jobs) -> No
     for _ in range(20):  # The pooler uses its sessions in turn, and has at most this many.
         with jobs.database.reading() as connection:
             assert connection.exec_driver_sql("SHOW lock_timeout").scalar() == "0"
+
+
+def test_start_finds_the_handovers_that_an_earlier_release_has_left_incomplete(jobs: Jobs, tmp_path: Path) -> None:
+    spec = {"src_uri": "mysql://a/oat_core_1_1", "tgt_uri": "mysql://b/oat_core_1_1", "GRCh37": False}
+    older, newer = (jobs.submit("handover", Submission(spec, id=id)) for id in ("older", "newer"))
+    claim = Claim(jobs.database, newer.number, 1)
+    claim.take(0)
+    claim.write({"memory": {"copy_begun": False}})
+    settings = handover.Settings.of({}, tmp_path)
+    handover.record_order(settings, jobs)
+    handover.record_required_checks(settings, jobs)
+    assert "required_checks" in jobs.get("handover", "older").spec
+    with jobs.database.reading() as connection:
+        subject = handover.order.subject_of(Address.parse(str(spec["tgt_uri"])))
+        assert [id for id, _ in marks.newer_than(connection, older, subject)] == ["newer"]

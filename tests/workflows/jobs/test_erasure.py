@@ -127,3 +127,14 @@ def test_database_is_not_rewritten_for_a_job_without_passwords(local_jobs, monke
     submit(local_jobs, "a", password="").write({"state": State.SUCCEEDED, "ended_ms": 1})
     eraser.rewrite()
     assert not rewrites
+
+
+def test_restart_rewrites_the_database_only_if_a_password_may_remain(jobs, monkeypatch):
+    rewrites: list[None] = []
+    monkeypatch.setattr(jobs.database, "rewrite_jobs", lambda: rewrites.append(None))
+    for _ in range(2):
+        Eraser(jobs.database).rewrite()
+    assert len(rewrites) == 1
+    submit(jobs, "a").write({"state": State.SUCCEEDED, "ended_ms": 1})
+    Eraser(jobs.database).rewrite()
+    assert len(rewrites) == 2
