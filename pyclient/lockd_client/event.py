@@ -86,7 +86,8 @@ class EventClient:
     def list_jobs(self, process: str) -> list[dict[str, Any]]:
         """Return the jobs of a process, newest first, or raise NotFound for an unknown process.
 
-        For an eHive process, the list ends with the 100 newest jobs that others created in the pipeline.
+        For an eHive process, the list ends with the 100 newest jobs that others created in the pipeline. A
+        RuntimeWarning says if jobs are left out, as they are beyond 10,000 jobs or 16 MiB.
         """
         found: list[dict[str, Any]] = self._service.get(_JOBS, process)
         return found

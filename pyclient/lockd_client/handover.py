@@ -120,7 +120,8 @@ class HandoverClient:
     def list_handovers(self, release: int | None = None) -> list[dict[str, Any]]:
         """Return the handovers of a release, newest first.
 
-        The default is the service's release if it has one, or all.
+        The default is the service's release if it has one, or all. A RuntimeWarning says if handovers are left out, as
+        they are beyond 10,000.
         """
         found: list[dict[str, Any]] = self._service.get(_HANDOVERS, release=None if release is None else str(release))
         return found

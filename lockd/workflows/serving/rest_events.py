@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 from email.utils import format_datetime
 from functools import partial
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import quote, urlencode
 
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
@@ -139,7 +139,8 @@ async def _list(request: CompatRequest) -> Response:
         found += map(_job_json, listed.jobs)
         page, size = listed.next_page_token, size + listed.ByteSize()
         if not page:
-            return JSONResponse(found)
+            missing = quote(listed.missing[:500], safe=" :;")
+            return JSONResponse(found, headers={"Lockd-Missing": missing} if missing else None)
     rest = urlencode({"process": process, "pageToken": page})
     return JSONResponse(found, headers={"Link": f'<../v1/jobs?{rest}>; rel="next"'})
 

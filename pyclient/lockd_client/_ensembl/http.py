@@ -11,12 +11,13 @@ import ssl
 import time
 import urllib.error
 import urllib.request
+import warnings
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, replace
 from datetime import timedelta
 from random import random
 from typing import Any, ClassVar
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from lockd_client._arguments import seconds
 from lockd_client._config import files
@@ -34,6 +35,7 @@ PAUSE_MAX_S = 5.0
 REASON_MAX = 1000
 """The maximum number of characters that an exception quotes from the service's error message."""
 
+_TOO_LONG = "the oldest entries do not fit. `lockd event list` and `lockd handover list` show any number, with -n"
 _TRANSIENT = frozenset({429, 502, 503, 504})
 
 
@@ -170,6 +172,9 @@ class Service:
         request = urllib.request.Request(url, body, headers, method=method)  # noqa: S310 - http or https: _checked_uri
         with urllib.request.build_opener(*handlers).open(request, timeout=timeout) as answer:
             content = answer.read()
+        is_cut = 'rel="next"' in answer.headers.get("Link", "")
+        if reason := _TOO_LONG if is_cut else unquote(answer.headers.get("Lockd-Missing", "")):
+            warnings.warn(f"The list from {url} is incomplete: {reason}", RuntimeWarning, stacklevel=5)
         try:
             return json.loads(content)
         except ValueError:

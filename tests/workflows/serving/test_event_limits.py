@@ -14,6 +14,7 @@ from lockd.workflows.event import Events
 from lockd.workflows.jobs import Submission, tables
 from lockd.workflows.serving import event_messages, paging, rest_events
 from lockd.workflows.serving.main import event_service
+from lockd_client.event import EventClient
 from lockd_client.proto import event_pb2 as pb
 from lockd_client.proto.event_pb2_grpc import EventServiceStub
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
@@ -179,6 +180,9 @@ def test_event_job_list_pages_stay_within_the_size_limit(service, http, stub, hi
     first = http.get("/jobs/dump_dna")
     rest = http.get(first.url.join(first.links["next"]["url"])).json()["jobs"]
     assert (first.json()[-1]["id"], rest[0]["id"]) == (15, "14")
+    with pytest.warns(RuntimeWarning, match="is incomplete: the oldest entries") as caught:
+        assert EventClient(str(http.base_url)).list_jobs("dump_dna") == first.json()
+    assert caught[0].filename == __file__
 
 
 @pytest.mark.slow
@@ -196,3 +200,9 @@ def test_response_to_a_submitted_event_stops_repeating_the_event_for_each_job_at
     event = {"type": "new_assembly", "genome": "g", "genes": "x" * 1000}
     found = http.post("/v1/jobs", json={"event": event}).json()["jobs"]
     assert [(job.get("event"), job["omitted"]) for job in found] == [(event, []), (None, ["event"])]
+
+
+def test_python_client_warns_if_the_jobs_of_other_programs_cannot_be_listed(http, hive):  # noqa: F811
+    hive.execute("DROP TABLE job")
+    with pytest.warns(RuntimeWarning, match="is incomplete: jobs of dump_dna that other programs created cannot"):
+        assert EventClient(str(http.base_url)).list_jobs("dump_dna") == []
