@@ -23,7 +23,7 @@ class Service:
     def __init__(self, folder: Path, client: LockdClient, outage_max: float = 0, **settings: str) -> None:
         self.folder = folder
         self.client = client
-        (folder / "staging").mkdir()
+        (folder / "staging").mkdir(exist_ok=True)
         self.target = Address.of(f"sqlite:///{folder}/staging/{CORE}.db")
         self.settings = Settings.of({"staging_uri": f"sqlite:///{folder}/staging/", **settings}, folder)
         self.jobs = Jobs(Database(f"sqlite:///{folder}/jobs.db"))
