@@ -154,6 +154,12 @@ def test_event_backlog_benchmark_prints_its_table(tmp_path):
 
 
 @pytest.mark.long_bench
+def test_service_start_benchmark_prints_its_table():
+    table = rows(printed("service_start", "--jobs", "100", "--rounds", "1"))
+    assert all(float(table[kind][2]) > 0 for kind in ("event", "handover"))
+
+
+@pytest.mark.long_bench
 def test_job_lists_benchmark_prints_its_table():
     table = rows(printed("job_lists", "--jobs", "1000", "--rounds", "1"))
     assert all(float(cell) > 0 for cell in table["a process's failed jobs"])
