@@ -92,11 +92,12 @@ def test_pages_pass_accessibility_checks_on_a_phone(chromium: Browser, node: Nod
 
 
 def test_console_home_page_stays_under_its_download_size_limit(chromium: Browser, node: Nodes) -> None:
-    sizes: list[int] = []
+    sizes: dict[str, int] = {}  # A poll counts once, however often it is repeated.
     with looking(chromium, node.url()) as page:
-        page.on("requestfinished", lambda request: sizes.append(request.sizes()["responseBodySize"]))
+        page.on("requestfinished", lambda request: sizes.update({request.url: request.sizes()["responseBodySize"]}))
         page.goto("/ui/", wait_until="networkidle")
-    assert 0 < sum(sizes) < FIRST_PAGE_BYTES_MAX
+        expect(page.locator("#failures")).to_contain_text("timeout")  # A busy machine can look idle before this.
+    assert 0 < sum(sizes.values()) < FIRST_PAGE_BYTES_MAX
 
 
 def test_console_respects_the_role_and_prefixes_of_an_access_token(chromium: Browser, tmp_path: Path) -> None:
