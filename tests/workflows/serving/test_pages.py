@@ -5,7 +5,7 @@ from pathlib import Path
 
 import httpx
 import pytest
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Browser, Page, Route, expect
 from sqlalchemy import update
 
 from lockd.workflows.event import Events
@@ -41,6 +41,26 @@ def hand_over(page: Page, database: str) -> None:
     page.get_by_label("Your email address").fill("ann@example.org")
     page.get_by_label("Comment").fill("new genes")
     page.get_by_role("button", name="Submit", exact=True).click()
+
+
+def test_step_that_had_nothing_to_do_is_shown_as_skipped_and_not_in_green(
+    chromium: Browser, service: Service, tmp_path: Path
+) -> None:
+    def without_datachecks(route: Route) -> None:
+        found = route.fetch().json()
+        datachecks, copy, *_ = found["handover"]["steps"]
+        datachecks.update(done=True, skipped=True)
+        copy.update(done=True)
+        route.fulfill(json=found)
+
+    with looking(chromium, url(service)) as page:
+        page.route("**/v1/handovers/*", without_datachecks)
+        page.goto("/")
+        hand_over(page, samples.sqlite(tmp_path / f"{samples.CORE}.db").uri)
+        page.get_by_role("link", name=samples.CORE).click()
+        expect(page.locator("#steps .badge")).to_have_text(["skipped", "done"])
+        expect(page.locator("#steps .badge.good")).to_have_text(["done"])
+        page.unroute_all(behavior="ignoreErrors")
 
 
 def test_web_ui_can_submit_show_cancel_retry_and_delete_a_handover(
