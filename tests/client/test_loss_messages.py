@@ -16,7 +16,9 @@ def cluster(tmp_path_factory):
 
 
 def reported_pause(error):
-    return float(re.search(r"did not run for at least ([\d.]+) s.*suspended.*GIL.*longer TTL", str(error))[1])
+    found = re.search(r"did not run for at least ([\d.]+) s.*suspended.*GIL.*longer TTL", str(error))
+    assert found, error
+    return float(found[1])
 
 
 @pytest.mark.slow

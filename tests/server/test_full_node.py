@@ -80,7 +80,8 @@ async def test_grpc_newcomer_may_release_but_not_wait(limit: str, monkeypatch: p
             async def warnings() -> Any:
                 return list((await node.cluster.Status(pb.StatusRequest())).warnings)
 
-            assert f"raise limits.{limit}" in (await async_eventually(warnings))[0].message
+            found: Any = await async_eventually(warnings)
+            assert f"raise limits.{limit}" in found[0].message
             await newcomer.send(pb.Operation(id=2, unlock=pb.UnlockRequest(token=token)))
             assert (await newcomer.result()).unlock.outcome == pb.RELEASED
 
