@@ -69,3 +69,9 @@ def test_datacheck_passes_exactly_the_values_within_its_bounds(tmp_path, bounds,
     file.write_text(json.dumps(checks))
     problems = datachecks.problems(samples.sqlite(tmp_path / "source.db"), datachecks.read(str(file)), ["core"])
     assert [problem.partition(" expects")[0] for problem in problems] == failing
+
+
+def test_working_database_keeps_the_name_that_earlier_releases_gave_it():
+    """Otherwise a swap that an upgrade has interrupted could not be rolled back."""
+    target = databases.Address.of(f"mysql://ada@localhost/{'x' * 64}")
+    assert databases.scratch(target, "job").name == f"{'x' * 36}_7ce10097_lockd_5e8c9902_new"

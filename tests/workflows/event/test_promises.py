@@ -6,8 +6,11 @@ These tests are in the gate. They look only at what the commands do and at what 
 import pytest
 
 from lockd.workflows.event import State
+from lockd.workflows.serving.main import event_service
+from lockd_client.event import Conflict, EventClient
 from tests.support.eventually import eventually
 from tests.workflows.event.progress import define, has_ended, is_now, submit
+from tests.workflows.serving.service import started
 
 pytestmark = pytest.mark.slow
 
@@ -32,3 +35,12 @@ def test_running_command_keeps_even_readers_from_its_lock(events, serve, lockd_c
     serve(events)
     is_now(events, submit(events, "dump"), State.RUNNING)
     assert not lockd_client.try_lock("event:dump:homo_sapiens", ttl=30, shared=True).acquired
+
+
+def test_python_client_can_have_an_event_refused_instead_of_queued(events, tmp_path):
+    submit(events, "listed", "newt")
+    with started(tmp_path, kind="event", make=event_service(events)) as service:
+        client = EventClient(f"http://127.0.0.1:{service.server.http_port}/")
+        with pytest.raises(Conflict):
+            client.submit_event({"type": "listed", "genome": "newt"}, if_running="refuse")
+    assert sum(events.counts().values()) == 1

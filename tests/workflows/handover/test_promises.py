@@ -8,14 +8,21 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
+import httpx
 import pytest
 
 from lockd.workflows import databases
+from lockd.workflows.handover import Settings
 from lockd.workflows.jobs import State
+from lockd.workflows.serving.main import handover_service
+from lockd_client.handover import HandoverClient
+from tests.cli.handovers import run
+from tests.support.eventually import TIMEOUT_S
 from tests.workflows.handover import samples
 from tests.workflows.handover.engine import Service
 from tests.workflows.handover.samples import CORE, genes
-from tests.workflows.handover.stepwise import fail, retry, work
+from tests.workflows.handover.stepwise import fail, restart, retry, work
+from tests.workflows.serving.service import started
 
 pytestmark = pytest.mark.slow
 
@@ -50,6 +57,16 @@ def old(service):
     return service.target.with_name(OLD_ASSEMBLY)
 
 
+@pytest.fixture
+def web(service):
+    """Gives the service a second target, which has two genes, and returns it."""
+    folder = service.folder
+    second = samples.sqlite(folder / "web" / f"{CORE}.db", genes=2)
+    values = {"staging_uri": service.target.location.uri, "dispatch_targets": f"core={second.location.uri}"}
+    service.settings = Settings.of(values, folder)
+    return second
+
+
 def staged(service):
     """Returns the names of all files in the staging folder, including any working copies."""
     return sorted(path.name.removesuffix(".db") for path in (service.folder / "staging").iterdir())
@@ -65,6 +82,7 @@ def test_unfinished_handover_restores_its_target_and_can_be_retried(service, pla
     assert work(service, "job", place, end).state is state
     assert genes(service.target) == 1
     assert staged(service) == [CORE]
+    assert not any("keeps its new content" in message for message in service.messages("job"))
     retry(service, "job")
     assert work(service, "job").state is State.SUCCEEDED
     assert genes(service.target) == 3
@@ -103,3 +121,62 @@ def test_superseded_database_is_dropped_only_once_its_successor_is_final(service
 def test_superseded_database_is_kept_if_its_successor_has_vanished(service, old):
     work(service, "job", "superseded", Path(service.target.path).unlink)
     assert databases.exists(old)
+
+
+def test_superseded_database_is_dropped_under_its_exclusive_lock(service, old, monkeypatch):
+    drop = databases.drop
+
+    def drop_if_locked(*arguments):
+        assert not service.client.try_lock(old.resource, ttl=30, shared=True).acquired
+        return drop(*arguments)
+
+    monkeypatch.setattr(databases, "drop", drop_if_locked)
+    assert work(service, "job").state is State.SUCCEEDED
+    assert not databases.exists(old)
+
+
+def test_source_that_has_changed_since_its_first_copy_is_not_dispatched(service, web):
+    source = service.source(3)
+    service.submit(source, "job")
+    work(service, "job", "dispatch", restart)
+    samples.sqlite(Path(source.path), genes=9)
+    assert "has changed before its copy" in work(service, "job").message
+    assert genes(service.target) == 3
+    assert genes(web) == 2
+
+
+def test_failed_dispatch_restores_only_the_second_target_and_can_be_retried(service, web):
+    service.submit(service.source(3), "job")
+    work(service, "job", "dispatch", restart)
+    assert work(service, "job", "swapped").state is State.FAILED
+    assert genes(service.target) == 3
+    assert genes(web) == 2
+    retry(service, "job")
+    assert work(service, "job").state is State.SUCCEEDED
+    assert genes(web) == 3
+    assert list((service.folder / "web").iterdir()) == [Path(web.path)]
+
+
+@pytest.mark.parametrize("way", ["command", "client", "Ensembl's route"])
+def test_retry_with_a_recheck_runs_a_datacheck_that_was_added_later(service, way):
+    service.submit(service.source(3), "job")
+    work(service, "job", "copy")
+    write_checks(service.folder, PASSING, {"value": COUNT, "at_most": 2})
+    with started(service.folder, make=handover_service(service.settings)) as api:
+        url = f"http://127.0.0.1:{api.server.http_port}"
+        if way == "command":
+            run(api, "retry", "job", "--recheck")
+        elif way == "client":
+            HandoverClient(url).retry_handover("job", recheck=True)
+        else:
+            httpx.get(f"{url}/jobs/restart?handover_token=job&task_name=datacheck", timeout=TIMEOUT_S, trust_env=False)
+    assert "Check2 expects" in work(service, "job").message
+    assert genes(service.target) == 1
+
+
+def test_newer_handover_to_another_folder_does_not_stop_an_older_one(service):
+    elsewhere = samples.sqlite(service.folder / "elsewhere" / f"{CORE}.db")
+    service.submit(service.source(3), "older")
+    service.submit(service.source(1), "newer", elsewhere)  # It has the same rows as the older one's target.
+    assert work(service, "newer").state is State.SUCCEEDED
+    assert work(service, "older").state is State.SUCCEEDED
