@@ -9,7 +9,7 @@ from lockd_client import AttemptsExhausted, LockLost, LockTimeout, SuccessNotRec
 
 pytestmark = pytest.mark.slow_but_first
 
-METHODS = {
+METHODS: dict[str, dict[str, object]] = {
     "lock": {"name": "a"},
     "lock_all": {"names": ["a", "b"]},
     "semaphore": {"name": "a", "slots": 1},
@@ -149,3 +149,23 @@ def test_run_once_without_retries_does_not_repeat_failed_work(run_under):
 
 def test_work_does_not_start_with_the_ticket_of_another_lock(run_under):
     assert run_under("take_over", lambda: True, name="b") is None
+
+
+def test_release_after_at_least_is_not_left_to_a_timer(client, lockd_server, monkeypatch):
+    monkeypatch.setattr("lockd_client._holds.minimum_hold._unlock", lambda *_: None)
+    with client.lock("a", at_least=1):
+        lockd_server.advance(2)
+    assert not lockd_server.holders("a")
+
+
+@pytest.mark.parametrize("way", ["lock", "lock_all", "semaphore", "take_over"])
+def test_lock_in_a_session_outlasts_the_release_of_another_but_not_the_session(way, client, other, lockd_server):
+    arguments = METHODS[way] or {"ticket": other.try_lock("a", ttl=30).token}
+    with client.open_session(ttl=3) as session:
+        lock = getattr(client, way)(**arguments, session=session)
+        assert lock.acquire()
+        with client.lock("brief", session=session):
+            pass
+        lockd_server.advance(4)
+        assert not is_free(other, way)
+    assert is_free(other, way)
