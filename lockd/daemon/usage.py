@@ -8,10 +8,10 @@ from lockd.access.limits.memory import RUNS_FRACTION
 from lockd.config import Config
 from lockd.config.host_memory import memory_bytes
 from lockd.daemon.services import Services
-from lockd.metrics.capacity import Usage
 from lockd.redis_port.listener import RedisListener
 from lockd.serving.grpc.sockets import count_connections
 from lockd.serving.listeners import Listeners
+from lockd.serving.metrics.capacity import Usage
 
 MANIFEST_DIVISOR, MANIFEST_BYTES_MAX = 16, 256 * 1024**2
 """LevelDB's manifest grows until the store is opened again, which takes several times its size in memory. It should

@@ -18,7 +18,6 @@ from lockd.access.redis_refusals import Cause
 from lockd.machine.apply import VERSION
 from lockd.machine.state import State
 from lockd.metrics import modes, runs
-from lockd.metrics.capacity import Capacity
 from lockd.metrics.disk import Disk
 from lockd.metrics.health import NodeHealth
 from lockd.metrics.labels import fixed_prefix
@@ -30,6 +29,7 @@ from lockd.raft.status import ReplicaStatus
 from lockd.raft.succession import policy as succession
 from lockd.serving.health import all_pass
 from lockd.serving.metrics.calls import CallMetrics
+from lockd.serving.metrics.capacity import Capacity
 from lockd.serving.metrics.families import counter, dropped_log_lines, histogram
 from lockd.serving.refusals import Refusals
 

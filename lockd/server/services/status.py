@@ -9,7 +9,6 @@ from lockd import build_info
 from lockd.access.authorization import AccessPolicy
 from lockd.access.expiring_clients import ExpiringClient, ExpiringClients
 from lockd.machine.apply import VERSION
-from lockd.metrics.capacity import Capacity
 from lockd.metrics.disk import Disk
 from lockd.metrics.writes import WriteMetrics
 from lockd.raft.api import ReplicaApi
@@ -18,6 +17,7 @@ from lockd.raft.status import ReplicaStatus
 from lockd.server.services.members import list_members
 from lockd.server.services.quotas import nearly_used
 from lockd.serving.caller import Caller
+from lockd.serving.metrics.capacity import Capacity
 from lockd.serving.refusals import Refusals
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -71,7 +71,7 @@ class ClusterService:
         self._policy = policy
         self._refusals = refusals
         self.has_next_peer_secret = False
-        self.capacity = Capacity(replica.me)
+        self.capacity = Capacity(f"node {replica.me}")
         self.expiring_clients = ExpiringClients()
 
     @property
@@ -167,7 +167,10 @@ class ClusterService:
 
     def _warnings(self) -> list[pb.Problem]:
         me = self._replica.me
-        full = [pb.Problem(kind="limits", node_id=me, message=each.message(me)) for each in self.capacity.nearly_full]
+        full = [
+            pb.Problem(kind="limits", node_id=me, message=each.message(f"node {me}"))
+            for each in self.capacity.nearly_full
+        ]
         return [*full, *map(self._expiry, self.expiring_clients.current()[:CERTIFICATES_MAX])]
 
     def _expiry(self, client: ExpiringClient) -> pb.Problem:

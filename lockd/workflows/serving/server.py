@@ -18,6 +18,7 @@ from lockd.pki.validity import validity
 from lockd.serving.grpc.callers import Callers as GrpcCallers
 from lockd.serving.grpc.client_certs import CertStatus
 from lockd.serving.grpc.rpc import FrontEnd
+from lockd.serving.grpc.sockets import count_connections
 from lockd.serving.grpc.tls import ServerTls
 from lockd.serving.http import console, monitoring
 from lockd.serving.http.app_factory import api_routes, create_app
@@ -29,6 +30,7 @@ from lockd.serving.http.routes import DIAGNOSIS
 from lockd.serving.limits.send_buffers import SendBuffers
 from lockd.serving.limits.shared import SharedLimits
 from lockd.serving.listeners import Listeners
+from lockd.serving.metrics.capacity import Capacity, Usage
 from lockd.serving.refusals import Refusals
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.diagnosis import Diagnosis
@@ -107,6 +109,7 @@ class Server:
         self._listeners = Listeners(
             services, front_end, listener, tls, connections_max=limits.grpc, watchers_max=WATCHERS_MAX
         )
+        self._limits, self._capacity = limits, Capacity("this service")
         self._watch: asyncio.Future[None] | None = None
 
     @property
@@ -144,6 +147,7 @@ class Server:
                 if self._files.changed():
                     self._reload_certificate()
                 self._warn_of_expiry()
+                self._warn_of_full_ports()
                 await asyncio.sleep(POLL_S)
             health.result()
         finally:
@@ -156,6 +160,18 @@ class Server:
         if left < EXPIRES_SOON.total_seconds() and now >= self._remind_at:
             self._remind_at = now + DAY_S
             log.warning("the certificate is due for renewal: replace tls_cert and tls_key", days_left=int(left / DAY_S))
+
+    def _warn_of_full_ports(self) -> None:
+        """Logs an hourly warning while a port is near its limit on connections."""
+        advice = "Close the clients that are not needed."
+        if self._limits.grpc < CONNECTIONS_MAX:
+            advice = "Raise the limit on open files (ulimit -n, or LimitNOFILE= in systemd), and restart the service."
+        http_open, http_busy = self._listeners.http.count_connections()
+        usages = (
+            Usage("grpc_connections", count_connections(self.grpc_port, http_open), self._limits.grpc, advice),
+            Usage("http_connections", http_busy, self._limits.http, advice),
+        )
+        self._capacity.update(usages, time.monotonic())
 
     def _reload_certificate(self) -> None:
         """Reloads the certificate and key for new connections, unless the files are unusable."""

@@ -1,4 +1,4 @@
-"""Compares what a node uses with its effective limits, and warns before one is reached."""
+"""Compares what a node or service uses with its effective limits, and warns before one is reached."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -19,16 +19,16 @@ class Usage(NamedTuple):
     limit: int
     advice: str
 
-    def message(self, node: int) -> str:
+    def message(self, subject: str) -> str:
         """Returns the warning. Its first sentence is the problem, and the rest is the remedy."""
-        return f"node {node} has {self.used} {self.resource.replace('_', ' ')}, of at most {self.limit}. {self.advice}"
+        return f"{subject} has {self.used} {self.resource.replace('_', ' ')}, of at most {self.limit}. {self.advice}"
 
 
 class Capacity:
     """Keeps the latest measurements for the metrics and the status, and logs those near their limits every hour."""
 
-    def __init__(self, node: int) -> None:
-        self._node = node
+    def __init__(self, subject: str) -> None:
+        self._subject = subject
         self._remind_at: dict[str, float] = {}
         self.usages: list[Usage] = []
         self.nearly_full: list[Usage] = []
@@ -39,4 +39,4 @@ class Capacity:
         for usage in self.nearly_full:
             if now >= self._remind_at.get(usage.resource, now):
                 self._remind_at[usage.resource] = now + REMIND_S
-                log.warning(usage.message(self._node))
+                log.warning(usage.message(self._subject))
