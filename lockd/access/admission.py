@@ -19,6 +19,7 @@ from lockd.access.idless_calls import IdlessCalls, has_generated_id, with_new_id
 from lockd.access.limits.long_calls import LongCalls
 from lockd.access.limits.per_caller import CallerLimits
 from lockd.access.limits.quotas import over_quota
+from lockd.access.limits.reserve import may_use_reserve
 from lockd.access.prerequisites import catch_up, enable_version
 from lockd.access.revoked_waiters import RevokedWaiters
 from lockd.access.rules import rule_of
@@ -138,26 +139,41 @@ class Admission:
         """
         timeout = timeout or (self.timeout() if caller.timeout_s is None else Timeout(caller.timeout_s))
         may_wait = type(command) is c.Acquire and command.wait_ms
+        port = self.long_calls(caller)
         with (
-            self.long_calls(caller).track(caller) if may_wait else nullcontext(),
+            port.track(caller, may_use_reserve=True) if may_wait else nullcontext() as refusal,
             self.idless_calls.call() if has_generated_id(command) else nullcontext(),
         ):
+            if refusal and type(command) is c.Acquire:
+                self.check(command, caller)
+                if not may_use_reserve(self.replica.state, command, is_full=port.is_full):
+                    raise refusal
             pending = Pending(command, weight(command), caller, time.monotonic())
             ended: asyncio.Future[o.Outcome] = asyncio.get_running_loop().create_future()
-            self.submit([pending], timeout, partial(self._resolve, ended))
+            self.submit([pending], timeout, partial(self._resolve, ended, refusal if port.is_full else None))
             try:
                 return await ended
             except asyncio.CancelledError:
                 ended.cancel()
                 self.abandon(pending)
                 raise
+            except Refused:
+                if pending.is_parked or isinstance(pending.outcome, o.Granted):
+                    self.abandon(pending)
+                raise
             finally:
                 self.parked.pop(pending, None)
 
-    def _resolve(self, ended: "asyncio.Future[o.Outcome]", results: Sequence[tuple[Pending, Answer]]) -> None:
+    def _resolve(
+        self, ended: "asyncio.Future[o.Outcome]", no_room: Refused | None, results: Sequence[tuple[Pending, Answer]]
+    ) -> None:
+        """Passes an answer to commit(). With `no_room`, the call has a spare connection, and may not wait."""
         for pending, answer in results:
             if isinstance(answer, o.Queued):
                 self.parked[pending] = ended
+                if no_room and not ended.done():
+                    message = f"{no_room}; the request is queued: resend it with the same request ID"
+                    ended.set_exception(Refused(Reason.WAITS_ELSEWHERE, message))
             elif ended.done():
                 pass
             elif isinstance(answer, Exception):

@@ -58,6 +58,7 @@ async def test_http_waiters_leave_room_for_renewals_releases_and_probes() -> Non
             assert refused.status_code == 503
             assert refused.headers["connection"] == "close"
             assert refused.json()["detail"].startswith("connections_max: this node is near its limit of 24 HTTP")
+        assert (await http.post("/v1/lock", json={"name": "free", "waitMs": -1})).json()["acquired"]
         assert (await http.get("/readyz")).status_code == 200
         assert (await http.post("/v1/renew", json={"token": token, "ttlMs": 600_000})).json()["outcome"] == "RENEWED"
         assert (await http.post("/v1/unlock", json={"token": token})).json()["outcome"] == "RELEASED"
@@ -66,7 +67,9 @@ async def test_http_waiters_leave_room_for_renewals_releases_and_probes() -> Non
 
 @pytest.mark.slow
 @pytest.mark.parametrize("limit", ["connections_max", "streams_max"])
-async def test_grpc_newcomer_may_release_but_not_wait(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_grpc_newcomer_may_release_and_take_a_free_lock_but_not_wait(
+    limit: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(daemon, "USAGE_INTERVAL_S", 0.0)
     async with running(**{limit: LIMIT}) as node:  # type: ignore[arg-type]  # both are limits
         token = (await node.lock("db")).token
@@ -74,6 +77,9 @@ async def test_grpc_newcomer_may_release_but_not_wait(limit: str, monkeypatch: p
             error = (await newcomer.result()).error
             assert error.reason == "NODE_FULL"
             assert error.message.startswith(limit)
+            if limit == "streams_max":  # Otherwise, the newcomer has one of the spare connections.
+                await newcomer.send(pb.Operation(id=3, lock=pb.LockRequest(name="free", wait_ms=-1)))
+                assert (await newcomer.result()).lock.acquired
             await streams[-1].send(pb.Operation(id=2, lock=WAIT))
             await node.waiters("db", ROOM + 1)
 
@@ -95,6 +101,41 @@ async def test_holders_may_use_the_reserve_except_for_the_spare_connections(monk
         async with node.connect() as channel, StreamClient(LockServiceStub(channel).Stream()) as last:
             await last.send(share)
             assert (await last.result()).error.reason == "NODE_FULL"
+            await fitting.send(pb.Operation(id=2, lock=pb.LockRequest(name="free", wait_ms=-1)))
+            assert (await fitting.result()).lock.acquired
+
+
+async def test_unary_call_in_the_reserve_is_refused_only_if_it_would_wait() -> None:
+    async with running(connections_max=LIMIT) as node:
+        await node.lock("db")
+        async with crowd(node):
+            slot = {"wants": [pb.Want(name="pool", mode=pb.SLOTS, slots=2)]}
+            shared = {"name": "tree/leaf", "mode": pb.SHARED}
+            resent = {"name": "x", "request": pb.RequestId(id=b"x", not_after_ms=node.admission.clock_ms + 240_000)}
+            reentrant = {"name": "y", "session_id": await node.open_session(), "agent": "a", "reentrant": True}
+            fields: Any
+            for fields in (slot, shared, resent, reentrant) * 2:
+                assert (await node.lock(wait_ms=-1, **fields)).acquired
+            both = {"wants": [pb.Want(name="free"), pb.Want(name="x")]}
+            for fields in slot, both, {"name": "tree/", "mode": pb.EXCLUSIVE_TREE}:
+                with pytest.raises(grpc.aio.AioRpcError, match='connections_max.*do not wait"'):
+                    await node.locks.Lock(pb.LockRequest(wait_ms=-1, **fields))
+
+
+async def test_call_that_queues_after_all_gives_up_its_spare_connection_and_can_be_resent() -> None:
+    async with running(connections_max=LIMIT) as node:
+        await node.lock("db")
+        token = (await node.lock("busy")).token
+        session = await node.open_session()
+        await node.lock("held", session_id=session)
+        id = pb.RequestId(id=b"x", not_after_ms=node.admission.clock_ms + 240_000)
+        request = pb.LockRequest(name="busy", wait_ms=-1, session_id=session, request=id)
+        async with crowd(node):
+            with pytest.raises(grpc.aio.AioRpcError, match="the request is queued"):
+                await node.locks.Lock(request)
+            assert sum(node.admission.caller_limits.waiting.values()) == ROOM
+            await node.unlock(token=token)
+            assert (await node.locks.Lock(request)).acquired
 
 
 @pytest.mark.slow

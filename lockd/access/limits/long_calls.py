@@ -45,16 +45,20 @@ class LongCalls:
         return node_full("connections_max", self.connections_max, unit)
 
     @contextmanager
-    def track(self, caller: Caller, *, may_use_reserve: bool = False) -> Iterator[None]:
-        """Counts a call while the context is open. Raises Refused if there is no room for another connection."""
+    def track(self, caller: Caller, *, may_use_reserve: bool = False) -> Iterator[Refused | None]:
+        """Counts a call while the context is open. Raises Refused if there is no room for another connection.
+
+        With `may_use_reserve`, that error is yielded instead.
+        """
         # HTTP requests never share a connection, although those from a proxy may have the same address.
         connection = object() if self._is_http else caller.peer
         self._calls[connection] += 1
         self.callers[connection] = caller
         try:
-            if self._calls[connection] == 1 and not may_use_reserve and (refusal := self.refusal()):
+            refusal = self.refusal() if self._calls[connection] == 1 else None
+            if refusal and not may_use_reserve:
                 raise refusal
-            yield
+            yield refusal
         finally:
             self._calls[connection] -= 1
             if not self._calls[connection]:

@@ -14,6 +14,7 @@ import structlog
 
 from lockd.access.admission import Admission, Answer, Pending
 from lockd.access.limits.long_calls import node_full, room_for_waits
+from lockd.access.limits.reserve import may_use_reserve
 from lockd.machine.commands import Acquire
 from lockd.machine.outcomes import Queued
 from lockd.raft.proposals import weight
@@ -140,6 +141,8 @@ class _Stream:
         self._refusals, self._shared, self._calls = service.refusals, service.shared, service.calls
         self._notices, self._receive, self._send = service.notices, receive, send
         self._wait_refusal = service.wait_refusal
+        self._is_new = True
+        """Whether no lock request of this stream has been let into the reserve yet."""
         self.is_in_reserve = False
         """True if the node had no room for more waiters when this stream was opened."""
         self._in_flight: dict[int, _Operation] = {}
@@ -273,7 +276,7 @@ class _Stream:
                 assert method is not None
                 command = method.command(message, new_call(), context)
                 if self.is_in_reserve and type(command) is Acquire and command.wait_ms:
-                    self._check_room_to_wait()
+                    self._check_room_to_wait(command)
             except Exception as error:  # noqa: BLE001  # only this operation fails
                 if batch:
                     break
@@ -285,12 +288,16 @@ class _Stream:
         admission.submit(batch, admission.timeout(timeout_ms), self._on_answers)
         return len(batch)
 
-    def _check_room_to_wait(self) -> None:
-        """Raises Refused if the node is still nearly full. While nobody waits, holders may use most of the reserve."""
+    def _check_room_to_wait(self, command: Acquire) -> None:
+        """Raises Refused if the node is still nearly full, unless this request may use the reserve."""
         refusal = self._wait_refusal()
         self.is_in_reserve = refusal is not None
-        if refusal and (self._admission.replica.state.waiters or self._admission.grpc_calls.is_full):
-            raise refusal
+        state, is_full = self._admission.replica.state, self._admission.grpc_calls.is_full
+        if refusal and (state.waiters or is_full):
+            self._admission.check(command, self.caller)
+            if not may_use_reserve(state, command, is_full=is_full, is_new_stream=self._is_new):
+                raise refusal
+        self._is_new = False
 
     def _answer_locally(
         self, operation: pb.Operation, field: str | None, method: Method | None, context: RequestContext
