@@ -136,6 +136,23 @@ def test_client_keeps_its_current_connection_if_the_leader_is_unreachable(bench:
     assert bench.engine.links.standby is None
 
 
+def test_client_leaves_a_full_node_only_once_its_other_calls_are_answered(bench: Bench) -> None:
+    bench.lock(wait=math.inf)
+    bench.lock()
+    link = bench.open()
+    wait, other = bench.out()
+    bench.refuse(link, wait, 14, "NODE_FULL")
+    assert bench.link is link
+    bench.lock()
+    (later,) = bench.out()
+    bench.say(link, *(lockd_pb2.Result(id=each.id, lock=GRANTED) for each in (other, later)))
+    bench.pass_time(2)
+    (again,) = (each for each in bench.out() if each.HasField("lock"))
+    bench.refuse(link, again, 14, "NODE_FULL")
+    bench.pass_time(0.5)
+    assert bench.link.endpoint == "b:1"
+
+
 def test_call_fails_over_from_a_node_without_a_leader(bench: Bench) -> None:
     bench.lock()
     bench.open()

@@ -400,6 +400,8 @@ class Dispatcher:
             self._retry(operation, time, time + REFUSED_PAUSE_S)
         elif error is not None or operation.call.endpoint:
             self._finish(operation, error or operation.attempt_log.exhausted(), time)
+        elif failure.reason == NODE_FULL and not may_move and operation.has_time(time + REFUSED_PAUSE_S):
+            self._retry(operation, time, time + REFUSED_PAUSE_S)
         else:
             if link is not None and link is self.links.current:
                 self._requeue(self.links.fail_over(link, failure, time), failure, time)
