@@ -205,7 +205,8 @@ def test_member_started_with_the_data_of_a_newly_created_standalone_node_is_quar
     assert stranger.replica.monitor.is_quarantined
 
 
-def test_sole_voter_grants_nothing_beside_one_foreign_node_until_that_is_emptied():
+@pytest.mark.parametrize("remedy", ["empty", "stop"])
+def test_sole_voter_grants_nothing_beside_one_foreign_node_until_that_is_emptied_or_stopped(remedy: str):
     alone, cluster = started(1, seed=7, locks=1), started()
     one, two, three = cluster.members.values()
     three.kill()
@@ -215,7 +216,11 @@ def test_sole_voter_grants_nothing_beside_one_foreign_node_until_that_is_emptied
     assert isinstance(refused.outcome, NoLeader)
     assert problems(one) == [(ProblemKind.FOREIGN_NODE, 1)]
     assert not one.replica.status().config_warning
-    attach(two, {})
+    if remedy == "empty":
+        attach(two, {})
+    else:
+        two.kill()
+        attach(one, one.disk.records)
     cluster.do(range(1, 2), through=one)
 
 

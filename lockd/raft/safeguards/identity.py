@@ -184,7 +184,8 @@ class Identity:
                 me,
                 f"Node {me} is the only voter of {_describe(own)}, but node {rival} is from "
                 f"{_describe(self._claims[rival])}, so node {me} serves no clients. Find out which of the two has your "
-                "locks, and restart the other with an empty data directory.",
+                "locks, and restart the other with an empty data directory. If they are meant to be separate clusters, "
+                f"stop node {rival}, and then restart node {me}.",
             )
             return
         for peer in foreign:
