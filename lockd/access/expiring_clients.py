@@ -1,5 +1,6 @@
 """Remembers the clients whose certificates expire soon. A node learns of a certificate only when it is used."""
 
+import math
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -14,12 +15,12 @@ from lockd.wording import shell_command
 log = structlog.get_logger("lockd")
 
 DAY_S = 24 * 3600
-NOTICE_S = 30 * DAY_S
+NOTICE_S, NOTICE_MIN_S = 30 * DAY_S, 7 * DAY_S
 CLIENTS_MAX = 200
 
 UNUSED_S, REPLACED_S = 8 * DAY_S, DAY_S + 3600
-"""An unused certificate is forgotten after UNUSED_S, which allows for weekly jobs. If another host has presented a new
-one of the same name, the client has probably moved, and REPLACED_S applies.
+"""An unused certificate is forgotten UNUSED_S after it expires, since its job may run rarely. If another host has
+presented a new one of the same name, the client has probably moved, and it is forgotten REPLACED_S after its last use.
 """
 
 
@@ -53,14 +54,13 @@ class ExpiringClients:
         self._wall = wall
         self._clients: dict[tuple[str, str], ExpiringClient] = {}
         self._renewed: set[str] = set()
+        self.ca_expires = math.inf
+        """When the last trusted CA expires. No renewal lasts longer, and the CA has a warning of its own."""
 
     def note(self, certificate: Certificate) -> None:
         """Records that a certificate is in use."""
         now = self._wall()
-        is_expiring = certificate.expires - now < NOTICE_S
-        if is_expiring and not _is_from_lockd(certificate):
-            # Other CAs often issue short-lived certificates, and renew them when a third of the time is left.
-            is_expiring = certificate.expires - now < (certificate.expires - certificate.begins) / 4
+        is_expiring = certificate.expires - now < _notice_s(certificate) and certificate.expires < self.ca_expires
         if not is_expiring and not self._clients:
             return
         name = client_name(certificate)
@@ -77,10 +77,11 @@ class ExpiringClients:
                 log.warning(client.message)
 
     def current(self) -> list[ExpiringClient]:
-        """Forgets the certificates that are no longer used, and returns the others in the order of their expiry."""
+        """Forgets the certificates that were replaced or expired long ago, and returns the others by expiry."""
         now = self._wall()
         for (name, host), client in list(self._clients.items()):
-            if now - client.used_at > (REPLACED_S if name in self._renewed else UNUSED_S):
+            until = client.used_at + REPLACED_S if name in self._renewed else client.certificate.expires + UNUSED_S
+            if now > until:
                 del self._clients[name, host]
         self._renewed &= {name for name, _ in self._clients}
         return sorted(self._clients.values(), key=lambda client: client.certificate.expires)
@@ -90,6 +91,13 @@ def client_name(certificate: Certificate) -> str:
     """Returns the name that lockd has put into a client certificate, or else its common name."""
     ours = (name.removeprefix(CLIENT) for name in certificate.names if name.startswith(CLIENT))
     return next(ours, certificate.common_name)
+
+
+def _notice_s(certificate: Certificate) -> float:
+    """Returns how long before its expiry a certificate is due for renewal."""
+    # Other CAs often issue short-lived certificates, and renew them when a third of the time is left.
+    notice_s = min(NOTICE_S, (certificate.expires - certificate.begins) / 4)
+    return max(notice_s, NOTICE_MIN_S) if _is_from_lockd(certificate) else notice_s
 
 
 def _is_from_lockd(certificate: Certificate) -> bool:

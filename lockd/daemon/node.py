@@ -40,6 +40,7 @@ from lockd.persistence.snapshot_files import SnapshotDirectory
 from lockd.pki.checks import CertificateError
 from lockd.pki.files import Material
 from lockd.pki.names import identifies_node
+from lockd.pki.validity import last_expiry
 from lockd.raft.errors import Fatal, JournalCorrupt, Removed, RolledBack, VotersDropped
 from lockd.raft.renewal_delay import RenewalDelay
 from lockd.raft.replica import Replica
@@ -202,6 +203,8 @@ class Node:
             wall,
             self._count_redis_connections if config.redis_listen else None,
         )
+        if material := self._reloader.material:
+            self.services.cluster.expiring_clients.ca_expires = last_expiry(material.ca)
         self.services.cluster.has_next_peer_secret = bool(config.next_peer_secret)
         self._systemd = SystemdNotifier(os.environ, self.services.health.live, self.services.health.serving)
         self._reconnecting: asyncio.Task[None] | None = None
@@ -391,6 +394,7 @@ class Node:
         security = self._security(material)
         assert security is not None
         self.listeners.renew(material)
+        self.services.cluster.expiring_clients.ca_expires = last_expiry(material.ca)
         if self.redis:
             self.redis.renew(material)
         self._link.renew(security)

@@ -19,3 +19,8 @@ def validity(pem: bytes) -> tuple[float, float]:
     begins = max(each.not_valid_before_utc for each in chain)
     ends = min(each.not_valid_after_utc for each in chain)
     return begins.timestamp(), ends.timestamp()
+
+
+def last_expiry(pem: bytes) -> float:
+    """Returns the Unix time at which the last certificate in a valid PEM file expires."""
+    return max(each.not_valid_after_utc for each in x509.load_pem_x509_certificates(pem)).timestamp()

@@ -15,8 +15,8 @@ from tests.suites.faults.cluster import FullCluster
 from tests.support.eventually import TIMEOUT_S
 
 
-def certificate(days: float, host: str = "a") -> Certificate:
-    return Certificate("jobs", frozenset({f"{CLIENT}jobs"}), 0, days * DAY_S, host)
+def certificate(days: float, host: str = "a", lifetime: float = 365) -> Certificate:
+    return Certificate("jobs", frozenset({f"{CLIENT}jobs"}), (days - lifetime) * DAY_S, days * DAY_S, host)
 
 
 def test_renewal_ends_the_warning_only_for_its_own_host() -> None:
@@ -26,7 +26,7 @@ def test_renewal_ends_the_warning_only_for_its_own_host() -> None:
     assert [each.certificate.host for each in clients.current()] == ["b"]
 
 
-@pytest.mark.parametrize(("has_moved", "days"), [(False, 8), (True, 1)])
+@pytest.mark.parametrize(("has_moved", "days"), [(False, 28), (True, 1)])
 def test_unused_certificate_is_forgotten(has_moved: bool, days: int) -> None:
     now = 0
     clients = ExpiringClients(lambda: now)
@@ -44,6 +44,23 @@ def test_short_lived_certificate_of_another_ca_is_due_in_its_last_quarter(hours:
     clients = ExpiringClients(lambda: hours * 3600)
     clients.note(Certificate("jobs", expires=DAY_S))
     assert bool(clients.current()) == is_due
+
+
+@pytest.mark.parametrize(
+    ("lifetime", "days", "is_due"), [(365, 31, False), (365, 29, True), (30, 8, False), (30, 7.2, True), (5, 5, True)]
+)
+def test_notice_is_a_quarter_of_the_lifetime_between_7_and_30_days(lifetime: int, days: float, is_due: bool) -> None:
+    clients = ExpiringClients(lambda: 0)
+    clients.note(certificate(days, lifetime=lifetime))
+    assert bool(clients.current()) == is_due
+
+
+def test_renewal_is_advised_only_if_the_ca_outlasts_the_certificate() -> None:
+    clients = ExpiringClients(lambda: 0)
+    clients.ca_expires = 20 * DAY_S
+    for each in certificate(20, "a"), certificate(5, "b"):
+        clients.note(each)
+    assert [each.certificate.host for each in clients.current()] == ["b"]
 
 
 @pytest.mark.slow
