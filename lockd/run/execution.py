@@ -192,6 +192,7 @@ class Execution:
             background_failure=child.background_failure,
             has_survivors=supervisor.has_survivors,
             launchers=tuple(sorted(child.launchers | self._launches.launchers)),
+            has_stopped_launcher=bool(child.launchers),
             submitter=self._launches.submitter,
         )
 

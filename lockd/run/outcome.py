@@ -119,6 +119,8 @@ class Facts(NamedTuple):
     """Whether processes on this host may have outlived SIGKILL."""
     launchers: tuple[str, ...] = ()
     """The programs with which the command starts work elsewhere."""
+    has_stopped_launcher: bool = False
+    """Whether one of them was still running when the work was told to stop."""
     submitter: str = ""
     """The program with which the command submits a batch job without waiting for it."""
 
@@ -209,8 +211,9 @@ def _after_kill(facts: Facts) -> Outcome:
     else:
         code = facts.code or BY_SIGNAL + signal.SIGKILL
         text = f"the {facts.lost_helper} of {facts.what} was killed, so {facts.what} was killed too"
+    text += _what_goes_on(facts)
     if _may_go_on(facts) or (facts.has_lock_delay and not facts.is_being_broken):
-        return Outcome(Release.NEVER, code, (f"{facts.at}: {text}{_what_goes_on(facts)}. The lock is left to expire",))
+        return Outcome(Release.NEVER, code, (f"{facts.at}: {text}. The lock is left to expire",))
     return Outcome(_plain_release(facts), code, (f"{facts.at}: {text}",))
 
 
@@ -264,6 +267,9 @@ def _plain_release(facts: Facts) -> Release:
 
 
 def _may_go_on(facts: Facts) -> bool:
+    """Returns whether the lock must be left to expire because some of the stopped work may still be running."""
+    if facts.crashed_by and not facts.is_being_broken:  # The supervisor has waited for launchers such as ssh.
+        return facts.has_survivors or facts.has_stopped_launcher
     return facts.has_survivors or bool(facts.launchers)
 
 

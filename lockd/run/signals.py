@@ -62,7 +62,8 @@ class Signals:
         self._has_alarm = False
         self._work_had_sigterm = False
         self._ignored = {each for each in _FORWARDED if signal.getsignal(each) is signal.SIG_IGN}
-        self._received: set[int] = set()
+        self.received: set[int] = set()
+        """The signals that this process has received for the running command, except ignored ones."""
         self._was_continued = False
         self._previous_handlers: dict[int, Any] = {}
         self._writing = threading.Lock()
@@ -119,7 +120,7 @@ class Signals:
         """
         self._interruptible_from = time.monotonic() + RECORDING_PROTECTED_S
         try:
-            if self.got_ctrl_c or not self._received.isdisjoint(_TERMINATING):
+            if self.got_ctrl_c or not self.received.isdisjoint(_TERMINATING):
                 self._interrupt_later()
             yield
         finally:
@@ -211,7 +212,7 @@ class Signals:
             if is_typed or is_hangup:
                 self.was_told_to_stop = True
             self._prepare_for(number)
-            if is_typed and number not in self._received:
+            if is_typed and number not in self.received:
                 self.got_ctrl_c |= number == signal.SIGINT
                 handler = signal.signal(number, signal.SIG_IGN)
                 os.kill(0, number)
@@ -227,8 +228,9 @@ class Signals:
             return
         if self._terminates(number) and self._interruptible_from < math.inf:
             self._interrupt_later()
+        if number not in self._ignored:
+            self.received.add(number)
         if number in STOPPING and number not in self._ignored:
-            self._received.add(number)
             self.was_told_to_stop = True
             self.stopped_by = self.stopped_by or number
             self.got_sigint |= number == signal.SIGINT

@@ -41,6 +41,8 @@ MESSAGE_WAIT_S = 0.5
 
 _FATAL = {signal.Signals[f"SIG{name}"] for name in ("KILL", "SEGV", "ABRT", "BUS", "ILL", "FPE", "TRAP", "SYS", "XFSZ")}
 """A command that dies of one of these signals has crashed."""
+_TIMERS = (signal.SIGALRM, signal.SIGVTALRM, signal.SIGPROF)
+"""These come from a program's own timers, but a batch scheduler may also send them to a whole job as a notice."""
 _ORDINARY_CODES = (129, 130)
 """Programs exit with these by themselves, as git does after a usage error, so they do not stand for signals."""
 
@@ -256,11 +258,13 @@ class Supervisor:
     def _crash_signal(self) -> int:
         """Returns the signal with which the command has crashed, or 0. A shell reports it as an exit code.
 
-        A stopping signal counts if it went to the command alone. Otherwise its children may be cleaning up.
+        A stopping or timer signal counts if it went to the command alone. Otherwise its children may be cleaning up.
         """
         if self.child.code is None or self.child.status in _ORDINARY_CODES:
             return 0
         number = self.child.code - BY_SIGNAL
+        if number in _TIMERS:
+            return 0 if number in self.signals.received else number
         is_job_stopping = self.signals.stopped_by or self.signals.was_group_signalled
         return number if number in _FATAL or (number in STOPPING and not is_job_stopping) else 0
 

@@ -33,12 +33,12 @@ class Process(NamedTuple):
     def is_stopped(self) -> bool:
         return self.state in _STOPPED
 
-    def has_input(self) -> bool:
-        """Returns whether the process is known to have a standard input other than /dev/null."""
+    def file_name(self, fd: int) -> str:
+        """Returns what one of the process's file descriptors refers to, or an empty string if it is unknown."""
         try:
-            return os.readlink(f"/proc/{self.proc_pid or self.pid}/fd/0") != os.devnull
+            return os.readlink(f"/proc/{self.proc_pid or self.pid}/fd/{fd}")
         except OSError:
-            return False
+            return ""
 
     def described(self) -> str:
         """Describes the process for a message, by its shortened command line and its ID."""

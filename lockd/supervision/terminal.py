@@ -38,17 +38,30 @@ class Terminal:
     def is_shared(self) -> bool:
         """Returns whether our caller runs other programs beside this one, which may need the terminal too.
 
-        A script's background processes, whose input the shell takes away, do not count beside its foreground command.
+        Parallel steps have the terminal as their input, or the same input as this one, except that make gives its
+        input to one step only. A script's helpers, such as a background process or the tee that logs it, do not count.
         """
         if not self.exists or os.getpgrp() == os.getpid():
             return False
         members = (each for each in processes.in_session(os.getsid(0)) if each.group == os.getpgrp())
         others = {each.pid: each for each in members if not is_witness(each)}
+        if os.getpid() not in others:  # There is no /proc.
+            return False
+        own_input = others[os.getpid()].file_name(0)
+        makes = {each.pid for each in others.values() if each.name in ("make", "gmake")}
         ancestor = os.getpid()
         while ancestor in others:
             ancestor = others.pop(ancestor).parent
-        programs = [each for each in others.values() if each.parent not in others]
-        return any(each.has_input() for each in programs) if os.isatty(0) else bool(programs)
+
+        def is_step(program: processes.Process) -> bool:
+            if program.parent in makes:
+                return True
+            if program.file_name(1).startswith("pipe:"):  # bash leaves the terminal to `a` in `a | b &` and `<(a)`.
+                return False
+            stdin = program.file_name(0)
+            return stdin.startswith(("/dev/tty", "/dev/pts/")) or stdin == own_input
+
+        return any(is_step(each) for each in others.values() if each.parent not in others)
 
     def is_in_our_job(self) -> bool:
         """Returns whether our job has the terminal, or any command that is supervised within that job."""

@@ -51,7 +51,9 @@ ROWS = {
     "killed watchdog with a lock delay": ({"lost_helper": "watchdog", "has_lock_delay": True}, NEVER, 137, "to expire"),
     "time limit and break": (LIMIT | BROKEN, NOW, 75, "the lock a was lost; job was killed"),
     "crash": (ONCE | CRASH, NOW, 137, "job exited with 137, which stands for SIGKILL, so the processes that it left"),
-    "crash with a launcher": (SRUN | CRASH, NEVER, 137, "may still be running. The lock is left to expire"),
+    "crash with a running launcher": (SRUN | CRASH | {"has_stopped_launcher": True}, NEVER, 137, "is left to expire"),
+    "crash after a launcher has exited": (SRUN | CRASH, NOW, 137, "may still be running"),
+    "crash with a launcher during a break": (SRUN | CRASH | {"is_being_broken": True}, NEVER, 137, "left to expire"),
     "killed watchdog": ({"lost_helper": "watchdog", "code": 137}, NOW, 137, "the watchdog of job was killed"),
     "killed witness": (ONCE | {"lost_helper": "witness"}, NOW, 137, "the witness of job was killed"),
     "launcher succeeded": (ONCE | SRUN, AS_SUCCESS, 0, ""),
@@ -89,7 +91,7 @@ def test_facts_decide_the_release_the_exit_code_and_the_message(facts, release, 
 
 def test_no_combination_of_facts_gives_a_false_success_or_confirms_a_doubtful_stop():
     helpers = [{"lost_helper": name} for name in ("witness", "watchdog")]
-    endings: list[Any] = [{}, EXPIRING, EXPIRED, BROKEN, LIMIT, CRASH, *helpers]
+    endings: list[Any] = [{}, EXPIRING, EXPIRED, BROKEN, LIMIT, CRASH | {"has_stopped_launcher": True}, *helpers]
     options: list[Any] = [ONCE, TRUST, CLOSE, MINIMUM, STOPPED, SRUN, {"has_survivors": True}, {"code": 3}]
     for ending, *chosen in product(endings, *(({}, option) for option in options)):
         facts = PLAIN._replace(**{key: value for each in (ending, *chosen) for key, value in each.items()})

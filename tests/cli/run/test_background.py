@@ -113,8 +113,14 @@ def test_run_does_not_wait_for_child_processes_inherited_from_the_shell(node: Fa
 @pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize(
     ("crash", "code"),
-    [("kill -KILL $$", 137), ("kill -TERM $$", 143), ("ulimit -c 0; sh -c 'kill -SEGV $$'; exit $?", 139)],
-    ids=["killed", "terminated alone", "reported by a shell"],
+    [
+        ("kill -KILL $$", 137),
+        ("kill -TERM $$", 143),
+        ("ulimit -c 0; sh -c 'kill -SEGV $$'; exit $?", 139),
+        ("kill -ALRM $$", 142),
+        ("ulimit -c 0; kill -XCPU $$", 152),
+    ],
+    ids=["killed", "terminated alone", "reported by a shell", "timer", "CPU limit"],
 )
 def test_crash_stops_the_processes_that_the_command_left_behind(
     node: FakeNode, end: Path, crash: str, code: int
@@ -139,6 +145,17 @@ def test_signal_to_the_whole_group_is_no_crash_and_lets_children_clean_up(node: 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
+def test_forwarded_alarm_is_no_crash_and_lets_children_clean_up(node: FakeNode, end: Path) -> None:
+    with Started(node, *lockd_run(f"(trap '' ALRM; echo ready; {UNTIL_TOLD}; echo clean) & wait")) as process:
+        process.line()
+        process.popen.send_signal(signal.SIGALRM)
+        assert "a is held until " in says_what_it_waits_for(process)
+        end.touch()
+        assert process.end() == (142, "clean\n", "")
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_crash_keeps_the_lock_while_ssh_waits_for_remote_work(node: FakeNode, end: Path, tmp_path: Path) -> None:
     (tmp_path / "ssh").symlink_to("/bin/sh")
     script = f"sleep 600 & {tmp_path}/ssh -c 'kill -KILL $PPID; {UNTIL_TOLD}; echo over'; true"
@@ -146,6 +163,7 @@ def test_crash_keeps_the_lock_while_ssh_waits_for_remote_work(node: FakeNode, en
         assert "a is held until " in says_what_it_waits_for(process)
         end.touch()
         assert process.end()[:2] == (137, "over\n")
+    assert not node.holds
 
 
 # ---- signals, and the loss of the lock

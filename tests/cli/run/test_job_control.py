@@ -360,6 +360,9 @@ def test_only_run_of_a_script_starts_its_command_in_the_foreground(node: FakeNod
     """Otherwise top would fail, and git would not show its progress."""
     script = f"""
         ./await end &
+        ./await end </dev/tty | cat &
+        ./await end <script &
+        mkfifo errors; tee log <errors & exec 2>errors
         run a -- {sys.executable} -c 'import os; print(os.tcgetpgrp(0) == os.getpgrp())'
         touch end
     """
