@@ -52,7 +52,7 @@ PROMISES = (
     "workflows/handover/test_identity.py::*superseded",
     "workflows/handover/test_identity.py::*stays_locked",
     "workflows/handover/test_order.py::test_late_dispatch",
-    "workflows/handover/test_order.py::test_late_handover_fails",
+    "workflows/handover/test_order.py::test_assembly_that_is_overtaken",
     "workflows/handover/test_order.py::test_retry",
     "workflows/handover/test_required_checks.py::*does_not_copy",
     "workflows/handover/test_trying_again.py::*sends_nothing_again",
@@ -63,6 +63,8 @@ PROMISES = (
     "workflows/jobs/test_pool.py::*job_step",
     "workflows/jobs/test_pool.py::*its_lock",
     "workflows/jobs/test_retry_and_cancel.py",
+    "workflows/serving/test_handover_control.py::*dry_run",
+    "workflows/test_output.py",
     "workflows/test_subprocesses.py",
 )
 """These slow tests protect users' databases, the order of their jobs, and what counts as a success."""
@@ -83,7 +85,11 @@ EXTERNAL = (
     "packaging/test_debian.py",
     "workflows/databases/test_mysql_swap.py::*copied_and_restored",
     "workflows/databases/test_swap.py",
-    "workflows/handover/test_ensembl.py",
+    "workflows/handover/test_ensembl.py::*calls_each",
+    "workflows/handover/test_ensembl.py::*datacheck",
+    "workflows/handover/test_ensembl.py::*metadata_load",
+    "workflows/handover/test_ensembl.py::*omits_table_rows",
+    "workflows/handover/test_ensembl.py::*three_incomplete",
 )
 """`.ci/run` installs only the programs that these need. They are in the gate even if FULL_RUN_ONLY lists their file."""
 

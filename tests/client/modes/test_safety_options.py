@@ -169,3 +169,13 @@ def test_lock_in_a_session_outlasts_the_release_of_another_but_not_the_session(w
         lockd_server.advance(4)
         assert not is_free(other, way)
     assert is_free(other, way)
+
+
+@pytest.mark.slow
+def test_release_without_waiting_arrives_after_an_outage_that_outlasts_its_request_id(client, lockd_server):
+    with client.lock("a", ttl=3600, wait_for_release=False):
+        lockd_server.partition(client)
+    lockd_server.advance(330)
+    lockd_server.heal(client)
+    lockd_server.advance(10)
+    assert not lockd_server.holders("a")
