@@ -20,6 +20,6 @@ def test_following_a_workflow_job_reconnects_after_the_grpc_stream_is_reset(code
         connection = workflow_client.Connection(
             access, node.endpoint, channel, SimpleNamespace(metadata=None, pem=None)
         )
-        responses = connection.watch("Watch", from_revision=8)
+        responses = connection.stream("Watch", lockd_pb2.WatchRequest, lockd_pb2.WatchResponse)(from_revision=8)
         assert next(responses).revision == 7
         assert len(node.calls(lockd_pb2.WatchRequest)) == 2
