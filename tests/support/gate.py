@@ -83,6 +83,7 @@ EXTERNAL = (
     "gateway/console/test_jobs.py",
     "integration/",
     "packaging/test_debian.py",
+    "workflows/databases/test_busy_triggers.py",
     "workflows/databases/test_mysql_swap.py::*copied_and_restored",
     "workflows/databases/test_swap.py",
     "workflows/handover/test_ensembl.py::*calls_each",
@@ -90,6 +91,7 @@ EXTERNAL = (
     "workflows/handover/test_ensembl.py::*metadata_load",
     "workflows/handover/test_ensembl.py::*omits_table_rows",
     "workflows/handover/test_ensembl.py::*three_incomplete",
+    "workflows/handover/test_unreadable_objects.py::*only_if_it_is_told_to",
 )
 """`.ci/run` installs only the programs that these need. They are in the gate even if FULL_RUN_ONLY lists their file."""
 

@@ -2,10 +2,12 @@
 
 import asyncio
 from contextlib import suppress
+from unittest.mock import Mock
 
 import pytest
 
-from lockd_client import AttemptsExhausted, LockLost, LockTimeout, SuccessNotRecorded
+from lockd_client import AttemptsExhausted, LockLost, LockTimeout, SuccessNotRecorded, Unavailable
+from tests.support.eventually import eventually
 
 pytestmark = pytest.mark.slow_but_first
 
@@ -179,3 +181,10 @@ def test_release_without_waiting_arrives_after_an_outage_that_outlasts_its_reque
     lockd_server.heal(client)
     lockd_server.advance(10)
     assert not lockd_server.holders("a")
+
+
+def test_success_whose_caller_has_given_up_is_still_recorded_in_the_background(client, other, monkeypatch):
+    monkeypatch.setattr("lockd_client._holds.run_state._send_success", Mock(side_effect=Unavailable))
+    with pytest.raises(SuccessNotRecorded), client.run_lock("a", "v1"):
+        pass
+    eventually(lambda: other.run_record("a", "v1").succeeded)
