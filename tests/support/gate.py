@@ -86,6 +86,7 @@ EXTERNAL = (
     "workflows/databases/test_busy_triggers.py",
     "workflows/databases/test_mysql_swap.py::*copied_and_restored",
     "workflows/databases/test_swap.py",
+    "workflows/handover/test_duplicate_copies.py",
     "workflows/handover/test_ensembl.py::*calls_each",
     "workflows/handover/test_ensembl.py::*datacheck",
     "workflows/handover/test_ensembl.py::*metadata_load",

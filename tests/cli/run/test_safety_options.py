@@ -3,6 +3,7 @@
 import pytest
 
 from tests.cli.command import run
+from tests.cli.running import lockd_run, on_a_terminal
 
 pytestmark = [pytest.mark.slow, pytest.mark.forked_lockd]
 
@@ -35,3 +36,12 @@ def test_run_at_its_time_limit_keeps_its_lock_for_its_minimum_time(sh, lockd_ser
     assert sh.run(f"lockd run {way} --ttl 60 --time-limit 0.1 --at-least 600 -- sleep 600")[0] == 124
     lockd_server.advance(70)
     assert not is_free(lockd_client)
+
+
+def test_run_with_a_ticket_for_a_record_waits_for_its_minimum_time_before_it_releases(lockd_server, lockd_client):
+    with lockd_client.run_lock("a", "v1") as lock:
+        ticket = lock.detach(600)
+    command = lockd_run("true", f"--take-over={ticket}", "--ttl=120", "--at-least=600")
+    with on_a_terminal(lockd_server, *command) as terminal:
+        terminal.sees("press Ctrl-C to exit")
+        assert not is_free(lockd_client)

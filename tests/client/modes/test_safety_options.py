@@ -188,3 +188,15 @@ def test_success_whose_caller_has_given_up_is_still_recorded_in_the_background(c
     with pytest.raises(SuccessNotRecorded), client.run_lock("a", "v1"):
         pass
     eventually(lambda: other.run_record("a", "v1").succeeded)
+
+
+def test_reentry_that_finds_its_hold_gone_reports_the_lock_as_lost(client, other, monkeypatch):
+    monkeypatch.setattr("lockd_client._engine.renewals.LeaseRenewer.handle_notices", lambda *_: None)
+    lock = client.lock("a", reentrant=True)
+    assert lock.acquire()
+    other.break_hold(lock.token, reason="test")
+    with pytest.raises(LockLost):
+        lock.acquire()
+    assert not lock.owned
+    with pytest.raises(LockLost):
+        lock.release()

@@ -60,7 +60,7 @@ def test_database_is_not_dropped_after_its_lock_was_lost(target):
         ({"at_most": 0}, ["0", "-1"], ["1", "NULL", "'few'"]),
         ({"at_least": 2, "at_most": 3}, ["2", "3"], ["1", "4"]),
         ({"equals": 1}, ["1", "1.0", "'1'"], ["2", "'01'", "NULL"]),
-        ({"equals": "yes"}, ["'yes'"], ["'no'", "1"]),
+        ({"equals": "yes"}, ["'yes'", "CAST('yes' AS BLOB)"], ["'no'", "1"]),
     ],
 )
 def test_datacheck_passes_exactly_the_values_within_its_bounds(tmp_path, bounds, passing, failing):
