@@ -4,6 +4,7 @@ import math
 import os
 import threading
 import time
+import weakref
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
@@ -13,13 +14,13 @@ from lockd_client._compat import Self, add_note
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync.early_release import warn_if_before_commit
 from lockd_client._sync.fifo_mutex import FifoMutex
+from lockd_client.distributed_lock._readers import Reader, displaced_reader, readers
 from lockd_client.distributed_lock.choice import CHOICE
 from lockd_client.distributed_lock.servers import Hold
 from lockd_client.errors import DeadlockError, InvalidArgument, LockLost, NotOwned
 from lockd_client.values import CycleLink
 
 _held: set[Hold] = set()  # keeps a lock held if its object is dropped
-_reading: "dict[DistributedLock, None]" = {}  # the read locks that are held outside `with` blocks, oldest first
 
 
 class DistributedLock:
@@ -33,8 +34,8 @@ class DistributedLock:
     `release()` raises LockLost and leaves the parent's hold alone. If the object is dropped while it holds the lock,
     the lock stays held until the process ends.
 
-    Threads may keep their read locks on a path in one variable, as ISF does. A thread that calls `release()` on
-    another thread's read lock while it has one of its own releases its own, so the other reader stays protected.
+    Threads may keep their read locks on a path in one variable, as ISF does. If another thread has replaced the
+    caller's object there, `release()` releases the caller's hold, so the other reader stays protected.
 
     Errors from the backend's library are raised unchanged: LockdError, RedisError, KazooException or OSError.
     """
@@ -50,8 +51,7 @@ class DistributedLock:
         self._mutex = FifoMutex()  # held by the thread that holds or is acquiring the lock
         self._hold: Hold | None = None
         self._trying: Hold | None = None  # the latest attempt of the thread that has the mutex
-        self._reader: threading.Thread | None = None  # the last thread that called acquire() on this read lock
-        self._released_for: DistributedLock | None = None  # the read lock that has stayed held in place of this one
+        self._reader: threading.Thread | None = None  # the last thread that acquired this read lock
 
     def acquire(self, blocking: bool = True, timeout: float | timedelta | None = None) -> bool:
         """Acquire the lock, and return whether it was acquired.
@@ -75,42 +75,14 @@ class DistributedLock:
         Raises NotOwned if this object holds nothing, or LockLost if the lock was lost and may have had another holder.
         """
         with defer_signals:
-            if own := self._callers_read_lock():
-                own._released_for = self
-                own._release()
-            elif other := self._released_for:
-                self._released_for = None
-                other.release()
-            else:
+            is_another_threads = self._reader not in (None, threading.current_thread())
+            own = displaced_reader(self.name) if is_another_threads else None
+            if own is None:
                 self._release()
-
-    def _callers_read_lock(self) -> "DistributedLock | None":
-        """Returns the calling thread's latest read lock on this path, if this object is another thread's."""
-        caller = threading.current_thread()
-        if self._reader in (None, caller):
-            return None
-        for lock in reversed(_reading.copy()):
-            if lock.name == self.name and lock._reader is caller and lock._process == os.getpid():
-                return lock
-        return None
-
-    def _release(self) -> None:
-        with defer_signals:
-            _reading.pop(self, None)
-            hold, self._hold = self._hold, None
-            self._check_fork(hold)
-            if hold is None:
-                raise NotOwned(self.name)
-            _held.discard(hold)
-            try:
-                defer_signals.wait(hold.release)
-            except Exception:  # a backend's error: release() has done what it can
-                raise
-            except BaseException:  # a signal handler interrupted release() at an unknown point
-                hold.abandon()
-                raise
-            finally:
-                self._unlock_mutex()
+            elif lock := own.lock():
+                lock._release()
+            else:
+                _release_hold(own.hold)
             warn_if_before_commit(self.name)
 
     @property
@@ -124,8 +96,6 @@ class DistributedLock:
         held_mutex = self._holds_mutex
         try:
             self.acquire()
-            _reading.pop(self, None)
-            self._reader = None
             return self
         except BaseException:  # if a signal handler raises after the acquisition, the body never runs
             self._undo(held_mutex)
@@ -153,6 +123,16 @@ class DistributedLock:
             if hold is not None:
                 raise LockLost(f"{self.name}: it is held by the parent process")
 
+    def _release(self) -> None:
+        hold, self._hold = self._hold, None
+        self._check_fork(hold)
+        if hold is None:
+            raise NotOwned(self.name)
+        try:
+            _release_hold(hold)
+        finally:
+            self._unlock_mutex()
+
     def _acquire(self, wait: float) -> bool:
         end = time.monotonic() + wait
         self._check_fork()
@@ -166,8 +146,7 @@ class DistributedLock:
             _held.add(hold)
             if self.shared:
                 self._reader = threading.current_thread()
-                self._released_for = None
-                _reading[self] = None
+                readers[hold] = Reader(self.name, self._reader, hold, weakref.ref(self))
         else:
             self._unlock_mutex()
         return acquired
@@ -184,11 +163,11 @@ class DistributedLock:
                 self._roll_back()
 
     def _roll_back(self) -> None:
-        _reading.pop(self, None)
         hold, self._hold, self._trying = self._trying, None, None
         try:
             if hold is not None:
                 _held.discard(hold)
+                readers.pop(hold, None)
                 hold.abandon()
         finally:
             self._unlock_mutex()
@@ -202,6 +181,18 @@ class DistributedLock:
     def _unlock_mutex(self) -> None:
         self._trying = None
         self._mutex.release()
+
+
+def _release_hold(hold: Hold) -> None:
+    _held.discard(hold)
+    readers.pop(hold, None)
+    try:
+        defer_signals.wait(hold.release)
+    except Exception:  # a backend's error: release() has done what it can
+        raise
+    except BaseException:  # a signal handler interrupted release() at an unknown point
+        hold.abandon()
+        raise
 
 
 def _thread() -> str:

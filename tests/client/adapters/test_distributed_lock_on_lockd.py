@@ -35,48 +35,40 @@ def threads(lockd_server):
     CHOICE.forget()
 
 
-def held_tokens(server):
-    return [holder.token for holder in server.holders("/data")]
+def held_tokens(server, path):
+    return [holder.token for holder in server.holders(str(path))]
 
 
 @pytest.mark.parametrize(("early", "late"), [(0, 1), (1, 0)])
-def test_readers_that_keep_their_locks_in_one_variable_each_release_their_own(lockd_server, threads, early, late):
-    tokens = []
-    for in_thread in threads:
-        lock = get_read_lock("/data")
-        in_thread(lock.acquire)
-        tokens.append(lock.token)
-    threads[early](lock.release)
-    assert held_tokens(lockd_server) == [tokens[late]]
-    threads[late](lock.release)
-    assert held_tokens(lockd_server) == []
+def test_readers_that_keep_their_locks_in_one_variable_each_release_their_own(
+    lockd_server, threads, tmp_path, early, late
+):
+    store = {}
+
+    def acquire():
+        store["lock"] = get_read_lock(tmp_path)
+        store["lock"].acquire()
+        return store["lock"].token
+
+    still_referenced = []
+    for is_dropped in (True, False):  # A third thread can still be using an object that has been replaced.
+        tokens = [threads[0](acquire)]
+        if not is_dropped:
+            still_referenced.append(store["lock"])
+        tokens.append(threads[1](acquire))
+        threads[early](store["lock"].release)
+        assert held_tokens(lockd_server, tmp_path) == [tokens[late]]
+        threads[late](store["lock"].release)
+        assert held_tokens(lockd_server, tmp_path) == []
 
 
-def test_reader_can_release_another_threads_read_lock_and_then_its_own(lockd_server, threads):
-    own, other = get_read_lock("/data"), get_read_lock("/data")
+def test_reader_that_keeps_its_lock_object_releases_exactly_the_lock_that_it_names(lockd_server, threads, tmp_path):
+    own, other = get_read_lock(tmp_path), get_read_lock(tmp_path)
     own.acquire()
-    threads[0](other.acquire)
-    other.release()
-    assert len(held_tokens(lockd_server)) == 1
-    own.release()
-    assert held_tokens(lockd_server) == []
-
-
-def test_read_lock_of_a_with_block_is_not_released_in_place_of_another(lockd_server, threads):
-    other = get_read_lock("/data")
-    threads[0](other.acquire)
-    with get_read_lock("/data") as own:
+    for _ in range(2):
+        threads[0](other.acquire)
         other.release()
-        assert held_tokens(lockd_server) == [own.token]
-
-
-@pytest.mark.usefixtures("threads")
-def test_second_release_of_an_inner_read_lock_leaves_the_outer_one_held(lockd_server):
-    outer, inner = get_read_lock("/data"), get_read_lock("/data")
-    outer.acquire()
-    inner.acquire()
-    inner.release()
-    with pytest.raises(NotOwned):
-        inner.release()
-    assert held_tokens(lockd_server) == [outer.token]
-    outer.release()
+        with pytest.raises(NotOwned):
+            other.release()
+        assert held_tokens(lockd_server, tmp_path) == [own.token]
+    own.release()
