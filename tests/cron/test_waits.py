@@ -28,7 +28,7 @@ def start_turn(client, comment, log):
     job = CrontabJob(name="a", line=1, schedule=schedule, command="true", options=options)
     spawner = Mock(spawn=Mock(side_effect=OSError("no memory")))
     connection = Mock(client=lambda: nullcontext(client), environment={})
-    return Turn(Due(job, schedule.next(unix_time() - 86_400)), Services(connection, spawner, log, str))
+    return Turn(Due(job, schedule.next(int(unix_time()) - 86_400)), Services(connection, spawner, log, str))
 
 
 @pytest.mark.parametrize(("can_ask", "reason"), [(True, "ada has held its lock"), (False, "its lock has ended")])
