@@ -99,7 +99,7 @@ def test_every_setting_is_either_reloadable_or_reported_as_needing_a_restart(con
     names = {field.name for field in fields(Config)} - {"me", "nodes", "tls"}
     reported = {name for name in names if needs_restart(config, replace(config, **{name: changed})) == [name]}
     reloaded = {"http_origins", "slow_leader_steps_aside", "peer_secret", "next_peer_secret", "peer_secret_files"}
-    assert names - reported == {*reloaded, "redis", "warnings", "source", "http_is_default"}
+    assert names - reported == {*reloaded, "redis", "warnings", "source", "http_is_default", "data_dir_is_default"}
     assert needs_restart(config, replace(config, me=replace(config.me, port=1))) == ["me"]
     assert needs_restart(config, replace(config, me=replace(config.me, priority=1))) == []
 
