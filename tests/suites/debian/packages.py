@@ -2,13 +2,14 @@
 
 It boots three emulated machines and installs lockd on each. Two upgrade a release's package, and the third shuts down
 under a running job. They form a cluster with TLS and access tokens as the manual describes. While clients take locks, a
-node then hangs, apt upgrades each node in turn, one host reboots and another loses power. The first host is set up
-anew. The third changes to lockd-client, and runs the manual's systemd units and its scheduled backup. Finally both
-packages are removed and purged, and the newest release's lockd-client is upgraded.
+node then hangs, apt upgrades each node in turn, one host reboots, another loses power, and one is rolled back. The
+first host is set up anew. The third changes to lockd-client, and runs the manual's systemd units and its scheduled
+backup. Finally both packages are removed and purged, and the newest release's lockd-client is upgraded.
 """
 
 import argparse
 import json
+import re
 import subprocess
 import sys
 import tempfile
@@ -30,7 +31,7 @@ from tests.suites.debian.packaged import (
     run_isolated,
 )
 from tests.support.eventually import eventually
-from tests.support.examples import blocks
+from tests.support.examples import blocks, section
 
 COUNT = 3
 EXPOSURE = 2.0
@@ -237,6 +238,18 @@ def upgrade(hosts: list[Host], package: Path, folder: Path) -> None:
         lockd("status", "--wait", "300", folder=folder)
 
 
+def roll_back(host: Host, folder: Path) -> None:
+    """Returns a node to the newest release with the manual's command."""
+    (command,) = re.findall(r"\| roll back \| `(.+)`", section("operations/upgrading.md", "Other installations"))
+    before = main_process(host)
+    version = host.run("lockd --version")
+    host.run("cat >lockd_OLD_amd64.deb", released_package().read_bytes())
+    host.run(command, b"y\n")
+    assert main_process(host) != before
+    assert host.run("lockd --version") != version
+    lockd("status", "--wait", "300", folder=folder)
+
+
 def restart(host: Host, folder: Path, *, by: Callable[[], object]) -> None:
     boot = host.wait_until_up()
     by()
@@ -300,6 +313,7 @@ def schedule_backups(host: Host, folder: Path) -> None:
     host.run("cat >admin.token", (folder / "admin.token").read_bytes())
     host.run(f"set -e\n{script}")
     report(host.run("lockd restore --check $(ls /backups/* | head -1)").strip())
+    host.run(f"systemctl restart {SCHEDULER}")
     assert state(host, SCHEDULER) == "active"
 
 
@@ -333,7 +347,7 @@ def remove(host: Host) -> None:
 
 
 def live_through(hosts: list[Host], next_package: Path, folder: Path) -> None:
-    """Puts the hosts through a hang, an upgrade, a reboot and a power cut, while clients take locks."""
+    """Puts the hosts through a hang, an upgrade, a reboot, a power cut and a rollback, while clients take locks."""
     first, second, third = hosts
     client = {
         "endpoints": [f"{host.name}:2080" for host in hosts],
@@ -346,6 +360,7 @@ def live_through(hosts: list[Host], next_package: Path, folder: Path) -> None:
         "each node was upgraded": lambda: upgrade(hosts, next_package, folder),
         f"{second.name} rebooted": lambda: restart(second, folder, by=lambda: reboot(second)),
         f"{third.name} lost its power": lambda: restart(third, folder, by=lambda: lose_power(third)),
+        f"{second.name} was rolled back": lambda: roll_back(second, folder),
     }
     for what, happen in events.items():
         with clients_at_work(**client) as load:
