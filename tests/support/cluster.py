@@ -374,7 +374,9 @@ class Cluster:
             ended = [id for id, node in self.nodes.items() if not node.is_running]
             assert not ended, f"nodes {ended} ended by themselves"
             known = self.statuses()
-            one = {status.leader_id for status in known.values() if status.role != "joining"}
+            if any(status.role == "joining" for status in known.values()):
+                return None
+            one = {status.leader_id for status in known.values()}
             linked = all(peer.connected for status in known.values() for peer in status.peers)
             return one.pop() if len(known) == len(self.nodes) and len(one) == 1 and linked else None
 
