@@ -17,7 +17,7 @@ retried. Autocommit connections are rejected, because the check would end before
 SQLite 3.35 or later, PostgreSQL, and MySQL and MariaDB with InnoDB are supported.
 """
 
-from inspect import iscoroutinefunction
+from inspect import iscoroutinefunction, signature
 from typing import Any
 
 from lockd_client._config.extras import install
@@ -121,9 +121,17 @@ class SqlMarks:
             self._fence.check(connection, name, token, shared=shared, slot=slot)
 
 
+def _is_session(given: Any) -> bool:
+    """Returns whether `given` has the `connection()` method of a blocking ORM session, as a wrapper may too."""
+    try:
+        signature(given.connection).bind(bind_arguments={})
+    except (AttributeError, TypeError, ValueError):
+        return False
+    return not iscoroutinefunction(given.connection)
+
+
 def _require_session(given: Any) -> None:
-    """Raises InvalidArgument unless `given` is a blocking ORM session, or a proxy for one."""
-    if not hasattr(given, "get_bind") or iscoroutinefunction(given.connection):
+    if not _is_session(given):
         raise InvalidArgument(
             f"connection must be a SQLAlchemy Connection or Session, not {type(given).__module__}."
             f"{type(given).__name__}. With SQLAlchemy's asyncio API, use run_sync(). With Django or a driver's own "

@@ -8,6 +8,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from itertools import count
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -257,6 +258,14 @@ def test_connection_of_another_library_is_rejected_with_a_pointer_to_plain_sql(s
         for other in (driver, driver.cursor(), engine_of(sqlite)):
             with pytest.raises(InvalidArgument, match=r"must be a SQLAlchemy Connection .*fencing\.md#in-plain-sql"):
                 FENCE.check(other, name, 7)  # type: ignore[arg-type]  # the mistake under test
+
+
+def test_wrapper_that_only_forwards_connection_is_fenced_like_its_session(sqlite, name):
+    with Session(engine_of(sqlite)) as session:
+        wrapper: Any = SimpleNamespace(connection=session.connection)
+        FENCE.check(wrapper, name, 7)
+        with pytest.raises(StaleToken):
+            FENCE.check(wrapper, name, 6)
 
 
 def test_without_sqlalchemy_the_error_names_the_extra():
