@@ -78,6 +78,7 @@ class Supervisor:
     _kill_at: float = field(default=math.inf, init=False)  # When SIGKILL follows a break, a crash or the time limit.
     _checked_at: float = field(default=math.inf, init=False)
     _last_pause: tuple[float, float] = field(default=(0.0, 0.0), init=False)  # When it began and ended.
+    _sent_notices: set[int] = field(default_factory=set, init=False)
     _is_broken: bool = field(default=False, init=False)
     _has_reported_denial: bool = field(default=False, init=False)
     _ended: float = field(default=0.0, init=False)  # The monotonic time at which the command exited.
@@ -107,6 +108,7 @@ class Supervisor:
                 self._say(f"{log_time()}: {self.names()} {why}: sending {number.name} to {self._running_name()}")
                 self.signals.stopped_by = self.signals.stopped_by or number
                 self.signals.was_told_to_stop = True
+                self._sent_notices.add(number)
                 self.signals.send(number)
             pause = self._enforce()
             terminal_pause = self.child.serve_terminal()
@@ -259,10 +261,13 @@ class Supervisor:
         """Returns the signal with which the command has crashed, or 0. A shell reports it as an exit code.
 
         A stopping or timer signal counts if it went to the command alone. Otherwise its children may be cleaning up.
+        For the same reason, the signal of --when-wanted or --when-asked never counts.
         """
         if self.child.code is None or self.child.status in _ORDINARY_CODES:
             return 0
         number = self.child.code - BY_SIGNAL
+        if number in self._sent_notices:
+            return 0
         if number in _TIMERS:
             return 0 if number in self.signals.received else number
         is_job_stopping = self.signals.stopped_by or self.signals.was_group_signalled
