@@ -1,13 +1,19 @@
 """Tests that a SQLite target survives a power cut or a lost lock, and that datachecks pass only what they should."""
 
+import itertools
 import json
 import os
+import sqlite3
+from unittest.mock import Mock
 
 import pytest
+from sqlalchemy import CursorResult
+from sqlalchemy.exc import DBAPIError
 
 from lockd.workflows import databases
 from lockd.workflows.databases import datachecks
-from lockd.workflows.steps import Stopped
+from lockd.workflows.steps import Stopped, TryAgain
+from tests.support.eventually import TIMEOUT_S
 from tests.workflows.handover import samples
 
 
@@ -75,3 +81,39 @@ def test_working_database_keeps_the_name_that_earlier_releases_gave_it():
     """Otherwise a swap that an upgrade has interrupted could not be rolled back."""
     target = databases.Address.of(f"mysql://ada@localhost/{'x' * 64}")
     assert databases.scratch(target, "job").name == f"{'x' * 36}_7ce10097_lockd_5e8c9902_new"
+
+
+def one_check(folder, **fields):
+    file = folder / "checks.yml"
+    file.write_text(json.dumps([{"name": "Check", "expects": "all is well", **fields}]))
+    return datachecks.read(str(file))
+
+
+def test_datacheck_of_a_busy_database_is_tried_again_instead_of_failing(target, tmp_path, monkeypatch):
+    busy = sqlite3.OperationalError("database is locked")
+    monkeypatch.setattr(CursorResult, "fetchmany", Mock(side_effect=DBAPIError("", None, busy)))
+    with pytest.raises(TryAgain):
+        datachecks.problems(target, one_check(tmp_path, no_rows="SELECT * FROM gene"), ["core"])
+
+
+def test_query_that_returns_nothing_after_its_time_limit_does_not_pass(target, tmp_path, monkeypatch):
+    """An interrupted query may return no rows instead of an error."""
+    monkeypatch.setattr(datachecks, "time", Mock(monotonic=itertools.count(step=100).__next__))
+    (problem,) = datachecks.problems(target, one_check(tmp_path, no_rows="SELECT 1 WHERE 0", seconds=10), ["core"])
+    assert "did not finish within 10 s" in problem
+
+
+@pytest.mark.slow
+def test_datacheck_command_is_stopped_with_its_job(target, tmp_path):
+    check = Mock(side_effect=[None, Stopped("the job was cancelled")])
+    with pytest.raises(Stopped):
+        datachecks.problems(target, one_check(tmp_path, command=["sleep", "600"]), ["core"], check, lambda: TIMEOUT_S)
+
+
+@pytest.mark.slow
+def test_failed_datacheck_command_does_not_show_the_password_that_it_was_given(tmp_path):
+    database = databases.Address.of("mysql://ada:S3cret@127.0.0.1:1/genes")
+    checks = one_check(tmp_path, command=["sh", "-c", "grep -o S3cret >&2; exit 1"])
+    assert datachecks.problems(database, checks, ["core"], lease_remaining=lambda: TIMEOUT_S) == [
+        "Check expects that all is well: ***"
+    ]

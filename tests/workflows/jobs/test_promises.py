@@ -1,12 +1,17 @@
 """Tests that a job learns of the loss of a lock, and that nobody changes a job on outdated knowledge."""
 
 import threading
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from unittest.mock import Mock
 
 import pytest
 
-from lockd.workflows.jobs import State, Submission, claims, locks
-from lockd.workflows.jobs.locks import JobLocks, LocksLost
+from lockd.workflows.jobs import DatabaseDown, Level, State, Submission, claims, locks
+from lockd.workflows.jobs.locks import Deadlock, JobLocks, LocksLost
+from lockd_client import LockdClient
+from lockd_client.errors import OutcomeUnknown
+from lockd_client.locks import Lock
 from tests.support.eventually import TIMEOUT_S
 
 
@@ -43,6 +48,55 @@ def test_check_finds_a_loss_that_only_the_cluster_knows_of(job_locks, lockd_serv
         job_locks.check()
 
 
+def test_job_keeps_its_locks_while_only_the_question_about_them_fails(job_locks, monkeypatch):
+    monkeypatch.setattr(locks, "CHECK_INTERVAL_S", -1)
+    monkeypatch.setattr(LockdClient, "check_token", Mock(side_effect=OutcomeUnknown))
+    job_locks.check()
+    assert job_locks.lease_remaining() > 0
+
+
+def test_second_worker_cannot_take_a_jobs_lock_until_the_first_has_closed(job_locks, lockd_client):
+    with closing(JobLocks(lockd_client, "second", lambda: None)) as second:
+        assert not second.acquire_job_lock("job")
+        job_locks.close()
+        assert second.acquire_job_lock("job")
+
+
+def test_job_that_is_asked_to_stop_has_only_that_long_and_confirms_it(job_locks, lockd_client, lost):
+    token = lockd_client.holders("target")[0].token
+    with ThreadPoolExecutor(1) as pool:
+        breaking = pool.submit(lockd_client.break_hold, token, reason="test", stop_within=20)
+        assert lost.wait(TIMEOUT_S)
+        remaining = job_locks.lease_remaining()
+        job_locks.close()
+        assert breaking.result().confirmed
+    assert 0 < remaining <= 20
+
+
+def test_lock_whose_release_failed_is_released_before_the_next_request(job_locks, lockd_client, monkeypatch):
+    assert job_locks.acquire({"source": True}, blocking=False)
+    with lockd_client.lock("source", shared=True, owner="reader"):
+        with monkeypatch.context() as patch, pytest.raises(OutcomeUnknown):
+            patch.setattr(Lock, "release", Mock(side_effect=OutcomeUnknown))
+            job_locks.release(["source"])
+        job_locks.keep({})
+        assert [holder.owner for holder in lockd_client.holders("source")] == ["reader"]
+
+
+def test_job_names_the_owner_that_it_would_wait_for_and_detects_a_deadlock_with_it(job_locks, lockd_server):
+    def read_and_write(other):
+        other.acquire({"source": True}, blocking=False)
+        other.acquire({"target": False}, blocking=True)
+
+    with ThreadPoolExecutor(1) as pool, closing(JobLocks(lockd_server.client(), "other", lambda: None)) as other:
+        pool.submit(read_and_write, other)
+        lockd_server.until_waiting("target")
+        assert job_locks.blockers({"source": False}) == ("other",)
+        assert job_locks.blockers({"source": True}) == ()
+        with pytest.raises(Deadlock):
+            job_locks.acquire({"source": False}, blocking=True)
+
+
 def running_job(jobs, id):
     """Submits a job, and returns the claim of the worker that runs it."""
     claim = claims.Claim(jobs.database, jobs.submit("handover", Submission({}, {}, id=id)).number, 1)
@@ -76,3 +130,32 @@ def test_warning_reaches_only_its_queued_job_and_only_once(local_jobs):
         claims.warn_queued(local_jobs.database, claims.JobRef(job.number, job.kind, job.id), "no datachecks")
     assert len(local_jobs.reports("handover", "a")) == 1
     assert ["no datachecks" in local_jobs.get("handover", id).message for id in "ab"] == [True, False]
+
+
+def test_final_write_whose_reply_was_lost_can_be_repeated_but_nothing_can_follow_it(local_jobs, monkeypatch):
+    claim = running_job(local_jobs, "a")
+    writing = local_jobs.database.writing
+
+    @contextmanager
+    def losing_the_reply():
+        with writing() as connection:
+            yield connection
+        raise DatabaseDown("the connection was lost")
+
+    final = {"state": State.FAILED, "ended_ms": 1}, [claims.NewReport(Level.ERROR, "failed")]
+    for broken in (Mock(side_effect=DatabaseDown("no connection")), losing_the_reply):
+        with monkeypatch.context() as patch, pytest.raises(DatabaseDown):
+            patch.setattr(local_jobs.database, "writing", broken)
+            claim.write(*final)
+    claim.write(*final)
+    assert len(local_jobs.reports("handover", "a")) == 1
+    with pytest.raises(claims.ClaimLost):
+        claim.write({"state": State.QUEUED})
+
+
+def test_revision_of_a_job_changes_only_with_that_job(local_jobs):
+    both = [running_job(local_jobs, id) for id in "ab"]
+    before = [claims.revision_of(local_jobs.database, each.number) for each in both]
+    both[0].write({"message": "copying"})
+    assert claims.revision_of(local_jobs.database, both[0].number) != before[0]
+    assert claims.revision_of(local_jobs.database, both[1].number) == before[1]
