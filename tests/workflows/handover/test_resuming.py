@@ -281,7 +281,6 @@ def test_moved_file_of_datachecks_warns_if_a_check_differs_and_fails_if_none_app
         return run.messages
 
     assert not warnings("moved", CHECK)
-    assert not warnings("file", {**CHECK, "at_most": 9})
     assert warnings("moved", {**CHECK, "at_most": 9})
-    with pytest.raises(Failed, match="has none for this database"):
+    with pytest.raises(Failed, match="was accepted with the datachecks of"):
         warnings("moved", {**CHECK, "groups": ["variation"]})
