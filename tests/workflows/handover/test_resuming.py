@@ -1,10 +1,12 @@
 """Tests that a resumed handover takes its locks again, and notices whatever has changed in the meantime."""
 
 import json
+import shutil
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,7 +16,7 @@ from lockd.workflows.databases.identity import identity_of
 from lockd.workflows.handover import Settings, build_workflow, order, required_checks, resume, workflow
 from lockd.workflows.handover.locking import IDENTITY_PREFIX
 from lockd.workflows.handover.memory import HandoverMemory
-from lockd.workflows.handover.steps import datachecks
+from lockd.workflows.handover.steps import copy, datachecks
 from lockd.workflows.jobs import State, WrongState
 from lockd.workflows.steps import Failed
 from tests.workflows.handover import samples
@@ -136,13 +138,15 @@ def test_superseded_database_that_has_been_reused_is_kept(service, old, source, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_gone", [False, True], ids=["half replaced", "dropped by hand"])
-def test_superseded_database_leaves_neither_a_backup_nor_a_record(service, old, source, is_gone):
+def test_superseded_database_leaves_no_lock_backup_or_record(service, old, source, held, is_gone):
     if is_gone:
         databases.drop(old)
     else:
         databases.copy(source, old, "abandoned")
         databases.replace(old, "abandoned")
-    assert work(service, "job").state is State.SUCCEEDED
+    holders: list[str] = []
+    assert work(service, "job", "events", lambda: holders.extend(held())).state is State.SUCCEEDED
+    assert holders == []
     assert list((service.folder / "staging").iterdir()) == [Path(service.target.path)]
     assert metadata.superseded(service.settings.metadata_store, service.target) == []
     assert any(message.startswith("Dropped") for message in service.messages("job")) is not is_gone
@@ -225,6 +229,20 @@ def test_retry_keeps_passed_datachecks_and_cannot_repeat_them_once_the_target_is
 def test_swap_that_is_undone_just_before_it_is_recorded_does_not_succeed(service, source, monkeypatch):
     observe(monkeypatch, order, "assemblies_lock", partial(databases.restore_all, service.target))
     assert "another handover has used" in work(service, "job").message
+
+
+@pytest.mark.slow
+def test_target_that_would_lose_an_object_by_the_end_of_the_copy_is_not_replaced(service, source, monkeypatch):
+    monkeypatch.setattr(copy, "check_losses", Mock(side_effect=Failed("it would lose a view")))
+    assert "it would lose a view" in work(service, "job").message
+    assert not databases.exists(service.target)
+
+
+@pytest.mark.slow
+def test_second_target_that_cannot_be_written_fails_the_handover_before_any_copy(service, web, source):
+    shutil.rmtree(web.location.path)
+    assert work(service, "job").state is State.FAILED
+    assert not databases.exists(service.target)
 
 
 @pytest.mark.slow

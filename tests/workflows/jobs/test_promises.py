@@ -1,6 +1,7 @@
 """Tests that a job learns of the loss of a lock, and that nobody changes a job on outdated knowledge."""
 
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from unittest.mock import Mock
@@ -53,6 +54,20 @@ def test_job_keeps_its_locks_while_only_the_question_about_them_fails(job_locks,
     monkeypatch.setattr(LockdClient, "check_token", Mock(side_effect=OutcomeUnknown))
     job_locks.check()
     assert job_locks.lease_remaining() > 0
+
+
+def test_frequent_checks_ask_the_cluster_once_in_each_interval(job_locks, monkeypatch):
+    clock = Mock(return_value=time.monotonic() + 10)
+    question = Mock(return_value=True)
+    monkeypatch.setattr(locks, "time", Mock(monotonic=clock))
+    monkeypatch.setattr(LockdClient, "check_token", question)
+    asked = []
+    for _ in range(4):
+        question.reset_mock()
+        job_locks.check()
+        asked.append(question.called)
+        clock.return_value += 0.75 * locks.CHECK_INTERVAL_S
+    assert asked == [True, False, True, False]
 
 
 def test_second_worker_cannot_take_a_jobs_lock_until_the_first_has_closed(job_locks, lockd_client):

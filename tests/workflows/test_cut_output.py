@@ -1,0 +1,31 @@
+"""Tests that the result of a command shows no part of a password, whichever way the command was cut off."""
+
+import json
+
+import pytest
+
+from lockd.workflows import subprocesses
+
+OUTPUT = "connecting as ada:S3c"
+
+
+def result_of(**ending):
+    report = {"status": 0, "timed_out": False, "leftovers": [], "stdout": OUTPUT, "stderr": OUTPUT, **ending}
+    return subprocesses._parse_result(json.dumps(report).encode(), "dump", ())
+
+
+@pytest.mark.parametrize(
+    "ending", [{"timed_out": True}, {"leftovers": ["`gzip` (pid 7)"]}, {"status": -1}, {"status": 124}, {"status": 137}]
+)
+def test_last_line_of_an_interrupted_command_ends_before_a_possible_password(ending):
+    result = result_of(**ending)
+    assert result.stdout == result.stderr == "connecting as ada:"
+
+
+@pytest.mark.parametrize("status", [0, 1])
+def test_last_line_of_a_command_that_ended_by_itself_is_kept(status):
+    assert result_of(status=status).stdout == OUTPUT
+
+
+def test_shortened_command_line_of_a_leftover_process_ends_before_a_possible_password():
+    assert result_of(leftovers=["`dump ada:S3c…` (pid 7)"]).leftovers == ("`dump ada:…` (pid 7)",)
