@@ -21,7 +21,7 @@ class FakeProcess:
         self.lines = []
         self.send_signal = Mock()
         self.spawn_error = None
-        self.is_polled = threading.Event()
+        self.polls = 0
         self._stack = stack
         self._status = None
         self._exited = threading.Event()
@@ -35,7 +35,7 @@ class FakeProcess:
         self.link.close()
 
     def poll(self):
-        self.is_polled.set()
+        self.polls += 1
         return self._status
 
     def wait(self):
@@ -112,7 +112,7 @@ def test_running_job_gets_its_input_and_signals_and_is_never_blocked_by_its_outp
         process.output.write(b"too long")
         eventually(lambda: process.lines == ["a | too long"] * count)  # noqa: B023 - it is called at once
     process.link.close()
-    assert process.is_polled.wait(TIMEOUT_S)
+    eventually(lambda: process.polls > 1)  # The scheduler has found no output at least once.
     process.output.write(b"goodbye\n")
     eventually(lambda: "a | goodbye" in process.lines)
     process.exit(0)

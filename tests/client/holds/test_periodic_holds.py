@@ -192,3 +192,8 @@ def test_job_is_skipped_if_another_zone_has_run_the_same_time_under_its_own_key(
     with pytest.raises(AlreadyDone):
         play(job(**HOURLY).acquire("agent", 0), grant(run=record(**due)), recent)
     assert "in another time zone" in caplog.text
+
+
+def test_job_runs_if_the_only_record_is_its_own(job):
+    own = run(next_due_unix_ms=1000 * (NOON + HOUR_S))
+    assert play(job(**HOURLY).acquire("agent", 0), grant(run=record_of(own, 0)), lockd_pb2.ListRunsResponse(runs=[own]))

@@ -6,6 +6,7 @@ import pytest
 
 from lockd_client import (
     CallFailed,
+    InvalidArgument,
     OutcomeUnknown,
     PermissionDenied,
     RequestId,
@@ -15,6 +16,7 @@ from lockd_client import (
     now,
 )
 from lockd_client._holds.run_state import RETRY_WITHOUT_TTL_S, warn_of_clean_exit
+from lockd_client.proto import lockd_pb2
 from tests.client.holds.steps import RELEASED, TTL, Steps, describe, grant, play
 
 REQUEST = RequestId(id=b"first", not_after_ms=1)
@@ -32,9 +34,16 @@ def test_success_is_one_release_that_can_be_repeated_safely(driver):
     assert describe(steps.call) == "Unlock 7 succeeded"
     assert steps.call.needs_id
     assert steps.call.request is None
-    steps.finish(True)
+    steps.finish(steps.call.decode(lockd_pb2.UnlockResponse(run=lockd_pb2.Run()), now()))
     assert not lock.is_taken
     assert lock.run is None
+
+
+def test_release_must_wait_for_the_cluster_only_if_it_has_a_record(driver):
+    assert not driver.held().waits_for_release(False)
+    assert running(driver).waits_for_release(None)
+    with pytest.raises(InvalidArgument):
+        running(driver).waits_for_release(False)
 
 
 def test_success_without_a_record_is_a_plain_release(driver):

@@ -5,7 +5,18 @@ from unittest.mock import Mock
 
 import pytest
 
-from lockd_client import HoldBusy, LockLost, NotOwned, OutcomeUnknown, RequestId, Slots, State, Unavailable, now
+from lockd_client import (
+    ClientClosed,
+    HoldBusy,
+    LockLost,
+    NotOwned,
+    OutcomeUnknown,
+    RequestId,
+    Slots,
+    State,
+    Unavailable,
+    now,
+)
 from lockd_client._engine import releases
 from lockd_client._engine.operation import Answer
 from lockd_client._holds.wanted import WantedMonitor
@@ -34,7 +45,7 @@ def test_release_without_waiting_is_retried_while_the_hold_lasts_and_never_count
     play(lock.release(wait=False))
     assert driver.background == ["Unlock 7"]
     assert driver.calls[0].timeout == pytest.approx(math.inf if lock.spec.reentrant else TTL)
-    assert driver.calls[0].is_idempotent != lock.spec.reentrant
+    assert driver.calls[0].is_idempotent == (not lock.spec.reentrant)
 
 
 def test_release_waits_if_too_many_others_are_outstanding(driver, lock, monkeypatch):
@@ -88,6 +99,16 @@ def test_release_after_a_pause_reports_the_loss_and_keeps_the_lock_delay(driver,
             action()
     assert "lock" in driver.losses
     assert driver.background == ["Unlock 7 lost"]
+
+
+@pytest.mark.parametrize("was_lost_before", [False, True])
+def test_loss_is_blamed_on_the_closed_client_only_if_that_came_first(driver, lock, was_lost_before):
+    if was_lost_before:
+        driver.break_hold()
+    driver.engine.close(now())
+    with pytest.raises(LockLost) as lost:
+        lock.check()
+    assert isinstance(lost.value, ClientClosed) != was_lost_before
 
 
 def test_inner_release_that_finds_the_hold_gone_ends_the_outer_one_but_not_the_session(driver):
@@ -197,10 +218,14 @@ def outlive_ttl(driver, session):
         driver.engine.leases.keep(session.lease)
 
 
-def test_abandoned_lock_is_left_to_expire(driver):
-    driver.held().abandon()
+def test_abandoned_lock_is_left_to_expire_and_is_no_longer_watched(driver):
+    lock = driver.held()
+    monitor = start_monitor(driver, lock)
+    lock.abandon()
+    assert lock.lease.unreferenced == ("the lock 'a'",)
+    assert monitor.is_abandoned
     driver.pass_time(TTL / 2)
-    assert not driver.background
+    assert "Renew 7" not in driver.background
 
 
 @pytest.mark.parametrize("is_managed", [False, True])
@@ -313,6 +338,9 @@ def start_monitor(driver, lock):
 def test_each_hold_is_watched_afresh_until_it_ends(driver, lock):
     monitor = start_monitor(driver, lock)
     monitor.is_wanted = True
+    on_wanted = Mock()
+    monitor.on_wanted(on_wanted)
+    on_wanted.assert_called_once()
     play(lock.release(), RELEASED)
     assert not driver.engine.hold_checks
     play(lock.acquire("agent", 0), grant(8))

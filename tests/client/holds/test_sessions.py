@@ -27,8 +27,9 @@ def test_session_is_renewed_and_tells_every_listener_of_its_loss(driver):
 
 
 def test_session_that_has_expired_on_its_way_is_not_opened(driver):
-    session = SessionState(driver, TTL, None, Mock())
+    session = SessionState(driver, TTL, "ada", Mock())
     steps = Steps(session.open())
+    assert steps.call.message.owner == "ada"
     assert describe(steps.answer(opened(left=1))) == "KeepAlive 1"
     with pytest.raises(SessionLost):
         steps.answer(NOT_RENEWED)
