@@ -5,11 +5,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import structlog
 from sqlalchemy import Connection, delete, insert, inspect, select, text
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import connected, tables
-from lockd.workflows.databases.metadata_store import GENOME_DETAILS, GENOMES, LOADS
+from lockd.workflows.databases.metadata_store import GENOME_DETAILS, GENOMES, LOADS, has_details
+
+log = structlog.get_logger("lockd.workflows")
 
 _SPECIES = "species.production_name"
 _DIVISION = "species.division"
@@ -94,12 +97,17 @@ def record(connection: Connection, load_id: int, genomes: Mapping[str, Genome]) 
     """Stores the genomes of a handover in the metadata database."""
     # An earlier release leaves the details of a handover that it withdraws, and MySQL 5.7 may reuse its number.
     is_stale = GENOME_DETAILS.c.load_id == load_id
-    if connection.execute(select(GENOME_DETAILS).where(is_stale)).first():
+    if not has_details(connection):
+        log.warning(
+            f"some new assemblies and gene sets go unnoticed until the user of meta_uri has the same privileges on "
+            f"{GENOME_DETAILS.name} as on {GENOMES.name}"
+        )
+    elif connection.execute(select(GENOME_DETAILS).where(is_stale)).first():
         connection.execute(delete(GENOME_DETAILS).where(is_stale))
     for species, genome in genomes.items():
         key = {"load_id": load_id, "species": species}
         connection.execute(insert(GENOMES), {**key, "assembly": genome.assembly, "genebuild": genome.genebuild})
-        if genome.details:
+        if genome.details and has_details(connection):
             connection.execute(insert(GENOME_DETAILS), {**key, **genome.details._asdict()})
 
 
@@ -107,7 +115,7 @@ def recorded(connection: Connection, load_id: int, species: str) -> Genome:
     """Returns a genome as a handover has recorded it."""
     row = connection.execute(select(GENOMES).filter_by(load_id=load_id, species=species)).one()
     query = select(*GENOME_DETAILS.c[Details._fields]).filter_by(load_id=load_id, species=species)
-    details = connection.execute(query).first()
+    details = connection.execute(query).first() if has_details(connection) else None
     return Genome(row.assembly, row.genebuild, Details(*details) if details else None)
 
 

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from pymysql.constants import ER
 from sqlalchemy import (
     BigInteger,
     Column,
@@ -26,6 +27,7 @@ from sqlalchemy import (
     select,
 )
 from sqlalchemy.dialects.mysql import MEDIUMTEXT
+from sqlalchemy.exc import OperationalError
 from sqlalchemy.schema import CreateTable
 
 from lockd.workflows.databases.address import Address
@@ -93,10 +95,19 @@ EVENT_CONTACTS = Table(
 )
 
 
+def has_details(connection: Connection) -> bool:
+    """Returns whether a connection from writing() may use lockd_genome_details.
+
+    Its user may have privileges only on the tables of release 0.12.
+    """
+    return bool(connection.info[GENOME_DETAILS.name])
+
+
 def remove_load(connection: Connection, token: str) -> None:
     """Removes all rows of the handover with this ID."""
     former = connection.scalar(select(LOADS.c.load_id).where(LOADS.c.token == token))
-    for table in (ANNOUNCEMENTS, GENOMES, GENOME_DETAILS, LOADS):
+    details = [GENOME_DETAILS] if has_details(connection) else []
+    for table in (ANNOUNCEMENTS, GENOMES, *details, LOADS):
         connection.execute(delete(table).where(table.c.load_id == former))
 
 
@@ -109,6 +120,17 @@ def writing(store: Address) -> Iterator[Connection]:
         except OSError as error:
             raise translate_error(store, error) from None
     with connected(store, write=True) as connection:
-        for table in (LOADS, GENOMES, GENOME_DETAILS, ANNOUNCEMENTS, EVENT_CONTACTS):
+        for table in (LOADS, GENOMES, ANNOUNCEMENTS, EVENT_CONTACTS):
             connection.execute(CreateTable(table, if_not_exists=True))
+        connection.info[GENOME_DETAILS.name] = _create_if_allowed(connection, GENOME_DETAILS)
         yield connection
+
+
+def _create_if_allowed(connection: Connection, table: Table) -> bool:
+    try:
+        connection.execute(CreateTable(table, if_not_exists=True))
+    except OperationalError as error:
+        if error.orig and error.orig.args[0] == ER.TABLEACCESS_DENIED_ERROR:
+            return False
+        raise
+    return True

@@ -1,6 +1,7 @@
 """Tests what is recorded about handed-over databases, and which events and drops result from it."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -124,3 +125,18 @@ def test_metadata_load_is_recorded_in_the_lockd_loads_table(
     assert (row["name"], row["type"], row["release"]) == (database.name, "core", 100)
     assert (row["division"], row["contact"], row["comment"]) == ("EnsemblPlants", "ada@example.org", "ü")
     assert row["source"] == "mysql://u@db1:3306/zea_mays_core_100_7"
+
+
+def test_user_with_privileges_only_on_the_earlier_tables_still_loads_metadata(mariadb, new_name, handed_over):
+    store = make_empty(mariadb.with_name(new_name()))
+    with connected(store, write=True) as connection:
+        connection.exec_driver_sql("CREATE OR REPLACE USER earlier_tables@localhost, earlier_tables@'127.0.0.1'")
+        for table in ("loads", "genomes", "announcements", "event_contacts"):
+            connection.exec_driver_sql(
+                f"GRANT ALL ON lockd_{table} TO earlier_tables@localhost, earlier_tables@'127.0.0.1'"
+            )
+    store = replace(store, user="earlier_tables", password="")
+    for genebuild in ("2020-01", "2020-02"):
+        database = handed_over("zea_mays_core_100_7", ("zea_mays", "B73", genebuild))
+        loaded = metadata.load(store, database, token=genebuild, release=100)
+    assert kinds(loaded) == [("new_genebuild", "zea_mays")]
