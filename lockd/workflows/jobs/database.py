@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
 import structlog
-from sqlalchemy import Connection, create_engine, insert, inspect, make_url, select
+from sqlalchemy import Connection, create_engine, insert, inspect, make_url, select, text
 from sqlalchemy.engine import URL
 from sqlalchemy.exc import (
     ArgumentError,
@@ -147,17 +147,34 @@ class Database:
             return
         with _translating_errors(self.safe_uri), self._engine.connect() as connection:
             if connection.dialect.name == "postgresql":
-                # Unlike VACUUM FULL, this runs in a transaction, so its timeout does not stay in a pooler's session.
-                connection.exec_driver_sql(f"SET LOCAL lock_timeout = '{REWRITE_WAIT_S}s'")
-                index = inspect(connection).get_pk_constraint(tables.jobs.name)["name"]
-                connection.exec_driver_sql(f'CLUSTER {tables.jobs.name} USING "{index}"')
-                connection.commit()
+                self._rewrite_postgresql(connection)
                 return
             connection.execution_options(isolation_level="AUTOCOMMIT").detach()  # its timeout must not reach the pool
             connection.exec_driver_sql(f"SET SESSION lock_wait_timeout = {REWRITE_WAIT_S}")
             for *_, level, message in connection.exec_driver_sql(f"OPTIMIZE TABLE {tables.jobs.name}"):
                 if level.lower() == "error":
                     raise DatabaseDown(f"the job database {self.safe_uri} cannot be rewritten: {message}")
+
+    def _rewrite_postgresql(self, connection: Connection) -> None:
+        """Rewrites the table without setting a timeout for the session, which a pooler would pass on to others."""
+        table = tables.jobs.name
+        query = text("SELECT relfilenode, pg_has_role(relowner, 'USAGE') FROM pg_class WHERE oid = to_regclass(:table)")
+        file, is_owner = connection.execute(query, {"table": table}).one()
+        if is_owner:
+            connection.exec_driver_sql(f"SET LOCAL lock_timeout = '{REWRITE_WAIT_S}s'")
+            index = inspect(connection).get_pk_constraint(table)["name"]
+            connection.exec_driver_sql(f'CLUSTER {table} USING "{index}"')
+            connection.commit()
+            return
+        # The owner of the database may only use VACUUM, which cannot run in a transaction.
+        connection.rollback()
+        connection.execution_options(isolation_level="AUTOCOMMIT")
+        connection.exec_driver_sql(f"VACUUM (FULL, SKIP_LOCKED) {table}")
+        if connection.scalar(query, {"table": table}) == file:
+            raise DatabaseDown(
+                f"the job database {self.safe_uri} cannot be rewritten: {table} is in use, or the user owns neither "
+                "that table nor the database"
+            )
 
     def _rewrite_sqlite(self) -> None:
         try:

@@ -15,9 +15,10 @@ from typing import Any
 
 import structlog
 from sqlalchemy import Connection, delete, exists, insert, inspect, select, update
+from sqlalchemy.exc import DBAPIError
 
 from lockd.workflows.jobs import tables
-from lockd.workflows.jobs.database import Database
+from lockd.workflows.jobs.database import Database, DatabaseDown
 from lockd.workflows.jobs.retry import backoff_delay, describe_error
 from lockd.workflows.jobs.rows import COLUMNS, decoded
 from lockd.workflows.jobs.values import Job, State
@@ -109,9 +110,15 @@ class Eraser:
             with self._database.writing() as connection:
                 connection.execute(delete(_labels).where(_has_label(_IN_FREE_SPACE), is_done))
         if is_first:
+            self._record_first_rewrite()
+
+    def _record_first_rewrite(self) -> None:
+        try:
             with self._database.writing() as connection:
                 tables.first_rewrite.create(connection, checkfirst=True)
                 connection.execute(insert(tables.first_rewrite).values(time_ms=time.time_ns() // 1_000_000))
+        except (DatabaseDown, DBAPIError) as error:  # The user may lack the privilege to create tables.
+            log.info("the next start may rewrite the job database again", reason=describe_error(error))
 
     def _run(self) -> None:
         failures, next_sweep = 0, 0.0

@@ -104,6 +104,8 @@ def _prepare_postgresql(connection: Any, entry: ConnectionPoolEntry) -> None:
 
 def _begin_postgresql(connection: Connection) -> None:
     """Sets the timeouts for one transaction. Behind a pooler, the session may be new or shared with other programs."""
+    if connection.get_execution_options().get("isolation_level") == "AUTOCOMMIT":
+        return
     timeouts = dict(connection.info[_TIMEOUTS])
     if not _only_reads(connection):  # A reader waits only for a rewrite of the table, however long that takes.
         timeouts["lock_timeout"] = LOCK_WAIT_S * 1000

@@ -6,9 +6,9 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from sqlalchemy import delete, select, update
+from sqlalchemy import delete, make_url, select, update
 
-from lockd.workflows.jobs import DatabaseDown, Jobs, State, Submission, tables
+from lockd.workflows.jobs import Database, DatabaseDown, Jobs, State, Submission, tables
 from lockd.workflows.jobs.claims import Claim
 from lockd.workflows.jobs.erasure import Eraser
 from tests.support.eventually import eventually
@@ -138,3 +138,23 @@ def test_restart_rewrites_the_database_only_if_a_password_may_remain(jobs, monke
     submit(jobs, "a").write({"state": State.SUCCEEDED, "ended_ms": 1})
     Eraser(jobs.database).rewrite()
     assert len(rewrites) == 2
+
+
+@pytest.mark.parametrize("address", ["postgresql"], indirect=True)
+def test_owner_of_the_database_erases_passwords_without_owning_or_creating_tables(jobs, address):
+    url = make_url(address)
+    user = f"user_of_{url.database}"
+    with jobs.database.writing() as connection:
+        connection.exec_driver_sql(
+            f"CREATE USER {user}; GRANT ALL ON ALL TABLES IN SCHEMA public TO {user};"
+            "ALTER SCHEMA public OWNER TO CURRENT_USER; REVOKE CREATE ON SCHEMA public FROM PUBLIC;"
+            "ALTER TABLE lockd_jobs SET (autovacuum_enabled = false)"
+        )
+    submit(jobs, "a").write({"state": State.SUCCEEDED, "ended_ms": 1})
+    with closing(Database(url.set(username=user).render_as_string())) as database:
+        with pytest.raises(DatabaseDown, match="owns neither"):
+            Eraser(database).rewrite()
+        with jobs.database.writing() as connection:
+            connection.exec_driver_sql(f"ALTER DATABASE {url.database} OWNER TO {user}")
+        Eraser(database).rewrite()
+    assert SECRET.encode() not in stored_bytes(jobs)
