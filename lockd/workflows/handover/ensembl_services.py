@@ -45,6 +45,10 @@ _BUSY = (408, 425, 429)
 _DATABASE_ERROR = "DB error for job"  # Ensembl's services report an outage of their own database like this, as a 404
 
 
+class Unreachable(TryAgain):
+    """No connection to a service could be made."""
+
+
 class ServerError(TryAgain):
     """A service answered with status 500, which may be an outage or its way of refusing a request."""
 
@@ -144,9 +148,7 @@ def _submit(
         remote.outdated_ids = _listed(remote, service, matches)
     id = next((each for each in found or () if each not in (remote.outdated_ids or ())), None)
     if id is None:
-        remote.was_requested = True
-        run.check()
-        answer = _post(remote, service, request)
+        answer = _post(run, remote, service, request)
         id = answer.get("job_id") if isinstance(answer, dict) else None
         if id is None:
             raise Failed(f"{service.name} accepted a job, but returned no job_id")
@@ -158,9 +160,15 @@ def _submit(
     return receipt
 
 
-def _post(remote: RemoteJob, service: Service, request: Mapping[str, Any]) -> Any:
+def _post(run: Run, remote: RemoteJob, service: Service, request: Mapping[str, Any]) -> Any:
+    was_requested = remote.was_requested
+    remote.was_requested = True
+    run.check()
     try:
         return call(service, "POST", service.jobs, request)
+    except Unreachable:  # This request has not arrived, so there is no need to look for it in the list.
+        remote.was_requested = was_requested
+        raise
     except ServerError as error:
         errors = remote.server_errors + 1
         if errors >= SERVER_ERRORS_MAX:
@@ -175,6 +183,8 @@ def _listed(remote: RemoteJob, service: Service, matches: Callable[[Mapping[str,
         answer = call(service, "GET", service.jobs)
     except Failed:
         return None
+    except Unreachable:  # An outage says nothing about the list.
+        raise
     except TryAgain:  # One unreadable job, or too many, can break the list of a service that otherwise works.
         if remote.was_requested and not service.allows_duplicates:
             raise
@@ -248,7 +258,8 @@ def _send(
                 f"({untrusted.verify_message}); "
                 "check the host name, or set services_cacert"
             ) from None
-        raise TryAgain(
+        kind = Unreachable if isinstance(error, httpx.ConnectError | httpx.ConnectTimeout) else TryAgain
+        raise kind(
             f"{service.name} at {mask_passwords(url)} does not answer: {error or type(error).__name__}"
         ) from None
 

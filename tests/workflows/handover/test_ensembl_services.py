@@ -1,7 +1,9 @@
 """Tests that a job in an Ensembl service is submitted once and polled until it ends, and that errors are passed on."""
 
+import socket
 from collections.abc import Iterator
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -214,3 +216,25 @@ def test_copy_whose_answer_was_lost_waits_for_the_list_instead_of_running_twice(
     ask_in_vain(run, ensembl, 2 + LIST_ERRORS_MAX, allows_duplicates=False)
     ensembl.list_status = 200
     assert ask(run, ensembl, allows_duplicates=False)["id"] == 1
+
+
+def ask_during_outage(run, times):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        ask_in_vain(run, SimpleNamespace(url=f"http://127.0.0.1:{closed.getsockname()[1]}"), times)
+
+
+def test_copy_needs_no_list_if_its_request_never_reached_the_service(run, ensembl):
+    ask_during_outage(run, 1)
+    ensembl.list_status = 500
+    assert ask(run, ensembl, allows_duplicates=False)["id"] == 1
+
+
+def test_outage_does_not_use_up_the_attempts_to_find_a_job_whose_answer_was_lost(run, ensembl):
+    ensembl.errors = [(0, "")]
+    ask_in_vain(run, ensembl, 1)
+    ask_during_outage(run, 1 + LIST_ERRORS_MAX)
+    ensembl.list_status = 503
+    ask_in_vain(run, ensembl, 1)
+    ensembl.list_status = 200
+    assert ask(run, ensembl)["id"] == 1
