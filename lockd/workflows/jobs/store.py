@@ -211,6 +211,7 @@ class Jobs:
         by: str = "",
         rewind: Callable[[Job], Job] = lambda job: job,
         has_failed: Callable[[Job], bool] = lambda _job: False,
+        spec_changes: Mapping[str, Any] | None = None,
     ) -> Job:
         """Queues a failed or cancelled job again. It resumes at its first unfinished step and keeps its reports.
 
@@ -219,6 +220,7 @@ class Jobs:
         transaction, so it must not block, and it may raise WrongState.
 
         `has_failed` says whether an unfinished job already counts as failed. Such a job is taken from its worker.
+        `spec_changes` replaces fields of its spec.
 
         Raises UnknownJob, or WrongState if the job has not failed or been cancelled, or cannot be read.
         """
@@ -249,6 +251,7 @@ class Jobs:
                 done=[*resumed.done],
                 memory=trace.join(memory, job.trace.only(resumed.done)),
                 progress_complete=resumed.progress_complete,
+                **({"spec": {**job.spec, **spec_changes}} if spec_changes else {}),
             )
             add_report(connection, job.number, Level.INFO, message)
             job = _get(connection, kind, id)

@@ -17,6 +17,7 @@ from lockd.serving.grpc.rpc import Send
 from lockd.serving.limits.slots import FairSlots
 from lockd.workflows import handover
 from lockd.workflows.databases import Address, BadAddress
+from lockd.workflows.handover import required_checks
 from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.workflow import KIND, STEP_NAMES, place_of
 from lockd.workflows.jobs import Backlog, Job, Level, Page, Report, Submission, UnknownJob
@@ -118,7 +119,9 @@ class HandoverService:
         prefixes = self._callers.prefixes(caller)
         rewind = partial(handover.rewind, recheck=message.recheck, prefixes=prefixes, request_id=message.request_id)
         await self._api.run(partial(handover.check_order, self._api.jobs, job))
-        job = await self._api.run(partial(self._api.jobs.retry, KIND, job.id, by=caller.identity, rewind=rewind))
+        checks = await self._api.run(partial(required_checks.for_retry, self._settings, job.spec))
+        retry = partial(self._api.jobs.retry, KIND, job.id, by=caller.identity, rewind=rewind, spec_changes=checks)
+        job = await self._api.run(retry)
         log.info("handover retried", handover=job.id, identity=caller.identity, peer=caller.peer)
         return pb.RetryResponse(handover=handover_message(job))
 

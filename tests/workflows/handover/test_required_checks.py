@@ -41,7 +41,7 @@ def is_left_by_worker(service, settings):
     return bool(build_workflow(settings, is_worker=True).place_of(job.id, job.spec, job.memory).obstacle)
 
 
-@pytest.mark.parametrize("checks", [[], [{**FEW, "groups": ["variation"]}]])
+@pytest.mark.parametrize("checks", [[], [{**FEW, "groups": ["variation"]}], [{**LAX, "name": "Another"}]])
 def test_process_without_the_datachecks_does_not_copy_until_they_are_restored(service, checks):
     original = service.settings
     service.settings = other_settings(service, *checks)
@@ -62,17 +62,26 @@ def test_process_without_datachecks_does_not_copy_a_source_that_has_changed_sinc
 
 
 def test_worker_may_keep_the_datachecks_under_another_path(service):
-    service.settings = other_settings(service, FEW, {**LAX, "name": "Additional"})
+    service.settings = other_settings(service, {**FEW, "name": "Renamed"}, {**LAX, "name": "Additional"})
     assert not is_left_by_worker(service, service.settings)
     assert work(service, "job").state is State.SUCCEEDED
 
 
-def test_retry_runs_a_corrected_file_under_another_path_and_says_so(service):
+def test_retry_requires_the_present_datachecks_of_the_service_unless_it_has_none(service):
+    written(service.folder / "checks.yml", {**FEW, "groups": ["variation"]})
+    assert "lacks Genes" in work(service, "job").message
+    service.settings = other_settings(service)
+    retry(service, "job")
+    assert "dc_uri is not set" in work(service, "job").message
+    service.settings = other_settings(service, {**LAX, "name": "Another"})
+    retry(service, "job")
+    assert work(service, "job").state is State.SUCCEEDED
+
+
+def test_queued_handover_runs_a_corrected_file_under_another_path_and_says_so(service):
     service.submit(service.source(9), "large")
-    assert work(service, "large").state is State.FAILED
     service.settings = other_settings(service, LAX)
     assert not is_left_by_worker(service, service.settings)
-    retry(service, "large")
     assert work(service, "large").state is State.SUCCEEDED
     reports = "\n".join(service.messages("large"))
     assert f"different or missing in {service.folder}/other.yml" in reports
@@ -87,7 +96,7 @@ def test_database_to_which_no_datacheck_applied_needs_none_in_a_moved_and_correc
 
 
 def test_file_of_datachecks_may_be_edited_after_a_submission(service):
-    written(service.folder / "checks.yml", LAX)
+    written(service.folder / "checks.yml", {**LAX, "name": "Another"})
     assert work(service, "job").state is State.SUCCEEDED
 
 
