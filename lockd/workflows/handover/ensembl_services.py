@@ -76,12 +76,16 @@ def run_remote_job(
     matches: Callable[[Mapping[str, Any]], bool],
     has_ended: Callable[[Mapping[str, Any]], bool],
     settings: Settings,
+    *,
+    may_submit: bool = True,
 ) -> Mapping[str, Any]:
     """Submits a request unless an earlier attempt has, and returns the remote job once it has succeeded or failed.
 
-    The remote job's id is remembered in `remote`. `matches` recognizes this request's job in the service's list. Raises
-    Failed, TryAgain or Stopped.
+    The remote job's id is remembered in `remote`. `matches` recognizes this request's job in the service's list.
+    Without `may_submit`, this only waits for a job that exists. Raises Failed, TryAgain or Stopped.
     """
+    if not (remote.receipt or may_submit):
+        remote.receipt = _recover(run, remote, service, matches, has_ended)
     receipt = remote.receipt or _submit(run, remote, service, request, matches, has_ended)
     id = receipt["id"]
     wait, refusals = FIRST_WAIT_S, 0
@@ -160,13 +164,34 @@ def _submit(
     return receipt
 
 
+def _recover(
+    run: Run,
+    remote: RemoteJob,
+    service: Service,
+    matches: Callable[[Mapping[str, Any]], bool],
+    has_ended: Callable[[Mapping[str, Any]], bool],
+) -> Receipt:
+    """Finds a job whose id was not stored, or raises Failed. It asks only once, so that a rollback cannot hang."""
+    outdated = remote.outdated_ids  # If these are unknown, any job that has ended may be outdated.
+    try:
+        found = _listed(remote, service, lambda job: matches(job) and (outdated is not None or not has_ended(job)))
+    except TryAgain:
+        found = None
+    if found is None:
+        run.report(f"A job of this handover may still run in {service.name}, which did not list its jobs", "WARN")
+    for id in found or ():
+        if id not in (outdated or ()):
+            return Receipt(id=id, since=time.time())
+    raise Failed(f"{service.name} lists no job of this handover")
+
+
 def _post(run: Run, remote: RemoteJob, service: Service, request: Mapping[str, Any]) -> Any:
     was_requested = remote.was_requested
     remote.was_requested = True
     run.check()
     try:
         return call(service, "POST", service.jobs, request)
-    except Unreachable:  # This request has not arrived, so there is no need to look for it in the list.
+    except (Unreachable, Failed):  # This request has created no job, so there is none to look for in the list.
         remote.was_requested = was_requested
         raise
     except ServerError as error:

@@ -238,3 +238,17 @@ def test_outage_does_not_use_up_the_attempts_to_find_a_job_whose_answer_was_lost
     ask_in_vain(run, ensembl, 1)
     ensembl.list_status = 200
     assert ask(run, ensembl)["id"] == 1
+
+
+@pytest.mark.parametrize("list_status", [200, 500])
+def test_rollback_neither_submits_a_job_nor_takes_an_outdated_one_nor_waits_for_the_list(run, ensembl, list_status):
+    ask(run, ensembl)
+    remote = RemoteJob(run, "key")
+    remote.reset()
+    remote.outdated_ids = [1]
+    remote.was_requested = True
+    ensembl.list_status = list_status
+    service = Service("it", f"{ensembl.url}/jobs", allows_duplicates=False)
+    with pytest.raises(Failed, match="lists no job"):
+        run_remote_job(run, remote, service, REQUEST, bool, bool, SETTINGS, may_submit=False)
+    assert ("may still run" in run.messages[-1]) is (list_status == 500)

@@ -165,3 +165,13 @@ def test_only_an_earlier_database_that_the_metadata_service_lists_is_dropped(ser
     assert work(service).state is State.SUCCEEDED
     assert databases.exists(service.target.with_name(OLD)) is not is_dropped
     assert any("without a type or genome" in message for message in service.messages("job"))
+
+
+@pytest.mark.parametrize(("kind", "left"), [("copies", 1), ("metadata", 3)])
+def test_cancellation_during_the_submission_waits_for_the_job(service, begin, kind, left):
+    remote = begin(kind, RUNNING, COMPLETE)
+    remote.on_post = lambda _body: service.jobs.cancel("handover", "job")
+    assert work(service).ended is None
+    assert work(service).state is State.CANCELLED
+    assert len(remote.posted) == 1
+    assert genes(service.target) == left

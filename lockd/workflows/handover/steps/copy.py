@@ -135,9 +135,9 @@ def roll_back(
     if copy.phase is not Phase.BEGUN:
         return
     lock_databases(run, exclusive=[target])
-    if settings.copies and copy.job.receipt:
+    if settings.copies and (copy.job.receipt or copy.job.was_requested):
         with suppress(Failed):  # The copy service's job cannot be stopped, so wait until it no longer writes.
-            _run_copy_job(settings, run, copy, source, target)
+            _run_copy_job(settings, run, copy, source, target, may_submit=False)
     was_swapped_in = databases.is_swapped_in(target, run.job_id)
     if was_swapped_in:
         withdraw()
@@ -174,7 +174,9 @@ def _copy_with_service(settings: Settings, run: Run, copy: Copy, source: Address
         raise TryAgain(f"{what}; copying again")
 
 
-def _run_copy_job(settings: Settings, run: Run, copy: Copy, source: Address, target: Address) -> Mapping[str, Any]:
+def _run_copy_job(
+    settings: Settings, run: Run, copy: Copy, source: Address, target: Address, *, may_submit: bool = True
+) -> Mapping[str, Any]:
     """Submits the job to the copy service if necessary, and returns it once it has ended."""
     request = {
         "src_host": f"{source.host}:{source.port}",
@@ -195,7 +197,7 @@ def _run_copy_job(settings: Settings, run: Run, copy: Copy, source: Address, tar
         return all(job.get(name) == request[name] for name in ("src_host", "src_incl_db", "tgt_host", "tgt_db_name"))
 
     service = Service("the copy service", settings.copies, allows_duplicates=False)
-    return run_remote_job(run, copy.job, service, request, matches, _has_ended, settings)
+    return run_remote_job(run, copy.job, service, request, matches, _has_ended, settings, may_submit=may_submit)
 
 
 def _has_ended(job: Mapping[str, Any]) -> bool:

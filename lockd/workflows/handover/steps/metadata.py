@@ -113,12 +113,15 @@ def keep_if_loaded(settings: Settings, run: Run, plan: Plan) -> None:
     The service cannot be stopped, and its metadata would otherwise describe content that is gone.
     """
     memory = HandoverMemory(run)
-    if not settings.metadata or not memory.metadata_job.receipt or memory.is_loaded:
+    remote = memory.metadata_job
+    if not settings.metadata or not (remote.receipt or remote.was_requested) or memory.is_loaded:
         return
     lock_databases(run, exclusive=[plan.target])
     if not databases.is_swapped_in(plan.target, run.job_id):
         return
     with suppress(Failed):  # then the target is rolled back
+        if not remote.receipt:
+            _load_with_service(settings, run, plan, may_submit=False)
         _load_and_keep(settings, run, plan)
 
 
@@ -155,7 +158,7 @@ def _load(settings: Settings, run: Run, plan: Plan) -> metadata.Loaded:
     return _load_with_service(settings, run, plan) if settings.metadata else loaded
 
 
-def _load_with_service(settings: Settings, run: Run, plan: Plan) -> metadata.Loaded:
+def _load_with_service(settings: Settings, run: Run, plan: Plan, *, may_submit: bool = True) -> metadata.Loaded:
     service = Service("the metadata service", f"{settings.metadata}/jobs", settings.credentials)
     tag = f"(handover {run.job_id})"  # identifies the job in the service's list
     decomposed = unicodedata.normalize("NFKD", " ".join(mask_passwords(run.spec["comment"]).split()))
@@ -175,7 +178,7 @@ def _load_with_service(settings: Settings, run: Run, plan: Plan) -> metadata.Loa
         return str(part_of(job, "input").get("comment")).endswith(tag)
 
     remote = HandoverMemory(run).metadata_job
-    job = run_remote_job(run, remote, service, request, matches, _has_ended, settings)
+    job = run_remote_job(run, remote, service, request, matches, _has_ended, settings, may_submit=may_submit)
     if job.get("status") != "complete":
         url = f"{service.jobs}/{remote.id}?format=failures"
         reason = _failure_reason(service, url)
