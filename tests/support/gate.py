@@ -58,6 +58,7 @@ PROMISES = (
     "workflows/handover/test_order.py::test_retry",
     "workflows/handover/test_remote_outcomes.py",
     "workflows/handover/test_required_checks.py::*does_not_copy",
+    "workflows/handover/test_required_checks.py::*present_datachecks",
     "workflows/handover/test_resuming.py",
     "workflows/handover/test_trying_again.py::*sends_nothing_again",
     "workflows/handover/test_verify_legacy.py::*damaged",
