@@ -256,9 +256,9 @@ def test_grch37_database_is_not_superseded_in_place_of_the_content_that_it_repla
 @pytest.mark.parametrize("stored", [{"copy_asked": True}, {"copy": {"id": 7, "since": 0}}])
 def test_remote_job_starts_afresh_after_a_reset(stored):
     remote = HandoverMemory.of({**stored, "copy_errors": 3, "copy_list_errors": 2}).copy.job
-    assert not remote.was_reset
+    before = remote.was_reset
     remote.reset()
-    assert remote.was_reset
+    assert (before, remote.was_reset) == (False, True)
     assert not remote.was_requested
     assert remote.server_errors == remote.list_errors == 0
 
