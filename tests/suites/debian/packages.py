@@ -368,6 +368,9 @@ def live_through(hosts: list[Host], next_package: Path, folder: Path) -> None:
         report(
             f"{what}: {load.rounds.total()} locks, {len(load.failures)} failed; longest: {load.take_longest_rounds()}"
         )
+        if load.failures:
+            for host in hosts:
+                report(host.run("journalctl -u lockd -n 200 --no-pager"))
         assert not load.failures, load.failures
 
 
