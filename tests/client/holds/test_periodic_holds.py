@@ -95,6 +95,13 @@ def test_wait_that_is_too_long_for_the_nodes_goes_on_in_shorter_steps(driver, jo
     assert steps.finish(grant(run=record()))
 
 
+def test_job_runs_if_the_nodes_allow_waits_of_only_a_second(job):
+    steps = Steps(job().acquire("agent", math.inf))
+    while steps.call.wait > 1.01:
+        steps.answer(InvalidArgument("wait_ms is too long"))
+    assert steps.finish(grant(run=record()))
+
+
 def test_job_fails_if_the_nodes_allow_no_wait_at_all(job):
     with pytest.raises(InvalidArgument):
         play(job().acquire("agent", math.inf), *[InvalidArgument("wait_ms is too long")] * 20)
