@@ -23,6 +23,12 @@ BOOT_S = 1200.0
 COMMAND_S = 2400.0
 MEMORY_MIB = 1024
 
+# These choices avoid what is slow to emulate: wide vector instructions, the kernel's hardening and ssh's default
+# key exchange. With fixed addresses, QEMU can also reuse the code that it has translated for an earlier process.
+CPU = "Nehalem"
+KERNEL_OPTIONS = "mitigations=off norandmaps init_on_alloc=0"
+KEY_EXCHANGE = "curve25519-sha256"
+
 
 def address(number: int) -> str:
     return f"{NETWORK}.{number}"
@@ -100,10 +106,10 @@ class Host:
         (initrd,) = (self._system.root / "boot").glob("initrd.img-*")
         self._process = subprocess.Popen(
             [
-                *("qemu-system-x86_64", "-accel", "tcg", "-cpu", "max", "-m", str(MEMORY_MIB), "-display", "none"),
+                *("qemu-system-x86_64", "-accel", "tcg", "-cpu", CPU, "-m", str(MEMORY_MIB), "-display", "none"),
                 *("-nodefaults", "-serial", f"file:{self.console}"),
                 *("-kernel", kernel, "-initrd", initrd),
-                *("-append", f"root=/dev/vda rw console=ttyS0 systemd.hostname={self.name}"),
+                *("-append", f"root=/dev/vda rw console=ttyS0 systemd.hostname={self.name} {KERNEL_OPTIONS}"),
                 *("-drive", f"file={self._disk},if=virtio"),
                 *("-netdev", f"tap,id=lan,ifname={self.name},script=no,downscript=no"),
                 *("-device", f"virtio-net-pci,netdev=lan,mac={mac(self.number)},romfile="),
@@ -137,6 +143,7 @@ class Host:
 
     def _ssh(self) -> list[str]:
         options = ["BatchMode=yes", "ConnectTimeout=20", "LogLevel=ERROR", "StrictHostKeyChecking=no"]
+        options.append(f"KexAlgorithms={KEY_EXCHANGE}")
         no_files = ["-F", "none", "-o", "UserKnownHostsFile=/dev/null", "-i", str(self._system.key)]
         return ["ssh", *no_files, *(f"-o{option}" for option in options), f"root@{address(self.number)}"]
 

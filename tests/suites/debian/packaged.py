@@ -23,6 +23,9 @@ ROOT = Path(__file__).resolve().parents[3]
 CACHE = ROOT / ".debian"
 SYSTEM = System(CACHE)
 CLIENTS = 4
+ROUND_EVERY_S = 2.0
+"""Clients that never paused would take most of an emulated host's processor, and leave little for apt."""
+
 JOB_HOSTS = ("install.md", "Hosts that only run jobs")
 
 UPGRADED = (NEWEST, "44382b68")
@@ -96,4 +99,5 @@ def clients_at_work(**settings: Any) -> Iterator[Load]:
 
     with ExitStack() as stack:
         clients = {f"job/{number}": stack.enter_context(LockdClient(**settings)) for number in range(CLIENTS)}
-        yield stack.enter_context(Load({name: partial(caller, client, name) for name, client in clients.items()}))
+        callers = {name: partial(caller, client, name) for name, client in clients.items()}
+        yield stack.enter_context(Load(callers, interval_s=ROUND_EVERY_S))

@@ -13,6 +13,7 @@ import re
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -90,7 +91,7 @@ BACKUPS = ("operations/backup.md", "Schedule backups")
 
 
 def report(what: str) -> None:
-    sys.stdout.write(f"try-deb: {what}\n")
+    sys.stdout.write(f"{time.strftime('%T')} {what}\n")
     sys.stdout.flush()
 
 
@@ -388,9 +389,11 @@ def try_it(package: Path, folder: Path) -> None:
         change_to_client(found[-1], folder)
         check_recipes(found[-1])
         schedule_backups(found[-1], folder)
-        remove_client(found[-1])
-        upgrade_released_client(found[-1])
-        remove(found[0])
+        with ThreadPoolExecutor() as pool:
+            removal = pool.submit(remove, found[0])
+            remove_client(found[-1])
+            upgrade_released_client(found[-1])
+            removal.result()
 
 
 def main() -> int:
