@@ -204,7 +204,7 @@ SUITES = [
     Suite(
         "debian-packages",
         "The packages install, upgrade and purge on emulated machines. Needs root.",
-        25,
+        80,
         ("tests.suites.debian.packages",),
         needs=("deb",),
     ),
