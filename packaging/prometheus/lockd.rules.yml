@@ -125,13 +125,19 @@ groups:
             one core), and whether one caller is sending an unusual number of requests.
 
       - alert: LockdManyElections
-        # A node that has restarted may cause two elections: one as it stops, and one if it has the highest priority.
+        # A restart may cause two elections: one as the node stops, and one if it has the highest priority. Only three
+        # restarts of each node count, so that a leader that keeps crashing is reported.
         # A node without a leader may have an old term, and a restore raises the term by billions.
         expr: >-
           max by (job) (lockd_raft_term)
           - min_over_time(max by (job) (lockd_raft_term unless lockd_raft_leader_id == 0)[15m:30s]) < 2 ^ 32
           > 3 + 2 * (
-            sum by (job) (time() - process_start_time_seconds < bool 20 * 60) or 0 * max by (job) (lockd_raft_term)
+            sum by (job) (clamp_max(
+              changes(process_start_time_seconds[20m])
+              + (time() - min_over_time(process_start_time_seconds[20m]) < bool 20 * 60),
+              3
+            ))
+            or 0 * max by (job) (lockd_raft_term)
           )
         labels: {severity: ticket}
         annotations:

@@ -212,6 +212,30 @@ tests:
         eval_time: 1h
         exp_samples: []
 
+  - name: an upgrade, a rollback and another upgrade, after which one node is stopped
+    interval: 30s
+    input_series:
+      - {series: 'lockd_raft_term{job="lockd", instance="db1"}', values: '3x60 4+1x9 13x60'}
+      - {series: 'process_start_time_seconds{job="lockd", instance="db1"}', values: '0x60 1830x2 1920x2 2010x60'}
+      - {series: 'process_start_time_seconds{job="lockd", instance="db2"}', values: '0x61 1860x2 1950x2 2040x60'}
+      - {series: 'process_start_time_seconds{job="lockd", instance="db3"}', values: '0x62 1890x2 1980x2 2070 stale'}
+    promql_expr_test:
+      - expr: 'count(max_over_time(ALERTS{alertname="LockdManyElections"}[1h]))'
+        eval_time: 1h
+        exp_samples: []
+
+  - name: a pod returns twice with another address
+    interval: 30s
+    input_series:
+      - {series: 'lockd_raft_term{job="lockd", instance="db1"}', values: '3x60 4+1x5 9x60'}
+      - {series: 'process_start_time_seconds{job="lockd", instance="pod1"}', values: '0x60 stale'}
+      - {series: 'process_start_time_seconds{job="lockd", instance="pod2"}', values: '_x61 1830x2 stale'}
+      - {series: 'process_start_time_seconds{job="lockd", instance="pod3"}', values: '_x64 1920x60'}
+    promql_expr_test:
+      - expr: 'count(max_over_time(ALERTS{alertname="LockdManyElections"}[1h]))'
+        eval_time: 1h
+        exp_samples: []
+
   - name: a leader that keeps crashing
     interval: 30s
     input_series:
