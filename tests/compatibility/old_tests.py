@@ -11,12 +11,14 @@ from pathlib import Path
 from tests.compatibility.released import ROOT, unpack
 
 TODAYS = ("lockd", "pyclient/lockd_client")
+UNTRACKED = (".git", ".mysql57", ".mysql8", ".python38", ".grpcurl")
+"""Some tests need git's history, or the programs that the Makefile installs."""
 
 
 def main(commit: str, *arguments: str) -> int:
     with tempfile.TemporaryDirectory() as name:
         folder = unpack(commit, Path(name), ".", *(f":(exclude){each}" for each in TODAYS))
-        for each in TODAYS:
+        for each in (*TODAYS, *UNTRACKED):
             (folder / each).symlink_to(ROOT / each)
         tests = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *arguments]
         return subprocess.run(tests, cwd=folder).returncode
