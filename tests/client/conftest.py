@@ -12,7 +12,9 @@ from tests.client.guard import Guard
 from tests.client.secured import TOKEN
 from tests.support.certificates import CertificateAuthority
 
-NEEDS_SERVER = re.compile(r"^from (lockd|tests\.support\.(cluster|load|node))\b|\blockd_server\b", re.MULTILINE)
+NEEDS_SERVER = re.compile(
+    r"^from (lockd|tests\.support\.(cluster|load|node))\b|\blockd_server\b|^def .*\blockd_client\b", re.MULTILINE
+)
 
 
 def pytest_ignore_collect(collection_path: Path) -> bool | None:
