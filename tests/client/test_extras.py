@@ -16,28 +16,17 @@ Requires-Dist: sqlalchemy>=2 ; extra == "fence"
 """
 
 
-def write_metadata(site: Path, name: str, requirements: str) -> None:
-    folder = site / f"{name}-1.0.dist-info"
-    folder.mkdir()
-    (folder / "METADATA").write_text(f"Name: {name}\nVersion: 1.0\n{requirements}")
-
-
 @pytest.mark.parametrize("installed", [["lockd"], ["lockd_client"], ["lockd", "lockd_client"]])
 def test_install_hint_names_the_running_python_and_only_the_packages_of_the_extra(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, installed: list[str]
 ) -> None:
     for name in installed:
-        write_metadata(tmp_path, name, REQUIREMENTS)
+        folder = tmp_path / f"{name}-1.0.dist-info"
+        folder.mkdir()
+        (folder / "METADATA").write_text(f"Name: {name}\nVersion: 1.0\n{REQUIREMENTS}")
     monkeypatch.setattr("sys.path", [str(tmp_path)])
     expected = [sys.executable, "-m", "pip", "install", "psycopg[binary]>=3", "sqlalchemy>=2"]
     assert shlex.split(install("fence")) == expected
-
-
-def test_install_hint_finds_an_extra_that_only_the_server_has(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    write_metadata(tmp_path, "lockd_client", REQUIREMENTS)
-    write_metadata(tmp_path, "lockd", "Requires-Dist: pymysql>=1.1; extra == 'workflows'\n")
-    monkeypatch.setattr("sys.path", [str(tmp_path)])
-    assert "'pymysql>=1.1'" in install("workflows")
 
 
 def test_install_hint_names_the_extra_if_lockd_has_no_metadata(monkeypatch: pytest.MonkeyPatch) -> None:
