@@ -28,10 +28,11 @@ def stored_message(connection: Connection, message: str) -> str:
 def label_key(connection: Connection, value: str) -> str:
     """Returns the key of a label's value in the table of labels. A job's own row always has the value itself.
 
-    The key is a hash if the database cannot store the value, or cannot compare it: MySQL ignores trailing spaces.
+    The key is a hash if the database cannot store the value, or cannot compare it. MySQL ignores trailing spaces, and
+    SQLAlchemy 2.0.0 makes PostgreSQL truncate a parameter to the column's length.
     """
     encoded = value.encode(errors="surrogatepass")
-    is_too_long = counts_bytes(connection) and len(encoded) > LABEL_MAX
+    is_too_long = len(encoded if counts_bytes(connection) else value) > LABEL_MAX
     is_padded = connection.dialect.name == "mysql" and value.endswith(" ")
     if is_too_long or is_padded or _escape(value, codec_of(connection)) != value:
         return f"sha256:{hashlib.sha256(encoded).hexdigest()}"
