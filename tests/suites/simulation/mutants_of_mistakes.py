@@ -41,8 +41,11 @@ def a_node_without_an_id_is_trusted() -> Off:
 
 @contextlib.contextmanager
 def an_outnumbered_node_serves() -> Off:
-    """A node serves clients although most of its peers belong to another cluster."""
-    with patch.object(Identity, "outnumbered_by", 0):
+    """A node serves clients although most of its peers belong to another cluster.
+
+    The simulated node is a sole voter, which either of the two checks would stop.
+    """
+    with patch.object(Identity, "outnumbered_by", 0), patch.object(Identity, "rival", 0):
         yield
 
 
