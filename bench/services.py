@@ -294,14 +294,18 @@ async def redis_lockers(count: int, ports: Sequence[int]) -> AsyncIterator[list[
 
 
 class LockdRedisPort(Service):
-    """The Redis port of a lockd cluster. Its clients spread over all nodes, unless `only_leader` is set."""
+    """The Redis port of a lockd cluster. Its clients spread over all nodes, unless `only_leader` is set.
+
+    The followers get the first clients. Otherwise the rate of a single client would depend on who won the election.
+    """
 
     def __init__(self, cluster: RedisCluster, *, only_leader: bool) -> None:
         self.title = f"lockd's Redis port, {'on the leader' if only_leader else 'on all nodes'}"
         self._cluster, self._only_leader = cluster, only_leader
 
     def lockers(self, count: int) -> Any:
-        ids = [self._cluster.wait_for_leader()] if self._only_leader else self._cluster.nodes
+        leader = self._cluster.wait_for_leader()
+        ids = [leader] if self._only_leader else [*self._cluster.others(leader), leader]
         return redis_lockers(count, [self._cluster.redis_ports[id] for id in ids])
 
     def pids(self) -> Mapping[str, int]:
