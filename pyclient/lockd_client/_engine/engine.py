@@ -32,7 +32,7 @@ OPERATIONS_MAX = 128
 MESSAGE_BYTES = 256 * 1024
 """No more operations are added to a stream message once it has reached this size."""
 RECHECK_S = 1.0
-"""An attempt that has been given extra time because the event loop lags is checked this often."""
+"""An attempt that has been given extra time because timers lag is checked this often."""
 
 
 class Engine(Dispatcher):
@@ -166,7 +166,7 @@ class Engine(Dispatcher):
         self._wake_at(self.clusters.survey_ends())
 
     def note_lag(self, seconds: float, time: float) -> None:
-        """Records that the transport's event loop ran a timer this late."""
+        """Records that the transport ran a timer this late."""
         self._lag.note(seconds, time)
 
     def forget_lag(self) -> None:
@@ -174,7 +174,7 @@ class Engine(Dispatcher):
 
     @property
     def is_lagging(self) -> bool:
-        """Whether the transport's event loop has recently run its timers late."""
+        """Whether the transport has recently run its timers late."""
         return self._lag.is_lagging
 
     # ---- lifecycle

@@ -1,4 +1,4 @@
-"""Tracks how late an event loop runs its timers, so that a busy client does not blame the nodes for its own delays."""
+"""Tracks how late a transport runs its timers, so that a busy client does not blame the nodes for its own delays."""
 
 import math
 from collections.abc import Iterable
@@ -8,8 +8,9 @@ from lockd_client._rpc.retry import ATTEMPT_S
 
 LAG_MIN_S, LAG_FACTOR, GRACE_SHARE = 0.05, 20, 0.5
 """If timers fire more than LAG_MIN_S late, attempts get LAG_FACTOR times that delay as extra time, because connecting
-takes many iterations of an event loop. The extra time is at most GRACE_SHARE of a call's timeout beyond one attempt.
-For an automatic renewal, only the rest of that timeout counts, so that there is time to get past several hung nodes.
+takes many iterations of an event loop, or many thread switches. The extra time is at most GRACE_SHARE of a call's
+timeout beyond one attempt. For an automatic renewal, only the rest of that timeout counts, so that there is time to get
+past several hung nodes.
 """
 GRACE_MIN_S = 0.001
 """Less extra time than this counts as none. A renewal's share would otherwise keep halving, with a timer each time."""

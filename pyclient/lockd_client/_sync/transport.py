@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
+from time import monotonic
 from typing import Any, TypeVar
 
 from lockd_client._engine.engine import OPERATIONS_MAX, Engine
@@ -512,7 +513,10 @@ class Transport(Forkable):
             if left <= 0:
                 break
             longest = SLEEP_MAX_S if engine.leases or self._callbacks.needs_thread else threading.TIMEOUT_MAX
-            self._changed.wait(min(left, longest))
+            delay = min(left, longest)
+            planned = monotonic() + delay
+            self._changed.wait(delay)
+            engine.note_lag(monotonic() - planned, now())  # Busy threads can keep this one from running.
         self._wakes_at = -math.inf
 
     # ---- with gRPC, outside the mutex
