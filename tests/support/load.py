@@ -14,9 +14,9 @@ import sys
 import threading
 import time
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import asdict, dataclass, field
 from typing import Any, Self, TypeVar
 
@@ -81,6 +81,8 @@ class Load:
         """The number of rounds that each caller has finished."""
         self._longest_s: dict[str, float] = defaultdict(float)
         self._mutex = threading.Lock()
+        self._running = asyncio.Event()
+        self._running.set()
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         self._woken = asyncio.Event()
@@ -124,6 +126,13 @@ class Load:
         """Makes every caller start its next round at once."""
         self._hurried_at = time.monotonic()
         self._loop.call_soon_threadsafe(self._wake)
+
+    def pause(self) -> None:
+        """Lets every caller finish its round, but start no other until `resume()`. The listeners go on."""
+        self._loop.call_soon_threadsafe(self._running.clear)
+
+    def resume(self) -> None:
+        self._loop.call_soon_threadsafe(self._running.set)
 
     def lagging(self) -> list[str]:
         """Returns the callers that have not both begun and finished a good round since `hurry()`."""
@@ -172,6 +181,7 @@ class Load:
 
     async def _stop(self) -> None:
         self._stopping.set()
+        self._running.set()
         self._wake()
         await asyncio.gather(*self._tasks)
 
@@ -203,11 +213,12 @@ class Load:
                     self._longest_s[kind] = max(self._longest_s[kind], time.monotonic() - began)
 
     async def _wait_until(self, due: float, last_began: float) -> bool:
-        """Waits until `due` or until the caller is hurried, and returns whether the load is still running."""
+        """Waits until `due` or until the caller is hurried, and through any pause. Returns whether the load goes on."""
         remaining = due - time.monotonic()
         if remaining > 0 and last_began >= self._hurried_at and not self._stopping.is_set():
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._woken.wait(), remaining)
+        await self._running.wait()
         return not self._stopping.is_set()
 
 
@@ -288,6 +299,15 @@ class LoadProcesses:
         assert not lagging, f"these callers make no progress: {lagging}"
         self._slowest = max(self._slowest, (time.monotonic() - began, slowest))
 
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Keeps the callers from starting a round until the block ends."""
+        self._call_all("pause")
+        try:
+            yield
+        finally:
+            self._call_all("resume")
+
     def take_slowest(self) -> tuple[float, str]:
         """Returns the longest `wait_for_every_caller()` since the last call, and the caller that ended it."""
         slowest = self._slowest
@@ -347,6 +367,14 @@ class _Child:
     def hurry(self) -> None:
         for load in self._loads:
             load.hurry()
+
+    def pause(self) -> None:
+        for load in self._loads:
+            load.pause()
+
+    def resume(self) -> None:
+        for load in self._loads:
+            load.resume()
 
     def lagging(self) -> list[str]:
         return [name for load in self._loads for name in load.lagging()]

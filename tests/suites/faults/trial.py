@@ -60,7 +60,8 @@ class Trial:
         self._checks_places = False
         self._watchers: Collection[str] = ()
         self._began = time.monotonic()
-        self._last_grant_at = self._began
+        self._paused_at = self._began
+        self._measured_until = self._began
 
     @property
     def took_s(self) -> float:
@@ -88,7 +89,7 @@ class Trial:
             self._watchers = [watcher for index in WATCHERS if index < count for watcher in WATCHERS[index]]
         self._settle(Promise.NONE)
         self.load.take_slowest()
-        self._last_grant_at = time.monotonic()
+        self._measured_until = time.monotonic()
 
     def do(self, name: str, inject: Callable[[], str | None], promises: Promise = Promise.NONE) -> None:
         """Injects a fault, waits until the cluster and every caller have recovered, and checks their records.
@@ -129,7 +130,11 @@ class Trial:
         return tally
 
     def _collect(self, *, with_notices: bool = False) -> Tally:
-        """Checks the clients' records until every watcher has reached the current revision, and returns them."""
+        """Checks the clients' records until every watcher has reached the current revision, and returns them.
+
+        The callers pause meanwhile. They share their processes with the watchers, which on a slow machine would
+        otherwise fall further behind with every fault.
+        """
         tally = Tally()
         goal, revisions = self._revision(), self.load.checker.revisions
         before = dict(revisions)
@@ -138,8 +143,10 @@ class Trial:
             tally.add(self.load.check(with_notices=with_notices))
             return all(revisions.get(watcher, 0) >= goal for watcher in self._watchers)
 
+        self._paused_at = time.monotonic()
         try:
-            eventually(watchers_have_caught_up, 2 * TIMEOUT_S, every_s=0.1)
+            with self.load.paused():
+                eventually(watchers_have_caught_up, 2 * TIMEOUT_S, every_s=0.1)
         except AssertionError as error:
             error.add_note(f"while waiting for revision {goal}, the watchers went from {before} to {revisions}")
             raise
@@ -154,9 +161,10 @@ class Trial:
         return max((status.revision for status in self.cluster.statuses().values()), default=0)
 
     def _measure_gap(self, grants: Iterable[float]) -> float:
-        """Returns the longest interval between two grants since the last call."""
-        moments = [self._last_grant_at, *sorted(moment for moment in grants if moment > self._last_grant_at)]
-        self._last_grant_at = moments[-1]
+        """Returns the longest wait for a grant since the last call, until the callers were paused."""
+        since = self._measured_until
+        moments = [since, *sorted(moment for moment in grants if since < moment <= self._paused_at)]
+        self._measured_until = time.monotonic()
         return max((after - before for before, after in itertools.pairwise(moments)), default=0.0)
 
     def end(self) -> None:
