@@ -16,6 +16,7 @@ from tests.support.ports import free_port
 from tests.support.processes import has_ended, kill_all
 
 ROOT = Path(__file__).resolve().parents[2]
+SIGNALS_IN_A_BURST = 20_000
 
 STAND_IN = """\
 #!{python}
@@ -98,6 +99,18 @@ def test_cluster_script_stops_all_nodes_on_a_signal(script, number):
     assert script.code() == 0
     assert all(has_ended(node) for node in nodes)
     assert "All nodes have stopped." in script.output()
+
+
+@pytest.mark.slow
+def test_cluster_script_stops_all_nodes_on_a_burst_of_signals(script):
+    """A signal to make's process group arrives twice, because make also forwards it."""
+    script.start()
+    script.wait_until_ready()
+    nodes = script.children()
+    for _ in range(SIGNALS_IN_A_BURST):
+        os.kill(script.process.pid, signal.SIGTERM)
+    script.code()
+    assert all(has_ended(node) for node in nodes)
 
 
 def test_killing_the_parent_of_the_cluster_script_stops_all_nodes(script):
