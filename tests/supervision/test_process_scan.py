@@ -48,8 +48,8 @@ def test_scan_finds_the_members_of_a_session_that_was_started_in_another_session
 
 def test_scan_does_not_read_the_members_of_unrelated_sessions(start, monkeypatch):
     """The scan stands between the deadline and the kill, so the other processes of a busy host must not slow it."""
-    leader, member = start('setsid --fork sh -c "$0"', LEADER)
-    eventually(lambda: psutil.Process() not in psutil.Process(leader).parents())
+    # The IDs are printed only after setsid has exited, so the new session no longer descends from this process.
+    leader, member = start('echo "$(setsid --fork sh -c "$0" | head -n 1)"', LEADER)
     monkeypatch.setattr(processes, "_stat", stat := Mock(wraps=processes._stat))
     assert not {leader, member} & found()
     assert call(str(leader)) in stat.call_args_list
