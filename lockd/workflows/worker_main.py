@@ -1,7 +1,7 @@
 """Runs a service's jobs, either in threads of the service itself or in separate worker processes."""
 
 import signal
-import threading
+import time
 from typing import TYPE_CHECKING
 
 import structlog
@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from lockd.workflows.jobs.broker import BrokerNotifier
 
 log = structlog.get_logger("lockd.workflows")
+
+_POLL_S = 0.1
 
 
 def workers_of_service(
@@ -54,10 +56,16 @@ def run_worker(jobs: Jobs, workflow: Workflow, common: CommonSettings) -> None:
 
 
 def _run_until_signal(workers: WorkerPool) -> bool:
-    ends = threading.Event()
+    """Runs the workers until SIGTERM or SIGINT, and returns whether all their steps stopped in time.
+
+    The main thread polls, because a signal that another thread receives would not end its wait for an event. A handler
+    that sets an event can also deadlock, if a second signal interrupts it.
+    """
+    received: list[int] = []
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda _number, _frame: ends.set())
+        signal.signal(number, lambda number, _frame: received.append(number))
     workers.start()
     log.info("working")
-    ends.wait()
+    while not received:
+        time.sleep(_POLL_S)
     return workers.stop()

@@ -42,6 +42,11 @@ class Program:
         """Sends a signal to the process and returns its exit code."""
         assert self._process is not None
         self._process.send_signal(number)
+        return self.wait()
+
+    def wait(self) -> int:
+        """Waits for the process to exit, and returns its exit code."""
+        assert self._process is not None
         return self._process.wait(TIMEOUT_S)
 
     @property

@@ -5,10 +5,10 @@ SETTINGS is a JSON object with the fields of CommonSettings, and `notes`, a file
 
 import json
 import logging
+import math
 import os
 import signal
 import sys
-import threading
 from pathlib import Path
 
 from lockd.logs.setup import configure_logging
@@ -17,6 +17,7 @@ from lockd.workflows.reports import Reports
 from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Run, Step, Workflow
 from lockd.workflows.worker_main import run_worker, workers_of_service
+from tests.support.eventually import eventually
 from tests.workflows import short_ttl
 
 
@@ -35,6 +36,8 @@ def workflow(notes: Path) -> Workflow:
         note(run, "second")
         if run.recall("stays", run.spec.get("stays")):
             run.remember(stays=False)
+            if name := run.spec.get("signal"):
+                signal.raise_signal(signal.Signals[name])  # It is delivered to this thread.
             run.pause(600)
 
     def third(run: Run) -> None:
@@ -56,10 +59,10 @@ def main(role: str, settings: str) -> None:
         run_worker(jobs, flow, common)
         return
     service = workers_of_service(jobs, flow, common, Reports(jobs.database, common))
+    received: list[int] = []
+    signal.signal(signal.SIGTERM, lambda number, _frame: received.append(number))
     service.start()
-    ends = threading.Event()
-    signal.signal(signal.SIGTERM, lambda *_: ends.set())
-    ends.wait()
+    eventually(lambda: received, math.inf)
     service.stop()
 
 

@@ -96,6 +96,16 @@ def test_worker_on_a_local_job_database_runs_jobs_without_a_message_broker(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=lambda number: number.name)
+def test_worker_stops_if_a_background_thread_receives_the_signal(local_jobs, settings, tmp_path, number):
+    """Any thread may receive a signal that was sent while the process was suspended."""
+    with Program(tmp_path, "worker", settings) as worker:
+        local_jobs.submit("handover", Submission({"stays": True, "signal": number.name}, id="a"))
+        assert worker.wait() == 0
+    assert local_jobs.get("handover", "a").state is State.QUEUED
+
+
+@pytest.mark.slow
 @pytest.mark.linux
 def test_celery_worker_still_logs_after_a_restart_by_sighup(
     local_jobs: Jobs, settings: dict[str, Any], tmp_path: Path
