@@ -1,4 +1,4 @@
-"""Tests that connections are closed when their client certificate is no longer trusted, and that others stay open."""
+"""Tests that a gRPC connection is closed once its client certificate is not trusted, and that others stay open."""
 
 import asyncio
 import time
