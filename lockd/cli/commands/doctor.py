@@ -89,8 +89,12 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
             print_wrapped(describe_jobs(jobs))
         if freezes:
             print_wrapped(*describe_freezes(freezes))
-        healthy = f"No problems found on {counted(len(answers), 'node')}"
-        click.echo(f"{counted(len(found), 'problem')} found" if found else healthy)
+        if found:
+            click.echo(f"{counted(len(found), 'problem')} found")
+        elif jobs:
+            click.echo(f"{counted(len(jobs), 'failed or overdue job')} found")
+        else:
+            click.echo(f"No problems found on {counted(len(answers), 'node')}")
     raise SystemExit(exits.ANSWER_IS_NO if found else 0)
 
 

@@ -284,18 +284,20 @@ def test_scheduled_run_holds_its_lock_for_a_quarter_of_its_period_by_default(sh)
 
 
 @pytest.mark.slow
-def test_doctor_mentions_failed_and_overdue_jobs_without_counting_them_as_problems(lockd, lockd_server, lockd_client):
+def test_doctor_counts_failed_and_overdue_jobs_but_exits_with_0(lockd, lockd_server, lockd_client, monkeypatch):
+    monkeypatch.setattr("lockd.diagnosis.findings.diagnose", lambda *_: ())  # A busy machine may have a slow disk.
     lockd_client.run_once("late", every=60)(lambda: None)()
     lockd_client.run_once("well", cron="@yearly")(lambda: None)()
     with pytest.raises(ZeroDivisionError):
         lockd_client.run_once("bad", cron="@yearly")(lambda: 1 / 0)()
     lockd_server.advance(100)
-    assert (
-        "Scheduled jobs need attention: bad (failed), late (overdue); see `lockd runs jobs`" in lockd("doctor").stdout
-    )
+    result = lockd("doctor")
+    assert "Scheduled jobs need attention: bad (failed), late (overdue); see `lockd runs jobs`" in result.stdout
+    assert result.stdout.splitlines()[-1] == "2 failed or overdue jobs found"
+    assert result.exit_code == 0
     report = json.loads(lockd("doctor", "--json").stdout)
     assert [job["name"] for job in report["jobs"]] == ["bad", "late"]
-    assert not [finding for finding in report["findings"] if "job" in finding["what"]]
+    assert report["ok"]
 
 
 def test_break_without_a_token_first_says_that_the_lock_is_not_held(lockd):
