@@ -14,9 +14,14 @@ _COMMAND_SYNONYMS = {
     "free": "unlock",
     "ls": "list",
     "ps": "list",
+    "locks": "list",
     "show": "info",
     "get": "info",
     "who": "info",
+    "locked": "info",
+    "islocked": "info",
+    "isunlocked": "info",
+    "isfree": "info",
     "why": "explain",
     "steal": "break",
     "kill": "break",
@@ -36,7 +41,7 @@ _COMMAND_SYNONYMS = {
     "health": "status",
     "version": "--version",
 }
-"""Maps the names that other tools use for a command to the name of ours."""
+"""Maps the names that other tools use for a command, without hyphens or underscores, to the name of ours."""
 
 _OPTION_SYNONYMS = {
     "--force": "--yes",
@@ -188,7 +193,7 @@ def _find_command(typed: Sequence[str], root: click.Group) -> tuple[click.Comman
 def _similar_commands(name: str, group: click.Command) -> list[str]:
     """Returns at most one command of the group that the user may have meant by an unknown name."""
     known = list(group.commands) if isinstance(group, click.Group) else []
-    other = _COMMAND_SYNONYMS.get(name.lower(), "")
+    other = _COMMAND_SYNONYMS.get(re.sub("[-_]", "", name.lower()), "")
     options = [option for param in group.params for option in param.opts]
     return [other] if other.partition(" ")[0] in (*known, *options) else _closest(name.lower(), known)
 

@@ -11,6 +11,13 @@ from tests.cli.command import run
     [
         (("lokc", "x", "--ttl", "5"), "lockd lock x --ttl 5"),
         (("acquire", "a b"), "lockd lock 'a b'"),
+        (("is-locked", "x"), "lockd info x"),
+        (("is_locked", "x"), "lockd info x"),
+        (("IsLocked", "x"), "lockd info x"),
+        (("locked", "x"), "lockd info x"),
+        (("is-unlocked", "x"), "lockd info x"),
+        (("is-free", "x"), "lockd info x"),
+        (("locks",), "lockd list"),
         (("certs", "nod", "--id", "3"), "lockd certs node --id 3"),
         (("version",), "lockd --version"),
         (("lock", "x", "--wiat", "3"), "lockd lock x --wait 3"),
