@@ -2,7 +2,7 @@
 
 import inspect
 import os
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial, wraps
 from types import FunctionType, MethodType
 from typing import ParamSpec, TypeVar, cast
@@ -146,3 +146,30 @@ def explaining_keywords(method: Callable[P, T]) -> Callable[P, T]:
             raise
 
     return call
+
+
+def refusing_options(method: Callable[P, T]) -> Callable[P, T]:
+    """Decorates `Lock()`, so that a TTL or another option is answered with the methods that accept it."""
+
+    def call(*arguments: P.args, **keywords: P.kwargs) -> T:
+        if len(arguments[1:]) + len(keywords) > 1:
+            raise TypeError(
+                "Lock() takes only a name, and its lock never expires: use lock(name, ttl=...) as a context manager, "
+                "which waits and renews the lock, or try_lock(name, ttl=...), which does neither"
+            )
+        return method(*arguments, **keywords)
+
+    async def call_and_await(*arguments: P.args, **keywords: P.kwargs) -> object:
+        return await cast("Awaitable[object]", call(*arguments, **keywords))
+
+    wrapper = cast("Callable[P, T]", call_and_await) if is_coroutine_function(method) else call
+    return wraps(method)(wrapper)
+
+
+def check_not_a_name(token: object) -> None:
+    """Raises InvalidArgument if `unlock()` was given a string, which is probably the name of a lock."""
+    if isinstance(token, str):
+        raise InvalidArgument(
+            "token must be an int, not str: call unlock(answer.token) after try_lock(), Unlock(name) after Lock(), "
+            "or release() on a lock object"
+        )

@@ -35,7 +35,7 @@ from lockd_client._holds.session_state import ManagedSessions, cancel_waits
 from lockd_client._rpc import asks, calls, methods
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._runtime.agents import TaskAgents, independent_label
-from lockd_client._usage_checks import explaining_keywords
+from lockd_client._usage_checks import check_not_a_name, explaining_keywords, refusing_options
 from lockd_client.clock import now
 from lockd_client.errors import Compacted, InvalidArgument
 from lockd_client.values import (
@@ -151,8 +151,9 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         with self._transport.locked_engine() as engine:
             return engine.clusters.id
 
-    # ---- lockapi.Locking: the Go lockd's three calls
+    # ---- locks by name: the Go lockd's three calls, and List
 
+    @refusing_options
     async def Lock(self, name: str) -> bool:
         """Try once to acquire a lock without a TTL, as the Go lockd does, and return whether it was acquired.
 
@@ -181,6 +182,14 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
             name: The name of the lock.
         """
         return await self._transport.ask(calls.is_locked_by_name(name))
+
+    async def List(self) -> list[str]:
+        """Return the sorted names of all held locks, however they were acquired. `list()` also gives their holders.
+
+        Each name appears once, and a tree lock appears as its prefix. A long list is fetched in pages, and locks can
+        change between pages.
+        """
+        return sorted({holder.name async for holder in self.list()})
 
     # ---- locks that are renewed automatically
 
@@ -588,6 +597,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         Raises:
             RequestTooOld: The cluster no longer remembers `request`.
         """
+        check_not_a_name(token)
         label = calls.default_owner() if stop_within else ""
         call = calls.unlock(token, name=name, request=request, owner=label, stop_within=stop_within)
         answer = await self._transport.ask(call.issued_at(self._issued.time_of(token)))

@@ -46,7 +46,8 @@ def signature(function: griffe.Function, name: str) -> str:
     """Returns a code block with a function's parameters, one per line if they do not fit on a single line."""
     parameters = list(_parameters(function))
     returns = f" -> {function.returns}" if function.returns and function.name != "__init__" else ""
-    start = "".join(f"@{each.value}\n" for each in function.decorators if str(each.value) != "explaining_keywords")
+    shown = [each for each in function.decorators if "._usage_checks." not in each.callable_path]
+    start = "".join(f"@{each.value}\n" for each in shown)
     keyword = "class" if function.name == "__init__" else "async def" if "async" in function.labels else "def"
     name = f"{keyword} {name}"
     line = f"{name}({', '.join(parameters)}){returns}"

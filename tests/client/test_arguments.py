@@ -54,7 +54,7 @@ def enter(lock: Any) -> None:
         (lambda c: c.elect("a", 17), "value must be a str, not int"),
         (lambda c: c.try_lock("a", ttl=5, request="x"), "request must be a RequestId, not str"),
         (lambda c: c.cancel("x"), "request must be a valid RequestId, not 'x'"),
-        (lambda c: c.unlock("7"), "token must be an int, not str"),
+        (lambda c: c.renew("7", 30), "token must be an int, not str"),
         (lambda c: c.unlock(-7), "token must not be negative"),
         (lambda c: c.get("a", limit=2**40), "limit is too large"),
         (lambda c: c.history(since="monday"), "since must be a Unix time in seconds, not 'monday'"),
