@@ -5,7 +5,6 @@ navigation, and the links that begin its list items or table rows are the pages.
 """
 
 import re
-import tomllib
 from pathlib import Path
 from posixpath import join, normpath
 from typing import TYPE_CHECKING
@@ -36,8 +35,7 @@ include_patterns = [
     "packaging/**.md",
     "tests/compatibility/README.md",
 ]
-REDIRECTS = tomllib.loads((ROOT / "docs/site/redirects.toml").read_text())
-exclude_patterns = [".*", "build", "dist", "**/node_modules", *(f"{old}.md" for old in REDIRECTS)]
+exclude_patterns = [".*", "build", "dist", "**/node_modules"]
 
 extensions = ["myst_parser"]
 myst_heading_anchors = 4

@@ -27,20 +27,15 @@ location.replace(id ? "{page}#" + id : "{address}");
 """
 
 
-def is_page(path: Path) -> bool:
-    """Returns whether a file exists, and is more than a pointer at a path that released messages cite."""
-    return path.exists() and not path.read_text().startswith("This page has moved to ")
-
-
 def write_redirects(root: Path, site: Path) -> list[str]:
     """Adds the redirects of the repository at `root` to its built site, and returns what is wrong with them."""
     problems = []
     for old, target in tomllib.loads((root / TABLE).read_text()).items():
         page, _, section = target.partition("#")
         built = site / f"{page}.html"
-        if is_page(root / f"{old}.md"):
+        if (root / f"{old}.md").exists():
             problems.append(f"{TABLE}: {old} is still a page, which the redirect would replace")
-        elif not is_page(root / f"{page}.md") or not built.exists():  # An earlier build may have left the HTML.
+        elif not (root / f"{page}.md").exists() or not built.exists():  # An earlier build may have left the HTML.
             problems.append(f"{TABLE}: {old} leads to {page}, which is not a page")
         elif section and section not in SECTION.findall(built.read_text()):
             problems.append(f"{TABLE}: {old} leads to {page}, which has no section #{section}")

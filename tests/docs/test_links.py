@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from scripts.manual.redirects import is_page
 from tests.conventions.sources import FENCED, PAGES, ROOT, product_files
 
 LINK = re.compile(r"\]\(([^()\s]+)\)")
@@ -69,12 +68,23 @@ def test_every_docs_page_is_reachable_by_links_from_the_readme() -> None:
         if page not in reached:
             reached.add(page)
             todo += [file for file, _ in links(page) if file.suffix == ".md" and file.exists()]
-    assert not set(filter(is_page, PAGES)) - reached
+    assert not set(PAGES) - reached
 
 
 def test_pages_and_headings_that_the_source_cites_exist() -> None:
-    files = [*product_files(), ROOT / "packaging/prometheus/lockd.rules.yml"]
+    others = ("*.yml", "lockd/proto/*.proto", "lockd/**/console/**/*.js", "packaging/*/*.yml", "examples/*/*.yml")
+    files = [*product_files(), *(file for pattern in others for file in ROOT.glob(pattern))]
     cited = {found for file in files for found in CITED.findall(file.read_text())}
     assert cited
-    assert not [page for page, _ in cited if not is_page(ROOT / page)]
+    assert not [page for page, _ in cited if not (ROOT / page).exists()]
     assert not [(page, anchor) for page, anchor in cited if anchor and anchor not in anchors(ROOT / page)]
+
+
+@pytest.mark.parametrize(("package", "settings"), [("lockd", "cluster.yml"), ("lockd-client", "client.toml")])
+def test_debian_package_contains_the_page_that_its_settings_cite(package: str, settings: str) -> None:
+    debian = ROOT / "packaging" / "debian"
+    installed = r"usr/share/doc/lockd/(\S+\.md)"
+    (cited,) = re.findall(installed, (debian / settings).read_text())
+    symlinks = re.findall(f"{installed} {installed}", (debian / f"{package}.links").read_text())
+    targets = {link: target for target, link in symlinks}
+    assert (ROOT / "docs" / targets.get(cited, cited)).exists()

@@ -6,7 +6,6 @@ from types import ModuleType
 
 import pytest
 
-from scripts.manual.redirects import is_page
 from tests.conventions.sources import ROOT
 
 CONTENTS = "docs/README.md"
@@ -26,7 +25,7 @@ def conf() -> ModuleType:
 def test_each_page_has_one_place_in_the_navigation(conf: ModuleType) -> None:
     lines = conf.navigation("docs/README", (ROOT / CONTENTS).read_text()).splitlines()
     found = [line for line in lines if line.startswith("/")]
-    files = [page for page in (ROOT / "docs").rglob("*.md") if is_page(page) and page.parent.name != "adr"]
+    files = [page for page in (ROOT / "docs").rglob("*.md") if page.parent.name != "adr"]
     pages = {f"/{page.relative_to(ROOT).with_suffix('')}" for page in files} - {"/docs/README"}
     assert pages <= set(found)
     assert len(found) == len(set(found))
