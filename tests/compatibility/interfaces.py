@@ -14,7 +14,7 @@ from typing import Any
 
 from tests.compatibility import command_line, distributions, protocols, python_api, settings
 from tests.compatibility.released import RELEASES, ROOT, as_released
-from tests.compatibility.running import PROGRAMS
+from tests.compatibility.running import program_of
 
 CORRECTIONS = Path(__file__).with_name("corrections.txt")
 
@@ -39,7 +39,7 @@ def keep(commit: str, code: Path) -> None:
 
 def files_of(commit: str) -> Path:
     """Returns the folder of cluster files that were written for a release. Together they set every field."""
-    return PROGRAMS / f"{commit}_settings"
+    return program_of(commit, "settings")
 
 
 def _json(commit: str, name: str) -> Any:

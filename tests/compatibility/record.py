@@ -1,34 +1,20 @@
 """Records what a release promises: `python -m tests.compatibility.record COMMIT` writes releases/COMMIT/.
 
-The release's programs in programs/ start as copies of the previous release's. They must use everything
-that its clients offer. If they do not, the command lists what is missing; add that, and run it again.
+A release uses the previous release's programs, unless it has its own in programs/. They must use everything that its
+clients offer. If they do not, the command lists what is missing. README.md describes how to add it.
 """
 
-import shutil
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
 from tests.compatibility import data, interfaces, rules, workflows
-from tests.compatibility.released import NEWEST, RELEASES, as_released, unpack, unpack_code
-from tests.compatibility.running import KINDS, PROGRAMS, node, run
-
-
-def copy_programs(commit: str) -> None:
-    """Copies the programs of the latest recorded release for this one, unless it already has some."""
-    if any(PROGRAMS.glob(f"{commit}_*")):
-        return
-    for program in PROGRAMS.glob(f"{NEWEST}_*"):
-        copy = PROGRAMS / program.name.replace(NEWEST, commit)
-        if program.is_dir():
-            shutil.copytree(program, copy)
-        else:
-            copy.write_text(program.read_text().replace(NEWEST, commit))
+from tests.compatibility.released import RELEASES, as_released, unpack, unpack_code
+from tests.compatibility.running import KINDS, node, run
 
 
 def record_interfaces(commit: str, code: Path, folder: Path) -> None:
-    copy_programs(commit)
     with node(folder / "programs", as_released(code)) as cluster:
         for kind in KINDS:
             run(commit, kind, cluster, as_released(code), *(["--all"] if kind == "client" else []))

@@ -15,7 +15,23 @@ RELEASES = Path(__file__).with_name("releases")
 
 CODE = ("lockd", "pyclient", "pyproject.toml")
 
-NEWEST = "e25587a5"
+COMMITS = (
+    "aaf61ce",
+    "ba60fd5",
+    "c82624f",
+    "ba8620c",
+    "8bf2d1a",
+    "aa2acb3",
+    "c17a54af",
+    "fbe5396d",
+    "f99b3903",
+    "a9a92fbf",
+    "44382b68",
+    "e25587a5",
+)
+"""The commits of the recorded releases, oldest first."""
+
+NEWEST = COMMITS[-1]
 """The commit of the latest recorded release."""
 
 SUPERSEDED = {"ba60fd5": "ba8620c", "c82624f": "ba8620c"}
@@ -31,8 +47,8 @@ class NoHistory(Exception):
 
 
 def stored_releases() -> list[str]:
-    """Returns the commits of all releases whose stored data is recorded, in alphabetical order."""
-    return sorted(folder.name for folder in RELEASES.iterdir() if folder.is_dir())
+    """Returns the commits of all releases whose stored data is recorded, oldest first."""
+    return sorted((folder.name for folder in RELEASES.iterdir() if folder.is_dir()), key=COMMITS.index)
 
 
 def releases() -> list[str]:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.compatibility.released import COMMITS
 from tests.support.cluster import Cluster
 
 PROGRAMS = Path(__file__).with_name("programs")
@@ -14,6 +15,13 @@ KINDS = ("client", "commands")
 """Each release has a program that uses its Python clients, and one that uses its commands."""
 
 PROGRAM_TIMEOUT_S = 300.0  # Only a program that hangs takes this long.
+
+
+def program_of(commit: str, name: str) -> Path:
+    """Returns a release's file or folder in programs/. A release that has none of its own uses its predecessor's."""
+    newest_first = reversed(COMMITS[: COMMITS.index(commit) + 1])
+    candidates = (PROGRAMS / f"{release}_{name}" for release in newest_first)
+    return next(path for path in candidates if path.exists())
 
 
 @contextmanager
@@ -34,7 +42,7 @@ def run(commit: str, kind: str, cluster: Cluster, under: list[str], *options: st
     pki = cluster.secured.folder
     arguments = [cluster.nodes[1].endpoint, str(pki / "ca.crt"), str(pki / "admin.token"), *options]
     ended = subprocess.run(
-        [*under, sys.executable, "-W", "error", str(PROGRAMS / f"{commit}_{kind}.py"), *arguments],
+        [*under, sys.executable, "-W", "error", str(program_of(commit, f"{kind}.py")), *arguments],
         capture_output=True,
         text=True,
         env=environment(cluster),

@@ -8,18 +8,25 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.released import as_released, distinct_releases
-from tests.compatibility.running import KINDS, PROGRAMS, environment, node, run
+from tests.compatibility.running import KINDS, environment, node, program_of, run
 from tests.support.cluster import running
 from tests.support.eventually import TIMEOUT_S
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("commit", distinct_releases())
-def test_programs_written_for_an_earlier_release_run_with_the_current_client_and_server(commit: str, tmp_path: Path):
+def distinct_programs() -> list[tuple[str, str]]:
+    """Returns each program once, as the newest release that uses it and its kind."""
+    programs = {program_of(commit, f"{kind}.py"): (commit, kind) for commit in distinct_releases() for kind in KINDS}
+    return list(programs.values())
+
+
+@pytest.mark.parametrize(("commit", "kind"), distinct_programs())
+def test_programs_written_for_an_earlier_release_run_with_the_current_client_and_server(
+    commit: str, kind: str, tmp_path: Path
+):
     with node(tmp_path, []) as cluster:
-        for kind in KINDS:
-            run(commit, kind, cluster, [])
+        run(commit, kind, cluster, [])
 
 
 @pytest.mark.parametrize("commit", distinct_releases())
@@ -52,7 +59,7 @@ def test_released_and_current_drop_in_adapters_interoperate(
             return [
                 *under,
                 sys.executable,
-                str(PROGRAMS / f"{commit}_dropins.py"),
+                str(program_of(commit, "dropins.py")),
                 *cluster.endpoints(),
                 str(tmp_path),
                 what,
