@@ -28,6 +28,7 @@ COMMITS = (
     "a9a92fbf",
     "44382b68",
     "e25587a5",
+    "1d2da5d6",
 )
 """The commits of the recorded releases, oldest first."""
 

@@ -1,22 +1,23 @@
-"""Today's workers finish the jobs that release 0.12 has left in each step, whether it was killed there or failed."""
+"""Today's workers finish the jobs that a release has left in each step, whether it was killed there or failed."""
 
 import json
 import subprocess
 import sys
 from contextlib import closing
 
+import pytest
+
 from lockd.workflows import event
 from lockd.workflows.databases import Address
 from lockd.workflows.jobs import State, WorkerPool
 from lockd.workflows.settings import CommonSettings
-from tests.compatibility.released import as_released, unpack
+from tests.compatibility.released import NEWEST, as_released, unpack
 from tests.support.eventually import eventually
 from tests.workflows.handover import samples
 from tests.workflows.handover.engine import Service
 from tests.workflows.handover.ensembl import Ensembl, serving
 from tests.workflows.handover.stepwise import retry, work
 
-RELEASE = "e25587a5"
 PLACES = ("datachecks", "copy", "copied", "swapped", "metadata", "recorded", "dispatch", "superseded", "events")
 
 PROGRAM = """
@@ -51,9 +52,12 @@ for place, step in enumerate(workflow.steps):
 """
 
 
-def test_jobs_that_a_release_left_in_each_step_finish_and_repeat_nothing(code_of, lockd_client, tmp_path, monkeypatch):
-    under = as_released(code_of(RELEASE))
-    unpack(RELEASE, tmp_path / "helpers", "tests/workflows", "tests/support")
+@pytest.mark.parametrize("commit", ["e25587a5", NEWEST])
+def test_jobs_that_a_release_left_in_each_step_finish_and_repeat_nothing(
+    commit, code_of, lockd_client, tmp_path, monkeypatch
+):
+    under = as_released(code_of(commit))
+    unpack(commit, tmp_path / "helpers", "tests/workflows", "tests/support")
     (tmp_path / "helpers/tests/__init__.py").touch()
     (tmp_path / "web").mkdir()
     process = {"command": ["sh", "-c", f"echo $EVENT_GENOME.$EVENT_PROCESS >> {tmp_path}/runs"]}
