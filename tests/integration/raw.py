@@ -18,11 +18,13 @@ OPTIONS = (("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0))
 class Raw:
     """The gRPC stubs of one node. A failed call raises grpc.RpcError."""
 
-    def __init__(self, endpoint: str) -> None:
+    def __init__(self, endpoint: str, *options: tuple[str, int]) -> None:
         self.port = int(endpoint.rpartition(":")[2])
-        self.channel = grpc.insecure_channel(endpoint, options=OPTIONS)
+        self.channel = grpc.insecure_channel(endpoint, options=(*OPTIONS, *options))
         self.lock = self._stub(methods.LOCK)
         self.unlock = self._stub(methods.UNLOCK)
+        self.is_locked = self._stub(methods.IS_LOCKED)
+        self.list = self._stub(methods.LIST)
         self.get = self._stub(methods.GET)
         self.renew = self._stub(methods.RENEW)
         self.open_session = self._stub(methods.OPEN_SESSION)

@@ -54,8 +54,12 @@ def pass_entries(client: LockdClient, count: int) -> None:
 
 def run_preset(preset: str, *options: str) -> str:
     """Runs one round of a preset of the fault runner with a fixed seed, and returns the runner's output."""
-    arguments = [preset, *options, "--rounds", "1", "--seed", "1", "--isolated"]
-    done = run_isolated("tests.suites.faults.run", arguments, capture=True)
+    return run_suite("tests.suites.faults.run", preset, *options, "--rounds", "1", "--seed", "1")
+
+
+def run_suite(module: str, *arguments: str) -> str:
+    """Runs a suite in network namespaces of its own, and returns its indented output."""
+    done = run_isolated(module, [*arguments, "--isolated"], capture=True)
     assert done.returncode == 0, done.stdout + done.stderr
     return "".join(f"\n       {line}" for line in done.stdout.splitlines())
 
@@ -101,6 +105,11 @@ def waiters_keep_their_places(_folder: Path) -> str:
 def holders_lose_their_locks(_folder: Path) -> str:
     """Holders that are paused or cut off past their leases stop before the next client gets their locks."""
     return run_preset("lost-locks")
+
+
+def calls_are_linearizable(_folder: Path) -> str:
+    """Lock, Unlock, IsLocked and List are linearizable while the leader is killed, frozen and cut off."""
+    return run_suite("tests.suites.linearizability.run", "--seeds", "1", "--minutes", "0")
 
 
 def a_follower_falls_behind_compaction(folder: Path) -> str:
@@ -219,6 +228,7 @@ SCENARIOS: dict[str, Scenario] = {
         crashes_under_load,
         waiters_keep_their_places,
         holders_lose_their_locks,
+        calls_are_linearizable,
         a_follower_falls_behind_compaction,
         the_leader_stands_still,
         a_ring_is_refused,

@@ -67,6 +67,13 @@ SUITES = [
         tuple(f"{SIMULATION}.{part} --hunt --seeds 1000" for part in ("run", "members", "damage", "sequences")),
     ),
     Suite(
+        "linearizability",
+        "Calls stay linearizable while real nodes are killed, frozen and cut off.",
+        22,
+        ("tests.suites.linearizability.run",),
+        "--first",
+    ),
+    Suite(
         "upgrade-and-recovery",
         "The manual's upgrade, rollback, repair and restore work while locks are held.",
         8,
