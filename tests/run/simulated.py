@@ -1,6 +1,9 @@
 """Runs `Execution` in simulated time, with stand-ins for the command's processes and for the cluster.
 
 Time passes only while the run sleeps, so a test can place a fault at any moment and check when each reaction comes.
+Expect an exact time only if it follows from the test's plan or from an option. Where an internal pause or margin
+comes into it, check the order of events and the bounds that users rely on.
+
 tests/cli/run/ covers the same code with real processes.
 """
 
@@ -16,7 +19,7 @@ from lockd.run.execution import Command, Execution
 from lockd.run.messages import Console
 from lockd.run.options import RunOptions
 from lockd.run.signals import Signals
-from lockd.supervision.child import POLL_S, exit_code
+from lockd.supervision.child import Child, exit_code
 from lockd.supervision.processes import Process
 from lockd_client import LockLost, SuccessNotRecorded
 
@@ -27,7 +30,7 @@ UNUSED_PID = 2**30
 
 
 class Timeline:
-    """A clock that carries out planned actions. `events` says when each thing that the run did first happened."""
+    """A clock that runs planned actions. `events` has the first time of each thing that the run did, in order."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -44,7 +47,7 @@ class Timeline:
         self._planned.sort(key=lambda each: each[0])
 
     def note(self, event: str) -> None:
-        self.events.setdefault(event, round(self.now, 1))
+        self.events.setdefault(event, round(self.now, 2))
 
     def wake(self) -> None:
         self.is_woken = True
@@ -66,10 +69,24 @@ class Timeline:
         self.is_woken = False
 
 
-class FakeChild:
-    """Stands in for `Child`. Its processes run until a signal or the test ends them."""
+class FakeWatchdog:
+    """Records the times at which the watchdog would send SIGTERM and SIGKILL."""
 
-    def __init__(self, timeline: Timeline) -> None:
+    def __init__(self) -> None:
+        self.terminate_at = math.inf
+        self.kill_at = math.inf
+
+    def set_deadlines(self, terminate_at: float, kill_at: float) -> None:
+        self.terminate_at = terminate_at - START
+        self.kill_at = kill_at - START
+
+
+class FakeChild:
+    """Stands in for `Child`, but has its real `enforce()`. Its processes run until a signal or the test ends them."""
+
+    enforce = Child.enforce
+
+    def __init__(self, timeline: Timeline, watchdog: FakeWatchdog) -> None:
         self.background: list[str] = []
         """The names of the command's other processes."""
         self.ignored: set[int] = set()
@@ -88,8 +105,7 @@ class FakeChild:
         self.launchers: set[str] = set()
         self.terminal = Mock(exists=False, is_ours=lambda: False)
         self.track_sessions = self.interrupt_terminal_wait = Mock()
-        self.deadline = -math.inf
-        """The time at which the watchdog would kill the work."""
+        self._watchdog = watchdog
         self._timeline = timeline
         self._uncollected_status: int | None = None
         self._got_ctrl_z = False
@@ -113,7 +129,7 @@ class FakeChild:
         return None if self.status is None else exit_code(self.status)
 
     def start(self, environment, *, shares_terminal):
-        assert self.is_killed or self.deadline > self._timeline.now
+        assert self.is_killed or self._timeline.now < self._watchdog.kill_at < math.inf
         self.is_started = True
         self.environment = environment
         self.shares_terminal = shares_terminal
@@ -124,17 +140,8 @@ class FakeChild:
         self._got_ctrl_z = False
         return got_ctrl_z
 
-    def enforce(self, time_left, stop_timeout):
-        left = 0.0 if self.is_killed or self.lost_helper else time_left()
-        if left <= 0:
-            self.is_killed = True
-            self.may_kill = self.kill()
-            return POLL_S
-        self.deadline = self._timeline.now + left
-        if left <= stop_timeout and not self.is_terminated:
-            self.is_terminated = True
-            self.signal(signal.SIGTERM)
-        return min(POLL_S, left if self.is_terminated else left - stop_timeout)
+    def _group(self):
+        return UNUSED_PID
 
     def kill(self):
         return self.signal(signal.SIGKILL)
@@ -163,7 +170,7 @@ class FakeChild:
     def tracked(self):
         return [Process(UNUSED_PID, name, "S", 0, 0, 0) for name in self.background]
 
-    remaining_work = tracked
+    remaining_work = _survivors = tracked
 
     def daemons(self):
         return [Process(UNUSED_PID, name, "S", 0, 0, 0) for name in self.daemon_names]
@@ -309,7 +316,8 @@ class SimulatedRun:
         self.timeline = Timeline()
         self.at = self.timeline.at
         self.events = self.timeline.events
-        self.child = FakeChild(self.timeline)
+        self.watchdog = FakeWatchdog()
+        self.child = FakeChild(self.timeline, self.watchdog)
         self.hold: Any = FakeHold(self.timeline)
         self.suspension = 0.0
         """For how long the run stays suspended after a stop signal."""
@@ -324,6 +332,8 @@ class SimulatedRun:
             "lockd.run.signals.time": time,
             "lockd.run.supervisor.time": time,
             "lockd.run.supervisor.clock": self.timeline.read,
+            "lockd.supervision.kernel.clock": self.timeline.read,
+            "lockd.supervision.killing.terminate": lambda _group, _find: self.child.signal(signal.SIGTERM),
             "lockd.run.execution.Child": self._fork,
             "lockd.run.execution.Signals": SimulatedSignals,
             "lockd.run.execution.describe_work": str,
@@ -334,6 +344,16 @@ class SimulatedRun:
     @property
     def said(self) -> str:
         return "\n".join(self._lines)
+
+    @property
+    def order(self) -> list[str]:
+        """The names of the events, in the order in which they first happened."""
+        return list(self.events)
+
+    @property
+    def grace(self) -> float:
+        """The seconds between SIGTERM and SIGKILL."""
+        return round(self.events["SIGKILL"] - self.events["SIGTERM"], 1)
 
     def receive(self, number: int) -> None:
         """Calls the run's handler for a signal."""

@@ -122,27 +122,30 @@ def test_job_may_run_again_if_a_process_was_killed_during_the_wait_for_the_lock(
 def test_failure_is_recorded_after_an_outage_and_before_the_release(run, error, no_retry):
     run.hold.errors["record_failure"] = error
     run.at(1, run.child.exit, 3)
-    run.at(29.9, run.hold.errors.clear)
+    run.at(30, run.hold.errors.clear)
     assert run.execute(once="v1", no_retry=no_retry) == 3
     assert run.hold.failures == [("exit_code", 3, no_retry)]
-    assert run.events == {"released": 30}
+    assert run.order == ["released"]
+    assert 30 <= run.events["released"] < 32
 
 
-@pytest.mark.parametrize(("no_retry", "released_at"), [(False, 5), (True, 30)])
-def test_signal_ends_the_tries_to_record_a_failure_unless_it_is_final(run, no_retry, released_at):
+@pytest.mark.parametrize(("no_retry", "tries_until"), [(False, 5), (True, 30)])
+def test_signal_ends_the_tries_to_record_a_failure_unless_it_is_final(run, no_retry, tries_until):
     run.hold.errors["record_failure"] = Unavailable()
     run.at(1, run.child.exit, 3)
     run.at(5, run.receive, SIGTERM)
-    run.at(29.9, run.hold.errors.clear)
+    run.at(30, run.hold.errors.clear)
     assert run.execute(once="v1", no_retry=no_retry) == 3
-    assert run.events == {"released": released_at}
+    assert run.order == ["released"]
+    assert tries_until <= run.events["released"] < tries_until + 2
 
 
 def test_stopped_job_does_not_wait_for_the_cluster_to_record_its_failure(run):
     run.hold.errors["record_failure"] = Unavailable()
     run.at(1, setattr, run.child, "lost_helper", "watchdog")
     assert run.execute(**FINAL) == 128 + SIGKILL
-    assert run.events == {"SIGKILL": 1, "released": 1}
+    assert run.order == ["SIGKILL", "released"]
+    assert run.events["released"] == run.events["SIGKILL"]
 
 
 def test_outage_that_outlasts_the_lease_keeps_the_exit_code_and_warns_of_a_repetition(run):

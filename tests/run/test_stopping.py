@@ -1,5 +1,6 @@
 """Tests when `lockd run` stops its command, and that the lock passes on only after the work has ended."""
 
+import re
 from signal import SIGABRT, SIGALRM, SIGKILL, SIGSEGV, SIGTERM, SIGTSTP, SIGTTIN, SIGUSR1
 from unittest.mock import Mock
 
@@ -15,19 +16,33 @@ def test_healthy_command_gets_no_signal_however_long_it_runs(run):
     assert not run.said
 
 
+@pytest.mark.parametrize("ttl", [1, 60])
+def test_watchdog_learns_of_each_renewal_in_time_and_would_kill_within_the_lease(run, ttl):
+    def check_deadlines():
+        now = run.timeline.now
+        assert now < run.watchdog.terminate_at < run.watchdog.kill_at < now + ttl
+
+    run.hold.ttl = ttl
+    for step in range(1, 60):
+        run.at(step * ttl / 20, check_deadlines)
+    run.at(3 * ttl, run.child.exit)
+    assert run.execute() == 0
+
+
 # ---- lost locks
 
 
 @pytest.mark.parametrize(
-    ("ttl", "grace", "sigterm", "sigkill"),
-    [(60, None, 49, 59), (120, None, 109, 119), (6, None, 4.7, 5.7), (60, 20, 39, 59), (10, 20, 4.5, 9.5)],
+    ("ttl", "grace", "granted"), [(60, None, 10), (120, None, 10), (6, None, 1), (60, 20, 20), (10, 20, 5)]
 )
-def test_command_is_dead_before_a_lease_that_is_not_renewed_expires(run, ttl, grace, sigterm, sigkill):
+def test_command_is_dead_before_a_lease_that_is_not_renewed_expires(run, ttl, grace, granted):
     run.on_start.side_effect = lambda: setattr(run.hold, "ttl", ttl)  # Only the grant tells which TTL applies.
     run.child.ignored = {SIGTERM}
     run.at(0, run.hold.stop_renewals)
     assert run.execute(grace=grace) == 75
-    assert run.events == {"SIGTERM": sigterm, "SIGKILL": sigkill, "released": sigkill}
+    assert run.order == ["SIGTERM", "SIGKILL", "released"]
+    assert 0.9 * ttl < run.events["SIGKILL"] < ttl
+    assert run.grace == granted
     assert run.said.count("sending SIGTERM to job") == 1
     assert run.said.endswith("a was lost because it could not be renewed; job was killed")
 
@@ -42,12 +57,16 @@ def test_clean_exit_after_the_sigterm_of_an_expiring_lease_is_no_success(run, op
     assert run.said.endswith("job was terminated because a could not be renewed")
 
 
-@pytest.mark.parametrize(("grace", "within", "sigkill"), [(None, 10, 3.5), (5, 10, 7.5), (20, 10, 12), (None, 1, 3)])
-def test_break_is_confirmed_after_the_command_is_dead_and_before_the_cluster_gives_up(run, grace, within, sigkill):
+@pytest.mark.parametrize(("grace", "within"), [(None, 10), (5, 10), (20, 10), (None, 1)])
+def test_break_is_confirmed_after_the_command_is_dead_and_before_the_cluster_gives_up(run, grace, within):
     run.child.ignored = {SIGTERM}
     run.at(2.5, run.hold.break_within, within)
     assert run.execute(grace=grace, lock_delay=5) == 75
-    assert run.events == {"SIGTERM": 2.5, "SIGKILL": sigkill, "released": sigkill}
+    assert run.order == ["SIGTERM", "SIGKILL", "released"]
+    assert run.events["SIGTERM"] == 2.5
+    assert run.events["released"] < 2.5 + within
+    wanted = grace or 1
+    assert min(wanted, within - 1) <= run.grace <= wanted
     assert run.said.endswith("a was taken away; job was killed")
 
 
@@ -81,12 +100,13 @@ def test_command_that_the_watchdog_has_ended_is_no_success(run, sent):
     ("pause", "lost_at", "is_blamed"), [(25, 40, True), (25, 55, True), (25, 70, False), (18, 30, False)]
 )
 def test_loss_is_blamed_on_a_pause_only_if_that_was_long_and_recent(run, pause, lost_at, is_blamed):
-    run.at(5.01, run.timeline.skip, pause)
+    run.at(5, run.timeline.skip, pause)
     run.at(lost_at, run.hold.lose)
     assert run.execute() == 75
     assert "a was taken away" in run.said
     assert ("did not run for" in run.said) == is_blamed
-    assert (f"did not run for {pause}s" in run.said) == is_blamed
+    reported = [int(seconds) for seconds in re.findall(r"did not run for (\d+)s", run.said)]
+    assert reported == pytest.approx([pause] if is_blamed else [], abs=2)
 
 
 # ---- time limits and notices
@@ -152,7 +172,7 @@ def test_break_is_not_confirmed_while_work_of_another_user_goes_on(run):
     assert run.said.endswith("job kept running, and has now exited")
 
 
-@pytest.mark.parametrize(("gone_at", "release"), [(6.5, {"released": 6.5}), (60, {})])
+@pytest.mark.parametrize(("gone_at", "release"), [(4, {"released": 4}), (60, {})])
 def test_close_option_releases_a_stopped_job_only_if_its_children_have_died(run, gone_at, release):
     run.child.background = ["worker"]
     run.child.ignored = {SIGTERM, SIGKILL}
@@ -195,7 +215,8 @@ def test_crash_stops_what_the_command_has_left_behind(run, status, program):
     run.child.ignored = {SIGTERM}
     run.at(1, run.child.exit, status)
     assert run.execute() == 128 + abs(status) % 128
-    assert run.events == {"SIGTERM": 1.6, "SIGKILL": 2.6, "released": 2.6}
+    assert run.order == ["SIGTERM", "SIGKILL", "released"]
+    assert run.grace == 1
 
 
 @pytest.mark.parametrize(
@@ -265,32 +286,48 @@ def test_daemons_that_outlive_the_lock_are_reported_unless_that_is_intended(run,
 # ---- suspension
 
 
-@pytest.mark.parametrize(("ignored", "stopped_at"), [(set(), 2.2), ({SIGTSTP}, 3.2)])
-def test_command_is_stopped_before_the_run_and_resumed_with_it(run, ignored, stopped_at):
+@pytest.mark.parametrize("ignored", [set(), {SIGTSTP}])
+def test_command_is_stopped_before_the_run_and_resumed_with_it(run, ignored):
     run.child.ignored = ignored
     run.suspension = 10
     run.at(2, run.receive, SIGTSTP)
     run.at(20, run.child.exit)
     assert run.execute() == 0
-    stops = {"SIGTSTP": 2, "SIGSTOP": stopped_at, "suspended": stopped_at}
-    assert run.events == stops | {"SIGCONT": stopped_at + 10, "released": 20}
+    assert run.order == ["SIGTSTP", "SIGSTOP", "suspended", "SIGCONT", "released"]
+    assert run.events["SIGSTOP"] > run.events["SIGTSTP"], "the command needs time to stop its own children"
+    assert run.events["SIGCONT"] == pytest.approx(run.events["suspended"] + run.suspension)
     assert "job is stopped, so a is not being renewed" in run.said
+
+
+def test_command_that_is_slow_to_handle_sigtstp_may_stop_by_itself(run):
+    run.child.ignored = {SIGTSTP}
+    run.at(2, run.receive, SIGTSTP)
+    run.at(2.5, setattr, run.child, "is_stopped", True)
+    run.at(20, run.child.exit)
+    assert run.execute() == 0
+    assert run.events["SIGSTOP"] > 2.5
 
 
 def test_ctrl_z_that_reaches_only_the_command_suspends_the_whole_job(run):
     run.at(2, run.child.press_ctrl_z)
     run.at(5, run.child.exit)
     assert run.execute() == 0
-    assert run.events == {"SIGSTOP": 2.2, "job suspended": 2.2, "SIGCONT": 2.2, "released": 5}
+    assert run.order == ["SIGSTOP", "job suspended", "SIGCONT", "released"]
 
 
 def test_watchdog_has_the_latest_deadline_while_the_run_is_suspended(run):
-    deadlines = []
-    run.child.stop = lambda: deadlines.append(run.child.deadline - run.timeline.now)
+    time_left = []
+
+    def note_time_left():
+        time_left.append(run.watchdog.kill_at - run.timeline.now)
+
+    run.at(0, note_time_left)
+    run.child.stop = note_time_left
     run.at(2, run.receive, SIGTSTP)
     run.at(20, run.child.exit)
     run.execute()
-    assert deadlines == [pytest.approx(59)]
+    at_start, at_suspension = time_left
+    assert at_suspension == pytest.approx(at_start)
 
 
 @pytest.mark.parametrize(("suspension", "is_broken"), [(60, False), (10, True), (58.5, True)])
@@ -308,7 +345,7 @@ def test_suspended_command_is_resumed_within_a_short_lease_even_if_the_cluster_i
     run.at(2, run.receive, SIGTSTP)
     run.at(2.5, run.child.exit)
     assert run.execute() == 0
-    assert run.events["SIGCONT"] == 2.2
+    assert run.order == ["SIGTSTP", "SIGSTOP", "suspended", "SIGCONT", "released"]
 
 
 def test_run_keeps_renewing_if_its_command_cannot_be_stopped(run):
