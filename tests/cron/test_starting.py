@@ -1,14 +1,17 @@
-"""Tests how a turn hands its lock to a run, and what it does if that fails. The cluster and the run are stand-ins."""
+"""Tests how a turn hands its lock to a run, and what it does if that fails.
+
+The node and the client are real. The process of the run is a stand-in, which leaves its ticket for the test to examine.
+"""
 
 import asyncio
 import os
-from concurrent.futures import Future
-from contextlib import nullcontext
+import time
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
 from signal import SIGKILL, SIGTERM
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -16,139 +19,174 @@ from lockd.cron.comment import parse_comment
 from lockd.cron.crontab import CrontabJob
 from lockd.cron.timetable import Due
 from lockd.cron.turn import NOT_RUN, Services, Turn
-from lockd_client import OutcomeUnknown, Unavailable, Unsupported
-from lockd_client._rpc.runs import record_of, refusal_by
+from lockd_client import AsyncLockdClient, Mode, OutcomeUnknown, Unavailable, Unsupported
 from lockd_client._schedules.cron import checked_cron
-from lockd_client.proto import lockd_pb2
-from tests.cron.hosts import KEY
-from tests.cron.schedulers import unix
+from lockd_client.aio_locks import AsyncLock
+from lockd_client.clock import unix_time
+from tests.support.eventually import TIMEOUT_S, async_eventually
+from tests.support.node import running
 
-TOKEN = 7
-TICKET = 8
+pytestmark = pytest.mark.slow_but_first
+
+DAY_S = 86_400
 SUCCEEDS = (True, 0)
 DIES_EARLY = (False, -SIGKILL)
 
 
-def done(result):
-    future: Future[Any] = Future()
-    future.set_result(result)
-    return future
+class FakeProcess:
+    """Stands in for a `lockd run` that exits at once, and records the signals that it is sent."""
+
+    def __init__(self, request, status):
+        self.request = request
+        self.options = dict(argument.partition("=")[::2] for argument in request.arguments[2:])
+        self.signals = []
+        self._status = status
+
+    def send_signal(self, number):
+        self.signals.append(number)
+
+    def wait(self):
+        return self._status
+
+    poll = wait
 
 
 class Host:
-    """Runs turns of the job `a`. `fates` says of each run whether its job starts, and how it exits."""
+    """Runs turns of the daily job `a`, which has just become due. It also serves as their spawner and their log."""
 
-    def __init__(self):
+    has_lost_server = False
+
+    def __init__(self, client):
+        self.client = client
         self.fates = [SUCCEEDS]
+        """For each run, this says whether its job starts, and how it exits."""
         self.runs = []
         self.lines = []
-        self.now = unix(KEY)
-        self.lock = Mock(key=KEY, token=TOKEN, ttl=20, acquire=AsyncMock(), release=AsyncMock())
-        self.lock.detach = AsyncMock(return_value=TICKET)
-        self.client = SimpleNamespace(record_failure=AsyncMock(), unlock=AsyncMock())
-        self.client._lock = Mock(return_value=self.lock)
-        self.spawner = Mock(has_lost_server=False)
+        now = int(unix_time())
+        self.cron = time.strftime("%M %H * * *", time.gmtime(now))
+        self.schedule = checked_cron(self.cron, "UTC")
+        self.time = self.schedule.latest(now)
+        self.key = self.time.key
 
-    def start(self, options="", command="backup --all", **arguments):
-        schedule = checked_cron("0 4 * * *", "UTC")
-        comment = parse_comment(f"a {options}", "0 4 * * *", "UTC")
-        self.job = CrontabJob(line=1, schedule=schedule, command=command, **comment._asdict())
-        connection = Mock(client=lambda: nullcontext(self.client), environment={})
-        log = Mock(say=lambda text, name: self.lines.append(f"{name}: {text}"))
-        due = Due(self.job, schedule.latest(int(unix(KEY))))
-        return Turn(due, Services(connection, self.spawner, log, str), **arguments)
+    def start(self, options="", **arguments):
+        comment = parse_comment(f"a {options}", self.cron, "UTC")
+        self.job = CrontabJob(line=1, schedule=self.schedule, command="backup --all", **comment._asdict())
+        connection: Any = SimpleNamespace(client=lambda: nullcontext(self.client), environment={})
+        spawner: Any = self
+        log: Any = self
+        services = Services(connection, spawner, log, lambda *words: " ".join(("lockd", *words)))
+        return Turn(Due(self.job, self.time), services, **arguments)
 
-    def start_run(self, _name, _key, request, *_):
-        has_started, status = self.fates.pop(0)
-        self.runs.append(Mock(request=request, started=done(has_started), ended=done(status)))
+    def spawn(self, request, files):
+        starts_job, status = self.fates.pop(0)
+        if starts_job:
+            os.write(files.link, f"started {self.key}\n".encode())
+        self.runs.append(FakeProcess(request, status))
         return self.runs[-1]
 
-    @property
-    def specs(self):
-        return [call.args[0] for call in self.client._lock.call_args_list]
+    def say(self, text, name):
+        self.lines.append(f"{name}: {text}")
+
+    def lock_of_other_host(self):
+        return self.client.run_lock("a", cron=self.cron, timezone="UTC", owner="ada")
+
+
+@pytest.fixture(autouse=True)
+def home_and_no_pauses(monkeypatch, tmp_path):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setattr("lockd.cron.turn.RETRY_DELAYS_S", (0, 0))
 
 
 @pytest.fixture
-def host(monkeypatch, tmp_path):
-    host = Host()
-    monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setattr("lockd.cron.turn.JobRun", host.start_run)
-    monkeypatch.setattr("lockd.cron.turn.RETRY_DELAYS_S", (0, 0))
-    monkeypatch.setattr("lockd.cron.turn.unix_time", lambda: host.now)
-    return host
+def host(lockd_async_client):
+    return Host(lockd_async_client)
+
+
+@asynccontextmanager
+async def host_of_cluster_with(**limits):
+    async with running(**limits) as node, AsyncLockdClient(f"127.0.0.1:{node.port}", timeout=TIMEOUT_S) as client:
+        yield Host(client)
 
 
 # ---- the wait
 
 
-@pytest.mark.parametrize(
-    ("options", "blocking", "timeout", "outlasts_outages"),
-    [("", True, -1, False), ("--no-wait", False, -1, False), ("--wait 0.5", True, 0.5, True)],
-)
-async def test_turn_waits_as_its_comment_says_even_for_a_cluster_that_it_has_never_reached(
-    host, options, blocking, timeout, outlasts_outages
-):
-    assert await host.start(options).task == 0
-    host.lock.acquire.assert_awaited_once_with(blocking=blocking, timeout=timeout)
-    assert host.specs[0].outlasts_outages == outlasts_outages
-    assert not host.specs[0].needs_contact
+@pytest.mark.parametrize(("options", "code"), [("", 0), ("--wait 5", 0), ("--wait 0.5", NOT_RUN)])
+async def test_turn_waits_for_a_reader_as_long_as_its_comment_says(host, lockd_server, options, code):
+    async with host.client.lock("a", shared=True):
+        turn = host.start(options)
+        await asyncio.to_thread(lockd_server.until_waiting, "a")
+        await lockd_server.advance_async(2)
+        assert not host.runs
+    assert await turn.task == code
 
 
-@pytest.mark.parametrize(("options", "may_change"), [("", True), ("--ttl 1h", False)])
-async def test_lock_is_exclusive_and_only_a_default_ttl_may_be_fitted_to_the_cluster(host, options, may_change):
-    await host.start(options).task
-    assert host.specs[0].names == (("a", False),)
-    assert host.specs[0].run.has_default_ttl == may_change
-    assert host.client._lock.call_args.kwargs["independent"]
+@pytest.mark.slow
+@pytest.mark.parametrize(("options", "outage"), [("", 20), ("--wait 1h", 90), ("--wait forever", 90)])
+async def test_turn_waits_for_a_cluster_that_it_has_never_reached(host, lockd_server, monkeypatch, options, outage):
+    monkeypatch.setattr("lockd_client._holds.periodic_hold.OUTAGE_S", 60)
+    lockd_server.partition(host.client)
+    turn = host.start(options)
+    await lockd_server.advance_async(outage)
+    assert not turn.task.done()
+    await asyncio.to_thread(lockd_server.heal, host.client)
+    await lockd_server.advance_async(10)
+    assert await turn.task == 0
 
 
-@pytest.mark.parametrize(
-    ("keys", "options", "line"),
-    [
-        ([], "", f"did not run {KEY}: the wait for its lock has ended"),
-        ([""], "", f"did not run {KEY}: ada has held its lock"),
-        (["yesterday"], "", "the run yesterday by ada is still going. To start the job anyway, add --overlap"),
-        (["yesterday"], "--overlap", "must be set on all hosts"),
-        (["yesterday", KEY], "--overlap", f"skipped {KEY}: ada has been running it"),
-    ],
-)
-async def test_turn_that_does_not_get_its_lock_says_whether_another_host_runs_it(host, keys, options, line):
-    host.lock.acquire.return_value = False
-    host.client.holders = AsyncMock(return_value=[Mock(key=key, owner="ada", age=5) for key in keys])
-    assert await host.start(options).task == NOT_RUN
-    assert line in host.lines[0]
+@pytest.mark.parametrize(("options", "advice"), [("", "--overlap"), ("--overlap", "must be set on all hosts")])
+async def test_turn_that_is_blocked_by_an_earlier_run_names_it(host, options, advice):
+    async with host.client.run_lock("a", "yesterday", owner="ada"):
+        assert await host.start(f"--no-wait {options}").task == NOT_RUN
+    (line,) = host.lines
+    assert line.startswith(f"a: did not run {host.key}: the run yesterday by ada is still going")
+    assert advice in line
     assert not host.runs
 
 
-@pytest.mark.parametrize(
-    ("error", "code", "verb"),
-    [
-        (Unavailable(), os.EX_UNAVAILABLE, "did not run"),
-        (refusal_by(record_of(lockd_pb2.Run(succeeded=True), 0)), NOT_RUN, "skipped"),
-    ],
-)
-async def test_refused_turn_is_logged(host, error, code, verb):
-    host.lock.acquire.side_effect = error
-    assert await host.start(extra_run="manual").task == code
-    assert host.lines[0].startswith(f"a: {verb} {KEY}/manual: ")
-    assert host.specs[0].run.extra_run == "manual"
+async def test_turn_is_skipped_while_another_host_runs_it_and_after_that_has_succeeded(host):
+    async with host.lock_of_other_host():
+        assert await host.start("--no-wait").task == NOT_RUN
+    assert await host.start().task == NOT_RUN
+    during, after = host.lines
+    assert during.startswith(f"a: skipped {host.key}: ada has been running it")
+    assert after.startswith(f"a: skipped {host.key}: ")
+    assert not host.runs
+
+
+async def test_extra_run_starts_under_its_own_key_although_the_scheduled_one_has_succeeded(host):
+    async with host.lock_of_other_host():
+        pass
+    assert await host.start(extra_run="manual").task == 0
+    assert [holder.key for holder in await host.client.holders("a")] == [f"{host.key}/manual"]
 
 
 @pytest.mark.parametrize("is_queued", [False, True])
-async def test_turn_whose_wait_is_ended_leaves_its_job_to_other_hosts(host, is_queued):
-    async def wait(**_):
+async def test_turn_whose_wait_is_ended_leaves_its_job_to_other_hosts(host, lockd_server, is_queued):
+    async with host.client.lock("a"):
+        turn = host.start()
         if is_queued:
-            turn.end_wait()
-        await asyncio.sleep(0)
-        return True
-
-    host.lock.acquire = wait
-    turn = host.start()
-    if not is_queued:
+            await asyncio.to_thread(lockd_server.until_waiting, "a")
         turn.end_wait()
-    assert await turn.task == os.EX_TEMPFAIL
-    assert host.lines == [f"a: left {KEY} to the other hosts"]
+        assert await turn.task == os.EX_TEMPFAIL
+        await lockd_server.advance_async(0)
+        assert not (await host.client.get("a")).waiters
+    assert host.lines == [f"a: left {host.key} to the other hosts"]
     assert not turn.has_started
+
+
+async def test_default_ttl_and_the_grace_period_are_fitted_to_the_clusters_limit():
+    async with host_of_cluster_with(ttl_max_ms=100_000) as host:
+        assert await host.start("--grace 60").task == 0
+    assert float(host.runs[0].options["--ttl"]) == 100
+    assert float(host.runs[0].options["--grace"]) == 50
+
+
+async def test_turn_whose_own_ttl_exceeds_the_clusters_limit_is_logged_and_not_run():
+    async with host_of_cluster_with(ttl_max_ms=100_000) as host:
+        assert await host.start("--ttl 1h", extra_run="manual").task == os.EX_UNAVAILABLE
+    assert host.lines[0].startswith(f"a: did not run {host.key}/manual: ")
+    assert not host.runs
 
 
 # ---- the run
@@ -160,9 +198,12 @@ async def test_job_that_has_started_is_neither_repeated_nor_signalled_nor_unlock
     turn = host.start()
     assert await turn.task == code
     assert turn.has_started
-    assert not host.lines
-    host.runs[0].send_signal.assert_not_called()
-    host.client.unlock.assert_not_called()
+    (run,) = host.runs
+    assert not run.signals
+    async with host.client.take_over(int(run.options["--take-over"])):
+        (holder,) = await host.client.holders("a")
+    assert holder.key == host.key
+    assert holder.mode is Mode.EXCLUSIVE
 
 
 @pytest.mark.parametrize(
@@ -170,64 +211,92 @@ async def test_job_that_has_started_is_neither_repeated_nor_signalled_nor_unlock
     [
         ("", "--reason=restore --no-retry"),
         ("--grace 5 --attempts 2 --reason why", "--grace=5.0 --reason=why"),
-        ("--grace 60 --when-asked HUP --close", "--grace=10.0 --when-asked=SIGHUP --close --reason=restore --no-retry"),
+        ("--when-asked HUP --close", "--when-asked=SIGHUP --close --reason=restore --no-retry"),
     ],
 )
-async def test_run_gets_the_ticket_the_latest_command_and_options_that_fit_the_granted_ttl(host, options, arguments):
-    turn = host.start(options)
+async def test_run_gets_the_latest_command_and_the_options_of_its_comment(host, options, arguments):
+    turn = host.start(f"--ttl 20 {options}")
     turn.update(replace(host.job, command="restore"))
     await turn.task
-    common = f"run a --command=restore --take-over={TICKET} --ttl=20 --lock-delay=0.0 --forward-to=all"
-    assert sorted(host.runs[0].request.arguments) == sorted(f"{common} {arguments}".split())
-    assert host.runs[0].request.environment == {"SHELL": "/bin/sh"}
+    (run,) = host.runs
+    ticket = run.options["--take-over"]
+    common = f"run a --command=restore --take-over={ticket} --ttl=20.0 --lock-delay=0.0 --forward-to=all"
+    assert sorted(run.request.arguments) == sorted(f"{common} {arguments}".split())
+    assert run.request.environment == {"SHELL": "/bin/sh"}
 
 
-async def test_shutdown_during_the_handover_lets_the_run_start_and_passes_each_signal_on(host):
-    async def detach(_ttl):
+async def test_shutdown_during_the_handover_lets_the_run_start_and_passes_each_signal_on(host, monkeypatch):
+    detach = AsyncLock.detach
+
+    async def shut_down_at_second_try(lock, ttl):
         if host.runs:
             turn.end_wait()
             turn.send_signal(SIGTERM)
-        return TICKET
+        return await detach(lock, ttl)
 
+    monkeypatch.setattr(AsyncLock, "detach", shut_down_at_second_try)
     host.fates = [DIES_EARLY, SUCCEEDS]
-    host.lock.detach = detach
     turn = host.start()
     assert await turn.task == 0
     turn.send_signal(SIGKILL)
-    assert [call.args[0] for call in host.runs[1].send_signal.call_args_list] == [SIGTERM, SIGKILL]
+    assert [run.signals for run in host.runs] == [[], [SIGTERM, SIGKILL]]
 
 
-@pytest.mark.parametrize(
-    ("response", "limits"),
-    [(True, [2, 2, 2]), (OutcomeUnknown(), [2, 2, 2]), (False, [2, 3, 4]), (Unsupported(), [2, 3, 4])],
-)
-async def test_failed_start_earns_another_attempt_only_if_the_cluster_has_certainly_counted_it(host, response, limits):
+# ---- failed starts
+
+
+@pytest.mark.parametrize("refusal", [None, False, Unsupported()], ids=["recorded", "not recorded", "older cluster"])
+async def test_failed_starts_use_up_no_attempts(host, monkeypatch, refusal):
+    if refusal is not None:
+        monkeypatch.setattr(host.client, "record_failure", AsyncMock(side_effect=[refusal] * 2))
     host.fates = [DIES_EARLY, DIES_EARLY, SUCCEEDS]
-    host.client.record_failure.side_effect = [response] * 2
-    host.client.unlock.side_effect = Unavailable
-    assert await host.start("--attempts 2").task == 0
-    assert [spec.run.attempts for spec in host.specs] == limits
-    assert host.lines == [f"a: could not start {KEY}, and tries again in 0s: lockd run was killed"] * 2
-    host.client.record_failure.assert_awaited_with(TICKET, "not_started")
-    host.client.unlock.assert_awaited_with(TICKET)
+    assert await host.start("--attempts 1").task == 0
+    assert host.lines[:2] == [f"a: could not start {host.key}, and tries again in 0s: lockd run was killed"] * 2
+
+
+@pytest.mark.parametrize("are_responses_lost", [False, True])
+async def test_failed_start_earns_no_attempt_after_another_host_has_used_the_last(
+    host, monkeypatch, are_responses_lost
+):
+    record_failure = host.client.record_failure
+    unlock = host.client.unlock
+
+    def respond(result):
+        if are_responses_lost:
+            raise OutcomeUnknown
+        return result
+
+    async def record(token, cause):
+        return respond(await record_failure(token, cause))
+
+    async def unlock_and_fail_elsewhere(ticket):
+        result = await unlock(ticket)
+        other = host.lock_of_other_host()
+        await other.acquire()
+        await other.release(succeeded=False)
+        return respond(result)
+
+    monkeypatch.setattr(host.client, "record_failure", record)
+    monkeypatch.setattr(host.client, "unlock", unlock_and_fail_elsewhere)
+    host.fates = [DIES_EARLY, SUCCEEDS]
+    assert await host.start("--attempts 1").task == NOT_RUN
+    assert host.lines[-1].startswith(f"a: skipped {host.key}: ")
 
 
 async def test_failed_start_is_not_tried_again_once_the_next_run_is_due(host, monkeypatch):
     monkeypatch.setattr("lockd.cron.turn.RETRY_DELAYS_S", (1, 0))
-    host.now += 86_399
+    monkeypatch.setattr("lockd.cron.turn.unix_time", lambda: host.time.moment + DAY_S - 1)
     host.fates = [DIES_EARLY, SUCCEEDS]
     assert await host.start().task == os.EX_TEMPFAIL
-    assert host.lines == [f"a: did not run {KEY}: lockd run was killed"]
+    assert host.lines == [f"a: did not run {host.key}: lockd run was killed"]
 
 
-async def test_turn_pauses_before_it_tries_again_and_a_shutdown_ends_that_pause(host, monkeypatch):
+async def test_turn_pauses_without_its_lock_before_it_tries_again_and_a_shutdown_ends_that_pause(host, monkeypatch):
     monkeypatch.setattr("lockd.cron.turn.RETRY_DELAYS_S", (3600,))
-    host.lock.detach.side_effect = Unavailable
+    monkeypatch.setattr(AsyncLock, "detach", AsyncMock(side_effect=Unavailable))
     turn = host.start()
-    await asyncio.sleep(0)
+    await async_eventually(lambda: host.lines)
+    assert not await host.client.is_locked("a")
     turn.end_wait()
-    await asyncio.sleep(0)
-    assert turn.task.result() == os.EX_TEMPFAIL
-    assert host.lines[1:] == [f"a: left {KEY} to the other hosts"]
-    host.client.record_failure.assert_awaited_once_with(TOKEN, "not_started")
-    host.lock.release.assert_awaited_once()
+    assert await asyncio.wait_for(turn.task, TIMEOUT_S) == os.EX_TEMPFAIL
+    assert host.lines[1:] == [f"a: left {host.key} to the other hosts"]
