@@ -1,6 +1,6 @@
 """Follows README.md with an installed lockd, in an empty folder.
 
-It runs the page's commands, with one node in place of `make run`. It also runs the commands in the first section of
+It takes the page's first locks, with one node in place of `make run`. It also runs the commands in the first section of
 docs/locks/inspecting.md and the interpreter session in docs/clients/migrating.md. Then it restarts the node, which must
 still have its locks. With --workflows, it follows the first event and the first handover of the workflow guides
 instead, which need the `workflows` extra.
@@ -46,14 +46,14 @@ def start_node(reader: Reader) -> None:
 
 def take_locks(reader: Reader) -> None:
     """Takes the README's locks from the command line, from Python, and with grpcurl if that is installed."""
-    _activate, command = commands(blocks(README, "", "sh")[1])
-    assert "\nbackup " in reader.type(command)
+    _activate, *contenders = commands(blocks(README, "Try it", "sh")[1])
+    assert [reader.type("\n".join(contenders))] == blocks(README, "Try it", "text")
     python, grpcurl = blocks(README, "Take a lock from a program", "sh")
     assert "working with fencing token" in reader.type(python)
-    if reader.has("grpcurl"):
-        assert '"acquired": true' in reader.type(grpcurl)
+    if reader.has("grpcurl") and reader.has("jq"):
+        assert reader.type(grpcurl) == blocks(README, "Take a lock from a program", "text")[1]
     else:
-        sys.stdout.write("Skipping grpcurl, which `make grpcurl` installs.\n")
+        sys.stdout.write("Skipping the example that needs grpcurl and jq, which `make grpcurl` installs.\n")
 
 
 def hand_over(reader: Reader) -> None:
