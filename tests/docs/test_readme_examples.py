@@ -9,8 +9,10 @@ from typing import Any
 
 import pytest
 
+from lockd.testing import InProcessLockd
 from lockd_client import AsyncLockdClient, LockdClient
 from tests.support.cluster import ROOT, Cluster, running
+from tests.support.examples import examples
 
 README, CLIENTS = ROOT / "README.md", ROOT / "pyclient" / "README.md"
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -59,6 +61,15 @@ def test_migration_guide_doctests_pass(here: None) -> None:
         client.close()
 
 
+@pytest.mark.slow
+def test_first_sessions_of_the_guide_print_what_it_shows(lockd_server: InProcessLockd) -> None:
+    text = "".join(sessions(GUIDE)).replace("time.sleep", "advance")
+    test = doctest.DocTestParser().get_doctest(text, {"advance": lockd_server.advance}, GUIDE.name, str(GUIDE), 0)
+    results = doctest.DocTestRunner(verbose=False).run(test, clear_globs=False)
+    test.globs["client"].close()
+    assert results.failed == 0
+
+
 def test_readme_example_runs_and_releases_its_lock(here: None, capsys: pytest.CaptureFixture[str]) -> None:
     (text,) = re.findall(r"^python - <<'EOF'\n(.*?)^EOF$", README.read_text(), re.MULTILINE | re.DOTALL)
     assert re.findall(r"^(?:from|import) (\w+)", text, re.MULTILINE) == ["lockd_client"]  # needs the client alone
@@ -89,13 +100,10 @@ def test_client_examples_run_and_release_their_locks(here: None, capsys: pytest.
     loaded: list[int] = []
     with LockdClient() as client:
         given: dict[str, Any] = {"client": client, "batches": [1, 2], "load": loaded.append}
-        opening: dict[str, Any] = {}
-        exec(code(GUIDE)[0], opening)
-        opening["client"].close()
         exec(guide_example("except LockLost"), given)
         exec(guide_example("progress_within"), given)
         exec(guide_example("def rewrite"), given)
-        exec(guide_example("wait_for_release"), given)
+        exec(examples("reference/limits.md", "The Python client")[0], given)
         assert not list(client.list())
     assert loaded == [1, 2, 1, 2]
     assert capsys.readouterr().out.splitlines()[-2:] == ["host1:8080", "False"]

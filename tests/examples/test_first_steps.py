@@ -1,6 +1,6 @@
 """Follows the first sections of several guides, and compares their listings with examples/."""
 
-import json
+import re
 import runpy
 import sys
 from collections.abc import Iterator
@@ -55,14 +55,15 @@ def test_first_crontab_of_the_guide_passes_the_check(reader: Reader) -> None:
 
 
 @pytest.mark.external
-def test_grpcurl_calls_of_the_guide_take_renew_and_release_a_lock(reader: Reader) -> None:
+def test_grpcurl_calls_of_the_guide_print_what_it_shows(reader: Reader) -> None:
     if not reader.has("grpcurl"):
         pytest.skip("needs grpcurl: make grpcurl")
     reader.type("lockd serve")
-    lock, renew, unlock = (json.loads(reader.type(each)) for each in commands(blocks("clients/grpc.md", "", "sh")[0]))
-    assert lock["acquired"]
-    assert renew["outcome"] == "RENEWED"
-    assert unlock["released"]
+    session = "".join(blocks("clients/grpc.md", "", "console")[:2])
+    script = "\n".join(commands(session)).replace("sleep 3", "lockd wait export")  # A busy machine may need longer.
+    shown = re.sub(r"(?m)^\$ .*\n", "", session)
+    clock = re.compile(r'(?<="clock_ms": ")\d+')
+    assert clock.sub("", reader.run(script)) == clock.sub("", shown)
 
 
 @pytest.mark.slow
