@@ -21,6 +21,8 @@ class Connectivity(Protocol):
     @property
     def reaches_leader(self) -> bool: ...
     @property
+    def voters(self) -> Set[int]: ...
+    @property
     def others(self) -> Set[int]: ...
     @property
     def connected(self) -> Set[int]: ...
@@ -68,12 +70,12 @@ class LeaderlessWarning:
                 f"{alone}: according to {name_nodes(served)}, node {leader} is the leader. Check the link between "
                 f"this node and node {leader} in both directions: the firewalls, the peer port and the MTU"
             )
-        voters = member.others
-        reached = member.connected & voters
-        members = len(voters) + 1
-        if 2 * (len(reached) + 1) <= members:
-            down = ", ".join(map(str, sorted(voters - reached)))
-            count = f"{len(reached) + 1} of {members} nodes"
+        reached = member.connected & member.others
+        unreachable = member.others - reached
+        up = len(member.voters - unreachable)
+        count = f"{up} of {len(member.voters)} nodes"
+        if 2 * up <= len(member.voters):
+            down = ", ".join(map(str, sorted(unreachable)))
             return f"{alone}: it reaches {count}, which is not a quorum; unreachable: {down}"
         if silent := reached - leaders.keys():
             return (
@@ -81,7 +83,7 @@ class LeaderlessWarning:
                 "firewall blocks incoming connections to this node's peer port, and the MTU of the link"
             )
         return (
-            f"no leader, so no lock is granted or released: {len(reached) + 1} of {members} nodes are connected but "
+            f"no leader, so no lock is granted or released: {count} are connected but "
             "cannot elect a leader. If their latency exceeds a few tenths of a second, raise election_timeout_max_ms "
             f"({self._election_max_ms} now) on all nodes"
         )

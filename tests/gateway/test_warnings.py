@@ -48,6 +48,7 @@ def test_disk_usage_is_left_unreported_if_the_data_directory_is_unset_or_missing
 @dataclass
 class Member:
     reaches_leader: bool = False
+    voters: frozenset[int] = frozenset({1, 2, 3})
     others: frozenset[int] = frozenset({2, 3})
     connected: frozenset[int] = field(default_factory=frozenset)
     ignored: frozenset[int] = frozenset()
@@ -64,6 +65,11 @@ def said(member: Member, *moments: float) -> list[str]:
 
 def test_a_connected_learner_does_not_make_a_quorum():
     (line,) = said(Member(connected=frozenset({4})), FIRST_S)
+    assert "reaches 1 of 3 nodes, which is not a quorum" in line
+
+
+def test_learner_does_not_count_itself_towards_the_quorum():
+    (line,) = said(Member(others=frozenset({1, 2, 3}), connected=frozenset({1})), FIRST_S)
     assert "reaches 1 of 3 nodes, which is not a quorum" in line
 
 

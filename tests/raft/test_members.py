@@ -407,6 +407,22 @@ def test_learner_never_starts_an_election():
     assert learner.engine.role == "candidate"
 
 
+@pytest.mark.slow
+def test_learner_reports_no_leader_while_the_quorum_is_lost():
+    cluster = grown()
+    learner = standing_by(cluster)
+    leader = cluster.leader.replica.me
+    for _ in range(30):
+        cluster.run(Timing().election_max / 10)
+        assert learner.replica.leader == leader
+    followers = [cluster.members[id] for id in voters(cluster) if id != leader]
+    for follower in followers:
+        follower.kill()
+    cluster.until(lambda: learner.replica.leader is None)
+    followers[0].boot()
+    cluster.until(lambda: learner.replica.reaches_leader)
+
+
 # -- lost disks
 
 

@@ -163,6 +163,8 @@ class Engine:
             self._cancel_transfer()
         if not self.is_leader and self.journal.joined and not self._abstains:
             self._grant_pre_votes()
+        if not self.is_voter and raft.election_deadline <= self._clock.monotonic():
+            raft.leader = None  # a voter forgets a silent leader when it campaigns, but a learner never campaigns
         is_held_back = not self.is_leader and not self._may_campaign()
         deadline = raft.election_deadline
         if is_held_back:
