@@ -15,7 +15,7 @@ from lockd.wording import shell_command
 log = structlog.get_logger("lockd")
 
 DAY_S = 24 * 3600
-NOTICE_S, NOTICE_MIN_S = 30 * DAY_S, 7 * DAY_S
+NOTICE_S = 30 * DAY_S
 CLIENTS_MAX = 200
 
 UNUSED_S, REPLACED_S = 8 * DAY_S, DAY_S + 3600
@@ -38,12 +38,12 @@ class ExpiringClient:
         certificate = self.certificate
         name = client_name(certificate)
         until = f"{datetime.fromtimestamp(certificate.expires, UTC):%Y-%m-%d %H:%M} UTC"
-        how = "Get a new one from its issuer"
-        if _is_from_lockd(certificate):
-            how = f"Run `{shell_command('certs client', name, '--cluster cluster.yml --renew')}` where the CA's key is"
+        renew = shell_command("certs client", name, "--cluster cluster.yml --renew")
         return (
-            f"the certificate of the client {name} at {certificate.host} is only valid until {until}. {how}. "
-            "Install the new files on that host, and run `lockd status` with them, so that every node sees them."
+            f"the certificate of the client {name} at {certificate.host} is only valid until {until}. "
+            f"Get a new one from its CA. If that is lockd's own, run `{renew}` where the CA's key is. "
+            "Install the new files on the client's host, and restart the programs that use them. "
+            "Then run `lockd status` there, with the new files and the addresses of all nodes."
         )
 
 
@@ -95,10 +95,5 @@ def client_name(certificate: Certificate) -> str:
 
 def _notice_s(certificate: Certificate) -> float:
     """Returns how long before its expiry a certificate is due for renewal."""
-    # Other CAs often issue short-lived certificates, and renew them when a third of the time is left.
-    notice_s = min(NOTICE_S, (certificate.expires - certificate.begins) / 4)
-    return max(notice_s, NOTICE_MIN_S) if _is_from_lockd(certificate) else notice_s
-
-
-def _is_from_lockd(certificate: Certificate) -> bool:
-    return any(name.startswith(CLIENT) for name in certificate.names)
+    # Automatic renewal usually happens when a third of the time is left, and should come before the warning.
+    return min(NOTICE_S, (certificate.expires - certificate.begins) / 4)

@@ -86,12 +86,11 @@ groups:
             restart the process, which would also lose the lines that wait in its memory.
 
       - alert: LockdCallsFail
-        # The second condition keeps a few brief elections from adding up to five minutes.
+        # A failure counts for five minutes, so two brief elections cannot add up to ten.
         expr: >-
           sum by (job) (rate(lockd_calls_total{outcome=~"NO_LEADER|NO_ANSWER|OUTCOME_UNKNOWN|INTERNAL"}[5m]))
           / sum by (job) (rate(lockd_calls_total[5m])) > 0.01
-          and sum by (job) (rate(lockd_calls_total{outcome=~"NO_LEADER|NO_ANSWER|OUTCOME_UNKNOWN|INTERNAL"}[2m])) > 0
-        for: 5m
+        for: 10m
         labels: {severity: page}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.job }} are failing"
@@ -188,9 +187,10 @@ groups:
             {{ $value | humanizeTimestamp }}
           runbook: docs/alerts.md#lockdclientcertificateexpires
           description: >-
-            After that, the client cannot connect. If lockd issued the certificate, run
+            After that, the client cannot connect. Get a new certificate from its CA. If that is lockd's own, run
             `lockd certs client {{ $labels.client }} --cluster cluster.yml --renew` where the CA's key is. Install the
-            new files on the client's host, and run `lockd status` with them, so that every node sees them.
+            new files on the client's host, and restart the programs that use them. Then run `lockd status` there, with
+            the new files and the addresses of all nodes.
 
       - alert: LockdNodeNearlyFull
         # Run records and the manifest have alerts of their own.

@@ -7,7 +7,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from lockd.access.expiring_clients import DAY_S, ExpiringClients
+from lockd.access.expiring_clients import DAY_S, ExpiringClient, ExpiringClients
 from lockd.pki.names import CLIENT
 from lockd.serving.identity import Certificate
 from lockd_client import LockdClient
@@ -47,12 +47,28 @@ def test_short_lived_certificate_of_another_ca_is_due_in_its_last_quarter(hours:
 
 
 @pytest.mark.parametrize(
-    ("lifetime", "days", "is_due"), [(365, 31, False), (365, 29, True), (30, 8, False), (30, 7.2, True), (5, 5, True)]
+    ("lifetime", "days", "is_due"),
+    [
+        (365, 31, False),
+        (365, 29, True),
+        (30, 8, False),
+        (30, 7.2, True),
+        (7, 7, False),
+        (1, 0.3, False),
+        (1, 0.2, True),
+    ],
 )
-def test_notice_is_a_quarter_of_the_lifetime_between_7_and_30_days(lifetime: int, days: float, is_due: bool) -> None:
+def test_notice_is_a_quarter_of_the_lifetime_and_at_most_30_days(lifetime: int, days: float, is_due: bool) -> None:
     clients = ExpiringClients(lambda: 0)
     clients.note(certificate(days, lifetime=lifetime))
     assert bool(clients.current()) == is_due
+
+
+def test_advice_is_the_same_for_every_ca_and_includes_a_restart() -> None:
+    with_urn = ExpiringClient(certificate(5))
+    without_urn = ExpiringClient(Certificate("jobs", expires=5 * DAY_S, host="a"))
+    assert with_urn.message == without_urn.message
+    assert "restart the programs" in with_urn.message
 
 
 def test_renewal_is_advised_only_if_the_ca_outlasts_the_certificate() -> None:
@@ -71,7 +87,7 @@ def test_certificates_are_noticed_on_every_port_and_a_restricted_caller_sees_onl
         secured = cluster.secured
         contexts = {name: ssl.create_default_context(cafile=secured.authority.ca) for name in ("grpc", "http", "redis")}
         for name, context in contexts.items():
-            context.load_cert_chain(*secured.authority.client(name, days=5))
+            context.load_cert_chain(*secured.authority.expiring_client(name))
         plain = socket.create_connection(("127.0.0.1", cluster.redis_ports[1]), TIMEOUT_S)
         with contexts["redis"].wrap_socket(plain, server_hostname="127.0.0.1") as redis:
             redis.sendall(f"AUTH {secured.secret('ci')}\r\n".encode())

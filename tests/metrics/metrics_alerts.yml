@@ -166,6 +166,16 @@ tests:
     promql_expr_test:
       - {expr: 'max_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h, exp_samples: []}
 
+  - name: calls fail in a burst every third minute
+    interval: 1m
+    input_series:
+      - {series: 'lockd_calls_total{job="lockd", instance="db2", outcome="GRANTED"}', values: '0+20x17'}
+      - {series: 'lockd_calls_total{job="lockd", instance="db2", outcome="NO_LEADER"}', values: '0x2 30x2 60x2 90x2 120x2 150x2'}
+    promql_expr_test:
+      - expr: 'count(ALERTS{alertname="LockdCallsFail", alertstate="firing"})'
+        eval_time: 15m
+        exp_samples: [{labels: '{}', value: 1}]
+
   - name: a node that catches up counts old expiries
     interval: 30s
     input_series:

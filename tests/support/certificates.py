@@ -1,6 +1,8 @@
 """Creates CA, node and client certificates as files for tests."""
 
+from datetime import timedelta
 from pathlib import Path
+from unittest.mock import patch
 
 from lockd.pki.x509 import Pair, make_ca, make_client, make_node
 
@@ -29,3 +31,8 @@ class CertificateAuthority:
 
     def client(self, name: str, *, days: float = 30) -> tuple[Path, Path]:
         return write(self.folder, f"client-{name}", make_client(self.pair, name, days=days))
+
+    def expiring_client(self, name: str) -> tuple[Path, Path]:
+        """Writes a client certificate that is valid for a year, of which five days are left."""
+        with patch("lockd.pki.x509.CLOCK_SKEW", timedelta(days=360)):
+            return self.client(name, days=5)

@@ -45,7 +45,7 @@ def change_leader(hosts: Hosts, prometheus: Prometheus) -> None:
 def use_expiring_certificate(hosts: Hosts, prometheus: Prometheus) -> None:
     as_client = "LOCKD_CERT=pki/client-jobs.crt LOCKD_KEY=pki/client-jobs.key"
     with prometheus.allowing({"LockdClientCertificateExpires"}):
-        shell(hosts, "lockd certs client jobs --cluster cluster.yml --days 5")
+        hosts.secured.authority.expiring_client("jobs")
         shell(hosts, f"{as_client} lockd run job -- true")
         for command in re.findall(r"`(.*?)`", prometheus.wait_for("LockdClientCertificateExpires")):
             shell(hosts, f"{as_client} {command}")

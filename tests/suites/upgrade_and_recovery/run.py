@@ -124,7 +124,7 @@ def main() -> None:
         maintain(hosts, prometheus, contests, STEPS)
         with prometheus.allowing(TRUE_ALERTS[procedures.restore]):
             recover(hosts, contests, processes)
-            prometheus.let_pass(60)
+            prometheus.let_pass(150)  # LockdCallsFail outlasts the last failure by five minutes.
         for name in sorted(TRUE_ALERTS[procedures.restore]):
             prometheus.wait_for_end(name)
     shrink(folder / "new-cluster")
