@@ -93,6 +93,40 @@ async def test_grpc_newcomer_may_release_and_take_a_free_lock_but_not_wait(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("limit", ["connections_max", "streams_max"])
+async def test_stream_may_wait_beside_idle_clients_until_only_the_spare_room_is_left(
+    limit: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(long_calls, "SPARE_CONNECTIONS", 1)
+    monkeypatch.setattr("lockd.server.services.stream.SPARE_STREAMS", 1)
+    async with running(**{limit: LIMIT}) as node, AsyncExitStack() as stack:  # type: ignore[arg-type]  # both are limits
+        await node.lock("db")
+        await stack.enter_async_context(crowd(node, pb.LockRequest(name="db")))
+        reasons = []
+        for _ in range(LIMIT - ROOM - 1):
+            stream = StreamClient(LockServiceStub(await stack.enter_async_context(node.connect())).Stream())
+            await stream.send(pb.Operation(id=1, lock=WAIT))
+            await stack.enter_async_context(stream)
+            reasons.append((await stream.result()).error.reason)
+        assert reasons == ["", ""]
+        async with node.stream(pb.Operation(id=1, lock=WAIT)) as last:
+            assert (await last.result()).error.reason == "NODE_FULL"
+
+
+@pytest.mark.slow
+async def test_waiters_leave_a_stream_for_a_holder_with_the_same_identity() -> None:
+    """One caller may have 128 of 144 streams, so its share runs out before the node does."""
+    async with running(streams_max=144) as node, AsyncExitStack() as stack:
+        token = (await node.lock("db")).token
+        for _ in range(127):
+            waiter = await stack.enter_async_context(node.stream(pb.Operation(id=1, lock=WAIT)))
+            result = await waiter.result()
+        assert result.error.reason == "NODE_FULL"
+        async with node.stream(pb.Operation(id=1, unlock=pb.UnlockRequest(token=token))) as holder:
+            assert (await holder.result()).unlock.outcome == pb.RELEASED
+
+
+@pytest.mark.slow
 async def test_holders_may_use_the_reserve_except_for_the_spare_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(long_calls, "SPARE_CONNECTIONS", LIMIT - ROOM - 1)
     share = pb.Operation(id=1, lock=pb.LockRequest(name="db", wait_ms=-1, mode=pb.SHARED))

@@ -8,7 +8,7 @@ from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
 
 SPARE_CONNECTIONS = 8
-"""This much of the reserve is kept even while nobody waits, so that `lockd status` and health checks can connect."""
+"""Even streams must leave this much of the reserve free, so that `lockd status` and health checks can connect."""
 
 
 def room_for_waits(limit: int) -> int:

@@ -1,5 +1,6 @@
 """Provides the basic limit checks, and pools of slots in which a heavy user must leave some for other callers."""
 
+import math
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -37,6 +38,11 @@ class FairSlots:
         self._name, self._size = name, size
         self._taken: Counter[str] = Counter()
         self._count = 0
+
+    def available(self, key: str) -> int:
+        """Returns how many more slots the caller can take before it has reached its fair share."""
+        free = self._size - self._count
+        return max(0, math.ceil((SHARE * free - self._taken[key]) / (SHARE + 1)))
 
     @contextmanager
     def slot(self, key: str) -> Iterator[None]:
