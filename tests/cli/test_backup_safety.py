@@ -23,6 +23,7 @@ from tests.cli.backups import SAMPLE, Node, with_head
 from tests.cli.command import NOWHERE, Process, run
 from tests.client.fake_node import Fail
 from tests.support.eventually import TIMEOUT_S
+from tests.support.examples import blocks
 
 
 @pytest.fixture
@@ -149,6 +150,20 @@ def test_backup_keeps_a_previous_one_with_data_that_it_lacks(
     assert warning in first.stderr
     assert f"kept as {file}.kept-" in first.stderr
     assert (file.read_bytes(), contents(file.parent)) == (node.backup, sorted([old, node.backup]))
+
+
+@pytest.mark.slow
+def test_documented_listing_shows_when_each_hourly_or_kept_backup_was_taken(node: Node, tmp_path: Path):
+    """The cluster is lost after 10:00, and the next backup takes the name of the oldest one."""
+    newest, oldest = "2030-03-02 10:00:00 UTC", "2030-03-01 11:00:00 UTC"
+    for name, taken in ("lockd-10.backup", newest), ("lockd-11.backup", oldest):
+        (tmp_path / name).write_bytes(b"".join(with_head(cluster_id="00000000000000ab", taken=taken)))
+    assert backup([node], tmp_path / "lockd-11.backup").exit_code == 0
+    (listing,) = blocks("operations/backup.md", "Choose a backup", "sh")
+    script = listing.replace("/backups", str(tmp_path)).replace("lockd ", f"{sys.executable} -m lockd ")
+    needed, _, kept = subprocess.check_output(["sh", "-ec", script], text=True, timeout=TIMEOUT_S).splitlines()
+    assert newest in needed
+    assert oldest in kept
 
 
 @pytest.mark.parametrize("exists", [True, False])
