@@ -59,7 +59,7 @@ def no_quorum(up: int, total: int) -> str:
 
 def nodes_up(up: int, total: int) -> str:
     """Says how many nodes are running, as in `1 of 3 nodes is up`."""
-    return f"{up} of {counted(total, 'node')} {'is' if up == 1 else 'are'} up"
+    return f"1 of {counted(total, 'node')} is up" if up == 1 else f"{up} of {total} nodes are up"
 
 
 def shorten_grpc_error(error: str) -> str:

@@ -184,6 +184,16 @@ def _connection_advice(error: str) -> str:
         return "Correct the port in --endpoint, LOCKD_ENDPOINTS or client.toml."
     if "refused" in error:
         return "Check that lockd is running on that host (systemctl status lockd) and listening on this address."
+    if "certificate has expired" in error:
+        return (
+            "Renew the node's certificate (lockd certs node --cluster cluster.yml --id ID --renew), or replace the CA "
+            "if that has expired: see docs/operations/security.md#renewing."
+        )
+    if "this client's certificate" in error:
+        return (
+            "If this client's certificate has expired or is from another CA, get a new one (lockd certs client NAME "
+            "--cluster cluster.yml --renew). If the node's log warns of too many connections, follow its advice."
+        )
     if "connections_max" in error:
         return (
             "If the node's log warns of too many connections, follow its advice. Otherwise pass this cluster's CA "

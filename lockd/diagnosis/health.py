@@ -68,6 +68,8 @@ def why_no_leader(answers: tuple[StatusResult, ...]) -> str:
         return "no node answered: check that lockd is running, and that the addresses are right"
     if is_in_grace(answers):
         return "there is no leader until the grace period of the restore is over"
+    if not up:
+        return f"there is no leader: {nodes_up(up, total)}"
     if not no_quorum(up, total) and no_quorum(up - len(found.uncounted), total):
         return f"there is no leader: {nodes_up(up, total)}, but {named_nodes(found.uncounted)} cannot vote"
     return no_quorum(up, total) or f"there is no leader, although {nodes_up(up, total)}"

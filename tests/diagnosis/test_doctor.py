@@ -9,6 +9,8 @@ import pytest
 from lockd.diagnosis import findings
 from lockd.diagnosis.health import StatusResult
 from lockd_client import Member, Status
+from lockd_client._rpc.channels import _never_sent
+from lockd_client._rpc.credentials import Pem
 from tests.cli.command import run
 from tests.cli.statuses import GIB, PLACES, WELL, status
 from tests.client.fake_node import FakeNode
@@ -27,6 +29,20 @@ def found(*changed: Status) -> list[str]:
 
 def test_doctor_finds_no_problems_in_a_healthy_cluster():
     assert found() == []
+
+
+@pytest.mark.parametrize(
+    ("error", "command"),
+    [
+        ("Tls handshake failed: CERTIFICATE_VERIFY_FAILED: certificate has expired", "lockd certs node"),
+        ("Socket closed", "lockd certs client"),
+    ],
+)
+def test_doctor_advises_renewal_for_an_expired_certificate(error: str, command: str):
+    failure = _never_sent("db1:2080", error, Pem(b"ca", b"cert", b"key"))
+    (finding,) = findings.diagnose((StatusResult("db1:2080", None, failure.details),))
+    assert command in finding.do
+    assert "--cacert" not in finding.do
 
 
 def test_doctor_reports_nodes_waiting_to_be_added():

@@ -43,6 +43,14 @@ def test_missing_leader_is_reported_without_promising_an_election() -> None:
     assert why_no_leader((asked(90, role="joining"),)) == "there is no leader, although 1 of 1 node is up"
 
 
+def test_learner_whose_only_voter_is_down_explains_the_missing_leader() -> None:
+    status = asked(90, role="follower").status
+    assert status is not None
+    voter = Member(node_id=1, part="votes", address="db1:2080", connected=False)
+    answer = StatusResult("db2:2080", replace(status, members=(voter,)))
+    assert why_no_leader((answer,)) == "there is no leader: 0 of 1 nodes are up"
+
+
 def test_node_without_tls_has_no_expiry_warning() -> None:
     assert expiring((StatusResult("db2:2080", status_of(lockd_pb2.StatusResponse(node_id=2))),), None) == []
 

@@ -154,12 +154,13 @@ class Server:
             health.cancel()
 
     def _warn_of_expiry(self) -> None:
-        """Logs a daily warning while the certificate is about to expire."""
+        """Logs a daily warning while the certificate is about to expire or has expired."""
         now = time.time()
         left = self._health.certificate_expires - now
         if left < EXPIRES_SOON.total_seconds() and now >= self._remind_at:
             self._remind_at = now + DAY_S
-            log.warning("the certificate is due for renewal: replace tls_cert and tls_key", days_left=int(left / DAY_S))
+            problem = "is due for renewal" if left > 0 else "has expired"
+            log.warning(f"the certificate {problem}: replace tls_cert and tls_key", days_left=int(left / DAY_S))
 
     def _warn_of_full_ports(self) -> None:
         """Logs an hourly warning while a port is near its limit on connections."""

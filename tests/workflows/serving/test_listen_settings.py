@@ -65,6 +65,16 @@ async def test_service_logs_and_exports_the_expiry_of_its_certificate(tmp_path: 
 
 
 @pytest.mark.slow
+async def test_service_logs_that_its_certificate_has_expired(tmp_path: Path) -> None:
+    cert, key = CertificateAuthority(tmp_path / "pki").node(1, days=-1)
+    with capture_logs() as lines:
+        async with serving(tmp_path, place={"tls_cert": str(cert), "tls_key": str(key)}):
+            await async_eventually(lambda: any("tls_cert" in line["event"] for line in lines))
+    (warning,) = (line for line in lines if "tls_cert" in line["event"])
+    assert warning["event"] == "the certificate has expired: replace tls_cert and tls_key"
+
+
+@pytest.mark.slow
 def test_a_certificate_is_replaced_while_the_service_runs(tmp_path: Path) -> None:
     old, new = CertificateAuthority(tmp_path / "old"), CertificateAuthority(tmp_path / "new")
     cert, key = old.node(1)
