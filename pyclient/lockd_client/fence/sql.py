@@ -135,7 +135,7 @@ def _require_session(given: Any) -> None:
         raise InvalidArgument(
             f"connection must be a SQLAlchemy Connection or Session, not {type(given).__module__}."
             f"{type(given).__name__}. With SQLAlchemy's asyncio API, use run_sync(). With Django or a driver's own "
-            "connection, run the statement in docs/locks/fencing.md#in-plain-sql instead"
+            "connection, only an exclusive lock can be checked: see docs/locks/fencing.md#in-plain-sql"
         )
 
 

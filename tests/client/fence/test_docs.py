@@ -18,7 +18,7 @@ from tests.client.fence.resources import put_to_asgi
 from tests.support.cluster import running
 from tests.support.examples import examples
 
-IMPORTS, _DJANGO, SQL, FILE, REQUEST, SERVICE, STRICT, ERRORS, SLOT = examples("locks/fencing.md")
+_DJANGO, SQL, FILE, REQUEST, SERVICE, STRICT, ERRORS, SLOT = examples("locks/fencing.md")
 
 
 async def answer(scope: Scope, receive: Receive, send: Send) -> None:
@@ -49,7 +49,7 @@ def names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     tables, transaction = SQL.replace("execute(...)", "execute(done)").split("\n\n", 2)[1:]
     with running(tmp_path / "node", size=1) as cluster:
         monkeypatch.setenv("LOCKD_ENDPOINTS", cluster.nodes[1].endpoint)
-        exec(IMPORTS + SQL.partition("\n\n")[0] + "\n" + tables, names)
+        exec(SQL.partition("\n\n")[0] + "\n" + tables, names)
         names["metadata"].create_all(engine)
         exec(transaction, names)
         with LockdClient() as client, client.lock("nightly-report") as names["lock"]:

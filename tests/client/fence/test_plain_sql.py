@@ -1,27 +1,42 @@
 """Runs the plain SQL of docs/locks/fencing.md on real databases: from a driver, from Django and from a shell."""
 
+import importlib
 import json
+import re
 import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from types import ModuleType
 
 import pytest
 from sqlalchemy import create_engine
 from sqlalchemy.engine import Connection, Engine
-from sqlalchemy.exc import IntegrityError, OperationalError
+from sqlalchemy.exc import DBAPIError, OperationalError
 from sqlalchemy.pool import NullPool
 
 from lockd_client.fence import StaleToken
 from tests.client.fence.resources import FENCE, wait_until_one_waits
 from tests.support.eventually import TIMEOUT_S
-from tests.support.examples import blocks
+from tests.support.examples import blocks, section
 
 SECTION = ("locks/fencing.md", "In a database")
-STANDARD, MYSQL = (block.strip().split("\n\n") for block in blocks(*SECTION, "sql"))
+STANDARD, MYSQL = (re.findall(r"\w[^;]*;", block) for block in blocks(*SECTION, "sql"))
+SCRIPTS = dict(zip(("postgresql", "mysql", "sqlite"), blocks(*SECTION, "sh"), strict=True))
 HIGHEST = 2**53 - 1
-REJECTED = (IntegrityError, StaleToken)
+
+REJECTED = (DBAPIError, StaleToken)
+STALE_ERROR = "token is stale|violates not-null|NOT NULL constraint failed|BIGINT UNSIGNED value is out of range"
+
+MYSQL_SERVERS = ["mariadb", "mysql57", "mysql8"]
+DATABASES = ["sqlite", "postgresql", *MYSQL_SERVERS]
+SQL_MODES = [
+    ("sqlite", None),
+    ("postgresql", None),
+    *((server, mode) for server in MYSQL_SERVERS for mode in ("TRADITIONAL", "")),
+]
 
 DJANGO_PROJECT = """
 import json, sys
@@ -46,16 +61,57 @@ class Order(models.Model):
 Check = Callable[[Connection, str, int], None]
 
 
+@pytest.fixture(scope="module")
+def mysql_server() -> ModuleType:
+    """Returns the module that starts MySQL. Unlike the fence, it needs SQLAlchemy 2."""
+    pytest.importorskip("sqlalchemy", minversion="2")
+    return importlib.import_module("tests.workflows.mysql_server")
+
+
+def serve_mysql(mysql_server: ModuleType, program: Path, *options: str) -> Iterator[str]:
+    """Runs a MySQL server, and yields the URL of an empty database."""
+    with mysql_server.running(program, *options) as server:
+        url = f"mysql+pymysql://root@127.0.0.1:{server.port}/"
+        with create_engine(url, poolclass=NullPool).begin() as connection:
+            connection.exec_driver_sql("CREATE DATABASE guarded")
+            socket = connection.exec_driver_sql("SELECT @@socket").scalar()
+        yield f"mysql+pymysql://root@/guarded?unix_socket={socket}&ssl_disabled=true"
+
+
+@pytest.fixture(scope="module")
+def mysql8(mysql_server: ModuleType) -> Iterator[str]:
+    if not mysql_server.PROGRAM.exists():
+        pytest.skip("MySQL 8 is not installed: run `make mysql8`, or set MYSQLD")
+    yield from serve_mysql(mysql_server, mysql_server.PROGRAM)
+
+
+@pytest.fixture(scope="module")
+def mysql57(mysql_server: ModuleType) -> Iterator[str]:
+    program = mysql_server.PROGRAM_57
+    if not program.exists():
+        pytest.skip("MySQL 5.7 is not installed: run `make mysql57`, or set MYSQLD57")
+    yield from serve_mysql(mysql_server, program, f"--lc-messages-dir={program.parents[1]}/share/mysql")
+
+
 def statements(engine: Engine) -> list[str]:
-    """Returns the page's CREATE TABLE and INSERT for a database."""
+    """Returns the page's CREATE TABLE for a database, followed by the statements of its transaction."""
     return MYSQL if engine.name == "mysql" else STANDARD
 
 
+def insert_for(engine: Engine) -> str:
+    return next(statement for statement in statements(engine) if statement.startswith("INSERT"))
+
+
 def plain_sql(connection: Connection, name: str, token: int) -> None:
-    _, insert = statements(connection.engine)
+    insert = insert_for(connection.engine)
     if connection.engine.name == "sqlite":
         insert = insert.replace("%s", "?")
     connection.exec_driver_sql(insert, (name, token))
+
+
+def is_shipped(engine: Engine) -> bool:
+    with engine.connect() as connection:
+        return bool(connection.exec_driver_sql("SELECT shipped FROM orders").scalar())
 
 
 def commit(engine: Engine, check: Check, token: int, name: str = "orders") -> None:
@@ -79,12 +135,25 @@ def engine(database: str) -> Iterator[Engine]:
     execute(engine, "DROP TABLE lockd_fence", "DROP TABLE orders")
 
 
+@pytest.fixture
+def sql_mode(request: pytest.FixtureRequest, engine: Engine) -> Iterator[None]:
+    """Sets the SQL mode of new connections, unless the parameter is None."""
+    if request.param is None:
+        yield
+        return
+    execute(engine, f"SET GLOBAL sql_mode = '{request.param}'")
+    yield
+    execute(engine, "SET GLOBAL sql_mode = DEFAULT")
+
+
+in_every_mode = pytest.mark.parametrize(("database", "sql_mode"), SQL_MODES, indirect=True)
 both_directions = pytest.mark.parametrize(
     ("first", "second"), [(plain_sql, plain_sql), (plain_sql, FENCE.check), (FENCE.check, plain_sql)]
 )
 
 
 @both_directions
+@pytest.mark.parametrize("database", DATABASES, indirect=True)
 @pytest.mark.parametrize("creator", ["page", "SqlFence"])
 def test_former_holder_is_rejected_and_an_equal_or_higher_token_is_accepted(engine, creator, first, second):
     if creator == "SqlFence":
@@ -92,23 +161,48 @@ def test_former_holder_is_rejected_and_an_equal_or_higher_token_is_accepted(engi
         FENCE.table.create(engine)
     for token in (9, 10, HIGHEST):
         commit(engine, first, token)
-        with pytest.raises(REJECTED):
+        with pytest.raises(REJECTED, match=STALE_ERROR):
             commit(engine, second, token - 1)
         commit(engine, second, token)
     for other in ("Orders", "orders ", "órders"):
         commit(engine, first, 2, other)
-        with pytest.raises(REJECTED):
+        with pytest.raises(REJECTED, match=STALE_ERROR):
             commit(engine, second, 1, other)
 
 
-@pytest.mark.parametrize("database", ["mariadb"], indirect=True)
-def test_former_holder_is_rejected_without_strict_mode(engine):
-    """Without strict mode, other statements store 0 in place of NULL."""
-    commit(engine, plain_sql, 7)
-    with engine.begin() as connection:
-        connection.exec_driver_sql("SET sql_mode = ''")
-        with pytest.raises(IntegrityError):
-            plain_sql(connection, "orders", 5)
+@in_every_mode
+@pytest.mark.parametrize("stale", ["orders", "stock"])
+def test_transaction_that_checks_two_locks_at_once_fails_if_either_token_is_stale(engine, sql_mode, stale):
+    """Without strict mode, MySQL would store 0 if an INSERT of several rows assigned NULL."""
+
+    def ship(token: int) -> None:
+        rows = f"('orders', {token}), ('stock', {token})"
+        transaction = [statement.replace("(%s, %s)", rows) for statement in statements(engine)[1:]]
+        execute(engine.execution_options(isolation_level="AUTOCOMMIT"), *transaction)
+
+    commit(engine, plain_sql, 7, stale)
+    with pytest.raises(DBAPIError, match=STALE_ERROR):
+        ship(6)
+    assert not is_shipped(engine)
+    ship(7)
+    assert is_shipped(engine)
+
+
+@pytest.mark.parametrize(
+    ("database", "row"),
+    [("postgresql", "PostgreSQL"), ("mariadb", "MariaDB"), ("mysql57", "MySQL"), ("mysql8", "MySQL")],
+    indirect=["database"],
+)
+def test_idle_timeout_rolls_back_a_frozen_holder_and_admits_the_next(engine, row):
+    (timeout,) = re.findall(rf"^\| {row} \| `(.*?)`", section(*SECTION), re.MULTILINE)
+    with engine.connect() as frozen:
+        plain_sql(frozen, "orders", 7)
+        frozen.exec_driver_sql("UPDATE orders SET shipped = true")
+        frozen.exec_driver_sql(timeout.replace("30", "1"))  # This comes last, so that a stall cannot trigger it early.
+        commit(engine, plain_sql, 8)
+        with pytest.raises(DBAPIError):
+            frozen.exec_driver_sql("COMMIT")
+    assert not is_shipped(engine)
 
 
 @both_directions
@@ -121,7 +215,8 @@ def test_concurrent_transaction_waits_for_the_commit_and_then_sees_its_token(eng
             waiting = thread.submit(commit, engine, second, late)
             wait_until_one_waits(engine)
         if late < early:
-            assert isinstance(waiting.exception(), REJECTED)
+            with pytest.raises(REJECTED, match=STALE_ERROR):
+                waiting.result()
         else:
             assert waiting.exception() is None
 
@@ -145,38 +240,61 @@ def assert_only_the_latest_holder_ships(engine: Engine, command: list[str], erro
         commit(engine, FENCE.check, mark)
         done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
         assert (done.returncode == 0) == is_accepted, done.stderr
-        assert (error in done.stderr.lower()) != is_accepted
-        with engine.connect() as connection:
-            assert connection.exec_driver_sql("SELECT shipped FROM orders").scalar() == is_accepted
+        assert bool(re.search(error, done.stderr)) != is_accepted
+        assert is_shipped(engine) == is_accepted
     with pytest.raises(StaleToken):
         commit(engine, FENCE.check, 1)
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("database", ["sqlite", "postgresql", "mariadb", "mysql8"], indirect=True)
 def test_django_example_writes_only_with_the_latest_token(engine, lockd_server):
     url = engine.url
     backend = "sqlite3" if engine.name == "sqlite" else engine.name
     host = url.query.get("host") or url.query.get("unix_socket")
     settings = {"ENGINE": f"django.db.backends.{backend}", "NAME": url.database, "USER": url.username, "HOST": host}
     program = DJANGO_PROJECT + blocks(*SECTION, "python")[0]
-    command = [sys.executable, "-c", program, json.dumps(settings), statements(engine)[1]]
-    assert_only_the_latest_holder_ships(engine, command, "django.db.utils.integrityerror")
+    command = [sys.executable, "-c", program, json.dumps(settings), insert_for(engine)]
+    assert_only_the_latest_holder_ships(engine, command, "django.db.utils.IntegrityError")
+
+
+@pytest.fixture
+def script(engine: Engine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Returns the page's script with the test database in place of `shop`. Each server gets its own client.
+
+    The client's configuration file tells it to ignore errors, which the script must override.
+    """
+    script, query = SCRIPTS[engine.name], engine.url.query
+    client = script.split()[0]
+    if not shutil.which(client):
+        pytest.skip(f"needs {client}")
+    if engine.name == "sqlite":
+        return script.replace("shop.db", str(engine.url.database))
+    config = tmp_path / "client.conf"
+    if engine.name == "postgresql":
+        config.write_text("\\set ON_ERROR_STOP off\n\\set ON_ERROR_ROLLBACK on\n")
+        monkeypatch.setenv("PSQLRC", str(config))
+        return script.replace("shop", f"-h {query['host']} -U lockd postgres")
+    with engine.connect() as connection:
+        installation = connection.exec_driver_sql("SELECT @@basedir").scalar()
+    config.write_text(f"[mysql]\nforce\nuser=root\nsocket={query['unix_socket']}\n")
+    return script.replace("shop", "guarded").replace("mysql", f"{installation}/bin/mysql --defaults-file={config}")
 
 
 @pytest.mark.external
-def test_shell_example_writes_only_with_the_latest_token(engine, lockd_server):
-    query = engine.url.query
-    client = {
-        "postgresql": f"psql -v ON_ERROR_STOP=1 -h {query.get('host')} -U lockd postgres",
-        "mysql": f"mysql --no-defaults -S {query.get('unix_socket')} -u root guarded",
-        "sqlite": f"sqlite3 -bail {engine.url.database}",
-    }[engine.name]
-    if not shutil.which(client.split()[0]):
-        pytest.skip(f"needs {client.split()[0]}")
-    (script,) = blocks(*SECTION, "sh")
-    values = ("'orders'", "$LOCKD_FENCE")
-    for old, new in (("psql -v ON_ERROR_STOP=1 shop", client), (STANDARD[1] % values, statements(engine)[1] % values)):
-        assert old in script
-        script = script.replace(old, new)
+@in_every_mode
+def test_shell_example_writes_only_with_the_latest_token(engine, sql_mode, script, lockd_server):
     command = [sys.executable, "-m", "lockd", "run", "orders", "--", "sh", "-c", script]
-    assert_only_the_latest_holder_ships(engine, command, "null")
+    assert_only_the_latest_holder_ships(engine, command, STALE_ERROR)
+
+
+@pytest.mark.parametrize("database", MYSQL_SERVERS, indirect=True)
+def test_mysql_command_commits_no_stale_write_from_a_sourced_file(engine, script, tmp_path):
+    command, *transaction, end = script.replace("$LOCKD_FENCE", "6").splitlines()
+    (tmp_path / "ship.sql").write_text("\n".join(transaction))
+    commit(engine, plain_sql, 7)
+    sourcing = f"{command}\nsource ship.sql\n{end}\n"
+    done = subprocess.run(["sh", "-c", sourcing], cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert done.returncode == 1
+    assert "ship.sql" in done.stderr
+    assert not is_shipped(engine)
