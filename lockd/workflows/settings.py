@@ -21,23 +21,28 @@ from lockd_client._config.endpoints import is_loopback
 from lockd_client._config.strict_yaml import as_bool, as_int, as_number, load
 
 NAMES: Final[Mapping[str, str]] = {
-    "jobs_uri": "job database: sqlite:///PATH, or postgresql:// or mysql:// for workers on several machines",
+    "jobs_uri": (
+        "job database: sqlite:///PATH, or postgresql:// or mysql:// for workers on several machines "
+        "(default: jobs.db in the data directory)"
+    ),
     "broker_uri": "RabbitMQ that wakes remote workers, amqp://USER:PASSWORD@HOST/ (default: the service runs the jobs)",
-    "at_once": "maximum number of jobs that one process runs at a time",
-    "outage_max": "how long transient errors are retried before a job fails, in seconds",
-    "report_server": "RabbitMQ server for reports, amqp://USER:PASSWORD@HOST/",
-    "report_exchange": "RabbitMQ exchange for reports",
-    "smtp_server": "mail server for notifying a job's contact of a failure, HOST:PORT",
-    "mail_from": "sender address of those notifications",
+    "at_once": "how many jobs one process runs at a time (default: 4 handovers, or about 1000 eHive jobs)",
+    "outage_max": "how long transient errors are retried before a job fails, in seconds (default: 86400, one day)",
+    "report_server": "RabbitMQ server for reports, amqp://USER:PASSWORD@HOST/ (default: reports are not published)",
+    "report_exchange": "RabbitMQ exchange for reports (default: report_exchange)",
+    "smtp_server": "mail server for notifying a job's contact of a failure, HOST:PORT (default: no mail is sent)",
+    "mail_from": "sender address of those notifications (default: lockd@HOST, with this host's name)",
     "smtp_security": "starttls, tls or none (default: STARTTLS if offered; required with smtp_user or smtp_cacert)",
     "smtp_cacert": "CA certificate file (PEM) for verifying the mail server (default: the system's)",
-    "smtp_user": "user name for logging in to the mail server",
-    "smtp_password_file": "file with that user's password",
-    "lockd_endpoints": "addresses of the lockd nodes, separated by commas",
-    "lockd_cacert": "CA certificate file (PEM) for verifying the lockd nodes",
-    "lockd_cert": "client certificate file (PEM) for connecting to lockd",
-    "lockd_key": "private key file (PEM) for lockd_cert",
-    "lockd_token_file": "file with this service's access token for lockd",
+    "smtp_user": "user name for logging in to the mail server (default: no login)",
+    "smtp_password_file": "file with that user's password (default: none)",
+    "lockd_endpoints": (
+        "addresses of the lockd nodes, separated by commas (default: from client.toml, or 127.0.0.1:2080)"
+    ),
+    "lockd_cacert": "CA certificate file (PEM) for verifying the lockd nodes (default: from client.toml, or none)",
+    "lockd_cert": "client certificate file (PEM) for connecting to lockd (default: from client.toml, or none)",
+    "lockd_key": "private key file (PEM) for lockd_cert (default: from client.toml, or none)",
+    "lockd_token_file": "file with this service's access token for lockd (default: LOCKD_TOKEN, or from client.toml)",
     "lockd_console": "URL of lockd's console, for links to locks (default: the first node, on the next port)",
 }
 """Maps the name of each setting that both services have to its help text."""

@@ -15,12 +15,14 @@ from lockd.workflows.settings import BadSetting, get_int, get_text
 NAMES: Final[Mapping[str, str]] = {
     "event_lookup_file": "JSON file with the processes that each type of event starts (default: event_lookup.json)",
     "process_lookup_file": "JSON file that defines the processes (default: process_lookup.json)",
-    "event_lookup": "older name of event_lookup_file",
-    "process_lookup": "older name of process_lookup_file",
+    "event_lookup": "older name of event_lookup_file (default: event_lookup.json)",
+    "process_lookup": "older name of process_lookup_file (default: process_lookup.json)",
     "commands_at_once": "maximum number of commands that one process runs at a time (default: one for each CPU)",
     "event_uri": "event service that receives follow-up events, http://HOST:PORT/ (default: this one)",
     "event_token_file": "file with the access token for event_uri (default: this service's own lockd token)",
-    "services_cacert": "CA certificate file (PEM) for event_uri, besides the system's CAs and lockd_cacert",
+    "services_cacert": (
+        "CA certificate file (PEM) for event_uri, besides the system's CAs and lockd_cacert (default: none)"
+    ),
 }
 
 

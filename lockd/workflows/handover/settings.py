@@ -17,28 +17,44 @@ from lockd.workflows.settings import BadSetting, get_int, get_list, get_seconds,
 
 NAMES: Final[Mapping[str, str]] = {
     "ens_release": "release being handed over, such as 100 (default: the release in the database's name)",
-    "staging_uri": "default target server or directory: mysql://USER:PASSWORD@HOST:PORT/ or sqlite:////FOLDER/",
+    "staging_uri": (
+        "default target server or directory: mysql://USER:PASSWORD@HOST:PORT/ or sqlite:////FOLDER/ "
+        "(default: none, so each handover must name its target)"
+    ),
     "secondary_staging_uri": "default target for bacteria and the human assembly GRCh37 (default: staging_uri)",
     "allowed_database_types": "accepted database types, separated by commas (default: all)",
     "allowed_divisions": "accepted divisions, such as vertebrates,plants (default: all)",
     "allowed_sources": "allowed source servers and directories: mysql://HOST:PORT/,sqlite:////FOLDER/ (default: any)",
     "allowed_targets": "allowed target servers and directories, besides those for staging and dispatch (default: any)",
-    "dc_uri": "datacheck service, http://HOST:PORT/, or a file with datachecks",
+    "dc_uri": "datacheck service, http://HOST:PORT/, or a file with datachecks (default: no datachecks are run)",
     "copy_uri": "database copy service, http://HOST/api/dbcopy/requestjob (default: lockd copies)",
-    "copy_threads": "how many tables of a MySQL or MariaDB database are copied and verified at once",
+    "copy_threads": "how many tables of a MySQL or MariaDB database are copied and verified at once (default: 4)",
     "copies_per_server": "how many copies may read from or write to one server or folder at once (default: no limit)",
-    "copy_definer": "account on the target server, USER@HOST, that copied views, routines, triggers and events run as",
-    "meta_uri": "metadata service, http://HOST:PORT/, or the database that stores the metadata",
+    "copy_definer": (
+        "account on the target server, USER@HOST, that copied views, routines, triggers and events run as "
+        "(default: usually the target's user; see docs/workflows/copying.md)"
+    ),
+    "meta_uri": (
+        "metadata service, http://HOST:PORT/, or the database that stores the metadata "
+        "(default: the job database if it is on MySQL or MariaDB, or else metadata.db in the data directory)"
+    ),
     "event_uri": "event service, http://HOST:PORT/ (default: no events are sent)",
     "event_token_file": "file with the access token for the event service (default: this service's own lockd token)",
-    "services_cacert": "CA certificate file (PEM) for these services, besides the system's CAs and lockd_cacert",
+    "services_cacert": (
+        "CA certificate file (PEM) for these services, besides the system's CAs and lockd_cacert (default: none)"
+    ),
     "read_only_user": "MySQL user in the URIs sent to the datacheck and metadata services (default: the URI's user)",
-    "dispatch_targets": "additional targets by database type: core=mysql://USER:PASSWORD@HOST:PORT/,variation=...",
+    "dispatch_targets": (
+        "additional targets by database type: core=mysql://USER:PASSWORD@HOST:PORT/,variation=... (default: none)"
+    ),
     "dispatch_species": "species or collections to copy to dispatch_targets, separated by commas (default: all)",
-    "copy_job_user": "user name under which jobs are submitted to the copy service",
-    "production_email": "email address for the copy service's notifications",
-    "retry_wait": "longest interval between two polls of an Ensembl service, in seconds",
-    "service_max": "how long a job in an Ensembl service may take before the handover fails, in seconds",
+    "copy_job_user": "user name under which jobs are submitted to the copy service (default: ensprod)",
+    "production_email": "email address for the copy service's notifications (default: none)",
+    "retry_wait": "longest interval between two polls of an Ensembl service, in seconds (default: 60)",
+    "service_max": (
+        "how long a job in an Ensembl service may take before the handover fails, in seconds "
+        "(default: 259200, 72 hours)"
+    ),
 }
 """Maps the name of each setting of the handover service to its help text."""
 

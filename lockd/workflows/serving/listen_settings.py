@@ -14,13 +14,16 @@ from lockd.workflows.settings import BadSetting, get_bool, get_list, get_text
 from lockd_client._config import files
 
 NAMES: Final[Mapping[str, str]] = {
-    "grpc_listen": "address for gRPC, HOST:PORT",
+    "grpc_listen": "address for gRPC, HOST:PORT (default: 127.0.0.1:2180 for handovers, 127.0.0.1:2190 for events)",
     "http_listen": "address for HTTP, HOST:PORT (default: the port after the gRPC port)",
-    "tls_cert": "server certificate file (PEM), including its chain",
-    "tls_key": "private key file (PEM) for tls_cert",
-    "http_origins": "origins that may send cross-origin requests, separated by commas: https://SITE",
-    "ask_tokens": "true: require a lockd access token even on loopback, for example behind a proxy",
-    "allow_insecure": "true: allow non-loopback addresses without TLS or access tokens",
+    "tls_cert": "server certificate file (PEM), including its chain (default: no TLS)",
+    "tls_key": "private key file (PEM) for tls_cert (default: none)",
+    "http_origins": "origins that may send cross-origin requests, separated by commas: https://SITE (default: none)",
+    "ask_tokens": (
+        "true: require a lockd access token even on loopback, for example behind a proxy "
+        "(default: false on loopback or with allow_insecure, and otherwise true)"
+    ),
+    "allow_insecure": "true: allow non-loopback addresses without TLS or access tokens (default: false)",
 }
 """Maps the name of each listener setting to its help text."""
 
