@@ -81,7 +81,7 @@ def take_phone(chromium: Browser, page: Page, file: Path) -> None:
     """Saves two pages on a phone, side by side."""
     page.set_viewport_size({"width": 390, "height": 815})
     images = ""
-    for path, text in (("", "highest"), ("lock?name=deploy/shop", "What to do")):
+    for path, text in (("", "peak"), ("lock?name=deploy/shop", "What to do")):
         page.goto(f"/ui/{path}")
         expect(page.locator("main")).to_contain_text(text)
         images += f'<img src="data:image/png;base64,{base64.b64encode(page.screenshot()).decode()}">'

@@ -144,7 +144,7 @@ def test_console_reports_a_history_gap_as_incomplete_data_rather_than_no_activit
 
 def test_charts_name_their_averages_and_leave_unknown_steps_blank(page: Page) -> None:
     def with_unknown_end(route: Route) -> None:
-        known = {"fromUnixMs": "0", "grants": "7", "held": 2.5, "waiting": 0, "complete": True}
+        known = {"fromUnixMs": "0", "grants": "7", "held": 0.3, "waiting": 0, "complete": True}
         unknown = known | {"fromUnixMs": "60000", "grants": "0", "held": 0, "complete": False}
         coverage = {"fromUnixMs": "0", "untilUnixMs": "120000", "complete": False, "gaps": [], "outages": []}
         route.fulfill(json={"buckets": [known, unknown], "coverage": coverage})
@@ -152,7 +152,7 @@ def test_charts_name_their_averages_and_leave_unknown_steps_blank(page: Page) ->
     page.route("**/v1/activity?*", with_unknown_end)
     page.goto("/ui/")
     captions = page.locator("figcaption small")
-    expect(captions).to_have_text(["per 1 min, ≥ 7 in total", "unknown", "highest 1 min average: ≥ 2.5"])
+    expect(captions).to_have_text(["per 1 min, ≥ 7 in total", "unknown", "peak of at least 1, drawn as averages"])
     is_blank_on_the_right = """canvas => {
         const {data} = canvas.getContext("2d").getImageData(0.75 * canvas.width, 0, 1, canvas.height);
         return data.every((red, at) => at % 4 || data[at + 2] - red < 60);  // Only the series is blue.
@@ -171,6 +171,14 @@ def test_details_panel_covers_no_row_of_the_timeline_on_a_wide_screen(page: Page
     assert panel
     assert chart["x"] + chart["width"] <= panel["x"]
     assert (split_words(page), fits(page)) == ([], True)
+
+
+def test_timeline_shows_the_whole_name_of_a_lock(page: Page, node: Nodes) -> None:
+    name = "mysql://staging.example.org:3306/homo_sapiens_core_114_38"
+    node.post("unlock", token=node.post("lock", name=name)["token"])
+    page.goto(f"/ui/timeline?name={name}")
+    label = page.locator("#rows .label .said", has_text=name)
+    assert label.evaluate("label => label.scrollWidth") == label.evaluate("label => label.clientWidth")
 
 
 def test_history_pages_show_unusual_names_as_plain_text(page: Page, node: Nodes) -> None:

@@ -134,7 +134,7 @@ def test_workflow_web_ui_shows_the_job_created_for_a_submitted_event(
         check(page)
         page.get_by_label("Additional fields").fill('{"event_id": 17}')
         page.get_by_role("button", name="Submit", exact=True).click()
-        page.get_by_role("link", name="dump_dna").click()
+        page.get_by_role("link", name="homo_sapiens · dump_dna", exact=True).click()
         expect(page.get_by_text('"event_id": 17')).to_be_visible()
         expect(page.get_by_text("U+000A")).to_have_count(0)
         check(page)
@@ -185,7 +185,8 @@ def test_failed_handover_has_a_short_row_and_the_same_progress_as_on_the_command
         expect(page.locator("#rows tr")).to_contain_text("copy, 1/3")
         assert page.locator("#rows tr").evaluate("row => row.offsetHeight") < 75
         page.get_by_role("link", name=samples.CORE).click()
-        expect(page.locator("#facts")).to_contain_text("1 of 3 stages done")
+        expect(page.locator("#steps .badge")).to_have_text(["done", "failed"])
+        expect(page.locator("main")).not_to_contain_text("stages")
         expect(page.locator("#answer")).to_contain_text("The copy failed. The disk is full.")
 
 

@@ -20,8 +20,11 @@ const TOTALS = {
 };
 const AVERAGES = {
   one: (value, step, bound) => `${bound}${AVERAGE.format(value)} on average over ${step}`,
-  all: (values, step, bound) => `highest ${step} average: ${bound}${AVERAGE.format(Math.max(0, ...values))}`,
+  all: (values) => (values.some(Boolean) ? `peak of at least ${count(peak(values))}, drawn as averages` : "none"),
 };
+
+/** Returns a whole number that a count must have reached, given its averages, of which one is above zero. */
+const peak = (averages) => Math.round(Math.max(1, ...averages));
 
 const bound = ({ complete }) => (complete ? "" : "≥ ");
 

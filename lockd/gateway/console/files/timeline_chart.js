@@ -4,7 +4,7 @@
 // which the Content-Security-Policy allows although it forbids the attribute.
 
 import { rangeOf, unknownIn } from "./coverage.js";
-import { byId, h, joined, saidOnOneLine } from "./dom.js";
+import { byId, h, joined, said, saidOnOneLine } from "./dom.js";
 import { ending, extent, extentOfRefusals, hasFailed, isWait, keyOf, timesOfRefusals } from "./spans.js";
 import { briefMoment, count, day, plural, preciseDuration, timeOfDay } from "./times.js";
 
@@ -128,8 +128,7 @@ export function timelineChart(root, rowLink) {
     const waited = Number(row.waits) > 0 && h("b", {}, `waited ${preciseDuration(row.waitedMs)}`);
     const refused = Number(row.refused) > 0 && h("b", { class: "bad" }, `${count(row.refused)} turned away`);
     const label = row.isTotal ? `${row.label}… (uncontended)` : row.label || "an unnamed owner";
-    const name = saidOnOneLine(label, { title: row.label });
-    const link = h("a", { href: rowLink(row), class: row.isOwner ? "" : "name", tabindex: -1 }, name);
+    const link = h("a", { href: rowLink(row), class: row.isOwner ? "" : "name", tabindex: -1 }, said(label));
     const totals = h("small", {}, joined([waited, refused, plural(row.holds, "hold", "holds")].filter(Boolean), " · "));
     return h("li", { class: row.isContext && "context" }, h("div", { class: "label" }, link, totals), track);
   }

@@ -16,12 +16,13 @@ async function load({ process, genome, state }, after) {
 }
 
 function line(job) {
-  const event = [job.event?.type, job.event?.genome].filter(Boolean).join(" ");
-  const link = h("a", { href: page(job) }, said(`${job.process} ${job.id}`));
+  const subject = [job.event?.genome, job.process].filter(Boolean).join(" · ");
+  const details = [job.event?.type, `job ${job.id}`].filter(Boolean).join(" · ");
+  const link = h("a", { href: page(job) }, said(subject));
   return h(
     "tr",
     { key: page(job) },
-    h("th", { scope: "row" }, link, h("small", {}, said(event))),
+    h("th", { scope: "row" }, link, h("small", {}, said(details))),
     cell("State", stateBadge(job.state)),
     cell("Last message", waitsFor(job) ?? excerpt(job.message)),
     cell("Submitted", submitted(job, job.completedMs)),

@@ -27,7 +27,6 @@ function show({ handover, reports }) {
   put(
     byId("facts"),
     facts([
-      ["Progress", `${handover.progressComplete} of ${handover.progressTotal} stages done`],
       ["Source", said(handover.srcUri)],
       ["Target", said(handover.tgtUri)],
       ["Release", handover.release],
