@@ -56,10 +56,10 @@ def test_first_crontab_of_the_guide_passes_the_check(reader: Reader) -> None:
 
 @pytest.mark.external
 def test_grpcurl_calls_of_the_guide_print_what_it_shows(reader: Reader) -> None:
-    if not reader.has("grpcurl"):
-        pytest.skip("needs grpcurl: make grpcurl")
+    if not reader.has("grpcurl") or not reader.has("jq"):
+        pytest.skip("needs grpcurl and jq: make grpcurl")
     reader.type("lockd serve")
-    session = "".join(blocks("clients/grpc.md", "", "console")[:2])
+    session = "".join(blocks("clients/grpc.md", "", "console")[:2]).replace("\\\n", "")
     script = "\n".join(commands(session)).replace("sleep 3", "lockd wait export")  # A busy machine may need longer.
     shown = re.sub(r"(?m)^\$ .*\n", "", session)
     clock = re.compile(r'(?<="clock_ms": ")\d+')

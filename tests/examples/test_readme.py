@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.external, pytest.mark.linux]
 BLOCK = re.compile(r"^```sh\n(.*?)^```\n(?:\n[^\n]+:\n\n```text\n(.*?)^```$)?", re.MULTILINE | re.DOTALL)
 """This matches a block of commands, and its output if the page shows any."""
 
-NOT_SHOWN = {"data=$(mktemp": "NODE … leader …", "lockd": ""}
+NOT_SHOWN = {"dir=$(mktemp": "NODE … leader …", "lockd": ""}
 """These are the outputs that the page leaves out, by the first word of their block."""
 
 STOP = "**Stop `make run` with Ctrl-C**"
@@ -62,8 +62,8 @@ def matches(shown: str, output: str) -> bool:
 
 def test_every_block_of_the_readme_shows_its_result_and_leaves_nothing_behind(tmp_path: Path) -> None:
     path = f"{os.environ['PATH']}{os.pathsep}{GRPCURL}"
-    if not shutil.which("grpcurl", path=path):
-        pytest.skip("needs grpcurl: make grpcurl")
+    if not shutil.which("grpcurl", path=path) or not shutil.which("jq", path=path):
+        pytest.skip("needs grpcurl and jq: make grpcurl")
     page = (ROOT / "README.md").read_text()
     assert "```" not in BLOCK.sub("", page)
     first, *others = BLOCK.findall(page)
