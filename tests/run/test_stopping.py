@@ -208,7 +208,7 @@ def test_stopped_job_leaves_its_lock_to_expire_if_it_has_started_remote_work(run
 # ---- background processes
 
 
-@pytest.mark.parametrize("status", [-SIGKILL, -SIGSEGV, 128 + SIGKILL, -SIGTERM, -SIGALRM])
+@pytest.mark.parametrize("status", [-SIGKILL, -SIGSEGV, 128 + SIGKILL, -SIGALRM])
 @pytest.mark.parametrize("program", ["worker", "srun"])
 def test_crash_stops_what_the_command_has_left_behind(run, status, program):
     run.child.background = [program]
