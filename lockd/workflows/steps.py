@@ -62,6 +62,10 @@ class Run(Store, Protocol):
         """The job's input, as it was submitted."""
         ...
 
+    def stored_spec(self) -> Mapping[str, Any]:
+        """Reads the job's input again, with what the service has changed since this run began. Raises Stopped."""
+        ...
+
     def show_output(self, output: Mapping[str, Any]) -> None:
         """Stores the output so far in the job's memory, also while the job is being stopped. It never raises."""
         ...
@@ -181,10 +185,13 @@ class Place(NamedTuple):
     stage: str = ""
     """The workflow's own word for the job's progress, by which its API can count jobs."""
     obstacle: str = ""
-    """The reason why this process's settings cannot run the job, if any. The job's next step must fail with it.
+    """The reason why this process's settings cannot run the job, if any.
 
-    A separate worker may be out of date, so it leaves such a job to the others. A service takes it, and so fails it.
+    A separate worker may be out of date, so it leaves such a job to the others. A service takes it, and the job's next
+    step must then fail with this reason.
     """
+    can_wait: bool = False
+    """True if even a service leaves the job in the queue while it has an obstacle."""
 
     def rank(self, number: int) -> tuple[bool, int]:
         """Returns the key by which the job with this number is ordered within its queue."""
@@ -214,6 +221,11 @@ class Workflow:
     lanes: Mapping[str, float] = field(default_factory=dict)
     """The most jobs of each lane that one process runs at a time. See Slots for how lanes share `at_once`."""
     place_of: PlaceOf = lambda _id, _spec, _memory: Place()
+    reload: Callable[[], object] = lambda: None
+    """Reads the settings that can change at any time, and returns them. It is called before each search for jobs.
+
+    Whenever its result changes, `place_of` is called again for every job.
+    """
 
     def owner(self, job_id: str) -> str:
         """Returns the owner that a job's locks show, such as handover:ID."""

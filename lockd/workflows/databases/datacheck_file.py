@@ -20,6 +20,7 @@ docs/workflows/handover.md describes the fields.
 import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -70,11 +71,17 @@ def read(path: str | Path) -> tuple[Datacheck, ...]:
     """Returns the datachecks in a file. Raises BadDatachecks if the file is unreadable or invalid."""
     path = Path(path)
     try:
-        found = load(files.text(path.read_bytes()))
+        return _parse(path.absolute(), path.read_bytes())
     except OSError as error:
         raise BadDatachecks(f"datachecks cannot be read: {path}: {error.strerror}") from None
     except files.BadFile as error:
         raise BadDatachecks(f"{path}: {error}") from None
+
+
+@lru_cache(maxsize=1)
+def _parse(path: Path, content: bytes) -> tuple[Datacheck, ...]:
+    """Parses each version of the file only once, since it is read before every search for jobs."""
+    found = load(files.text(content))
     if not isinstance(found, list) or not found:
         raise BadDatachecks(f"{path} must be a list of datachecks, each beginning with - name: …")
     checks = tuple(_Reader(path, position, each).datacheck() for position, each in enumerate(found, 1))

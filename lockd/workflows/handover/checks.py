@@ -102,7 +102,7 @@ def build_spec(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[
         "db_type": name.type,
         "db_division": _division(settings, source, target, name, prefixes),
         "GRCh37": grch37,
-        required_checks.FIELD: required_checks.describe(settings, name.datacheck_groups),
+        required_checks.FIELD: required_checks.OwnChecks.read(settings).describe(name),
         **({"dispatch_species": members} if members else {}),
         **({"prefixes": list(prefixes)} if prefixes else {}),
         **({"drop_unreadable": True} if drops_unreadable(given) else {}),

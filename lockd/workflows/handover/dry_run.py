@@ -11,6 +11,7 @@ from lockd.workflows.databases import Address
 from lockd.workflows.databases.interruption import interrupting
 from lockd.workflows.databases.preflight import check_copy
 from lockd.workflows.handover.checks import check_access
+from lockd.workflows.handover.required_checks import OwnChecks
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps import datachecks
@@ -61,7 +62,7 @@ def _forecast(settings: Settings, run: Run) -> Forecast:
             elif target.engine == "mysql":
                 notes.append(f"The schema can be rehearsed on {target.location} only once the problems are solved")
     try:
-        notes.append(datachecks.run_checks(settings, run, plan))
+        notes.append(datachecks.run_checks(settings, run, plan, OwnChecks.read(settings)))
     except (Failed, TryAgain) as error:
         problems.append(str(error))
     drops = would_drop(settings, plan)
@@ -87,6 +88,9 @@ class _TransientRun:
         self.spec = spec
         self._abort = abort
         self._memory: dict[str, Any] = {}
+
+    def stored_spec(self) -> Mapping[str, Any]:
+        return self.spec
 
     def recall(self, key: str, default: Any = None) -> Any:
         return self._memory.get(key, default)

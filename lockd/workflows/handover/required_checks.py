@@ -1,96 +1,148 @@
-"""Records the datachecks with which a handover was accepted, so that no process copies it without them.
+"""Compares the datachecks of this process with those that a handover must pass, which are the service's.
 
-A file of datachecks may be corrected or moved at any time. So a check is recognised by its name or by its definition,
-and a retry requires the checks that the service has by then. Any URL counts as the datacheck service, because machines
-may reach it under different names.
+The service records their hashes in the handover's spec, and check_recorder.py keeps that record current. A process
+whose checks for the database differ from it leaves the handover in the queue. Paths play no part, and any URL counts as
+the datacheck service, because machines may reach it under different names.
 """
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, NamedTuple, Self
 
-from lockd.workflows.databases import datachecks
+from lockd.workflows.databases import Address, datachecks
 from lockd.workflows.databases.datacheck_file import Datacheck
 from lockd.workflows.databases.fingerprint import digest, listed
+from lockd.workflows.handover.names import DatabaseName
 from lockd.workflows.handover.settings import Settings
-from lockd.workflows.handover.spec import Plan
-from lockd.workflows.steps import Failed, Run
+from lockd.workflows.steps import Failed, Run, Stopped
 
 FIELD = "required_checks"
-"""The field of a spec for the result of describe(). Releases up to 0.11 did not store it."""
+"""The field of a spec for the result of OwnChecks.describe(). Releases up to 0.11 did not store it."""
 
 _SERVICE = "the datacheck service"
-_COMPARED = ("groups", "no_rows", "value", "equals", "at_least", "at_most", "command")
+_HASHED = ("groups", "no_rows", "value", "equals", "at_least", "at_most", "command")
 
 
-def describe(settings: Settings, groups: Sequence[str]) -> dict[str, Any] | None:
-    """Returns the origin, hashes and names of this process's datachecks, or None if it has none for these groups."""
-    if settings.datachecks:
-        return {"origin": _SERVICE, "hashes": []}
-    try:
-        checks = datachecks.read(settings.datachecks_file) if settings.datachecks_file else []
-    except datachecks.BadDatachecks:  # It fails the handover, unless it is corrected first.
-        return {"origin": settings.datachecks_file, "hashes": []}
-    hashes = {check.name: _hash(check) for check in checks if check.applies_to(groups)}
-    return {"origin": settings.datachecks_file, "hashes": [*hashes.values()], "names": [*hashes]} if hashes else None
+class OwnChecks(NamedTuple):
+    """Contains the datachecks that this process has at one moment."""
+
+    origin: str
+    """The path of their file, the words for the datacheck service, or "" if dc_uri is not set."""
+    checks: tuple[Datacheck, ...] = ()
+    error: str = ""
+    """The reason why the file cannot be read, if any."""
+
+    @classmethod
+    def read(cls, settings: Settings) -> Self:
+        if not settings.datachecks_file:
+            return cls(_SERVICE if settings.datachecks else "")
+        try:
+            return cls(settings.datachecks_file, datachecks.read(settings.datachecks_file))
+        except datachecks.BadDatachecks as error:
+            return cls(settings.datachecks_file, error=str(error))
+
+    def applying_to(self, name: DatabaseName) -> list[Datacheck]:
+        return [check for check in self.checks if check.applies_to(name.datacheck_groups)]
+
+    def describe(self, name: DatabaseName) -> dict[str, Any] | list[str] | None:
+        """Returns the record of the checks for a database, in a form that workers of earlier releases understand.
+
+        It is None without dc_uri, so that each worker runs whichever checks it has. It is an empty list if no check in
+        the file applies. It has no hashes for the datacheck service, or if the file cannot be read.
+        """
+        if not self.checks:
+            return {"origin": self.origin, "hashes": []} if self.origin else None
+        checks = self.applying_to(name)
+        if not checks:
+            return []
+        return {
+            "origin": self.origin,
+            "hashes": [_hash(check) for check in checks],
+            "names": [check.name for check in checks],
+            "seconds": [check.seconds for check in checks],
+        }
+
+    def changes_to(self, spec: Mapping[str, Any]) -> dict[str, Any]:
+        """Returns the fields with which a spec requires these checks. A service without dc_uri lifts no requirement."""
+        name = _name_in(spec)
+        if name is None or (FIELD in spec and not self.origin):
+            return {}
+        return {FIELD: self.describe(name)}
 
 
-def for_retry(settings: Settings, spec: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the changes with which a spec requires the service's present datachecks. Without dc_uri, it has none."""
-    if not (settings.datachecks or settings.datachecks_file):
-        return {}
-    try:
-        return {FIELD: describe(settings, Plan.of(settings, spec).name.datacheck_groups)}
-    except (KeyError, ValueError):  # The spec is damaged.
-        return {}
-
-
-def obstacle(settings: Settings, spec: Mapping[str, Any], *, is_worker: bool = False) -> str:
+def obstacle(settings: Settings, own: OwnChecks, spec: Mapping[str, Any]) -> str:
     """Returns why this process cannot run a handover's datachecks, or "" if it can."""
-    origin = _SERVICE if settings.datachecks else settings.datachecks_file
-    if FIELD not in spec and is_worker and not origin:
+    if own.error:
+        return own.error
+    if FIELD not in spec and settings.is_worker and not own.origin:
         return "dc_uri is not set, and the service must be upgraded before it can say whether a handover needs it"
-    required = spec.get(FIELD)
-    if not isinstance(required, dict) or required.get("origin") == origin:
+    name = _name_in(spec)
+    if name is None or spec.get(FIELD) is None:
         return ""
-    if settings.datachecks_file and required.get("origin") != _SERVICE:
+    required = spec[FIELD] if isinstance(spec[FIELD], dict) else {}
+    origin = required.get("origin")
+    if (origin and not own.origin) or (origin == _SERVICE) != (own.origin == _SERVICE):
+        names = f" ({listed(required['names'])})" if required.get("names") else ""
+        here = f"names {own.origin}" if own.origin else "is not set"
+        return f"it was accepted with the datachecks of {origin or 'a file'}{names}, but this process's dc_uri {here}"
+    if origin and origin != _SERVICE and not required.get("hashes"):
+        return f"the service could not read its datachecks, {origin}"
+    different = listed(sorted(_differences(own, name, required)))
+    if not different:
         return ""
-    here = f"names {origin}" if origin else "is not set"
-    return f"it was accepted with the datachecks of {required.get('origin')}, but this process's dc_uri {here}"
+    if settings.is_worker:
+        return f"its {own.origin} differs from the service's datachecks in {different}. Give both the same file"
+    return f"{own.origin} differs from another service's datachecks in {different}. Restart the one that is right"
 
 
-def enforce(settings: Settings, spec: Mapping[str, Any]) -> None:
-    """Raises Failed if this process cannot run a handover's datachecks."""
-    if reason := obstacle(settings, spec):
+def can_wait(settings: Settings, own: OwnChecks) -> bool:
+    """Returns whether this process leaves a handover that has an obstacle. A service without dc_uri fails it."""
+    return settings.is_worker or bool(own.origin)
+
+
+def enforce(settings: Settings, own: OwnChecks, run: Run) -> None:
+    """Raises Stopped or Failed unless these are the datachecks that a handover requires at this moment."""
+    if reason := obstacle(settings, own, run.stored_spec()):
+        if can_wait(settings, own):
+            raise Stopped("this process does not have the datachecks that the service has recorded")
         raise Failed(f"{reason}. Restore that setting and retry the handover, or submit the database again")
 
 
-def of_file(run: Run, path: str, groups: Sequence[str]) -> list[Datacheck]:
-    """Returns the checks in a file that apply to a handover, and warns if it was accepted with different ones.
+@contextmanager
+def enforcing(settings: Settings, run: Run) -> Iterator[OwnChecks]:
+    """Yields the datachecks to run, and discards their verdict if the service's have changed in the meantime."""
+    own = OwnChecks.read(settings)
+    enforce(settings, own, run)
+    try:
+        yield own
+    except Failed:
+        enforce(settings, own, run)
+        raise
+    enforce(settings, own, run)
 
-    Raises Failed if none is left, or if a file under another path lacks one of them altogether.
+
+def _differences(own: OwnChecks, name: DatabaseName, required: Mapping[str, Any]) -> set[str]:
+    """Returns the names of the checks that only one side has, or that the two define differently.
+
+    Release 0.13 recorded no timeouts. 0.12 recorded no names either, and included the checks that do not apply.
     """
-    found = datachecks.read(path)
-    checks = [check for check in found if check.applies_to(groups)]
-    required = run.spec.get(FIELD)
-    if not required:
-        return checks
-    is_same_path = required["origin"] == path
-    changed = set(required["hashes"]) - set(map(_hash, found))
-    if not changed and (required["hashes"] or is_same_path):
-        return checks
-    # Release 0.12 stored no names, and included the hashes of checks that do not apply.
-    hashes = dict(zip(required.get("names", ()), required["hashes"], strict=False))
-    missing = {name for name in hashes if hashes[name] in changed} - {check.name for check in checks}
-    is_incomplete = (missing and not checks) if is_same_path else (missing or not checks)
-    accepted = f"was accepted with the datachecks of {required['origin']}"
-    if is_incomplete:
-        raise Failed(
-            f"it {accepted}, but this process's {path} lacks {listed(sorted(missing)) or 'them'}. Make sure that the "
-            "service and its workers have the same datachecks, and retry the handover"
-        )
-    run.report(f"The handover {accepted}, some of which are now different or missing in {path}", "WARN")
-    return checks
+    hashes = required.get("hashes", ())
+    names = dict(zip(hashes, required.get("names", ()), strict=False))
+    seconds = dict(zip(required.get("names", ()), required.get("seconds", ()), strict=False))
+    found = {names.get(each, "a check without a recorded name") for each in set(hashes) - set(map(_hash, own.checks))}
+    for check in own.applying_to(name):
+        if _hash(check) not in hashes or seconds.get(check.name, check.seconds) != check.seconds:
+            found.add(check.name)
+    return found
+
+
+def _name_in(spec: Mapping[str, Any]) -> DatabaseName | None:
+    """Returns the name of a handover's source, or None if its spec is damaged, which fails its next step."""
+    try:
+        return DatabaseName.parse(Address.parse(spec["src_uri"]).name)
+    except (KeyError, ValueError):
+        return None
 
 
 def _hash(check: Datacheck) -> str:
-    return digest([getattr(check, name) for name in _COMPARED])[:12]
+    return digest([getattr(check, name) for name in _HASHED])[:12]

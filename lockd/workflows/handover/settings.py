@@ -90,6 +90,8 @@ class Settings:
     divisions: Collection[str] = ()
     datachecks: str = ""
     datachecks_file: str = ""
+    is_worker: bool = False
+    """Whether this process is a separate worker, whose datachecks may be out of date."""
     copies: str = ""
     copy_options: CopyOptions = field(default_factory=CopyOptions)
     copies_per_server: int = 0

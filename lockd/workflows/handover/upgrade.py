@@ -3,14 +3,13 @@
 import time
 from collections.abc import Collection, Iterator
 from contextlib import suppress
-from functools import cache, partial
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Text, cast, select, update
+from sqlalchemy import ColumnElement, Connection, Text, cast, select
 
 from lockd.workflows.databases import announcements
 from lockd.workflows.databases.interruption import interrupting
-from lockd.workflows.handover import order, required_checks
+from lockd.workflows.handover import order
 from lockd.workflows.handover.memory import FINISHED_COPY_JSON, LOADED_JSON, HandoverMemory
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
@@ -59,20 +58,6 @@ def record_order(settings: Settings, jobs: Jobs) -> None:
             for job, key, mark in found:
                 if _locked_spec(connection, job):  # Another process may be starting too.
                     marks.put(connection, job, key, mark)
-
-
-def record_required_checks(settings: Settings, jobs: Jobs) -> None:
-    """Requires the service's datachecks for the handovers that releases up to 0.11 accepted, and that may still run."""
-    describe = cache(partial(required_checks.describe, settings))
-    for job in _readable(jobs, marks.MAY_RUN, ~_contains("spec", f'"{required_checks.FIELD}":')):
-        try:
-            required = {required_checks.FIELD: describe(Plan.of(settings, job.spec).name.datacheck_groups)}
-        except (KeyError, ValueError):  # Its first step fails.
-            continue
-        with jobs.database.writing() as connection:
-            if spec := _locked_spec(connection, job):
-                values = {"spec": required | spec, "revision": tables.jobs.c.revision + 1}
-                connection.execute(update(tables.jobs).where(tables.jobs.c.number == job.number).values(values))
 
 
 def _marks_of(settings: Settings, job: Job) -> Iterator[tuple[Job, str, Mark]]:

@@ -13,6 +13,7 @@ from lockd.workflows.handover import order, required_checks
 from lockd.workflows.handover.checks import check_access
 from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.memory import HandoverMemory
+from lockd.workflows.handover.required_checks import OwnChecks
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan, has_species_to_dispatch
 from lockd.workflows.handover.steps.announce import send_events
@@ -28,7 +29,8 @@ KIND = "handover"
 
 def _check(settings: Settings, run: Run) -> str:
     """Runs the datachecks, which may take hours, once the checks and the rehearsal have passed."""
-    required_checks.enforce(settings, run.spec)
+    if not HandoverMemory(run).checked:  # Otherwise its place shows no obstacle, and this process would take it again.
+        required_checks.enforce(settings, OwnChecks.read(settings), run)
     plan = Plan.of(settings, run.spec)
     run.lock(shared=[plan.source.resource])
     check_access(settings, plan)
@@ -105,24 +107,31 @@ def steps_before_copy() -> tuple[HandoverStep, ...]:
     return _STEPS[: STEP_NAMES.index("copy")]
 
 
-def build_workflow(settings: Settings, *, is_worker: bool = False) -> Workflow:
-    """Returns the workflow for a service or, with `is_worker`, for one of its separate workers."""
-    steps = tuple(Step(step.name, partial(_run_step, step, settings)) for step in _STEPS)
+def build_workflow(settings: Settings, record_checks: Callable[[OwnChecks], None] | None = None) -> Workflow:
+    """Returns the workflow. A service passes CheckRecorder.record() as `record_checks`, and a worker does not."""
+    own = OwnChecks.read(settings)
+
+    def reload() -> OwnChecks:
+        nonlocal own
+        own = OwnChecks.read(settings)
+        if record_checks:
+            record_checks(own)
+        return own
+
+    def place_with_obstacle(id: str, spec: Mapping[str, Any], memory: Mapping[str, Any]) -> Place:
+        place = place_of(id, spec, memory)
+        if HandoverMemory.of(memory).checked:
+            return place
+        obstacle = required_checks.obstacle(settings, own, spec)
+        return place._replace(obstacle=obstacle, can_wait=required_checks.can_wait(settings, own))
+
     return Workflow(
         KIND,
-        steps,
+        tuple(Step(step.name, partial(_run_step, step, settings)) for step in _STEPS),
         rollback=lambda run, _reason: _run_step(HandoverStep("undo", _roll_back), settings, run),
-        place_of=partial(_place_with_obstacle, settings, is_worker),
+        place_of=place_with_obstacle,
+        reload=reload,
     )
-
-
-def _place_with_obstacle(
-    settings: Settings, is_worker: bool, id: str, spec: Mapping[str, Any], memory: Mapping[str, Any]
-) -> Place:
-    place = place_of(id, spec, memory)
-    if HandoverMemory.of(memory).checked:
-        return place
-    return place._replace(obstacle=required_checks.obstacle(settings, spec, is_worker=is_worker))
 
 
 def place_of(id: str, spec: Mapping[str, Any], memory: Mapping[str, Any]) -> Place:

@@ -78,6 +78,9 @@ class JobRun:
     def spec(self) -> Mapping[str, Any]:
         return self._job.spec
 
+    def stored_spec(self) -> Mapping[str, Any]:
+        return self._until_answered(self._claim.stored_spec)
+
     def recall(self, key: str, default: Any = None) -> Any:
         return self._memory.get(key, default)
 

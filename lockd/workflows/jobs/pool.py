@@ -55,9 +55,11 @@ class WorkerPool:
         The pool searches for new jobs every `search_interval` seconds, and whenever wake() is called. It leaves those
         for which `takes` is false to other processes.
         """
-        self._takes = takes
+        self._is_wanted = takes
+        self._workflow = workflow
+        self._settings: object = None  # the last result of Workflow.reload()
         self._obstacles: set[str] = set()  # the reasons for which the last search left jobs to others
-        self._warned: set[int] = set()  # the numbers of those jobs that have been given the reason
+        self._warned: set[tuple[int, State, str]] = set()  # the _warning_key() of those that have been told why
         self._search_interval = search_interval
         self._database, self._kind = jobs.database, workflow.kind
         self._has_rollback = workflow.rollback is not None
@@ -157,21 +159,29 @@ class WorkerPool:
 
     def _search(self) -> None:
         """Finds the jobs that have their turn, and that no worker is running."""
+        settings = self._workflow.reload()
+        if settings != self._settings:
+            self._settings = settings
+            self._backlog = Backlog(self._database, self._kind, self._workflow.place_of)
         snapshot, now = self._backlog.read(), time.monotonic()
         with self._changed:
             self._skipped = {number: until for number, until in self._skipped.items() if until > now}
             busy = {*self._threads, *self._skipped}
         self._candidates = [each for each in snapshot.due if each.ref.number not in busy and self._takes(each)]
-        self._report_obstacles(snapshot.due)
         if now >= self._next_orphan_search or self._problem:
             self._next_orphan_search = now + ORPHAN_SEARCH_S
             started = (each for each in snapshot.entries.values() if each.state is not State.QUEUED)
-            self._find_orphans([each for each in started if each.ref.number not in busy and self._takes(each)])
+            watched = (each for each in started if self._takes(each) or not each.is_runnable())
+            self._find_orphans([each for each in watched if each.ref.number not in busy])
+        self._report_obstacles(snapshot.due)
         if self._problem and self._unstarted_at < now and self._has_recovered():
             log.info("jobs can start again")
             self._problem = ""
             self._tries = 0
             self._unstarted = 0
+
+    def _takes(self, entry: Entry) -> bool:
+        return self._is_wanted(entry) and (entry.is_runnable() or not entry.place.can_wait)
 
     def _has_recovered(self) -> bool:
         """Returns whether the last error is over, given that a search has succeeded since.
@@ -192,14 +202,14 @@ class WorkerPool:
         left = [each for each in due if not each.is_runnable() and not self._takes(each)]
         obstacles = {each.place.obstacle for each in left}
         for reason in sorted(obstacles - self._obstacles):
-            log.warning("leaving jobs to others; restart this worker with the service's settings", reason=reason)
+            log.warning("leaving jobs to others; correct the settings of this process, and restart it", reason=reason)
         self._obstacles = obstacles
-        self._warned &= {each.ref.number for each in left}
-        unwarned = [each for each in left if each.state is State.QUEUED and each.ref.number not in self._warned]
+        self._warned &= set(map(_warning_key, left))
+        unwarned = [each for each in left if self._needs_worker(each) and _warning_key(each) not in self._warned]
         for entry in unwarned[:WARNINGS_MAX]:
-            problem = f"a worker without the service's settings left it to others ({entry.place.obstacle})"
-            claims.warn_queued(self._database, entry.ref, problem)
-            self._warned.add(entry.ref.number)
+            problem = f"a worker left it to others ({entry.place.obstacle})"
+            claims.warn_queued(self._database, entry.ref, problem, entry.revision)
+            self._warned.add(_warning_key(entry))
 
     def _find_orphans(self, started: Sequence[Entry]) -> None:
         """Finds the started jobs whose lock is free, which means that their worker has died."""
@@ -279,6 +289,11 @@ class WorkerPool:
         if ref is not None:
             with suppress(DatabaseDown):  # the reason is in the log
                 claims.warn_queued(self._database, ref, problem)
+
+
+def _warning_key(entry: Entry) -> tuple[int, State, str]:
+    """Returns what must change before a job that is left to others gets another warning."""
+    return entry.ref.number, entry.state, entry.place.obstacle
 
 
 def _describe_problem(error: Exception) -> str:

@@ -17,8 +17,8 @@ from lockd.serving.grpc.rpc import Send
 from lockd.serving.limits.slots import FairSlots
 from lockd.workflows import handover
 from lockd.workflows.databases import Address, BadAddress
-from lockd.workflows.handover import required_checks
 from lockd.workflows.handover.memory import HandoverMemory
+from lockd.workflows.handover.required_checks import OwnChecks
 from lockd.workflows.handover.workflow import KIND, STEP_NAMES, place_of
 from lockd.workflows.jobs import Backlog, Job, Level, Page, Report, Submission, UnknownJob
 from lockd.workflows.jobs.context import storable
@@ -119,7 +119,7 @@ class HandoverService:
         prefixes = self._callers.prefixes(caller)
         rewind = partial(handover.rewind, recheck=message.recheck, prefixes=prefixes, request_id=message.request_id)
         await self._api.run(partial(handover.check_order, self._api.jobs, job))
-        checks = await self._api.run(partial(required_checks.for_retry, self._settings, job.spec))
+        checks = await self._api.run(lambda: OwnChecks.read(self._settings).changes_to(job.spec))
         retry = partial(self._api.jobs.retry, KIND, job.id, by=caller.identity, rewind=rewind, spec_changes=checks)
         job = await self._api.run(retry)
         log.info("handover retried", handover=job.id, identity=caller.identity, peer=caller.peer)

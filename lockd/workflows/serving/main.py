@@ -11,6 +11,7 @@ import os
 import signal
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from difflib import get_close_matches
 from functools import partial
 from pathlib import Path
@@ -168,14 +169,13 @@ def _build(kind: Kind, values: Mapping[str, Any], folder: Path, *, is_worker: bo
     """Validates the settings, opens the job database, and builds the workflow."""
     common = CommonSettings.of(values, folder)
     if kind == "handover":
-        own = handover.Settings.of(values, folder)
+        own = replace(handover.Settings.of(values, folder), is_worker=is_worker)
         _warn(own.warnings)
         jobs = Jobs(Database(common.jobs_uri))
         _warn(handover.record_unsent_events(own, jobs))
         handover.record_order(own, jobs)
-        if not is_worker:
-            handover.record_required_checks(own, jobs)
-        return _Components(common, jobs, handover.build_workflow(own, is_worker=is_worker), handover_service(own))
+        record_checks = None if is_worker else handover.CheckRecorder(jobs).record
+        return _Components(common, jobs, handover.build_workflow(own, record_checks), handover_service(own))
     lookups = event.Settings.of(values)
     _warn(lookups.warnings)
     _warn(secret_warnings(lookups.lookups, os.environ))

@@ -1,10 +1,22 @@
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from lockd_client import LockdClient
+from tests.workflows.handover.engine import Service
 from tests.workflows.handover.site import Site
+
+
+@pytest.fixture
+def service(tmp_path: Path, lockd_client: LockdClient, request: pytest.FixtureRequest) -> Iterator[Service]:
+    """Yields a service whose workers have not been started. An indirect parameter gives its settings."""
+    service = Service(tmp_path, lockd_client, **getattr(request, "param", {}))
+    with closing(service.jobs.database):
+        yield service
+        assert service.workers.stop()
+    assert list(lockd_client.list()) == []
 
 
 @pytest.fixture

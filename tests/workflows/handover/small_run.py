@@ -34,6 +34,9 @@ class SmallRun:
     def messages(self) -> list[str]:
         return [message for _, message in self.reports]
 
+    def stored_spec(self) -> Mapping[str, Any]:
+        return self.spec
+
     def recall(self, key: str, default: Any = None) -> Any:
         return json.loads(self._memory).get(key, default)
 

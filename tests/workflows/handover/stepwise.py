@@ -8,7 +8,8 @@ import pytest
 
 from lockd.workflows import databases
 from lockd.workflows.databases import metadata
-from lockd.workflows.handover import build_workflow, required_checks, rewind
+from lockd.workflows.handover import build_workflow, rewind
+from lockd.workflows.handover.required_checks import OwnChecks
 from lockd.workflows.handover.workflow import KIND, STEP_NAMES
 from lockd.workflows.jobs import Job
 from lockd.workflows.jobs.claims import JobRef
@@ -34,7 +35,7 @@ def restart() -> None:
 
 def retry(service: Service, token: str) -> None:
     """Queues a handover again, without the service's early refusal."""
-    checks = required_checks.for_retry(service.settings, service.job(token).spec)
+    checks = OwnChecks.read(service.settings).changes_to(service.job(token).spec)
     service.jobs.retry(KIND, token, rewind=rewind, spec_changes=checks)
 
 

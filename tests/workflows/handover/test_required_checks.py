@@ -1,111 +1,259 @@
-"""Tests that a handover which was accepted with datachecks is not copied without them."""
+"""Tests that a handover must pass the datachecks that the service has now, whichever process runs it."""
 
 import json
-from contextlib import closing
+from contextlib import ExitStack
+from dataclasses import replace
 
 import pytest
+from structlog.testing import capture_logs
 
 from lockd.workflows import databases
-from lockd.workflows.handover import Settings, build_workflow, record_required_checks
-from lockd.workflows.jobs import State
+from lockd.workflows.databases import datachecks
+from lockd.workflows.handover import CheckRecorder, Settings, build_workflow, check, required_checks, rewind
+from lockd.workflows.handover.required_checks import FIELD, OwnChecks
+from lockd.workflows.handover.workflow import KIND, place_of
+from lockd.workflows.jobs import Backlog, Jobs, State, WorkerPool
+from lockd.workflows.settings import CommonSettings
 from tests.workflows.handover import samples
-from tests.workflows.handover.engine import Service
+from tests.workflows.handover.samples import CORE
 from tests.workflows.handover.stepwise import restart, retry, work
 
-pytestmark = pytest.mark.slow
+# Every source has three genes.
+LAX = {"name": "Genes", "groups": ["core"], "expects": "genes", "value": "SELECT COUNT(*) FROM gene", "at_least": 1}
+STRICT = {**LAX, "at_least": 100}
+OTHER = {**LAX, "name": "Other", "groups": ["variation"]}
+ALWAYS = {"name": "Always", "expects": "nothing", "value": "SELECT 1", "at_least": 1}
 
-FEW = {"name": "Genes", "expects": "few genes", "value": "SELECT COUNT(*) FROM gene", "at_most": 4}
-LAX = {**FEW, "at_most": 100}
+CHANGES = [
+    pytest.param([STRICT], [LAX], State.SUCCEEDED, id="laxer"),
+    pytest.param([LAX], [STRICT], State.FAILED, id="stricter"),
+    pytest.param([ALWAYS, STRICT], [ALWAYS], State.SUCCEEDED, id="shorter"),
+    pytest.param([OTHER, STRICT], [OTHER], State.SUCCEEDED, id="none left"),
+    pytest.param([OTHER], [OTHER, STRICT], State.FAILED, id="longer"),
+    pytest.param([{**LAX, "seconds": 0.000001}], [LAX], State.SUCCEEDED, id="timeout"),
+]
 
 
-def written(path, *checks):
-    path.write_text(json.dumps(checks))
-    return str(path)
+class Process:
+    """Stands for a service or a worker with its own file of datachecks. It acts only when a test tells it to."""
+
+    def __init__(self, service, name, checks):
+        self.file = service.folder / f"{name}.yml"
+        self.write(checks)
+        is_worker = "worker" in name
+        self.settings = replace(service.settings, datachecks_file=str(self.file) if checks else "", is_worker=is_worker)
+        self.jobs = Jobs(service.jobs.database)
+        self.workflow = build_workflow(self.settings, None if is_worker else CheckRecorder(self.jobs).record)
+        common = CommonSettings(jobs_uri="")
+        self.pool = WorkerPool(self.jobs, self.workflow, common, prepare_report=lambda _job, report: report)
+
+    def write(self, checks):
+        self.file.write_text(json.dumps(checks))
+
+    def validate(self, token="job", name=CORE):
+        source = samples.sqlite(self.file.parent / token / f"{name}.db", genes=3)
+        return check(self.settings, {"src_uri": source.uri, "contact": "a@example.org", "comment": "c", "token": token})
+
+    def submit(self, token="job", name=CORE):
+        self.jobs.submit(KIND, self.validate(token, name))
+
+    def search(self):
+        self.pool._search()
+
+    def work(self):
+        """Searches for jobs once, runs those that it takes, and returns the handover `job` as the API shows it."""
+        self.search()
+        self.pool._fill()
+        for thread in list(self.pool._threads.values()):
+            thread.join()
+        return Backlog(self.jobs.database, KIND, place_of).explain(self.jobs.get(KIND, "job"))
 
 
 @pytest.fixture
-def service(tmp_path, lockd_client):
-    service = Service(tmp_path, lockd_client, dc_uri=written(tmp_path / "checks.yml", FEW))
-    with closing(service.jobs.database):
-        service.submit(service.source(3), "job")
-        yield service
-        assert service.workers.stop()
+def start(service):
+    """Yields a function that starts a service or, if its name says so, a worker."""
+
+    def start(name, checks):
+        process = Process(service, name, checks)
+        stack.callback(process.pool.stop)
+        process.search()
+        return process
+
+    with ExitStack() as stack:
+        yield start
 
 
-def other_settings(service, *checks):
-    return Settings.of({"dc_uri": written(service.folder / "other.yml", *checks)} if checks else {}, service.folder)
+@pytest.mark.slow
+@pytest.mark.parametrize("is_moved", [False, True])
+@pytest.mark.parametrize(("old", "new", "state"), CHANGES)
+def test_queued_handover_uses_the_present_datachecks_of_a_lone_service(start, old, new, state, is_moved):
+    web = start("web", old)
+    web.submit()
+    web.search()
+    if is_moved:
+        web.file.unlink()
+        assert "datachecks cannot be read" in web.work().message
+        web = start("moved", new)
+    web.write(new)
+    job = web.work()
+    assert job.state is state
+    assert ("Genes expects" in job.message) is (state is State.FAILED)
 
 
-def is_left_by_worker(service, settings):
-    job = service.job("job")
-    return bool(build_workflow(settings, is_worker=True).place_of(job.id, job.spec, job.memory).obstacle)
+@pytest.mark.slow
+@pytest.mark.parametrize("is_worker_first", [False, True])
+def test_handover_uses_a_new_file_once_the_service_and_the_worker_have_it(start, is_worker_first):
+    web = start("web", [STRICT])
+    worker = start("worker", [STRICT])
+    web.submit()
+    order = (worker, web) if is_worker_first else (web, worker)
+    for process, state in zip(order, (State.QUEUED, State.SUCCEEDED), strict=True):
+        process.write([LAX])
+        web.search()
+        assert worker.work().state is state
 
 
-@pytest.mark.parametrize("checks", [[], [{**FEW, "groups": ["variation"]}], [{**LAX, "name": "Another"}]])
-def test_process_without_the_datachecks_does_not_copy_until_they_are_restored(service, checks):
-    original = service.settings
-    service.settings = other_settings(service, *checks)
-    assert is_left_by_worker(service, service.settings) is (not checks)
-    assert f"accepted with the datachecks of {original.datachecks_file}" in work(service, "job").message
+@pytest.mark.slow
+@pytest.mark.parametrize(("old", "new", "state"), CHANGES)
+def test_outdated_worker_neither_passes_nor_fails_an_affected_handover(start, old, new, state):
+    start("web", new).submit()
+    assert start("outdated-worker", old).work().state is State.QUEUED
+    assert start("worker", new).work().state is state
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("state", [State.QUEUED, State.RUNNING], ids=["queued", "its worker has died"])
+def test_handover_that_no_worker_can_check_waits_and_names_the_check_once(service, start, state):
+    web = start("web", [STRICT, OTHER])
+    web.submit()
+    samples.execute(service.folder / "jobs.db", f"UPDATE lockd_jobs SET state = '{state}'")
+    web.submit("unrelated", "homo_sapiens_variation_100_38")
+    with capture_logs() as logs:
+        worker = start("worker", [LAX, OTHER])
+        job = worker.work()
+        assert worker.work().revision == job.revision
+    assert job.state is state
+    assert "differs from the service's datachecks in Genes" in job.message
+    assert sum("in Genes" in line.get("reason", "") for line in logs) == 1
+    assert service.job("unrelated").state is State.SUCCEEDED
+    service.jobs.cancel(KIND, "job")
+    assert worker.work().state is State.CANCELLED
+
+
+@pytest.mark.slow
+def test_process_without_datachecks_does_not_copy_a_handover_that_was_accepted_with_some(service, start):
+    web = start("web", [LAX])
+    web.submit()
+    assert start("worker", []).work().state is State.QUEUED
+    without = start("without", [])
+    for _ in range(2):
+        assert without.work().state is State.FAILED
+        assert "dc_uri is not set" in service.job("job").message
+        retry(service, "job")
     assert not databases.exists(service.target)
-    service.settings = original
-    retry(service, "job")
-    assert work(service, "job").state is State.SUCCEEDED
+    assert web.work().state is State.SUCCEEDED
 
 
-def test_process_without_datachecks_does_not_copy_a_source_that_has_changed_since_they_passed(service):
-    work(service, "job", "copy", restart)
-    samples.sqlite(service.folder / "from-3" / f"{samples.CORE}.db", genes=9)
-    service.settings = other_settings(service)
-    assert "dc_uri is not set" in work(service, "job").message
+@pytest.mark.slow
+@pytest.mark.parametrize("checks", [[], [STRICT]])
+@pytest.mark.parametrize("cause", ["changed source", "recheck"])
+def test_outdated_worker_leaves_a_handover_whose_datachecks_must_be_repeated(service, start, cause, checks):
+    web = start("web", [LAX])
+    web.submit()
+    service.settings = web.settings
+    if cause == "recheck":
+        work(service, "job", "copy")
+        service.jobs.retry(KIND, "job", rewind=lambda job: rewind(job, recheck=True))
+    else:
+        work(service, "job", "copy", restart)
+        samples.sqlite(service.folder / "job" / f"{CORE}.db", genes=9)
+    worker = start("worker", checks)
+    assert worker.work().state is State.QUEUED
+    assert "left it to others" in worker.work().message
     assert not databases.exists(service.target)
+    assert web.work().state is State.SUCCEEDED
 
 
-def test_worker_may_keep_the_datachecks_under_another_path(service):
-    service.settings = other_settings(service, {**FEW, "name": "Renamed"}, {**LAX, "name": "Additional"})
-    assert not is_left_by_worker(service, service.settings)
-    assert work(service, "job").state is State.SUCCEEDED
+@pytest.mark.slow
+@pytest.mark.parametrize(("old", "new", "state"), CHANGES[:2])
+def test_verdict_is_discarded_if_the_datachecks_change_while_they_run(start, monkeypatch, old, new, state):
+    web = start("web", old)
+    web.submit()
+    find_problems = datachecks.problems
+
+    def change_the_file(*arguments):
+        web.write(new)
+        web.workflow.reload()
+        return find_problems(*arguments)
+
+    monkeypatch.setattr(datachecks, "problems", change_the_file)
+    assert web.work().state is State.QUEUED
+    assert web.work().state is state
 
 
-def test_retry_requires_the_present_datachecks_of_the_service_unless_it_has_none(service):
-    written(service.folder / "checks.yml", {**FEW, "groups": ["variation"]})
-    assert "lacks Genes" in work(service, "job").message
-    service.settings = other_settings(service)
-    retry(service, "job")
-    assert "dc_uri is not set" in work(service, "job").message
-    service.settings = other_settings(service, {**LAX, "name": "Another"})
-    retry(service, "job")
-    assert work(service, "job").state is State.SUCCEEDED
+@pytest.mark.slow
+def test_file_may_change_during_a_submission(start):
+    web = start("web", [STRICT])
+    submission = web.validate()
+    web.write([LAX])
+    web.search()
+    web.jobs.submit(KIND, submission)
+    assert web.work().state is State.SUCCEEDED
 
 
-def test_queued_handover_runs_a_corrected_file_under_another_path_and_says_so(service):
-    service.submit(service.source(9), "large")
-    service.settings = other_settings(service, LAX)
-    assert not is_left_by_worker(service, service.settings)
-    assert work(service, "large").state is State.SUCCEEDED
-    reports = "\n".join(service.messages("large"))
-    assert f"different or missing in {service.folder}/other.yml" in reports
-    assert f"Ran the datachecks of {service.folder}/other.yml: Genes" in reports
+@pytest.mark.slow
+def test_handover_that_is_submitted_while_the_file_is_invalid_waits_for_its_repair(start):
+    web = start("web", [LAX])
+    web.write([])
+    web.submit()
+    assert "must be a list of datachecks" in web.work().message
+    assert start("worker", [OTHER]).work().state is State.QUEUED
+    web.write([LAX])
+    assert web.work().state is State.SUCCEEDED
 
 
-def test_database_to_which_no_datacheck_applied_needs_none_in_a_moved_and_corrected_file(service):
-    written(service.folder / "checks.yml", {**FEW, "groups": ["variation"]})
-    service.submit(service.source(9), "unchecked")
-    service.settings = other_settings(service, {**LAX, "groups": ["variation"]})
-    assert work(service, "unchecked").state is State.SUCCEEDED
+@pytest.mark.slow
+def test_running_service_leaves_the_handover_of_a_service_with_other_datachecks(start):
+    strict = start("strict", [STRICT])
+    lax = start("lax", [LAX])
+    strict.submit()
+    assert "differs from another service's datachecks in Genes" in lax.work().message
+    assert "Genes expects" in strict.work().message
 
 
-def test_file_of_datachecks_may_be_edited_after_a_submission(service):
-    written(service.folder / "checks.yml", {**LAX, "name": "Another"})
-    assert work(service, "job").state is State.SUCCEEDED
+@pytest.mark.slow
+def test_worker_runs_its_own_datachecks_if_the_service_has_none(start):
+    start("web", []).submit()
+    assert "Genes expects" in start("worker", [STRICT]).work().message
 
 
-@pytest.mark.parametrize("has_checks", [False, True])
-def test_handover_of_an_earlier_release_needs_the_datachecks_of_the_upgraded_service(service, has_checks):
+@pytest.mark.slow
+@pytest.mark.parametrize(("checks", "state"), [([], State.SUCCEEDED), ([LAX], State.QUEUED)])
+def test_handover_of_an_earlier_release_needs_the_datachecks_of_the_upgraded_service(service, start, checks, state):
+    service.submit(service.source(3), "job")
     samples.execute(service.folder / "jobs.db", "UPDATE lockd_jobs SET spec = json_remove(spec, '$.required_checks')")
-    without = other_settings(service)
-    assert is_left_by_worker(service, without)
-    assert not is_left_by_worker(service, service.settings)
-    record_required_checks(service.settings if has_checks else without, service.jobs)
-    record_required_checks(without, service.jobs)
-    assert is_left_by_worker(service, without) is has_checks
+    worker = start("worker", [])
+    assert worker.work().state is State.QUEUED
+    start("web", checks)
+    start("without", [])
+    assert worker.work().state is state
+
+
+@pytest.mark.parametrize(
+    ("record", "able"),
+    [
+        pytest.param(None, {"none", "same", "other", "url"}, id="no dc_uri"),
+        pytest.param([], {"none"}, id="no check applies"),
+        pytest.param({"origin": "the datacheck service", "hashes": []}, {"url"}, id="datacheck service"),
+        pytest.param({"origin": "/a.yml", "hashes": ["88a3e262670a", "5ce8fea6b6c2"]}, {"same"}, id="0.12"),
+        pytest.param({"origin": "/a.yml", "hashes": ["88a3e262670a"], "names": ["Genes"]}, {"same"}, id="0.13"),
+    ],
+)
+def test_worker_takes_a_handover_only_if_its_datachecks_fit_the_record(tmp_path, record, able):
+    (tmp_path / "same").write_text(json.dumps([LAX, OTHER]))
+    (tmp_path / "other").write_text(json.dumps([STRICT, OTHER]))
+    uris = {"none": "", "url": "http://127.0.0.1:1/", "same": f"{tmp_path}/same", "other": f"{tmp_path}/other"}
+    spec = {"src_uri": f"sqlite:///{tmp_path}/{CORE}.db", FIELD: record}
+    for name, uri in uris.items():
+        settings = replace(Settings.of({"dc_uri": uri}, tmp_path), is_worker=True)
+        assert bool(required_checks.obstacle(settings, OwnChecks.read(settings), spec)) is (name not in able), name

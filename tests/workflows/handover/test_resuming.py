@@ -1,6 +1,5 @@
 """Tests that a resumed handover takes its locks again, and notices whatever has changed in the meantime."""
 
-import json
 import shutil
 from contextlib import closing
 from dataclasses import replace
@@ -13,7 +12,7 @@ import pytest
 from lockd.workflows import databases
 from lockd.workflows.databases import Address, metadata
 from lockd.workflows.databases.identity import identity_of
-from lockd.workflows.handover import Settings, build_workflow, order, required_checks, resume, workflow
+from lockd.workflows.handover import order, resume, workflow
 from lockd.workflows.handover.locking import IDENTITY_PREFIX
 from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.steps import copy, datachecks
@@ -22,11 +21,9 @@ from lockd.workflows.steps import Failed
 from tests.workflows.handover import samples
 from tests.workflows.handover.engine import Service
 from tests.workflows.handover.samples import CORE, genes
-from tests.workflows.handover.small_run import SmallRun
 from tests.workflows.handover.stepwise import restart, retry, work
 
 OLD = "homo_sapiens_core_100_36"
-CHECK = {"name": "Genes", "expects": "few genes", "value": "SELECT COUNT(*) FROM gene", "at_most": 4}
 
 
 @pytest.fixture
@@ -261,44 +258,3 @@ def test_remote_job_starts_afresh_after_a_reset(stored):
     assert (before, remote.was_reset) == (False, True)
     assert not remote.was_requested
     assert remote.server_errors == remote.list_errors == 0
-
-
-def settings_with(folder, name, *checks):
-    """Returns settings with the datacheck service, with no datachecks, or with a file of this name."""
-    (folder / f"{name}.yml").write_text(json.dumps(checks or [CHECK]))
-    uri = {"service": "http://127.0.0.1:1/", "none": ""}.get(name, str(folder / f"{name}.yml"))
-    return Settings.of({"dc_uri": uri} if uri else {}, folder)
-
-
-@pytest.mark.parametrize(
-    ("accepted", "able"),
-    [
-        ("none", {"none", "file", "moved", "service"}),
-        ("file", {"file", "moved"}),
-        ("service", {"service"}),
-        ("unrecorded", {"file", "moved", "service"}),
-    ],
-)
-def test_worker_takes_an_unchecked_handover_only_if_it_has_its_kind_of_datachecks(tmp_path, accepted, able):
-    required = required_checks.describe(settings_with(tmp_path, accepted), ["core"])
-    spec = {} if accepted == "unrecorded" else {required_checks.FIELD: required}
-    for name in ("none", "file", "moved", "service"):
-        settings = settings_with(tmp_path, name)
-        place_of = build_workflow(settings, is_worker=True).place_of
-        assert bool(place_of("job", spec, {}).obstacle) is (name not in able), name
-        assert not place_of("job", spec, {"checked": ["content"]}).obstacle
-        assert not build_workflow(settings).place_of("job", {}, {}).obstacle
-
-
-def test_moved_file_of_datachecks_warns_if_a_check_differs_and_fails_if_none_applies(tmp_path, lockd_client):
-    required = required_checks.describe(settings_with(tmp_path, "file"), ["core"])
-
-    def warnings(name, check):
-        run = SmallRun(lockd_client, {required_checks.FIELD: required})
-        required_checks.of_file(run, settings_with(tmp_path, name, check).datachecks_file, ["core"])
-        return run.messages
-
-    assert not warnings("moved", CHECK)
-    assert warnings("moved", {**CHECK, "at_most": 9})
-    with pytest.raises(Failed, match="was accepted with the datachecks of"):
-        warnings("moved", {**CHECK, "groups": ["variation"]})

@@ -418,8 +418,9 @@ def test_start_finds_the_handovers_that_an_earlier_release_has_left_incomplete(j
     claim.write({"memory": {"copy_begun": False}})
     settings = handover.Settings.of({}, tmp_path)
     handover.record_order(settings, jobs)
-    handover.record_required_checks(settings, jobs)
+    handover.CheckRecorder(jobs).record(handover.required_checks.OwnChecks.read(settings))
     assert "required_checks" in jobs.get("handover", "older").spec
+    assert "required_checks" in claim.stored_spec()
     with jobs.database.reading() as connection:
         subject = handover.order.subject_of(Address.parse(str(spec["tgt_uri"])))
         assert [id for id, _ in marks.newer_than(connection, older, subject)] == ["newer"]

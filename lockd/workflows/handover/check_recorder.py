@@ -1,0 +1,66 @@
+"""Records the service's present datachecks in the handovers that have not ended. See required_checks.py."""
+
+from collections import deque
+
+import structlog
+from sqlalchemy import ColumnElement, Text, cast, select, update
+
+from lockd.workflows.handover.required_checks import FIELD, OwnChecks
+from lockd.workflows.handover.workflow import KIND
+from lockd.workflows.jobs import Jobs, marks, tables
+from lockd.workflows.jobs.rows import HAS_ENDED, decoded
+
+BATCH = 100  # jobs per transaction
+
+_jobs = tables.jobs
+_SPEC = cast(_jobs.c.spec, Text)
+_HAS_RECORD = _SPEC.contains(f'"{FIELD}":', autoescape=True)
+
+log = structlog.get_logger("lockd.workflows")
+
+
+class CheckRecorder:
+    """Updates the handovers when the service starts, and whenever its datachecks change.
+
+    At other times, it leaves the handovers of other services alone, so two services never take turns rewriting one.
+    """
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._database = jobs.database
+        self._recorded: OwnChecks | None = None
+        self._submitted: deque[int] = deque()  # The file may have changed during the submission of these jobs.
+        jobs.on_submit(lambda job: self._submitted.append(job.number))
+
+    def record(self, own: OwnChecks) -> None:
+        """Requires these datachecks, unless their file cannot be read. Raises DatabaseDown."""
+        if own.error:
+            return
+        if own != self._recorded:
+            self._recorded = None  # An error may leave only some of the handovers updated.
+            self._update(own, ~HAS_ENDED | ~_HAS_RECORD)
+            self._recorded = own
+        while self._submitted:
+            self._update(own, _jobs.c.number == self._submitted[0])
+            self._submitted.popleft()
+
+    def _update(self, own: OwnChecks, condition: ColumnElement[bool]) -> None:
+        may_run = (_jobs.c.kind == KIND) & _jobs.c.state.in_(marks.MAY_RUN)
+        with self._database.reading() as connection:
+            rows = connection.execute(select(_jobs.c.number, _SPEC).where(may_run, condition))
+            numbers = sorted(number for number, text in rows if _updated_spec(own, text))
+        for start in range(0, len(numbers), BATCH):
+            with self._database.writing() as connection:
+                for number in numbers[start : start + BATCH]:
+                    is_job = _jobs.c.number == number
+                    if spec := _updated_spec(own, connection.scalar(select(_SPEC).where(is_job).with_for_update())):
+                        # After a lost connection, the job's worker would take an increase of 1 for its own write.
+                        connection.execute(update(_jobs).where(is_job).values(spec=spec, revision=_jobs.c.revision + 2))
+        if numbers:
+            log.info("handovers now require this service's datachecks", handovers=len(numbers), datachecks=own.origin)
+
+
+def _updated_spec(own: OwnChecks, stored: str | None) -> dict[str, object] | None:
+    """Returns a stored spec with these datachecks, or None if it needs no change, is damaged or is gone."""
+    spec = decoded(stored, dict) or {}
+    updated = {**spec, **own.changes_to(spec)}
+    return updated if updated != spec else None
