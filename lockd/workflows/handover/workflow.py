@@ -52,29 +52,15 @@ def _copy(settings: Settings, run: Run) -> str:
 
 
 def _dispatch(settings: Settings, run: Run) -> str | None:
-    order.check_if_resumed(settings, run)
     plan = Plan.of(settings, run.spec)
     name = plan.name
     if name.is_collection and name.type in settings.dispatch and not has_species_to_dispatch(settings, run.spec, name):
         return f"Not dispatched: dispatch_species lacks {name.species}, and no species.production_name in it matched"
     if not plan.dispatch:
         return None
-    verify_earlier_copies(settings, run, has_dispatched=False)
     run.lock(exclusive=[plan.dispatch.resource], shared=[plan.source.resource])
     check_access(settings, plan, plan.dispatch)
     return dispatch(settings, run)
-
-
-def _drop_superseded(settings: Settings, run: Run) -> None:
-    order.check_if_resumed(settings, run)
-    verify_earlier_copies(settings, run, has_dispatched=True)
-    drop_superseded(settings, run)
-
-
-def _send_events(settings: Settings, run: Run) -> None:
-    order.check_if_resumed(settings, run)
-    verify_earlier_copies(settings, run, has_dispatched=True)
-    send_events(settings, run)
 
 
 class HandoverStep(NamedTuple):
@@ -91,8 +77,8 @@ _STEPS = (
     HandoverStep("copy", _copy, is_stage=lambda _plan: True),
     HandoverStep("metadata", load_metadata, is_stage=lambda plan: plan.has_metadata),
     HandoverStep("dispatch", _dispatch, is_stage=lambda plan: plan.dispatch is not None),
-    HandoverStep("superseded", _drop_superseded),
-    HandoverStep("events", _send_events),
+    HandoverStep("superseded", drop_superseded),
+    HandoverStep("events", send_events),
 )
 STEP_NAMES = tuple(step.name for step in _STEPS)
 
@@ -105,6 +91,10 @@ def stages_of(plan: Plan) -> list[HandoverStep]:
 def steps_before_copy() -> tuple[HandoverStep, ...]:
     """Returns the steps that a rollback does not undo."""
     return _STEPS[: STEP_NAMES.index("copy")]
+
+
+def _steps_after(name: str) -> tuple[HandoverStep, ...]:
+    return _STEPS[STEP_NAMES.index(name) + 1 :]
 
 
 def build_workflow(settings: Settings, record_checks: Callable[[OwnChecks], None] | None = None) -> Workflow:
@@ -147,6 +137,9 @@ def place_of(id: str, spec: Mapping[str, Any], memory: Mapping[str, Any]) -> Pla
 def _run_step(step: HandoverStep, settings: Settings, run: Run) -> None:
     """Runs a step, reports its stalls, and interrupts whichever statement it is waiting for if the run is halted."""
     with interrupting(run.is_halted), reporting_stalls(run):
+        if step in _steps_after("metadata"):  # These publish the copy, so it must be verified and still be the newest.
+            order.check_if_resumed(settings, run)
+            verify_earlier_copies(settings, run, has_dispatched=step in _steps_after("dispatch"))
         report = step.action(settings, run)
     stages = stages_of(Plan.of(settings, run.spec))
     if step in stages:
