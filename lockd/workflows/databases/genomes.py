@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -11,6 +12,7 @@ from sqlalchemy import Connection, delete, insert, inspect, select, text
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import connected, tables
 from lockd.workflows.databases.metadata_store import GENOME_DETAILS, GENOMES, LOADS, has_details
+from lockd.workflows.databases.mysql.connection import COPY_SETTINGS
 
 log = structlog.get_logger("lockd.workflows")
 
@@ -58,22 +60,29 @@ class Genome:
         return "new_genebuild" if self.genebuild != old.genebuild or changed else "other"
 
 
-def read(database: Address, default_species: str) -> tuple[dict[str, Genome], str]:
-    """Returns a database's genomes by species, and its division. Raises Failed or TryAgain."""
+def read(database: Address, default_species: str, *, with_details: bool) -> tuple[dict[str, Genome], str]:
+    """Returns a database's genomes by species, and its division. Raises Failed or TryAgain.
+
+    Their details take a query over all sequences, so they are read only on request.
+    """
     of: dict[object, dict[str, str]] = {}
     bases: Mapping[object, int] = {}
     names = tables(database)
     if "meta" in names:
         with connected(database) as connection:
+            if database.engine == "mysql":
+                connection.exec_driver_sql(COPY_SETTINGS)  # This lifts the server's limits on queries.
             rows = connection.execute(text("SELECT * FROM meta ORDER BY meta_id")).mappings().all()
-            bases = _base_counts(connection, names)
+            if with_details:
+                bases = _base_counts(connection, names)
         for row in rows:
             of.setdefault(row.get("species_id"), {}).setdefault(str(row["meta_key"]), str(row["meta_value"]))
     common = of.get(None, {})
     merged = {id: common | values for id, values in of.items()}
-    found = {values[_SPECIES]: _genome(values, bases.get(id, 0)) for id, values in merged.items() if _SPECIES in values}
+    genome = partial(_genome, with_details=with_details)
+    found = {values[_SPECIES]: genome(values, bases.get(id, 0)) for id, values in merged.items() if _SPECIES in values}
     divisions = (values[_DIVISION] for values in of.values() if _DIVISION in values)
-    return found or {default_species: _genome(common, 0)}, next(divisions, "")
+    return found or {default_species: genome(common, 0)}, next(divisions, "")
 
 
 def _base_counts(connection: Connection, table_names: Sequence[str]) -> dict[object, int]:
@@ -84,13 +93,13 @@ def _base_counts(connection: Connection, table_names: Sequence[str]) -> dict[obj
     return {id: int(count or 0) for id, count in connection.execute(_BASE_COUNTS)}
 
 
-def _genome(values: Mapping[str, str], base_count: int) -> Genome:
+def _genome(values: Mapping[str, str], base_count: int, *, with_details: bool) -> Genome:
     def first(*keys: str) -> str:
         return next((values[key] for key in keys if key in values), "")
 
     version = first("genebuild.version", "genebuild.start_date")
     details = Details(first("assembly.default"), first("assembly.name"), base_count, version)
-    return Genome(first(*_ASSEMBLY), first(*_GENEBUILD), details)
+    return Genome(first(*_ASSEMBLY), first(*_GENEBUILD), details if with_details else None)
 
 
 def record(connection: Connection, load_id: int, genomes: Mapping[str, Genome]) -> None:
@@ -141,13 +150,18 @@ def _predecessor(own: Any, others: Sequence[Any]) -> Any:
 
     An earlier release counts at any target, because releases may alternate between staging servers.
     """
-    target = _target_of(own)
+    usual = {(each.place, each.name) for each in (own, *others) if not _is_renamed(each)}
+
+    def target_of(load: Any) -> tuple[str, str]:
+        """Returns a handover's server or folder, with the name of its copy if only renamed copies have had it."""
+        return load.place, "" if (load.place, load.name) in usual else load.name
+
+    target = target_of(own)
     candidates = [each for each in others if each.release <= own.release]
-    if any(_target_of(each) == target for each in candidates):
-        candidates = [each for each in candidates if each.release < own.release or _target_of(each) == target]
-    return max(candidates, key=lambda each: (each.release, _target_of(each) == target, each.load_id), default=None)
+    if any(target_of(each) == target for each in candidates):
+        candidates = [each for each in candidates if each.release < own.release or target_of(each) == target]
+    return max(candidates, key=lambda each: (each.release, target_of(each) == target, each.load_id), default=None)
 
 
-def _target_of(load: Any) -> tuple[str, str]:
-    """Returns a handover's server or folder, with the name of its copy if the caller has chosen one."""
-    return load.place, load.name if load.source and Path(load.source).stem != load.name else ""
+def _is_renamed(load: Any) -> bool:
+    return bool(load.source and Path(load.source).stem != load.name)

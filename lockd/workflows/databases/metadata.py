@@ -49,7 +49,7 @@ def load(
     Raises Failed or TryAgain.
     """
     called = (source or database).name
-    found, division = _read(database, called)
+    found, division = _read(database, called, with_details=True)
     family, type_ = family_of(database.name)[0], family_of(called)[1]
     with writing(store) as connection:
         is_reused = announcements.is_abandoned(connection, token)
@@ -164,10 +164,10 @@ def family_of(name: str) -> tuple[str, str]:
     return family, words[1] if words[0] == "ensembl" and len(words) > 1 else words[-1]
 
 
-def _read(database: Address, called: str) -> tuple[dict[str, genomes.Genome], str]:
+def _read(database: Address, called: str, *, with_details: bool = False) -> tuple[dict[str, genomes.Genome], str]:
     """Returns a database's genomes and division. If it names no species, as in compara, the name `called` does."""
     family, type_ = family_of(called)
-    return genomes.read(database, family.removesuffix(f"_{type_}"))
+    return genomes.read(database, family.removesuffix(f"_{type_}"), with_details=with_details)
 
 
 def _superseded(connection: Connection, database: Address, token: str | None = None) -> list[str]:

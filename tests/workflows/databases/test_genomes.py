@@ -6,8 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from lockd.workflows.databases import Address, announcements, metadata
+from lockd.workflows.databases import Address, announcements, genomes, metadata
 from lockd.workflows.databases.announcements import Announcement
+from lockd.workflows.databases.mysql.connection import open_session
+from tests.workflows.databases.rich import create
 from tests.workflows.handover import samples
 
 META = {
@@ -29,9 +31,9 @@ class History:
         self.store = Address.of(f"sqlite:///{folder}/metadata.db")
         self._tokens = map(str, itertools.count())
 
-    def hand_over(self, release=110, place="staging", *, name="", fails=False, sql=(), **meta):
+    def hand_over(self, release=110, place="staging", *, prefix="", name="", fails=False, sql=(), **meta):
         """Returns the types of the events that the handover sends, or that it leaves unsent if it fails."""
-        source = Address.of(f"sqlite:///{self.folder}/oat_core_{release}_1.db")
+        source = Address.of(f"sqlite:///{self.folder}/{prefix}oat_core_{release}_1.db")
         target = samples.sqlite(self.folder / place / f"{name or source.name}.db", genes=0, **META | meta)
         for statement in sql:
             samples.execute(Path(target.path), statement)
@@ -134,3 +136,30 @@ def test_correction_does_not_announce_the_assembly_of_another_release_or_target(
     history.hand_over()
     assert history.hand_over(**other, fails=fails, assembly__default="v2") == ["new_assembly"]
     assert history.hand_over() == ["other"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", [110, 111])
+def test_copy_that_was_renamed_to_replace_a_database_is_the_next_predecessor(history, release):
+    history.hand_over()
+    assert history.hand_over(prefix="ada_", name="oat_core_110_1", genebuild__version="second") == ["new_genebuild"]
+    assert history.hand_over(release) == ["new_genebuild"]
+
+
+def test_genome_is_measured_on_a_server_that_limits_joins(mariadb, new_name):
+    script = """
+        CREATE TABLE meta AS SELECT 1 meta_id, 1 species_id, 'species.production_name' meta_key, 'oat' meta_value;
+        CREATE TABLE coord_system AS SELECT 1 coord_system_id, 1 species_id;
+        CREATE TABLE attrib_type AS SELECT 6 attrib_type_id, 'toplevel' code;
+        CREATE TABLE seq_region AS SELECT seq seq_region_id, 1 coord_system_id, 5 length FROM seq_1_to_200;
+        CREATE TABLE seq_region_attrib AS SELECT seq seq_region_id, 6 attrib_type_id FROM seq_1_to_200;
+    """
+    database = create(mariadb.with_name(new_name()), script)
+    with open_session(mariadb) as execute:
+        execute("SET GLOBAL max_join_size = 150")
+        try:
+            details = genomes.read(database, "", with_details=True)[0]["oat"].details
+        finally:
+            execute("SET GLOBAL max_join_size = DEFAULT, GLOBAL sql_big_selects = 1")
+    assert details is not None
+    assert details.base_count == 1000
