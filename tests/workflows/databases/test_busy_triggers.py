@@ -28,3 +28,19 @@ def test_swap_drops_no_trigger_while_another_table_is_in_use(mariadb, new_name, 
             databases.replace(target, "job")
     monkeypatch.undo()
     databases.restore(target, "job")
+
+
+def test_target_with_triggers_and_two_engines_is_replaced_under_gtid_consistency(mysql8, new_name):
+    schema = SCHEMA + "CREATE TABLE meta (id INT) ENGINE=MyISAM;"
+    source = create(mysql8.with_name(new_name()), schema + "INSERT INTO exon VALUES (7);")
+    target = create(mysql8.with_name(new_name()), schema)
+    with open_session(target) as execute:
+        ((former,),) = execute("SELECT @@enforce_gtid_consistency")
+        execute("SET GLOBAL enforce_gtid_consistency = ON")
+        try:
+            databases.copy(source, target, "job")
+            databases.replace(target, "job")
+            databases.finalize(target, "job")
+        finally:
+            execute("SET GLOBAL enforce_gtid_consistency = %s", former)
+        assert execute("SELECT id FROM exon") == [(7,)]
