@@ -101,7 +101,8 @@ class Eraser:
         """Rewrites the table of jobs if its free space may hold a password. Raises DatabaseDown."""
         with self._database.reading() as connection:
             numbers = connection.scalars(select(_labels.c.job).where(_has_label(_IN_FREE_SPACE))).all()
-            is_first = not (self._has_rewritten or inspect(connection).has_table(tables.first_rewrite.name))
+            # On MySQL, has_table() raises an error if the user has privileges only on other tables.
+            is_first = not (self._has_rewritten or tables.first_rewrite.name in inspect(connection).get_table_names())
         if numbers or is_first:
             self._database.rewrite_jobs()
         self._has_rewritten = True

@@ -158,3 +158,17 @@ def test_owner_of_the_database_erases_passwords_without_owning_or_creating_table
             connection.exec_driver_sql(f"ALTER DATABASE {url.database} OWNER TO {user}")
         Eraser(database).rewrite()
     assert SECRET.encode() not in stored_bytes(jobs)
+
+
+@pytest.mark.parametrize("address", ["mariadb"], indirect=True)
+def test_user_with_privileges_on_single_tables_erases_passwords(jobs, address):
+    url = make_url(address)
+    user = f"user_of_{url.database}"
+    with jobs.database.writing() as connection:
+        connection.exec_driver_sql(f"CREATE USER {user}@'127.0.0.1' IDENTIFIED BY '{url.password}'")
+        for table in tables.metadata.tables:
+            connection.exec_driver_sql(f"GRANT ALL ON {table} TO {user}@'127.0.0.1'")
+    submit(jobs, "a").write({"state": State.SUCCEEDED, "ended_ms": 1})
+    with closing(Database(url.set(username=user).render_as_string(hide_password=False))) as database:
+        Eraser(database).rewrite()
+    assert SECRET.encode() not in stored_bytes(jobs)
