@@ -92,9 +92,12 @@ class HandoverClient:
 
         Raises InvalidArgument for a request that submit_handover() would refuse.
         """
+        from lockd_client.proto.handover_pb2 import SubmitRequest  # No other method needs protobuf.
+
         _check(spec)
-        spec = with_absolute_paths(spec)
-        body = {name: spec[name] for name in ("src_uri", "tgt_uri", "contact", "comment") if spec.get(name)}
+        # A submission ignores unknown fields, but this route refuses them.
+        known = {name for field in SubmitRequest.DESCRIPTOR.fields for name in (field.name, field.json_name)}
+        body = {name: value for name, value in with_absolute_paths(spec).items() if name in known and value}
         service = Service(self.uri, timeout, self._access, attempts=1)
         found: dict[str, Any] = service.post("v1", "dry-runs", body=body)
         return {"src_uri": found.pop("srcUri"), "tgt_uri": found.pop("tgtUri"), **found}

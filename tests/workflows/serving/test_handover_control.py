@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import httpx
 import pytest
@@ -212,3 +213,16 @@ def test_handover_request_field_of_the_wrong_type_is_refused_and_reported(site: 
     assert site.request("POST", "/v1/handovers", json={**site.spec(), "comment": 7}).status_code == 400
     assert "comment" in site.service.rejected[5]
     assert site.client.list_handovers() == []
+
+
+@pytest.mark.slow
+def test_dry_run_of_the_client_passes_on_the_fields_that_a_submission_uses(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    dry_run = Mock(wraps=handover.dry_run)
+    monkeypatch.setattr(handover, "dry_run", dry_run)
+    request = {**site.spec(), "drop_unreadable": True, "tgtUri": site.target(OLD).uri, "unknown": "ignored"}
+    site.client.dry_run_handover(request)
+    _, spec, _ = dry_run.call_args.args
+    assert spec["drop_unreadable"]
+    assert spec == site.reaches(site.client.submit_handover(request), State.SUCCEEDED).spec
