@@ -1,4 +1,4 @@
-"""Runs jobs with the real engine in the test's thread, on a clock that moves only while a job waits."""
+"""Runs jobs with the real engine in the test's thread."""
 
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -15,12 +15,21 @@ from lockd_client import LockdClient
 from tests.workflows.jobs.progress import take
 
 
+def run_job(jobs: Jobs, client: LockdClient, workflow: Workflow, id: str, *, outage_max: float = 0) -> None:
+    """Runs a job until it ends or is stopped, whether or not it has its turn."""
+    worker = Worker(jobs.database, client, workflow, outage_max=outage_max, prepare_report=lambda _job, report: report)
+    assert worker.work_on(JobRef(jobs.get(workflow.kind, id).number, workflow.kind, id), take(Slots(1, {})))
+
+
 def idle() -> None:
     """Lets a wait pass without a change."""
 
 
 class InlineWorker:
-    """Runs one job at a time. `waiting` contains the job as it was stored during each wait of the latest run."""
+    """Runs one job at a time, on a clock that moves only while the job waits.
+
+    `waiting` contains the job as it was stored during each wait of the latest run.
+    """
 
     def __init__(self, jobs: Jobs, client: LockdClient) -> None:
         self.jobs = jobs
@@ -45,13 +54,8 @@ class InlineWorker:
                 actions.pop(0)()
             run.check()
 
-        worker = Worker(
-            self.jobs.database, self.client, workflow, outage_max=outage_max, prepare_report=lambda _job, report: report
-        )
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(context.JobRun, "wait", wait)
             for module in (context, executor, tracking):
                 patch.setattr(module, "time", SimpleNamespace(time=lambda: self.now, monotonic=lambda: self.now))
-            assert worker.work_on(
-                JobRef(self.jobs.get(workflow.kind, id).number, workflow.kind, id), take(Slots(1, {}))
-            )
+            run_job(self.jobs, self.client, workflow, id, outage_max=outage_max)

@@ -1,11 +1,15 @@
 from collections.abc import Iterator
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from lockd.workflows.databases import Address
 from lockd_client import LockdClient
+from tests.workflows.handover import samples
 from tests.workflows.handover.engine import Service
+from tests.workflows.handover.samples import CORE
 from tests.workflows.handover.site import Site
 
 
@@ -17,6 +21,14 @@ def service(tmp_path: Path, lockd_client: LockdClient, request: pytest.FixtureRe
         yield service
         assert service.workers.stop()
     assert list(lockd_client.list()) == []
+
+
+@pytest.fixture
+def web(service: Service) -> Address:
+    """Gives the service a second target, which has two genes, and returns it."""
+    second = samples.sqlite(service.folder / "web" / f"{CORE}.db", genes=2)
+    service.settings = replace(service.settings, dispatch={"core": second.location})
+    return second
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from lockd.workflows.databases import Address
-from lockd.workflows.handover import Settings, build_workflow, check
+from lockd.workflows.handover import Settings, check
 from lockd_client import LockdClient
 from tests.workflows.handover import samples
 from tests.workflows.handover.samples import CORE
@@ -40,17 +40,10 @@ class Site:
         return SmallRun(self.client, check(self.settings, given).spec, job_id)
 
     def work(self, run: SmallRun, on_step: Callable[[str], object] = lambda name: None) -> None:
-        """Runs the handover's steps, starting with the first one that is not done."""
-        for step in build_workflow(self.settings).steps:
-            if step.name not in run.done:
-                on_step(step.name)
-                step.action(run)
-                run.done.append(step.name)
+        run.work(self.settings, on_step)
 
     def fail(self, run: SmallRun) -> None:
-        failed = build_workflow(self.settings).rollback
-        assert failed is not None
-        failed(run, "metadata could not be loaded")
+        run.roll_back(self.settings)
 
     def left(self) -> set[str]:
         return {path.name for path in (self.folder / "staging").iterdir()}

@@ -4,6 +4,7 @@ import json
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
+from lockd.workflows.handover import Settings, build_workflow
 from lockd.workflows.steps import Mark, Stopped
 from lockd_client import LockdClient
 from lockd_client.locks import Lock
@@ -110,6 +111,19 @@ class SmallRun:
     def pause(self, seconds: float) -> None:
         self.pauses.append(seconds)
         self.check()
+
+    def work(self, settings: Settings, on_step: Callable[[str], object] = lambda name: None) -> None:
+        """Runs the handover's steps, starting with the first one that is not done."""
+        for step in build_workflow(settings).steps:
+            if step.name not in self.done:
+                on_step(step.name)
+                step.action(self)
+                self.done.append(step.name)
+
+    def roll_back(self, settings: Settings) -> None:
+        rollback = build_workflow(settings).rollback
+        assert rollback is not None
+        rollback(self, "the test says so")
 
     def die(self) -> None:
         """Simulates kill -9: the remembered values stay, and the locks are released."""

@@ -12,12 +12,9 @@ from lockd.workflows.handover import build_workflow, rewind
 from lockd.workflows.handover.required_checks import OwnChecks
 from lockd.workflows.handover.workflow import KIND, STEP_NAMES
 from lockd.workflows.jobs import Job
-from lockd.workflows.jobs.claims import JobRef
-from lockd.workflows.jobs.slots import Slots
-from lockd.workflows.jobs.worker import Worker
 from lockd.workflows.steps import Failed, Run, Step, Stopped
 from tests.workflows.handover.engine import Service
-from tests.workflows.jobs.progress import take
+from tests.workflows.inline import run_job
 
 _CALLS = {"copied": (databases, "copy"), "swapped": (databases, "replace"), "recorded": (metadata, "load")}
 PLACES = (*STEP_NAMES, *_CALLS)
@@ -57,9 +54,6 @@ def work(service: Service, token: str, place: str = "", disturb: Callable[[], ob
 
     workflow = build_workflow(service.settings)
     workflow = replace(workflow, steps=tuple(map(watched, workflow.steps)))
-    worker = Worker(
-        service.jobs.database, service.client, workflow, outage_max=0, prepare_report=lambda _job, report: report
-    )
     with pytest.MonkeyPatch.context() as patch:
         if place in _CALLS:
             module, name = _CALLS[place]
@@ -71,5 +65,5 @@ def work(service: Service, token: str, place: str = "", disturb: Callable[[], ob
                 return result
 
             patch.setattr(module, name, call)
-        assert worker.work_on(JobRef(service.job(token).number, KIND, token), take(Slots(1, {})))
+        run_job(service.jobs, service.client, workflow, token)
     return service.job(token)

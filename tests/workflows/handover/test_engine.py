@@ -1,7 +1,6 @@
 """Tests handovers run by real workers: concurrent ones, deadlocked ones, deleted ones, and ones whose target fails."""
 
 import threading
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -12,21 +11,15 @@ from lockd.workflows.handover.resume import check_order
 from lockd.workflows.handover.workflow import place_of
 from lockd.workflows.jobs import Backlog, State, WrongState
 from lockd.workflows.steps import Failed
-from lockd_client import LockdClient
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.workflows.handover import samples
-from tests.workflows.handover.engine import Gate, Service
+from tests.workflows.handover.engine import Gate
 from tests.workflows.handover.samples import CORE, genes
 
 
-@pytest.fixture
-def service(tmp_path: Path, lockd_client: LockdClient, request: pytest.FixtureRequest) -> Iterator[Service]:
-    service = Service(tmp_path, lockd_client, **getattr(request, "param", {}))
+@pytest.fixture(autouse=True)
+def start_workers(service):
     service.workers.start()
-    yield service
-    assert service.workers.stop()
-    service.jobs.database.close()
-    assert list(lockd_client.list()) == []
 
 
 def test_two_handovers_to_one_target_run_one_after_the_other(service, monkeypatch):

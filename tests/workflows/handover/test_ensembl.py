@@ -9,7 +9,7 @@ from sqlalchemy import text
 
 from lockd.workflows import databases
 from lockd.workflows.databases import Address, connected, metadata
-from lockd.workflows.handover import Settings, build_workflow, check
+from lockd.workflows.handover import Settings, check
 from lockd.workflows.handover.steps.drop_superseded import drop_superseded
 from lockd.workflows.steps import Failed, Stopped, TryAgain
 from tests.workflows.handover.ensembl import Ensembl, Job, serving
@@ -60,16 +60,13 @@ class Services:
         return SmallRun(self.client, check(self.settings, given).spec)
 
     def work(self, run: SmallRun) -> None:
-        for step in build_workflow(self.settings).steps:
-            step.action(run)
+        run.work(self.settings)
 
     def fails(self, run: SmallRun) -> str:
         """Runs a handover that must fail, rolls it back as the engine would, and returns the reason."""
         with pytest.raises(Failed) as failure:
             self.work(run)
-        failed = build_workflow(self.settings).rollback
-        assert failed is not None
-        failed(run, str(failure.value))
+        run.roll_back(self.settings)
         run.die()
         return str(failure.value)
 
@@ -239,9 +236,7 @@ def test_handover_rollback_waits_for_a_running_database_copy_to_finish(services)
     run.at = lambda: None
     asked = len(services.copies.asked)
     services.copies.states += [{"overall_status": "Running"}, {"overall_status": "Complete"}]
-    failed = build_workflow(services.settings).rollback
-    assert failed is not None
-    failed(run, "it was deleted")
+    run.roll_back(services.settings)
     run.die()
     assert len(services.copies.asked) >= asked + 2
     assert genes(services.target) == 1
@@ -307,9 +302,7 @@ def test_handover_cancelled_during_a_successful_metadata_load_keeps_the_new_targ
     with pytest.raises(Stopped):
         services.work(run)
     run.at = lambda: None
-    failed = build_workflow(services.settings).rollback
-    assert failed is not None
-    failed(run, "it was cancelled")
+    run.roll_back(services.settings)
     run.die()
     assert genes(services.target) == 3
     assert run.messages[-1] == f"{services.target} keeps its new content, because its metadata are loaded"

@@ -19,18 +19,8 @@ from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.proxy import Proxy
 from tests.workflows.databases.rich import create, rows
 from tests.workflows.handover import samples
-from tests.workflows.handover.engine import Gate, Service
+from tests.workflows.handover.engine import Gate
 from tests.workflows.handover.samples import CORE
-
-
-@pytest.fixture
-def service(tmp_path, lockd_client):
-    service = Service(tmp_path, lockd_client)
-    service.workers.start()
-    yield service
-    assert service.workers.stop()
-    service.jobs.database.close()
-    assert list(lockd_client.list()) == []
 
 
 @pytest.fixture
@@ -81,6 +71,7 @@ def test_sqlite_identity_survives_a_swap_and_does_not_depend_on_the_path_of_the_
 def test_handovers_that_reach_one_target_by_different_addresses_never_overlap(
     service, mariadb, tunnel, new_name, monkeypatch
 ):
+    service.workers.start()
     gate, name = Gate(monkeypatch, "finalize"), new_name()
     service.submit(filled(mariadb.with_name(new_name()), 3), "first", mariadb.with_name(name))
     eventually(lambda: gate.came)
@@ -96,6 +87,7 @@ def test_handovers_that_reach_one_target_by_different_addresses_never_overlap(
 def test_source_is_not_replaced_through_another_address_while_it_is_copied(
     service, mariadb, tunnel, new_name, monkeypatch
 ):
+    service.workers.start()
     gate, source = Gate(monkeypatch, "copy"), filled(mariadb.with_name(new_name()), 3)
     target = mariadb.with_name(new_name())
     service.submit(source, "reader", target)
@@ -120,6 +112,7 @@ def test_clone_of_a_server_is_not_taken_for_the_original(mariadb, mysql57, new_n
 @pytest.mark.parametrize("is_crossed", [False, True])
 @pytest.mark.slow
 def test_handovers_between_cloned_servers_do_not_deadlock(service, monkeypatch, is_crossed):
+    service.workers.start()
     names = [CORE, "mus_musculus_core_100_39" if is_crossed else CORE] * 2
     together = threading.Barrier(len(names))
     monkeypatch.setattr("lockd.workflows.handover.steps.datachecks.check_source", lambda *_: together.wait(TIMEOUT_S))
@@ -137,6 +130,7 @@ def test_handovers_between_cloned_servers_do_not_deadlock(service, monkeypatch, 
 @pytest.mark.slow
 @pytest.mark.usefixtures("clones")
 def test_target_stays_locked_after_a_source_with_the_same_identity_is_released(service, monkeypatch):
+    service.workers.start()
     gate = Gate(monkeypatch, "finalize")
     service.submit(service.source(3), "only")
     eventually(lambda: gate.came)
@@ -153,6 +147,7 @@ def test_target_stays_locked_after_a_source_with_the_same_identity_is_released(s
 
 @pytest.mark.slow
 def test_superseded_database_is_kept_if_it_was_handed_over_again_by_another_address(service, monkeypatch):
+    service.workers.start()
     old = service.target.with_name("homo_sapiens_core_100_36")
     source = samples.sqlite(service.folder / "from-old" / f"{old.name}.db")
     service.submit(source, "old")

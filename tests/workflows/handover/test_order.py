@@ -5,7 +5,6 @@ import random
 import re
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from dataclasses import replace
 from functools import partial
 
@@ -19,7 +18,7 @@ from tests.support.eventually import eventually
 from tests.support.proxy import Proxy
 from tests.workflows.databases.rich import rows
 from tests.workflows.handover import samples
-from tests.workflows.handover.engine import Gate, Service
+from tests.workflows.handover.engine import Gate
 from tests.workflows.handover.stepwise import PLACES, fail, restart, retry, work
 
 pytestmark = pytest.mark.slow
@@ -27,14 +26,11 @@ pytestmark = pytest.mark.slow
 SEEDS = int(os.environ.get("ORDER_SEEDS", "4"))  # `make suite NAME=handover-order` tries more.
 
 
-@pytest.fixture
-def service(tmp_path, lockd_client):
-    (tmp_path / "web").mkdir()
-    service = Service(tmp_path, lockd_client, dispatch_targets=f"core=sqlite:///{tmp_path}/web/")
-    with closing(service.jobs.database):
-        yield service
-        assert service.workers.stop()
-    assert list(lockd_client.list()) == []
+@pytest.fixture(autouse=True)
+def add_an_empty_dispatch_target(service):
+    (service.folder / "web").mkdir()
+    location = Address.of_location(f"sqlite:///{service.folder}/web/")
+    service.settings = replace(service.settings, dispatch={"core": location})
 
 
 def build(service, assembly, genes, species="danio_rerio"):

@@ -4,7 +4,7 @@ These tests are in the gate. They use the real job engine, and look only at the 
 """
 
 import json
-from contextlib import closing
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -12,14 +12,12 @@ import httpx
 import pytest
 
 from lockd.workflows import databases
-from lockd.workflows.handover import Settings
 from lockd.workflows.jobs import State
 from lockd.workflows.serving.main import handover_service
 from lockd_client.handover import HandoverClient
 from tests.cli.handovers import run
 from tests.support.eventually import TIMEOUT_S
 from tests.workflows.handover import samples
-from tests.workflows.handover.engine import Service
 from tests.workflows.handover.samples import CORE, genes
 from tests.workflows.handover.stepwise import fail, restart, retry, work
 from tests.workflows.serving.service import started
@@ -37,15 +35,10 @@ def write_checks(folder, *checks):
     return str(folder / "checks.yml")
 
 
-@pytest.fixture
-def service(tmp_path, lockd_client):
-    """Yields a service whose target has one gene."""
-    service = Service(tmp_path, lockd_client, dc_uri=write_checks(tmp_path, PASSING))
+@pytest.fixture(autouse=True)
+def add_datachecks_and_a_target_with_one_gene(service):
+    service.settings = replace(service.settings, datachecks_file=write_checks(service.folder, PASSING))
     samples.sqlite(Path(service.target.path), genes=1)
-    with closing(service.jobs.database):
-        yield service
-        assert service.workers.stop()
-    assert list(lockd_client.list()) == []
 
 
 @pytest.fixture
@@ -55,16 +48,6 @@ def old(service):
     assert work(service, "old").state is State.SUCCEEDED
     service.submit(service.source(3), "job")
     return service.target.with_name(OLD_ASSEMBLY)
-
-
-@pytest.fixture
-def web(service):
-    """Gives the service a second target, which has two genes, and returns it."""
-    folder = service.folder
-    second = samples.sqlite(folder / "web" / f"{CORE}.db", genes=2)
-    values = {"staging_uri": service.target.location.uri, "dispatch_targets": f"core={second.location.uri}"}
-    service.settings = Settings.of(values, folder)
-    return second
 
 
 def staged(service):

@@ -5,7 +5,6 @@ The fake services never open a database, so SQLite files stand in for the MySQL 
 
 import json
 import shutil
-from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -16,7 +15,6 @@ from lockd.workflows import databases
 from lockd.workflows.handover import build_workflow
 from lockd.workflows.jobs import State
 from tests.workflows.handover import samples, stepwise
-from tests.workflows.handover.engine import Service
 from tests.workflows.handover.ensembl import Ensembl, serving
 from tests.workflows.handover.samples import CORE, genes
 from tests.workflows.handover.stepwise import retry
@@ -30,14 +28,9 @@ FAILED = {"status": "failed", "overall_status": "Failed"}
 OLD = "homo_sapiens_core_100_36"
 
 
-@pytest.fixture
-def service(tmp_path, lockd_client):
-    """Yields a service whose target has one gene."""
-    service = Service(tmp_path, lockd_client)
+@pytest.fixture(autouse=True)
+def give_the_target_one_gene(service):
     samples.sqlite(Path(service.target.path), genes=1)
-    with closing(service.jobs.database):
-        yield service
-        assert service.workers.stop()
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """Tests that a resumed handover takes its locks again, and notices whatever has changed in the meantime."""
 
 import shutil
-from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -19,27 +18,10 @@ from lockd.workflows.handover.steps import copy, datachecks
 from lockd.workflows.jobs import State, WrongState
 from lockd.workflows.steps import Failed
 from tests.workflows.handover import samples
-from tests.workflows.handover.engine import Service
 from tests.workflows.handover.samples import CORE, genes
 from tests.workflows.handover.stepwise import restart, retry, work
 
 OLD = "homo_sapiens_core_100_36"
-
-
-@pytest.fixture
-def service(tmp_path, lockd_client):
-    service = Service(tmp_path, lockd_client)
-    with closing(service.jobs.database):
-        yield service
-        assert service.workers.stop()
-
-
-@pytest.fixture
-def web(service):
-    """Gives the service a second target, which has two genes, and returns it."""
-    second = samples.sqlite(service.folder / "web" / f"{CORE}.db", genes=2)
-    service.settings = replace(service.settings, dispatch={"core": second.location})
-    return second
 
 
 @pytest.fixture

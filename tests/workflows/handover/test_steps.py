@@ -1,25 +1,18 @@
 """Tests which steps a handover runs and shows, also after an upgrade has added one."""
 
-from contextlib import closing
-
 import pytest
 
 from lockd.workflows.handover import workflow
 from lockd.workflows.jobs import State
 from lockd.workflows.serving.handovers import handover_message
-from tests.workflows.handover.engine import Service
 from tests.workflows.handover.stepwise import restart, retry, work
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture
-def service(tmp_path, lockd_client):
-    service = Service(tmp_path, lockd_client)
-    with closing(service.jobs.database):
-        service.submit(service.source(3), "job")
-        yield service
-        assert service.workers.stop()
+@pytest.fixture(autouse=True)
+def submit_job(service):
+    service.submit(service.source(3), "job")
 
 
 def add_step(monkeypatch, before):

@@ -19,16 +19,13 @@ from lockd.workflows.databases import announcements
 from lockd.workflows.handover.steps import announce
 from lockd.workflows.handover.workflow import STEP_NAMES
 from lockd.workflows.jobs import State
-from lockd.workflows.jobs.claims import JobRef
-from lockd.workflows.jobs.slots import Slots
-from lockd.workflows.jobs.worker import Worker
 from lockd.workflows.serving.main import handover_service
 from lockd.workflows.steps import Failed, Run, Step, current_run
 from lockd_client import LockdClient
 from tests.cli.handovers import WHO, run
 from tests.workflows.handover import samples
 from tests.workflows.handover.ensembl import Ensembl, serving
-from tests.workflows.jobs.progress import take
+from tests.workflows.inline import run_job
 from tests.workflows.serving.service import started
 
 pytestmark = pytest.mark.slow
@@ -122,10 +119,8 @@ class Release:
 
         workflow = handover.build_workflow(self.settings)
         workflow = replace(workflow, steps=tuple(map(stoppable, workflow.steps)))
-        database = self.service.jobs.database
-        worker = Worker(database, self._client, workflow, outage_max=0, prepare_report=lambda _job, report: report)
         with after_call(place, reach):
-            worker.work_on(JobRef(job.number, job.kind, job.id), take(Slots(1, {})))
+            run_job(self.service.jobs, self._client, workflow, job.id)
         return self.service.jobs.get(job.kind, job.id).state
 
     def sent(self) -> list[tuple[str, str]]:

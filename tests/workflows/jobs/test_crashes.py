@@ -7,12 +7,9 @@ import pytest
 
 from lockd.workflows.jobs import Job, Jobs, State, Submission, crashes
 from lockd.workflows.jobs import context as job_run
-from lockd.workflows.jobs.claims import JobRef
-from lockd.workflows.jobs.slots import Slots
-from lockd.workflows.jobs.worker import Worker
 from lockd.workflows.steps import Run, Step, Workflow
 from lockd_client import LockdClient
-from tests.workflows.jobs.progress import take
+from tests.workflows.inline import run_job
 
 KIND = "handover"
 LIMIT = 3
@@ -34,16 +31,13 @@ def work(local_jobs: Jobs, lockd_client: LockdClient, monkeypatch: pytest.Monkey
     monkeypatch.setattr(crashes, "CRASHES_MAX", LIMIT)
     monkeypatch.setattr(crashes, "STAGGER_FROM", 2)
     monkeypatch.setattr(crashes, "STAGGER_MAX_S", 0.0)
-    ref = JobRef(local_jobs.submit(KIND, Submission({}, id="a")).number, KIND, "a")
+    local_jobs.submit(KIND, Submission({}, id="a"))
 
     def work(act: Callable[[Run], None], undo: Callable[[Run, str], None] | None = None) -> Job:
         workflow = Workflow(KIND, (Step("copy", act),), rollback=undo)
-        worker = Worker(
-            local_jobs.database, lockd_client, workflow, outage_max=0, prepare_report=lambda _job, report: report
-        )
         for _ in range(4 * LIMIT):
             with suppress(Killed):
-                worker.work_on(ref, take(Slots(1, {})))
+                run_job(local_jobs, lockd_client, workflow, "a")
                 break
         return local_jobs.get(KIND, "a")
 
