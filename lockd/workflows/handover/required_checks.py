@@ -7,7 +7,8 @@ the datacheck service, because machines may reach it under different names.
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, NamedTuple, Self
+from dataclasses import dataclass, field
+from typing import Any, Self
 
 from lockd.workflows.databases import Address, datachecks
 from lockd.workflows.databases.datacheck_file import Datacheck
@@ -23,12 +24,15 @@ _SERVICE = "the datacheck service"
 _HASHED = ("groups", "no_rows", "value", "equals", "at_least", "at_most", "command")
 
 
-class OwnChecks(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class OwnChecks:
     """Contains the datachecks that this process has at one moment."""
 
     origin: str
     """The path of their file, the words for the datacheck service, or "" if dc_uri is not set."""
     checks: tuple[Datacheck, ...] = ()
+    hashes: Mapping[str, str] = field(default_factory=dict)
+    """Maps the name of each check to the hash of its definition."""
     error: str = ""
     """The reason why the file cannot be read, if any."""
 
@@ -37,9 +41,10 @@ class OwnChecks(NamedTuple):
         if not settings.datachecks_file:
             return cls(_SERVICE if settings.datachecks else "")
         try:
-            return cls(settings.datachecks_file, datachecks.read(settings.datachecks_file))
+            checks = datachecks.read(settings.datachecks_file)
         except datachecks.BadDatachecks as error:
             return cls(settings.datachecks_file, error=str(error))
+        return cls(settings.datachecks_file, checks, {check.name: _hash(check) for check in checks})
 
     def applying_to(self, name: DatabaseName) -> list[Datacheck]:
         return [check for check in self.checks if check.applies_to(name.datacheck_groups)]
@@ -57,7 +62,7 @@ class OwnChecks(NamedTuple):
             return []
         return {
             "origin": self.origin,
-            "hashes": [_hash(check) for check in checks],
+            "hashes": [self.hashes[check.name] for check in checks],
             "names": [check.name for check in checks],
             "seconds": [check.seconds for check in checks],
         }
@@ -129,9 +134,9 @@ def _differences(own: OwnChecks, name: DatabaseName, required: Mapping[str, Any]
     hashes = required.get("hashes", ())
     names = dict(zip(hashes, required.get("names", ()), strict=False))
     seconds = dict(zip(required.get("names", ()), required.get("seconds", ()), strict=False))
-    found = {names.get(each, "a check without a recorded name") for each in set(hashes) - set(map(_hash, own.checks))}
+    found = {names.get(each, "a check without a recorded name") for each in set(hashes) - set(own.hashes.values())}
     for check in own.applying_to(name):
-        if _hash(check) not in hashes or seconds.get(check.name, check.seconds) != check.seconds:
+        if own.hashes[check.name] not in hashes or seconds.get(check.name, check.seconds) != check.seconds:
             found.add(check.name)
     return found
 

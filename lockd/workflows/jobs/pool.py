@@ -200,10 +200,11 @@ class WorkerPool:
     def _report_obstacles(self, due: Sequence[Entry]) -> None:
         """Says why this pool leaves jobs to others, once in the log and once on each job. Raises DatabaseDown."""
         left = [each for each in due if not each.is_runnable() and not self._takes(each)]
-        obstacles = {each.place.obstacle for each in left}
-        for reason in sorted(obstacles - self._obstacles):
-            log.warning("leaving jobs to others; correct the settings of this process, and restart it", reason=reason)
-        self._obstacles = obstacles
+        obstacles = {each.place.obstacle: each.place.can_wait for each in left}
+        for reason in sorted(obstacles.keys() - self._obstacles):
+            advice = "" if obstacles[reason] else "; restart this worker with the service's settings"
+            log.warning(f"leaving jobs to others{advice}", reason=reason)
+        self._obstacles = set(obstacles)
         self._warned &= set(map(_warning_key, left))
         unwarned = [each for each in left if self._needs_worker(each) and _warning_key(each) not in self._warned]
         for entry in unwarned[:WARNINGS_MAX]:

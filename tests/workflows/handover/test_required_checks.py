@@ -31,6 +31,7 @@ CHANGES = [
     pytest.param([OTHER, STRICT], [OTHER], State.SUCCEEDED, id="none left"),
     pytest.param([OTHER], [OTHER, STRICT], State.FAILED, id="longer"),
     pytest.param([{**LAX, "seconds": 0.000001}], [LAX], State.SUCCEEDED, id="timeout"),
+    pytest.param([LAX], [{**LAX, "at_least": 1.0}], State.SUCCEEDED, id="equal but for its hash"),
 ]
 
 
