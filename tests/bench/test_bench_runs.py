@@ -23,6 +23,7 @@ TITLES = [
 ]
 
 
+@pytest.mark.long("runs a benchmark")
 def test_one_lock_benchmark_prints_its_table(tmp_path):
     text = printed("one_lock", "--rounds", "2", "--calls", "3", "--folder", str(tmp_path))
     table = rows(text)
@@ -99,6 +100,7 @@ def test_database_copy_benchmark_prints_a_ratio_to_mysqldump(shape):
     assert float(table["lockd, with verification"][1]) > 0
 
 
+@pytest.mark.long("runs a benchmark")
 def test_reports_benchmark_prints_a_row_for_each_query(tmp_path):
     few = ("--holds", "300", "--rounds", "1", "--no-targets")
     table = rows(printed("reports", *few, "--nights", str(tmp_path)))
@@ -139,6 +141,7 @@ def test_regression_benchmark_prints_a_ratio_for_each_shape_and_the_failover_tim
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long("runs a benchmark")
 def test_startup_benchmark_prints_its_table(tmp_path):
     table = rows(printed("startup", "--rounds", "1", "--folder", str(tmp_path)))
     assert table["python -c 'import grpc'"][1] == "1.00"

@@ -6,7 +6,11 @@ import pytest
 
 from tests.bench.output import printed, rows
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("etcd"), reason="etcd is not installed")]
+pytestmark = [
+    pytest.mark.needs("etcd"),
+    pytest.mark.slow,
+    pytest.mark.skipif(not shutil.which("etcd"), reason="etcd is not installed"),
+]
 
 
 @pytest.mark.parametrize(

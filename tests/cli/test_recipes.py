@@ -290,7 +290,7 @@ def test_leader_service_is_restarted_however_often_it_fails() -> None:
     assert (leader["Service"]["Restart"], leader["Unit"]["StartLimitIntervalSec"]) == ("always", "0")
 
 
-@pytest.mark.external
+@pytest.mark.needs("systemd")
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed")
 @pytest.mark.parametrize("hosts", [PIP, DEBIAN], indirect=True)
 def test_systemd_accepts_every_line_of_the_units_and_finds_lockd(hosts: Hosts) -> None:

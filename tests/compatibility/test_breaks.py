@@ -13,7 +13,7 @@ from tests.compatibility.released import as_released
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long("runs an older release")
 
 RELEASE = "fbe5396d"
 LOCKD = [sys.executable, "-m", "lockd"]

@@ -10,6 +10,8 @@ from tests.compatibility.released import as_released
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
 
+pytestmark = pytest.mark.long("runs an older release")
+
 BEFORE = "aa2acb3"
 """A release that keeps all rows alike."""
 
@@ -40,7 +42,6 @@ def known_to(cluster: Cluster, id: int) -> tuple[object, ...]:
     return sorted(each.owner for each in report.holders), report.totals.holds, history.complete_since, entries
 
 
-@pytest.mark.slow
 def test_old_and_new_nodes_keep_and_exchange_the_whole_history(tmp_path: Path, code_of: Callable[[str], Path]) -> None:
     code, released = as_released(code_of(BEFORE)), {1, 2, 3}
     settings = {"compact_entries": COMPACT_ENTRIES}

@@ -13,7 +13,7 @@ from tests.compatibility.rich import DELAY_MS, HOURS_MS
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long("runs an older release")
 
 RELEASE = "f99b3903"
 

@@ -25,7 +25,7 @@ from tests.server.modes import FIRST_USES
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long("runs an older release")
 
 RELEASE = "ba8620c"
 """The last release before these features."""

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.compatibility.markers import long_unless_newest
 from tests.compatibility.released import as_released, distinct_releases
 from tests.compatibility.running import KINDS, environment, node, program_of, run
 from tests.support.cluster import running
@@ -29,7 +30,7 @@ def test_programs_written_for_an_earlier_release_run_with_the_current_client_and
         run(commit, kind, cluster, [])
 
 
-@pytest.mark.parametrize("commit", distinct_releases())
+@pytest.mark.parametrize("commit", long_unless_newest(distinct_releases()))
 def test_the_released_clients_work_with_todays_node(commit: str, tmp_path: Path, code_of: Callable[[str], Path]):
     """With --all, the program also checks that it uses everything that the released clients offer."""
     code = code_of(commit)
@@ -38,7 +39,7 @@ def test_the_released_clients_work_with_todays_node(commit: str, tmp_path: Path,
         assert run(commit, "commands", cluster, as_released(code)).startswith(str(code))
 
 
-@pytest.mark.parametrize("commit", distinct_releases())
+@pytest.mark.parametrize("commit", long_unless_newest(distinct_releases()))
 def test_todays_clients_work_with_a_released_node(commit: str, tmp_path: Path, code_of: Callable[[str], Path]):
     with node(tmp_path, as_released(code_of(commit))) as cluster:
         for kind in KINDS:
@@ -46,7 +47,7 @@ def test_todays_clients_work_with_a_released_node(commit: str, tmp_path: Path, c
 
 
 @pytest.mark.parametrize("released_holds", [True, False])
-@pytest.mark.parametrize("commit", distinct_releases())
+@pytest.mark.parametrize("commit", long_unless_newest(distinct_releases()))
 def test_released_and_current_drop_in_adapters_interoperate(
     commit: str, released_holds: bool, tmp_path: Path, code_of: Callable[[str], Path]
 ):

@@ -19,6 +19,7 @@ from tests.compatibility.data_checks import (
     schedules_go_on,
     stops_go_on,
 )
+from tests.compatibility.markers import long_unless_newest
 from tests.compatibility.released import as_released, distinct_releases
 from tests.compatibility.wire import everything
 from tests.support.cluster import Cluster
@@ -67,7 +68,7 @@ class Fleet:
 
 
 @pytest.mark.external
-@pytest.mark.parametrize("commit", distinct_releases())
+@pytest.mark.parametrize("commit", long_unless_newest(distinct_releases()))
 def test_rolling_upgrade_and_downgrade_keep_locks_and_request_records(
     commit: str, tmp_path: Path, code_of: Callable[[str], Path]
 ):

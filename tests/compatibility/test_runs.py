@@ -12,7 +12,7 @@ from tests.compatibility.data import wire_to
 from tests.compatibility.released import as_released
 from tests.support.cluster import Cluster
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long("runs an older release")
 
 RELEASE = "aa2acb3"
 

@@ -12,6 +12,8 @@ from tests.compatibility.running import environment
 from tests.support.cluster import running
 from tests.support.eventually import TIMEOUT_S
 
+pytestmark = pytest.mark.long("runs an older release")
+
 RELEASE = "f99b3903"
 """The commit of the first release with `--cron`."""
 
@@ -23,7 +25,6 @@ SCHEDULES = (
 )
 
 
-@pytest.mark.slow
 def test_released_and_current_commands_skip_each_others_scheduled_runs(tmp_path: Path, code_of: Callable[[str], Path]):
     released: list[str] = as_released(code_of(RELEASE))
     current: list[str] = []

@@ -11,6 +11,8 @@ from lockd.run.scheduler_link import Order
 from tests.cli.command import ROOT
 from tests.cron.hosts import KEY, UNTIL_GO, Hosts
 
+pytestmark = pytest.mark.long("runs an older release")
+
 RELEASE = "a9a92fbf"
 
 
@@ -32,7 +34,6 @@ def test_run_accepts_the_order_of_release_0_10_and_ignores_unknown_fields():
     assert Order.parse(json.dumps(json.loads(sent) | {"later": 1})) == expected
 
 
-@pytest.mark.slow
 def test_old_and_new_schedulers_run_each_time_once_whichever_wins(hosts, lockd_server, code_of: Callable[[str], Path]):
     hosts.write(a=f"echo $LOCKD_RUN_KEY >> runs; {UNTIL_GO}; rm go")
     codes = [path_of(code_of(RELEASE)), path_of(ROOT)]
@@ -50,7 +51,6 @@ def test_old_and_new_schedulers_run_each_time_once_whichever_wins(hosts, lockd_s
     assert hosts.read("runs").split() == keys
 
 
-@pytest.mark.slow
 def test_old_scheduler_runs_and_stops_after_an_upgrade(hosts, lockd_server, lockd_client, tmp_path, code_of):
     installed = tmp_path / "installed"
     installed.symlink_to(code_of(RELEASE))

@@ -9,7 +9,7 @@ from lockd_client import Slots, Tree, Unsupported
 from tests.compatibility.released import as_released
 from tests.support.cluster import running
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long("runs an older release")
 
 BEFORE_SEMAPHORES = "ba8620c"
 

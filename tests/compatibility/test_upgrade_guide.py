@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from lockd.machine.versions import IDENTITY, LIMIT_VARIABLE
+from tests.compatibility.markers import long_unless_newest
 from tests.compatibility.released import as_released, stored_releases
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import TIMEOUT_S
@@ -26,7 +27,7 @@ def hold_version(cluster: Cluster) -> str:
     return subprocess.check_output(["sh", "-c", LOCAL_SSH + script], cwd=cluster.folder, env=env, text=True)
 
 
-@pytest.mark.parametrize("commit", stored_releases())
+@pytest.mark.parametrize("commit", long_unless_newest(stored_releases()))
 def test_upgrade_guide_keeps_a_rollback_possible_or_says_that_it_cannot(commit, code_of, tmp_path):
     released = as_released(code_of(commit))
     wrapper = list(released)

@@ -9,6 +9,7 @@ from lockd.machine.constants import VERSION
 from lockd.machine.versions import MEMBERS
 from tests.cli.command import run
 from tests.compatibility.data import Kept, cluster_for
+from tests.compatibility.markers import long_unless_newest
 from tests.compatibility.released import NEWEST, as_released
 from tests.integration.checks import held_through
 from tests.integration.scenarios import take
@@ -64,7 +65,7 @@ class Upgrade:
 
 
 @pytest.mark.external
-@pytest.mark.parametrize("commit", COMMITS)
+@pytest.mark.parametrize("commit", long_unless_newest(COMMITS))
 def test_rolling_upgrade_and_downgrade_under_load_keep_all_locks(
     commit: str, tmp_path: Path, code_of: Callable[[str], Path]
 ) -> None:

@@ -17,7 +17,7 @@ from tests.compatibility.wire import Wire
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
 
-pytestmark = pytest.mark.external
+pytestmark = [pytest.mark.long("runs an older release"), pytest.mark.external]
 
 HOUR_MS = 3_600_000
 

@@ -1,38 +1,68 @@
-"""Checks how the tests are divided between `.ci/run` and `.ci/run --all`."""
+"""Checks how the tests are divided between `make test`, `.ci/run` and `.ci/run --all`."""
 
+import os
 import re
+import subprocess
+import sys
 
 import pytest
 
-from tests.compatibility.released import NEWEST
 from tests.conventions.sources import ROOT
-from tests.support import gate
+
+pytestmark = pytest.mark.slow
+
+TESTS = """\
+import pytest
+
+@pytest.fixture
+def postgresql(): pass
+
+def test_quick(): pass
+
+@pytest.mark.slow
+def test_slow(): pass
+
+@pytest.mark.external
+def test_external(): pass
+
+@pytest.mark.long("takes a year")
+def test_long(): pass
+
+@pytest.mark.needs("Fortran")
+def test_program(): pass
+
+def test_fixture(postgresql): pass
+
+@pytest.mark.parametrize("servers", ["mariadb", "mariadb-mysql8"])
+def test_copy(servers): pass
+"""
 
 
-def test_every_pattern_of_the_gate_matches_a_test():
-    """Otherwise a renamed file or test would leave the gate unnoticed."""
-    ids = [
-        f"{path.relative_to(ROOT)}::{name}[{NEWEST}]"
-        for path in (ROOT / "tests").rglob("test_*.py")
-        for name in re.findall(r"def (test_\w+)", path.read_text())
-    ]
-    for pattern in (*gate.FULL_RUN_ONLY, *gate.PROMISES, *gate.EXTERNAL):
-        assert any(gate.matches(each, (pattern,)) for each in ids), pattern
+def run(folder, tests, *options):
+    (folder / "test_example.py").write_text(tests)
+    (folder / "pytest.ini").write_text("[pytest]\nmarkers =\n external\n long\n needs\n slow\n")
+    environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    command = [sys.executable, "-m", "pytest", "-rp", "-p", "tests.support.tiers", *options, str(folder)]
+    return subprocess.run(command, capture_output=True, text=True, cwd=ROOT, env=environment)
 
 
-@pytest.mark.parametrize(
-    ("test", "is_external", "expected"),
-    [
-        ("new_package/test_new.py::test", False, True),
-        ("new_package/test_new.py::test", True, False),
-        ("workflows/handover/test_promises.py::test", False, True),
-        ("workflows/handover/test_promises.py::test[mysql8]", True, False),
-        ("compatibility/test_data.py::test[aaf61ce]", False, True),
-        ("compatibility/test_rolling_upgrade.py::test[aaf61ce]", True, False),
-        (f"compatibility/test_rolling_upgrade.py::test[{NEWEST}]", True, True),
-        ("compatibility/test_programs.py::test[aaf61ce]", False, False),
-        (f"compatibility/test_programs.py::test[{NEWEST}]", False, True),
-    ],
-)
-def test_gate_has_new_slow_tests_all_stored_data_and_the_previous_release(test, is_external, expected):
-    assert gate.is_in_gate(f"tests/{test}", is_external=is_external) == expected
+def passed(done):
+    return re.findall(r"^PASSED .*::(\S+)", done.stdout, re.MULTILINE)
+
+
+def test_gate_leaves_out_only_marked_tests_and_prints_their_reasons(tmp_path):
+    done = run(tmp_path, TESTS, "-p", "tests.support.gate")
+    assert passed(done) == ["test_quick", "test_slow", "test_external", "test_copy[mariadb]"]
+    assert "4 tests are left to .ci/run --all" in done.stdout
+    for reason in ("long: takes a year", "needs: Fortran", "needs: MySQL", "needs: PostgreSQL"):
+        assert f" 1 {reason}\n" in done.stdout
+
+
+def test_quick_tests_include_none_that_the_gate_leaves_out(tmp_path):
+    assert passed(run(tmp_path, TESTS, "-m", "not (slow or external)")) == ["test_quick"]
+
+
+def test_gate_refuses_a_marker_without_a_reason(tmp_path):
+    done = run(tmp_path, TESTS.replace('("takes a year")', ""), "-p", "tests.support.gate")
+    assert done.returncode == pytest.ExitCode.USAGE_ERROR
+    assert "test_long must say why it leaves the gate" in done.stderr

@@ -13,7 +13,7 @@ import pytest
 from tests.support.eventually import TIMEOUT_S
 from tests.support.examples import EXAMPLES
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long("runs the demo again")
 
 DEMO = str(EXAMPLES.parent / "scripts" / "demo")
 

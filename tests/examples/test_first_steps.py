@@ -54,7 +54,7 @@ def test_first_crontab_of_the_guide_passes_the_check(reader: Reader) -> None:
     assert "T04:00" in job
 
 
-@pytest.mark.external
+@pytest.mark.needs("grpcurl")
 def test_grpcurl_calls_of_the_guide_print_what_it_shows(reader: Reader) -> None:
     if not reader.has("grpcurl") or not reader.has("jq"):
         pytest.skip("needs grpcurl and jq: make grpcurl")

@@ -26,7 +26,7 @@ from tests.support.cluster import Cluster, running
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import unreachable_proxy
 
-pytestmark = pytest.mark.external
+pytestmark = pytest.mark.needs("other languages")
 
 EXAMPLES = ROOT / "examples"
 PROGRAMS = {

@@ -20,7 +20,7 @@ from tests.suites.faults.network import OWN_NETWORK
 from tests.support.eventually import TIMEOUT_S
 from tests.support.reader import GRPCURL
 
-pytestmark = [pytest.mark.slow, pytest.mark.external, pytest.mark.linux]
+pytestmark = [pytest.mark.slow, pytest.mark.needs("grpcurl"), pytest.mark.linux]
 
 BLOCK = re.compile(r"^```sh\n(.*?)^```\n(?:\n[^\n]+:\n\n```text\n(.*?)^```$)?", re.MULTILINE | re.DOTALL)
 """This matches a block of commands, and its output if the page shows any."""

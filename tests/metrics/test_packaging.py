@@ -121,18 +121,18 @@ def test_grafana_dashboard_panels_do_not_overlap():
     assert max(x for x, _ in taken) < 24
 
 
-@pytest.mark.external
+@pytest.mark.needs("promtool")
 def test_metrics_pass_promtool_check(told: str):
     promtool("check", "metrics", given=told)
 
 
-@pytest.mark.external
+@pytest.mark.needs("promtool")
 def test_alert_rules_pass_their_promtool_tests():
     promtool("check", "rules", str(RULES))
     assert "SUCCESS" in promtool("test", "rules", str(ALERTS))
 
 
-@pytest.mark.external
+@pytest.mark.needs("promtool")
 def test_grafana_dashboard_queries_pass_promtool_check(tmp_path: Path):
     rules = [{"record": f"panel:{number}", "expr": text} for number, text in enumerate(expressions())]
     file = tmp_path / "panels.yml"

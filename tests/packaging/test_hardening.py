@@ -13,7 +13,7 @@ from tests.support.eventually import eventually
 from tests.support.ports import free_port, is_free
 from tests.support.servers import serving
 
-pytestmark = pytest.mark.external
+pytestmark = pytest.mark.needs("systemd")
 
 UNIT = (ROOT / "packaging" / "debian" / "lockd.service").read_text()
 CALL = re.compile(r"^\d+ +(\w+)\(", re.MULTILINE)

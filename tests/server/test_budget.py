@@ -11,7 +11,7 @@ ADVICE = (
 )
 
 
-@pytest.mark.slow
+@pytest.mark.long("runs a benchmark")
 @pytest.mark.parametrize("shape", SHAPES)
 def test_work_for_a_pair_is_within_its_budget(shape: str):
     assert not list(violations(count(shape).totals, recorded()[shape])), ADVICE

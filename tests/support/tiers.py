@@ -17,23 +17,23 @@ import pytest
 
 from lockd import build_info
 
-EXTERNAL_FIXTURES = {
-    "chromium",
-    "code_of",
-    "mariadb",
-    "mysql57",
-    "mysql8",
-    "one_redis",
-    "postgresql",
-    "redis",
-    "zookeeper",
+FIXTURE_MARKERS = {
+    "chromium": pytest.mark.external,
+    "code_of": pytest.mark.external,
+    "mariadb": pytest.mark.external,
+    "mysql57": pytest.mark.needs("MySQL"),
+    "mysql8": pytest.mark.needs("MySQL"),
+    "one_redis": pytest.mark.needs("Redis"),
+    "postgresql": pytest.mark.needs("PostgreSQL"),
+    "redis": pytest.mark.needs("Redis"),
+    "zookeeper": pytest.mark.needs("ZooKeeper"),
 }
-"""The fixtures that need an external program. A test also needs one if a parameter in its ID has such a name."""
+"""A test gets these markers if it uses the fixture, or if a parameter in its ID has the fixture's name."""
 
 BASIC_PROGRAMS = ("python", "lockd", "buf", "sh", "bash", "env", "grep")
 """The prefixes of the programs that a quick test may start. They come with Python's packages or with any Unix."""
 
-MARKED_AS_A_WHOLE = re.compile(r"^pytestmark = .*pytest\.mark\.(slow|external)\b", re.MULTILINE)
+MARKED_AS_A_WHOLE = re.compile(r"^pytestmark = (\[\s+)?.*pytest\.mark\.(slow|external|long|needs)\b", re.MULTILINE)
 
 
 def mostly_slow(cases: Iterable[Any], *, quick_every: int) -> list[Any]:
@@ -42,9 +42,16 @@ def mostly_slow(cases: Iterable[Any], *, quick_every: int) -> list[Any]:
     return [pytest.param(*row, marks=pytest.mark.slow if index % quick_every else ()) for index, row in enumerate(rows)]
 
 
-def uses_external_fixture(item: pytest.Item) -> bool:
+def add_implied_markers(item: pytest.Item) -> None:
+    """Adds the markers of a test's fixtures, and keeps whatever the gate leaves out of `make test` too."""
     parameters = item.callspec.id.split("-") if hasattr(item, "callspec") else ()
-    return not EXTERNAL_FIXTURES.isdisjoint({*getattr(item, "fixturenames", ()), *parameters})
+    for name in (*getattr(item, "fixturenames", ()), *parameters):
+        if name in FIXTURE_MARKERS:
+            item.add_marker(FIXTURE_MARKERS[name])
+    if item.get_closest_marker("needs"):
+        item.add_marker("external")
+    if item.get_closest_marker("long"):
+        item.add_marker("slow")
 
 
 def is_quick(item: pytest.Item) -> bool:
@@ -64,10 +71,9 @@ def pytest_sessionstart() -> None:
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    for item in filter(uses_external_fixture, items):
-        item.add_marker("external")
     seen: set[str] = set()
     for item in items:
+        add_implied_markers(item)
         if item.get_closest_marker("slow_but_first") and is_quick(item):
             test = item.nodeid.partition("[")[0]
             if test in seen:

@@ -132,7 +132,7 @@ def test_falling_back_to_a_later_backend_warns_once(tmp_path: Path, caplog: pyte
     assert "entry 1 (redis): " in warning
 
 
-@pytest.mark.external
+@pytest.mark.needs("Redis")
 def test_forked_child_does_not_fall_back_from_its_parents_backend() -> None:
     choice = Choice()
     with redis_server() as peer:
@@ -151,7 +151,7 @@ def test_concurrent_threads_get_the_same_client(one_redis: Peer) -> None:
     assert len(clients) == 1
 
 
-@pytest.mark.external
+@pytest.mark.needs("Redis")
 def test_distributed_lock_does_not_switch_backends_when_its_server_goes_down(tmp_path: Path) -> None:
     """Switching to the next entry would admit clients that the first server is keeping out."""
     with redis_server() as peer:
@@ -216,7 +216,7 @@ def test_error_lists_why_each_configured_lock_backend_failed_when_none_is_reacha
     assert "secret" not in text
 
 
-@pytest.mark.external
+@pytest.mark.needs("Redis")
 def test_server_discovery_is_retried_after_a_failure(tmp_path: Path) -> None:
     with redis_server() as peer:
         port = peer.port
@@ -275,7 +275,7 @@ def test_rejected_redis_connection_is_closed(tmp_path: Path, one_redis: Peer) ->
     admin.close()
 
 
-@pytest.mark.external
+@pytest.mark.needs("ZooKeeper")
 def test_closed_client_leaks_no_threads(tmp_path: Path) -> None:
     before = set(threading.enumerate())
     with zookeeper_server() as zookeeper, running(tmp_path / "lockd", size=1) as cluster:

@@ -188,7 +188,7 @@ def test_release_waits_for_a_paused_zookeeper(zookeeper: Peer, tmp_path: Path) -
     assert lock.acquire(timeout=TIMEOUT_S) is True
 
 
-@pytest.mark.external
+@pytest.mark.needs("Redis")
 def test_lock_object_is_reusable_after_a_failed_acquire(tmp_path: Path) -> None:
     with redis_server() as peer:
         use_redis(peer)

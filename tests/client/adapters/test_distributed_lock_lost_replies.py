@@ -87,7 +87,7 @@ def test_timed_out_redis_release_completes_once_redis_responds(one_redis: Peer, 
         eventually(lambda: client.get(lock.name) is None)
 
 
-@pytest.mark.external
+@pytest.mark.needs("ZooKeeper")
 def test_zookeeper_acquire_and_release_survive_lost_replies(to_zookeeper: Proxy, tmp_path: Path) -> None:
     lock, another = get_lock(tmp_path / "x"), get_lock(tmp_path / "x")
     creates, deletes = b"\x00\x00\x00\x01", b"\x00\x00\x00\x02"  # kinds of requests; a request begins with two numbers

@@ -51,7 +51,7 @@ def test_one_reachable_lockd_endpoint_is_enough(tmp_path: Path) -> None:
         assert get_locking_server() == entry
 
 
-@pytest.mark.external
+@pytest.mark.needs("Redis")
 def test_wrong_redis_password_raises_instead_of_falling_back_to_another_backend() -> None:
     with redis_server() as peer:
         assert "password" in refused("redis", host=HOST, port=peer.port, username="u", password="wrong")
@@ -66,7 +66,7 @@ def test_redis_tls_mismatch_raises_without_fallback(tmp_path: Path) -> None:
         assert "requires TLS, but the entry does not set `ssl: true`" in refused("redis", host=HOST, port=port)
 
 
-@pytest.mark.external
+@pytest.mark.needs("ZooKeeper")
 def test_rejection_by_zookeeper_raises_without_fallback() -> None:
     with zookeeper_server() as peer:
         assert "auth_data" in refused("zookeeper", hosts=f"{HOST}:{peer.port}", auth_data=[["nonsense", "x"]])

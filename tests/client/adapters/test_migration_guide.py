@@ -72,7 +72,7 @@ def test_go_lockd_example_cluster_file_is_valid() -> None:
     assert [node.endpoint for node in cluster.nodes] == ["db1:2080", "db2:2080", "db3:2080"]
 
 
-@pytest.mark.external
+@pytest.mark.needs("ZooKeeper")
 def test_kazoo_example_runs_against_zookeeper() -> None:
     before, _ = examples(PAGE, "kazoo and ZooKeeper")
     written: list[str] = []

@@ -33,13 +33,13 @@ from tests.support.ports import free_port
 LockError, LockNotOwnedError = redis.exceptions.LockError, redis.exceptions.LockNotOwnedError
 
 
-@pytest.fixture(params=[pytest.param("original", marks=pytest.mark.external), "ours"])
+@pytest.fixture(params=[pytest.param("original", marks=pytest.mark.needs("Redis")), "ours"])
 def side(request: pytest.FixtureRequest) -> Side:
     found: Side = request.getfixturevalue(request.param)
     return found
 
 
-@pytest.fixture(params=[pytest.param("original", marks=pytest.mark.external), "ours"])
+@pytest.fixture(params=[pytest.param("original", marks=pytest.mark.needs("Redis")), "ours"])
 def timed_side(request: pytest.FixtureRequest) -> Iterator[TimedSide]:
     """Provides a side on which the test makes time pass."""
     if request.param == "original":

@@ -57,7 +57,7 @@ def runner(side: contextlib.AbstractAsyncContextManager[Make]) -> Run:
     return run
 
 
-@pytest.fixture(params=[pytest.param("original", marks=pytest.mark.external), "ours"])
+@pytest.fixture(params=[pytest.param("original", marks=pytest.mark.needs("Redis")), "ours"])
 def run(request: pytest.FixtureRequest) -> Run:
     if request.param == "original":
         return runner(over_redis(request.getfixturevalue("one_redis")))

@@ -22,7 +22,7 @@ from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.proxy import Proxy
 from tests.workflows.rabbitmq import RabbitMQ
 
-pytestmark = [pytest.mark.external, pytest.mark.slow]
+pytestmark = [pytest.mark.needs("RabbitMQ"), pytest.mark.slow]
 
 TASKS = 200 if IS_FULL_SIZE else 8  # of each of the three kinds
 PROCESS_KILLS, WORKER_KILLS = (30, 6) if IS_FULL_SIZE else (2, 0)

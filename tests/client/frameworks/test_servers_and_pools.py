@@ -121,6 +121,7 @@ if IS_FULL_SIZE:
         assert "WSGIApplicationGroup" in answer if sys.version_info < (3, 12) else answer == "ok"
 
 
+@pytest.mark.needs("uWSGI")
 @pytest.mark.parametrize("name", SERVERS)
 def test_web_server_workers_never_hold_the_same_lock_at_once(folder, observer, name):
     server, options = SERVERS[name]
@@ -130,6 +131,7 @@ def test_web_server_workers_never_hold_the_same_lock_at_once(folder, observer, n
     assert ("Set enable-threads" in log) == ("Python threads support is disabled" in log)
 
 
+@pytest.mark.needs("uWSGI")
 def test_fork_error_in_a_uwsgi_worker_suggests_lazy_apps_if_the_parent_was_connected(folder, observer, monkeypatch):
     monkeypatch.setenv("CONTENDERS_CONNECT", "1")
     (answer,) = answers_of(debian_uwsgi, folder, "--enable-threads")

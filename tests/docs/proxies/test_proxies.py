@@ -16,7 +16,7 @@ from tests.gateway.console.browsing import browser, looking
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 
-pytestmark = pytest.mark.external
+pytestmark = pytest.mark.needs("nginx and HAProxy")
 
 
 @pytest.fixture(scope="module")

@@ -11,6 +11,7 @@ from tests.docs.runbooks.transcripts import BLOCK, matches
 from tests.support.examples import section
 
 
+@pytest.mark.long("runs a share of a long suite")
 @pytest.mark.external
 @pytest.mark.linux
 @pytest.mark.parametrize("scenario", run.SCENARIOS)

@@ -21,7 +21,7 @@ from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
 
-pytestmark = pytest.mark.external
+pytestmark = pytest.mark.needs("other languages")
 
 LOST_ANSWER = Fail(grpc.StatusCode.UNAVAILABLE)
 

@@ -20,7 +20,7 @@ from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 
 pytestmark = [
-    pytest.mark.external,
+    pytest.mark.needs("Python 3.8"),
     pytest.mark.skipif(not shutil.which(PYTHON38), reason="Python 3.8 (make python38) is not installed"),
 ]
 

@@ -148,7 +148,7 @@ class Simulation:
         self.state.take_changes()
 
 
-@pytest.mark.slow
+@pytest.mark.long("runs a share of a long suite")
 @pytest.mark.parametrize(("zone", "day", "days"), list(spans()))
 def test_each_scheduled_time_succeeds_once_despite_skew_reboots_and_clock_changes(zone, day, days, monkeypatch):
     first = unix(day) - (0 if WHOLE_YEAR else days // 2 * DAY_S)
@@ -166,7 +166,7 @@ def test_each_scheduled_time_succeeds_once_despite_skew_reboots_and_clock_change
     sys.stdout.write(f"{zone}: {len(simulation.successes)} runs in {days} days, with {dict(simulation.seen)}\n")
 
 
-@pytest.mark.slow
+@pytest.mark.long("runs a share of a long suite")
 @pytest.mark.parametrize(("zone", "day", "days"), list(spans()))
 def test_lockd_cron_starts_each_job_when_debians_cron_would(zone, day, days):
     first = unix(day) - (0 if WHOLE_YEAR else days // 2 * DAY_S)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.external
+pytestmark = pytest.mark.needs("perlcritic")
 
 
 @pytest.mark.skipif(not shutil.which("perlcritic"), reason="perlcritic is not installed")

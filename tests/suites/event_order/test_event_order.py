@@ -6,7 +6,7 @@ from tests.suites.event_order.run import Trial, is_in_order, made
 from tests.workflows.rabbitmq import MISSING, is_installed
 
 
-@pytest.mark.external
+@pytest.mark.needs("RabbitMQ")
 @pytest.mark.skipif(not is_installed(), reason=MISSING)
 @pytest.mark.parametrize("has_broker", [False, True])
 def test_events_run_in_order_and_follow_ups_arrive_once_despite_killed_processes(tmp_path, has_broker):

@@ -8,7 +8,7 @@ import pytest
 from tests.suites.faults.workloads.schedulers import Trial
 
 
-@pytest.mark.slow
+@pytest.mark.long("runs a share of a long suite")
 @pytest.mark.linux
 @pytest.mark.external  # flock
 def test_each_due_run_ends_once_through_restarts_and_edits(tmp_path, lockd_server, lockd_client):

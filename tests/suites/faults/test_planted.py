@@ -14,7 +14,7 @@ from tests.support.checker import Violation
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.load import LoadProcesses
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long("runs a share of a long suite")
 
 SKIPPING_WATCH = """
 import itertools, runpy

@@ -24,6 +24,7 @@ def run_trial(*arguments: str, faults: str, workloads: str) -> str:
     return done.stdout
 
 
+@pytest.mark.long("runs a share of a long suite")
 @pytest.mark.external
 @pytest.mark.linux
 def test_clients_carry_on_through_every_task_and_mistake_of_an_operator(code_of):
@@ -37,6 +38,7 @@ def test_clients_carry_on_through_every_task_and_mistake_of_an_operator(code_of)
     assert "8 of 81 ordered pairs of tasks occurred" in output
 
 
+@pytest.mark.long("runs a share of a long suite")
 @pytest.mark.external
 @pytest.mark.linux
 def test_clients_carry_on_when_the_kernel_drops_packets():

@@ -9,7 +9,7 @@ from tests.suites.fuzz.run import run
 SEED = 1
 
 
-@pytest.mark.slow
+@pytest.mark.long("fuzzes")
 @pytest.mark.parametrize(
     ("surface", "seconds", "options"),
     [

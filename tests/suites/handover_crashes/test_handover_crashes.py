@@ -9,7 +9,7 @@ from tests.suites.handover_crashes.world import made
 from tests.workflows.rabbitmq import MISSING, is_installed
 
 
-@pytest.mark.external
+@pytest.mark.needs("RabbitMQ")
 @pytest.mark.skipif(not is_installed(), reason=MISSING)
 def test_handovers_finish_exactly_once_despite_killed_processes(tmp_path: Path) -> None:
     with made(tmp_path) as world:

@@ -16,7 +16,7 @@ SEED = 1
 CELLS_PER_HOLDER = 2
 
 
-@pytest.mark.slow
+@pytest.mark.long("runs a share of a long suite")
 def test_sample_of_the_matrix_has_no_overlap_and_no_false_success():
     cells = [
         cell for name in HOLDERS for cell in [each for each in matrix(SEED) if each.holder == name][:CELLS_PER_HOLDER]
@@ -24,7 +24,7 @@ def test_sample_of_the_matrix_has_no_overlap_and_no_false_success():
     assert [result for result in run_cells(cells) if result.verdict is not Verdict.PASSED] == []
 
 
-@pytest.mark.slow
+@pytest.mark.long("runs a share of a long suite")
 @pytest.mark.parametrize(
     ("plant", "cells", "verdict"),
     [

@@ -6,7 +6,7 @@ from tests.suites.redis_clients.applications import APPLICATIONS, ROUNDS, compar
 from tests.suites.redis_clients.failover import CLIENTS, FAULTS, recoveries
 from tests.suites.redis_clients.scripts import compare_changed
 
-pytestmark = pytest.mark.external
+pytestmark = pytest.mark.needs("other languages")
 
 SHARE = (
     "Laravel's ShouldBeUnique with phpredis",

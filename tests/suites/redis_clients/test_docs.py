@@ -12,7 +12,7 @@ from tests.support.eventually import TIMEOUT_S
 from tests.support.examples import blocks
 from tests.support.ports import free_port
 
-pytestmark = pytest.mark.external
+pytestmark = pytest.mark.needs("other languages")
 
 EXAMPLES = {
     f"{language}-{number}": (language, code)

@@ -8,7 +8,7 @@ import pytest
 from tests.suites.redis_clients.libraries import HERE, LIBRARIES, NODE, Missing, node
 from tests.suites.redis_clients.sequences import Comparison
 
-pytestmark = pytest.mark.external
+pytestmark = pytest.mark.needs("other languages")
 
 
 @pytest.mark.parametrize("name", LIBRARIES)

@@ -14,6 +14,7 @@ FIRST_SEEDS = {"copies-are-witnesses": 3, "outvoted-node-sends": 36}
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 
 
+@pytest.mark.long("tests the simulator")
 @pytest.mark.parametrize(("mutant", "first"), FIRST_SEEDS.items())
 def test_simulator_detects_a_bug_that_lets_a_damaged_state_spread(is_detected, mutant: str, first: int) -> None:
     assert is_detected(damage.simulate, MUTANTS, mutant, first)

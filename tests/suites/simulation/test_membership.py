@@ -19,12 +19,16 @@ FIRST_SEEDS = {
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 
 
+@pytest.mark.long("tests the simulator")
 @pytest.mark.parametrize(("mutant", "first"), FIRST_SEEDS.items())
 def test_simulator_detects_a_bug_injected_into_membership_changes(is_detected, mutant: str, first: int) -> None:
     assert is_detected(members.simulate, MUTANTS, mutant, first)
 
 
-@pytest.mark.parametrize("nodes", [1, 3, 5])
+OTHER_SIZES = [pytest.param(nodes, marks=pytest.mark.long("simulates more clusters")) for nodes in (1, 5)]
+
+
+@pytest.mark.parametrize("nodes", [3, *OTHER_SIZES])
 def test_invariants_hold_during_membership_changes_with_faults(nodes: int) -> None:
     totals: Counter[str] = Counter()
     for result in many(range(1, 13), nodes, jobs=2, simulate=members.simulate):

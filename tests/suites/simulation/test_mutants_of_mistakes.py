@@ -19,7 +19,7 @@ FIRST_SEEDS = {
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 
 
-@pytest.mark.slow
+@pytest.mark.long("tests the simulator")
 @pytest.mark.parametrize(("mutant", "first"), FIRST_SEEDS.items())
 def test_simulator_detects_a_bug_injected_into_the_guards_against_operator_mistakes(
     is_detected, mutant: str, first: int

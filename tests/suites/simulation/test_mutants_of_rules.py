@@ -35,7 +35,7 @@ FIRST_SEEDS = {
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 
 
-@pytest.mark.slow
+@pytest.mark.long("tests the simulator")
 @pytest.mark.parametrize(("mutant", "first"), FIRST_SEEDS.items())
 def test_simulator_detects_a_bug_injected_into_lock_or_lease_logic(is_detected, mutant: str, first: int) -> None:
     assert is_detected(simulate, MUTANTS, mutant, first)

@@ -20,10 +20,12 @@ def test_every_kind_of_hold_gets_its_lock_delay_after_an_outage(seed: int):
     assert result.counts["delays kept"] == 2 * len(KINDS) + len(KINDS_WITHOUT_SESSION)
 
 
+@pytest.mark.long("tests the simulator")
 def test_simulator_detects_a_client_that_closes_its_lost_session(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(SessionState, "_end_lease", lambda *_: True)
     assert "within its lock delay" in run_simulation(OutageSimulation, RESTART, 3).failure
 
 
+@pytest.mark.long("tests the simulator")
 def test_simulator_detects_a_late_release_that_counts_as_a_normal_one():
     assert "within its lock delay" in run_simulation(OutageSimulation, RESTART, 3, LATE_RELEASES - 1).failure

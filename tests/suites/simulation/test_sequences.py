@@ -19,6 +19,7 @@ FIRST_SEEDS = {
 """The first seed that exposes each mutant. After a change to lockd it may be a later one."""
 
 
+@pytest.mark.long("tests the simulator")
 @pytest.mark.parametrize(("mutant", "first"), FIRST_SEEDS.items())
 def test_simulator_detects_a_fault_that_needs_a_sequence_of_tasks(is_detected, mutant: str, first: int) -> None:
     assert is_detected(sequences.simulate, MUTANTS, mutant, first)

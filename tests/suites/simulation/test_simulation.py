@@ -12,7 +12,7 @@ SEEDS = range(1, 21)
 FEW_SEEDS = range(1, 3)
 
 
-@pytest.mark.slow
+@pytest.mark.long("simulates more clusters")
 def test_invariants_hold_in_three_node_simulations() -> None:
     totals: Counter[str] = Counter()
     for result in many(SEEDS, nodes=3, jobs=2):

@@ -36,7 +36,7 @@ def test_journal_reports_only_the_work_after_the_next_holders_grant(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.external
+@pytest.mark.needs("Slurm")
 @pytest.mark.linux
 @pytest.mark.skipif(os.geteuid() != 0 or bool(missing_programs()), reason="needs root and Slurm")
 def test_cancelled_program_gets_one_sigterm_in_each_mode_and_a_sample_of_other_cells_passes():

@@ -9,7 +9,7 @@ from tests.suites.upgrade_and_recovery.hosts import Hosts
 from tests.suites.upgrade_and_recovery.procedures import replace_peer_secret, return_with_old_secret
 
 
-@pytest.mark.slow
+@pytest.mark.long("runs a share of a long suite")
 def test_replacing_the_peer_secret_keeps_locks_and_shuts_out_the_old_secret(tmp_path: Path) -> None:
     with Hosts(tmp_path) as hosts, hosts.client() as client:
         hosts.start()

@@ -120,7 +120,7 @@ def test_celery_worker_still_logs_after_a_restart_by_sighup(
         eventually(lambda: worker.log.read_text().count("program started") == 2)
 
 
-@pytest.mark.external
+@pytest.mark.needs("RabbitMQ")
 def test_celery_workers_are_woken_and_take_over_from_one_that_was_killed(
     local_jobs: Jobs, settings: dict[str, Any], client: LockdClient, tmp_path: Path, broker: RabbitMQ
 ) -> None:
@@ -136,7 +136,7 @@ def test_celery_workers_are_woken_and_take_over_from_one_that_was_killed(
     eventually(lambda: not list(client.list()))
 
 
-@pytest.mark.external
+@pytest.mark.needs("RabbitMQ")
 def test_stopped_celery_worker_requeues_its_job_and_releases_its_locks(
     local_jobs: Jobs, settings: dict[str, Any], client: LockdClient, tmp_path: Path, broker: RabbitMQ
 ) -> None:
@@ -151,7 +151,7 @@ def test_stopped_celery_worker_requeues_its_job_and_releases_its_locks(
             eventually(lambda: has_succeeded(local_jobs))
 
 
-@pytest.mark.external
+@pytest.mark.needs("RabbitMQ")
 def test_worker_finds_a_job_without_a_broker_message(
     local_jobs: Jobs, settings: dict[str, Any], tmp_path: Path, broker: RabbitMQ
 ) -> None:
@@ -161,7 +161,7 @@ def test_worker_finds_a_job_without_a_broker_message(
         eventually(lambda: has_succeeded(local_jobs))
 
 
-@pytest.mark.external
+@pytest.mark.needs("RabbitMQ")
 def test_broker_message_makes_a_worker_start_a_job_before_its_next_poll(
     local_jobs: Jobs, settings: dict[str, Any], tmp_path: Path, broker: RabbitMQ, cluster: Cluster
 ) -> None:

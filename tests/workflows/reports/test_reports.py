@@ -62,7 +62,7 @@ def listening(url: str) -> Iterator[Callable[[], tuple[str, dict[str, Any]]]]:
             yield get
 
 
-@pytest.mark.external
+@pytest.mark.needs("RabbitMQ")
 def test_rabbitmq_report_has_the_fields_that_consumers_read(database: Database, broker: RabbitMQ) -> None:
     reports = Reports(database, CommonSettings(jobs_uri="", report_server=broker.url))
     with listening(broker.url) as get:
@@ -85,7 +85,7 @@ def test_rabbitmq_report_has_the_fields_that_consumers_read(database: Database, 
     assert "s3cret" not in f"{content}{rejected}"
 
 
-@pytest.mark.external
+@pytest.mark.needs("RabbitMQ")
 def test_reports_from_a_broker_outage_arrive_later_and_in_order(database: Database, broker: RabbitMQ) -> None:
     away = Reports(database, CommonSettings(jobs_uri="", report_server=f"amqp://127.0.0.1:{free_port()}//"))
     away.start()
@@ -100,7 +100,7 @@ def test_reports_from_a_broker_outage_arrive_later_and_in_order(database: Databa
     back.stop()
 
 
-@pytest.mark.external
+@pytest.mark.needs("RabbitMQ")
 def test_job_report_that_rabbitmq_rejects_is_resent_without_delaying_other_reports(
     database: Database, broker: RabbitMQ
 ) -> None:
@@ -118,7 +118,7 @@ def test_job_report_that_rabbitmq_rejects_is_resent_without_delaying_other_repor
         assert [infos.get(timeout=TIMEOUT_S).payload["message"] for _ in range(2)] == ["one", "two"]
 
 
-@pytest.mark.external
+@pytest.mark.needs("RabbitMQ")
 def test_job_report_too_large_for_rabbitmq_is_marked_as_failed_and_skipped(
     database: Database, broker: RabbitMQ
 ) -> None:
@@ -129,7 +129,7 @@ def test_job_report_too_large_for_rabbitmq_is_marked_as_failed_and_skipped(
     assert "PRECONDITION_FAILED" in report["error"]
 
 
-@pytest.mark.external
+@pytest.mark.needs("RabbitMQ")
 def test_job_reports_are_published_to_an_existing_rabbitmq_exchange_of_another_type(
     database: Database, broker: RabbitMQ
 ) -> None:
@@ -142,7 +142,7 @@ def test_job_reports_are_published_to_an_existing_rabbitmq_exchange_of_another_t
         assert queue.get(timeout=TIMEOUT_S).payload["message"] == "one"
 
 
-@pytest.mark.external
+@pytest.mark.needs("RabbitMQ")
 def test_announcing_jobs_to_workers_recovers_after_rabbitmq_rejects_a_message(
     database: Database, broker: RabbitMQ, monkeypatch: pytest.MonkeyPatch
 ) -> None:

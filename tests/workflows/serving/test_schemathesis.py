@@ -14,7 +14,7 @@ from tests.support.node import running
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.serving.service import serving
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long("fuzzes")
 
 
 async def fuzz(folder: Path, **options: Any) -> None:
