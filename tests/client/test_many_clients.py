@@ -646,6 +646,31 @@ def test_client_on_an_overloaded_event_loop_fails_over_from_a_hung_node_and_keep
     assert not lease.has_expired(client.time)
 
 
+@pytest.mark.parametrize("wait", [1, 2, 3, 5])
+def test_overloaded_client_fails_over_from_a_hung_node_before_a_short_wait_times_out(wait: int) -> None:
+    client = Client()
+    client.call()
+    hung = client.node
+    client.response_s[hung] = SILENT
+    waiter = client.engine.submit(lock(WANTS, wait=wait), ignore_result, client.time)
+    while waiter.result is None and not waiter.is_parked:
+        client.engine.note_lag(0.5, client.time)
+        client.run(0.1)
+    assert waiter.result is None
+    assert client.node != hung
+
+
+def test_overloaded_client_waits_for_a_slow_response_while_its_call_has_time_for_another_attempt() -> None:
+    client = Client()
+    client.call()
+    client.opened.clear()
+    client.response_s = dict.fromkeys(NODES, 6.0)
+    operation = client.start()
+    run_lagging(client, 7)
+    assert client.finish(operation) == pytest.approx(6.0)
+    assert client.opened == []
+
+
 def test_extra_time_of_a_lagging_clients_renewal_ends_after_a_few_timers() -> None:
     client, lag = Client(0), LoopLag()
     client.hold(30)
