@@ -30,7 +30,7 @@ from lockd.supervision.inherited import restore_locale
 from lockd.supervision.kernel import is_readable, try_signal
 from lockd.supervision.launchers import LAUNCHERS, launcher_named
 from lockd.supervision.processes import Process, attached, descendants, group_of
-from lockd.supervision.terminal import Terminal
+from lockd.supervision.terminal import Terminal, is_job_in_foreground
 from lockd.supervision.watchdog import Report, Watchdog
 from lockd.supervision.witness import NEEDS_TERMINAL, ReceivedSignal, Witness
 
@@ -84,6 +84,8 @@ class Child:
         kernel.become_subreaper()
         # In a pipeline, another process such as a pager may need the terminal too.
         self._wants_terminal = not (_is_pipe(0) or _is_pipe(1))
+        # The command asks for the terminal with SIGTTIN, which an interactive shell leaves ignored in `$(...)`.
+        needs_sigttin = signal.getsignal(signal.SIGTTIN) is signal.SIG_IGN and is_job_in_foreground()
         read_fd, self._write_fd = os.pipe()
         self._started_fd, closed_at_exec = os.pipe()
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())
@@ -92,6 +94,8 @@ class Child:
             os.close(self._write_fd)
             if ignores_children:
                 signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+            if needs_sigttin:
+                signal.signal(signal.SIGTTIN, signal.SIG_DFL)
             for number, fd in enumerate(streams or ()):
                 os.dup2(fd, number)
             _run_child(command, read_fd, closed_at_exec, parent, mask)

@@ -126,6 +126,15 @@ class Terminal:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
+def is_job_in_foreground() -> bool:
+    """Returns whether our job has the controlling terminal, so that an unsupervised command could read from it."""
+    try:
+        with open("/dev/tty", "rb", buffering=0) as terminal:
+            return _are_one_job(os.tcgetpgrp(terminal.fileno()), os.getpgrp())
+    except OSError:  # There is none, or it was hung up.
+        return False
+
+
 def _are_one_job(first: int, second: int) -> bool:
     """Returns whether two process groups would be the same if supervised commands had no groups of their own."""
     witnesses = filter(is_witness, processes.in_session(os.getsid(0)))

@@ -54,7 +54,7 @@ def test_run_adds_only_lockd_variables_to_the_commands_environment(sh, variables
     "setup",
     [
         "pass",
-        "[signal(each, SIG_IGN) for each in (SIGCHLD, SIGINT, SIGHUP, SIGUSR1, SIGTSTP)]",
+        "[signal(each, SIG_IGN) for each in (SIGCHLD, SIGINT, SIGHUP, SIGUSR1, SIGTSTP, SIGTTOU)]",
         "pthread_sigmask(SIG_BLOCK, {SIGCHLD, SIGTERM, SIGUSR2}); os.umask(0o27); os.close(0)",
         "import resource as r; r.setrlimit(r.RLIMIT_NOFILE, (2000, 2048)); [os.dup2(1, n) for n in range(3, 1100)]",
     ],

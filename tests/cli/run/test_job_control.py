@@ -306,6 +306,27 @@ def test_a_command_that_opens_the_terminal_by_itself_can_read_from_it(node: Fake
         assert has_ended(lockd)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("prompt", ["read x", "stty -echo; read x; stty echo"], ids=["question", "password"])
+def test_command_can_prompt_inside_a_command_substitution(node: FakeNode, prompt: str) -> None:
+    """An interactive bash leaves SIGTTIN ignored there."""
+    run = lockd_run(f'echo re"ad"y >&2; {prompt}; echo $x')
+    with shell(node) as terminal:
+        terminal.type(f'answer=$({quoted(run)}); echo "go"t $answer\n')
+        terminal.sees("ready")
+        terminal.type("hello\n")
+        terminal.sees("got hello")
+
+
+@pytest.mark.slow
+def test_prompt_fails_instead_of_hanging_in_a_background_job_that_ignores_sigttin(node: FakeNode) -> None:
+    """An interactive bash runs `<(...)` like this, and `fg` cannot bring that to the foreground."""
+    run = lockd_run('read x || echo "no" answer')
+    with shell(node) as terminal:
+        terminal.type(f'(trap "" TTIN; {quoted(run)}) & wait\n')
+        terminal.sees("no answer")
+
+
 # ---- several programs in one job
 
 
