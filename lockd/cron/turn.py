@@ -180,7 +180,11 @@ class Turn:
         text = f"did not run {self._key}: the run {holder.key} by {holder.owner} is still going"
         if self._job.overlaps:
             return f"{text}. --overlap needs machine version 11, and must be set on all hosts"
-        return f"{text}. To start the job anyway, add --overlap to its comment"
+        break_line = self._services.suggest("break", self.name, f"--token {holder.token}")
+        return (
+            f"{text}. If it is stuck, stop it with `{break_line}`, and add --time-limit to the job's comment. "
+            "Add --overlap only if several runs may safely work at once"
+        )
 
     # ---- the run
 

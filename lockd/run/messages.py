@@ -11,8 +11,8 @@ class Console(NamedTuple):
     print: Callable[[str], None]
     """Prints a message on stderr. It may block, but never raises."""
     is_terminal: bool
-    suggest: Callable[[str, str], str]
-    """Returns the command line for a lockd command and a lock name, with the run's connection options."""
+    suggest: Callable[..., str]
+    """Returns the command line for a lockd command, a lock name and options, with the run's connection options."""
 
 
 class Messages:

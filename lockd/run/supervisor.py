@@ -18,7 +18,7 @@ from lockd.supervision.child import BY_SIGNAL, POLL_S, Child
 from lockd.supervision.kernel import clock
 from lockd.supervision.launchers import PARALLEL, launcher_named
 from lockd.supervision.processes import Process
-from lockd.supervision.witness import NEEDS_TERMINAL, SPREAD_S, STOPPING
+from lockd.supervision.witness import NEEDS_TERMINAL
 from lockd.wording import duration, log_time, time_of_day
 
 if TYPE_CHECKING:
@@ -36,6 +36,8 @@ SETTLE_S = 0.2
 """The command's children get this much additional time to stop by themselves."""
 LEFTOVER_WAIT_S = 0.3
 """Background processes that exit within this time after the command are not reported."""
+CRASH_WAIT_S = 10.0
+"""After a crash, background processes get this long to exit by themselves. One of them may be reporting the crash."""
 MESSAGE_WAIT_S = 0.5
 """Before this process suspends itself, it waits this long for its message to be printed."""
 
@@ -43,8 +45,6 @@ _FATAL = {signal.Signals[f"SIG{name}"] for name in ("KILL", "SEGV", "ABRT", "BUS
 """A command that dies of one of these signals has crashed."""
 _TIMERS = (signal.SIGALRM, signal.SIGVTALRM, signal.SIGPROF)
 """These come from a program's own timers, but a batch scheduler may also send them to a whole job as a notice."""
-_ORDINARY_CODES = (129, 130)
-"""Programs exit with these by themselves, as git does after a usage error, so they do not stand for signals."""
 
 
 @dataclass(slots=True)
@@ -54,7 +54,7 @@ class Supervisor:
     The command gets SIGKILL shortly before the lease expires, and SIGTERM `stop_timeout` seconds before that. If
     someone breaks the lock, or `time_limit` is reached, it gets SIGTERM at once, and SIGKILL after `break_timeout`
     seconds. With `waits_for_background`, the lock is also kept until the command's background processes have exited,
-    except daemons. If the command has crashed, they are stopped as at a time limit.
+    except daemons. If the command has crashed, those that outlast CRASH_WAIT_S are stopped as at a time limit.
     """
 
     child: Child
@@ -250,7 +250,7 @@ class Supervisor:
         waited = time.monotonic() - self._ended
         crash = self._crash_signal()
         if crash and not any(map(_waits_for_remote_work, tracked)):
-            if waited >= SPREAD_S:  # Until then, the signal may turn out to be meant for the whole job.
+            if waited >= CRASH_WAIT_S:
                 self.crashed_by = crash
         elif not self._has_reported and waited >= LEFTOVER_WAIT_S:
             self._has_reported = True
@@ -260,10 +260,10 @@ class Supervisor:
     def _crash_signal(self) -> int:
         """Returns the signal with which the command has crashed, or 0. A shell reports it as an exit code.
 
-        A stopping or timer signal counts if it went to the command alone. Otherwise its children may be cleaning up.
+        SIGXCPU or a timer signal counts if it went to the command alone. Otherwise its children may be cleaning up.
         For the same reason, the signal of --when-wanted or --when-asked never counts.
         """
-        if self.child.code is None or self.child.status in _ORDINARY_CODES:
+        if self.child.code is None:
             return 0
         number = self.child.code - BY_SIGNAL
         if number in self._sent_notices:
@@ -271,7 +271,7 @@ class Supervisor:
         if number in _TIMERS:
             return 0 if number in self.signals.received else number
         is_job_stopping = self.signals.stopped_by or self.signals.was_group_signalled
-        return number if number in _FATAL or (number in STOPPING and not is_job_stopping) else 0
+        return number if number in _FATAL or (number == signal.SIGXCPU and not is_job_stopping) else 0
 
     def _leftover_message(self, tracked: list[Process]) -> list[str]:
         """Returns the message that the lock stays held for the command's background processes."""
@@ -281,9 +281,13 @@ class Supervisor:
         how = "Ctrl-C stops it" if self.messages.console.is_terminal else "`lockd run` forwards signals to it"
         if len(tracked) > 1:
             how = how.replace(" it", " them")
+        break_line = self.messages.console.suggest("break", self.lock.names[0][0], f"--token {self.lock.token}")
         return [
             f"lockd: {self.what} exited and left {processes} running. {self.names()} is held until {until}; {how}.",
-            "lockd: To release the lock without waiting for background processes, use `lockd run --close`.",
+            (
+                f"lockd: If the job is stuck, stop it with `{break_line}`, and give future runs a --time-limit. "
+                "Use --close only if background processes may safely run without the lock."
+            ),
         ]
 
     # ---- job control

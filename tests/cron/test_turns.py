@@ -72,13 +72,15 @@ def test_overlapping_job_starts_each_time_once_and_keeps_one_name(hosts, lockd_s
 
 
 @slow
-def test_time_that_is_lost_to_an_earlier_run_is_logged_with_the_option_to_use(hosts):
+def test_log_recommends_a_break_and_a_time_limit_before_overlap_if_an_earlier_run_is_still_going(hosts, lockd_server):
     hosts.write(**{"a --no-wait": UNTIL_GO})
     scheduler = hosts.start()
     hosts.reach()
     scheduler.wait_for("a: started")
     hosts.reach(NEXT_DAY)
-    assert "add --overlap" in scheduler.wait_for(f"a: did not run {NEXT_DAY}: the run {KEY} by ")
+    line = scheduler.wait_for(f"a: did not run {NEXT_DAY}: the run {KEY} by ")
+    (holder,) = lockd_server.holders("a")
+    assert line.index(f"`lockd break a --token {holder.token}") < line.index("--time-limit") < line.index("--overlap")
 
 
 @slow

@@ -54,7 +54,7 @@ def test_lock_is_held_until_the_last_background_process_exits(node: FakeNode, en
         said = says_what_it_waits_for(process)
         assert said.startswith("lockd: sh exited and left ")
         assert "a is held until " in said
-        assert "lockd run --close" in said
+        assert said.index("`lockd break a --token ") < said.index("--time-limit") < said.index("--close")
         assert str(rest(process)[0].pid) in said
         assert renews_from_now_on(node)
         assert "a" in node.holds
@@ -109,23 +109,28 @@ def test_run_does_not_wait_for_child_processes_inherited_from_the_shell(node: Fa
 # ---- crashes
 
 
+def run_with_crash_wait(script: str, seconds: float = 0) -> tuple[str, ...]:
+    """Returns a `lockd run` command that gives background processes this long to exit after a crash."""
+    code = f"from lockd.run import supervisor; supervisor.CRASH_WAIT_S = {seconds}; {MAIN}"
+    return run_of(("sh", "-c", script), code=code)
+
+
 @pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize(
     ("crash", "code"),
     [
         ("kill -KILL $$", 137),
-        ("kill -TERM $$", 143),
         ("ulimit -c 0; sh -c 'kill -SEGV $$'; exit $?", 139),
         ("kill -ALRM $$", 142),
         ("ulimit -c 0; kill -XCPU $$", 152),
     ],
-    ids=["killed", "terminated alone", "reported by a shell", "timer", "CPU limit"],
+    ids=["killed", "reported by a shell", "timer", "CPU limit"],
 )
 def test_crash_stops_the_processes_that_the_command_left_behind(
     node: FakeNode, end: Path, crash: str, code: int
 ) -> None:
-    with Started(node, *lockd_run(f"trap '' TERM; ({UNTIL_TOLD}) & trap - TERM; echo $!; {crash}")) as process:
+    with Started(node, *run_with_crash_wait(f"trap '' TERM; ({UNTIL_TOLD}) & echo $!; {crash}")) as process:
         status, worker, said = process.end()
     assert status == code
     assert "so the processes that it left behind were stopped" in said
@@ -135,12 +140,37 @@ def test_crash_stops_the_processes_that_the_command_left_behind(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
-def test_signal_to_the_whole_group_is_no_crash_and_lets_children_clean_up(node: FakeNode, end: Path) -> None:
-    with Started(node, *lockd_run(f"(trap '' TERM; echo $$; {UNTIL_TOLD}; echo clean) & wait")) as process:
-        os.killpg(int(process.line()), signal.SIGTERM)
+def test_background_process_can_finish_by_itself_after_a_crash(node: FakeNode) -> None:
+    """For example, it may be mailing the command's log."""
+    with Started(node, *run_with_crash_wait("(sleep 1; echo sent) & kill -KILL $$", TIMEOUT_S)) as process:
+        assert process.end() == (137, "sent\n", "")
+    assert not node.holds
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
+@pytest.mark.parametrize(
+    ("ending", "code"), [("kill -TERM $$", 143), ("kill -HUP $$", 129), ("kill -INT $$", 130), ("exit 131", 131)]
+)
+def test_background_work_keeps_the_lock_after_a_stopping_signal_to_the_command_alone(
+    node: FakeNode, end: Path, ending: str, code: int
+) -> None:
+    with Started(node, *run_with_crash_wait(f"({UNTIL_TOLD}; echo finished) & {ending}")) as process:
+        assert "a is held until " in says_what_it_waits_for(process)
+        assert "a" in node.holds
+        end.touch()
+        assert process.end() == (code, "finished\n", "")
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
+def test_sigxcpu_to_the_whole_group_is_no_crash_and_lets_children_clean_up(node: FakeNode, end: Path) -> None:
+    script = f"ulimit -c 0; (trap '' XCPU; echo $$; {UNTIL_TOLD}; echo clean) & wait"
+    with Started(node, *lockd_run(script)) as process:
+        os.killpg(int(process.line()), signal.SIGXCPU)
         assert "a is held until " in says_what_it_waits_for(process)
         end.touch()
-        assert process.end() == (143, "clean\n", "")
+        assert process.end() == (152, "clean\n", "")
 
 
 @pytest.mark.slow
@@ -159,7 +189,7 @@ def test_forwarded_alarm_is_no_crash_and_lets_children_clean_up(node: FakeNode, 
 def test_crash_keeps_the_lock_while_ssh_waits_for_remote_work(node: FakeNode, end: Path, tmp_path: Path) -> None:
     (tmp_path / "ssh").symlink_to("/bin/sh")
     script = f"sleep 600 & {tmp_path}/ssh -c 'kill -KILL $PPID; {UNTIL_TOLD}; echo over'; true"
-    with Started(node, *lockd_run(script)) as process:
+    with Started(node, *run_with_crash_wait(script)) as process:
         assert "a is held until " in says_what_it_waits_for(process)
         end.touch()
         assert process.end()[:2] == (137, "over\n")
