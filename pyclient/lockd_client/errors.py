@@ -9,6 +9,8 @@ from typing import ClassVar
 from lockd_client.runs import RunRecord
 from lockd_client.values import CycleLink, Holder, RequestId
 
+_RELEASE_FAILED = "Could not release {}, which may still be held. The work that was done is unaffected."
+
 
 class LockdError(Exception):
     """A call to lockd failed.
@@ -23,6 +25,8 @@ class LockdError(Exception):
     """
 
     default_reason: ClassVar[str] = "FAILED"
+    _unreleased = ""
+    """What the call failed to release. The usual "nothing was changed" would invite the caller to repeat its work."""
 
     def __init__(self, last_error: str = "", *, reason: str = "", endpoints: Sequence[str] = ()) -> None:
         self.last_error = last_error
@@ -31,7 +35,8 @@ class LockdError(Exception):
         super().__init__(last_error)
 
     def __str__(self) -> str:
-        return " ".join([self._opening(), *self._detail_sentences()])
+        opening = _RELEASE_FAILED.format(self._unreleased) if self._unreleased else self._opening()
+        return " ".join([opening, *self._detail_sentences()])
 
     def __reduce__(self) -> tuple[object, ...]:
         """Pickles the error without calling its constructor, whose arguments differ among the subclasses."""

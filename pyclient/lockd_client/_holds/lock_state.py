@@ -478,6 +478,7 @@ class LockState(LeaseOwner, TruthTestCheck):
             self.in_background(calls.unlock(token, request=request).issued_at(lease.opened))
             if was_lost:
                 raise self.lost_error(token, self._names(items)) from error
+            error._unreleased = f"the lock {self._names(items)!r}"
             raise
         if was_lost or not answer.released:
             with self.driver.locked_engine():

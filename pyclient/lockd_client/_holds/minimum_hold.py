@@ -67,7 +67,12 @@ class MinimumHoldState(ChangeableLockState):
         with self.driver.locked_engine() as engine:
             timer.listen(partial(_unlock, engine, timer))
             engine.leases.keep(timer)
-        if not (yield calls.check_token(name, token).issued_at(lease.opened)):
+        try:
+            is_held = yield calls.check_token(name, token).issued_at(lease.opened)
+        except LockdError as error:
+            error._unreleased = f"the lock {names!r}"
+            raise
+        if not is_held:
             raise self.lost_error(token, names)
         yield from calls.leave_to_expire(token)
 

@@ -192,8 +192,9 @@ class SessionState(LeaseOwner):
             return
         try:
             yield calls.close_session(self.id).issued_at(self.lease.opened)
-        except LockdError:
+        except LockdError as error:
             self.in_background(calls.close_session(self.id).issued_at(self.lease.opened))
+            error._unreleased = f"the locks of session {self.id}"
             raise
 
     def _close_in_background(self, lease: Lease) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from lockd_client import InvalidArgument, LockLost, NotOwned
+from lockd_client import InvalidArgument, LockLost, NotOwned, Unavailable
 from lockd_client._holds import minimum_hold
 from lockd_client.proto import lockd_pb2
 from tests.client.holds.steps import BUSY, NOT_RENEWED, RELEASED, TTL, Steps, describe, grant, play, renewed
@@ -78,3 +78,8 @@ def test_failure_waives_the_minimum_time_only_for_the_retry_of_a_celery_task(dri
     with pytest.raises(MemoryError), minimum_hold.allowing_retries(lock):
         raise MemoryError
     assert isinstance(Steps(lock.release()).call.message, lockd_pb2.UnlockRequest) == is_in_task
+
+
+def test_failed_release_within_the_minimum_time_says_that_it_was_the_release(driver):
+    with pytest.raises(Unavailable, match=r"^Could not release the lock 'a'"):
+        play(driver.held(at_least=20).release(), Unavailable())

@@ -14,6 +14,7 @@ from lockd_client import (
     RequestId,
     Slots,
     State,
+    Unauthenticated,
     Unavailable,
     now,
 )
@@ -39,6 +40,18 @@ def test_failed_release_goes_on_in_the_background_with_any_id_that_may_have_arri
         play(lock.release(), error)
     assert driver.background == ["Unlock 7"]
     assert driver.calls[0].request == reused
+
+
+@pytest.mark.parametrize("kind", [Unavailable, OutcomeUnknown, Unauthenticated])
+def test_failed_release_says_that_it_was_the_release(lock, kind):
+    with pytest.raises(kind, match=r"^Could not release the lock 'a'.* the cause$") as raised:
+        play(lock.release(), kind("the cause"))
+    assert "nothing was changed" not in str(raised.value)
+
+
+def test_failure_to_close_a_session_says_that_it_was_the_release(driver):
+    with pytest.raises(Unavailable, match=r"^Could not release the locks of session \d+"):
+        play(driver.session().close(), Unavailable())
 
 
 def test_release_without_waiting_is_retried_while_the_hold_lasts_and_never_counts_twice(driver, lock):
