@@ -149,8 +149,8 @@ class FakeNode(lockd_pb2_grpc.LockServiceServicer, lockd_pb2_grpc.ClusterService
     def Lock(self, request: lockd_pb2.LockRequest, context: Any) -> lockd_pb2.LockResponse:
         answers: queue.SimpleQueue[lockd_pb2.LockResponse | None] = queue.SimpleQueue()
         self._arrive(request, context)
-        self.lock(request, answers.put)
         self._parked.append(answers)
+        self.lock(request, answers.put)
         answer = answers.get()
         while answer is not None and answer.outcome == lockd_pb2.QUEUED:
             answer = answers.get()

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/big"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -30,6 +31,9 @@ type calls struct {
 	timeout   time.Duration
 	own       *ownCluster
 
+	releases     releases
+	hasConnected atomic.Bool // A node has been ready at some time.
+
 	mu       sync.Mutex
 	stream   *stream
 	place    int     // the index of the next endpoint to try
@@ -44,12 +48,14 @@ type reply struct {
 	cluster string
 }
 
-// do retries a call until it gets a result. The timeout starts again if the call is interrupted while it is queued for
-// a lock. A call with a fencing token names the cluster that issued it. In another cluster, the same number may be
-// someone else's, so the call is not sent and its result is empty, as for a lock that is not held.
-func (c *calls) do(ctx context.Context, timeout time.Duration, cluster string,
+// do retries a call until it gets a result. If its wait outlasts outages, ctx ends it instead of the timeout.
+//
+// A call with a fencing token names the cluster that issued it. In another cluster, the same number may be someone
+// else's, so the call is not sent and its result is empty, as for a lock that is not held.
+func (c *calls) do(ctx context.Context, w *wait, timeout time.Duration, cluster string,
 	operation func(attempt uint32) *lockdpb.Operation) (reply, error) {
 	end, attempt, isInDoubt := now()+timeout, uint32(0), false
+	unansweredSince := now()
 	for allowed := attemptTime; ; allowed += attemptTime {
 		s := c.connect(ctx, end)
 		patience := clamp((end-now())/2, minPause, allowed)
@@ -58,6 +64,7 @@ func (c *calls) do(ctx context.Context, timeout time.Duration, cluster string,
 			failed = s.awaitReady(ctx, patience)
 		}
 		if failed == nil {
+			c.hasConnected.Store(true)
 			if !s.serves(cluster) {
 				return reply{}, nil
 			}
@@ -65,34 +72,48 @@ func (c *calls) do(ctx context.Context, timeout time.Duration, cluster string,
 			sent := now()
 			message := operation(attempt)
 			result, wasQueued, err := s.exchange(ctx, message, patience, end)
+			if err == nil || wasQueued {
+				w.answered(wasQueued)
+				unansweredSince = now()
+			}
 			if err == nil {
 				return reply{result, sent, s.node.GetClusterId()}, nil
 			}
-			if failed = err; wasQueued {
-				end = now() + timeout
-			}
+			failed = err
 			isInDoubt = isInDoubt || failed.isInDoubt && message.GetStatus() == nil
+		}
+		mayRetry := failed.canRetry && s != nil && ctx.Err() == nil
+		if mayRetry && w.outlastsOutages(c.hasConnected.Load()) {
+			end = now() + timeout // Moving it in steps keeps the pauses and the attempts short.
+			w.failed(noAnswer(s, failed, isInDoubt), unansweredSince+timeout)
 		}
 		switch {
 		case failed.Reason == mismatch && cluster != anyCluster:
 			return reply{}, nil
 		case final[failed.Reason], !failed.canRetry && !isInDoubt:
 			return reply{}, &Refused{failed.Reason, failed.Message}
-		case failed.canRetry && s != nil && ctx.Err() == nil && now() < end:
+		case mayRetry && now() < end:
 			continue
-		case isInDoubt:
-			return reply{}, fmt.Errorf("%w (%s)", ErrUnknown, failed.Message)
-		case ctx.Err() != nil:
+		case ctx.Err() != nil && !isInDoubt:
 			return reply{}, ctx.Err()
-		case s == nil:
-			return reply{}, fmt.Errorf("%w (%s)", ErrUnavailable, failed.Message)
 		}
-		return reply{}, fmt.Errorf("%w (%s: %s)", ErrUnavailable, s.address, failed.Message)
+		return reply{}, noAnswer(s, failed, isInDoubt)
 	}
 }
 
+// noAnswer returns the error of a call that got no result. Its last attempt failed on s, which may be nil.
+func noAnswer(s *stream, failed *failure, isInDoubt bool) error {
+	switch {
+	case isInDoubt:
+		return fmt.Errorf("%w (%s)", ErrUnknown, failed.Message)
+	case s == nil:
+		return fmt.Errorf("%w (%s)", ErrUnavailable, failed.Message)
+	}
+	return fmt.Errorf("%w (%s: %s)", ErrUnavailable, s.address, failed.Message)
+}
+
 // request returns a new request id.
-func (c *calls) request(ctx context.Context) (*lockdpb.RequestId, error) {
+func (c *calls) request(ctx context.Context, w *wait) (*lockdpb.RequestId, error) {
 	clockMs, isFresh := uint64(0), false
 	c.mu.Lock()
 	if c.stream != nil {
@@ -100,7 +121,7 @@ func (c *calls) request(ctx context.Context) (*lockdpb.RequestId, error) {
 	}
 	c.mu.Unlock()
 	if !isFresh {
-		result, err := c.do(ctx, c.timeout, anyCluster, statusOperation)
+		result, err := c.do(ctx, w, c.timeout, anyCluster, statusOperation)
 		if err != nil {
 			return nil, err
 		}

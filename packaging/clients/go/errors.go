@@ -2,6 +2,7 @@ package lockd
 
 import (
 	"errors"
+	"fmt"
 
 	"google.golang.org/grpc/codes"
 )
@@ -10,17 +11,26 @@ import (
 var (
 	ErrHeld        = errors.New("others hold the lock")
 	ErrLost        = errors.New("the lock was lost: somebody else may have it")
-	ErrUnavailable = errors.New("no node answered, or none reached a leader; nothing was changed")
+	ErrUnavailable = errors.New("no node answered, or none reached a leader")
 	ErrUnknown     = errors.New("the call may or may not have taken effect")
 )
 
-// Refused reports that a call was rejected. Nothing changed.
+// Refused reports that a call was rejected. The call had no effect.
 type Refused struct {
 	Reason  string // a name such as PERMISSION_DENIED
 	Message string
 }
 
 func (r *Refused) Error() string { return r.Reason + ": " + r.Message }
+
+// releaseFailed returns an error of the same kind that names the release, so that nobody repeats the work.
+func releaseFailed(name string, err error) error {
+	what := "could not release " + name + ", which may stay held until its lease ends; work done under it is unaffected"
+	if refused, ok := err.(*Refused); ok {
+		return &Refused{refused.Reason, what + ": " + refused.Message}
+	}
+	return fmt.Errorf("%s: %w", what, err)
+}
 
 var (
 	// These reasons mean that nothing changed, and that the call can be retried on another node.

@@ -31,7 +31,7 @@ type Lock struct {
 }
 
 // newLock starts to renew a granted lock. It returns no lock if the lease has ended or ctx is done.
-func newLock(ctx context.Context, calls *calls, request *lockdpb.LockRequest, granted reply) (*Lock, error) {
+func newLock(ctx context.Context, w *wait, calls *calls, request *lockdpb.LockRequest, granted reply) (*Lock, error) {
 	grant, sent := granted.GetLock(), granted.sent
 	l := &Lock{Name: request.Name, Token: grant.Token, calls: calls, ttl: time.Duration(request.TtlMs) * time.Millisecond,
 		until: deadline(sent, grant.LeaseRemainingMs, grant.WaitedMs), cluster: granted.cluster,
@@ -43,7 +43,7 @@ func newLock(ctx context.Context, calls *calls, request *lockdpb.LockRequest, gr
 	}
 	var err error
 	if l.until-now() < l.ttl/3 { // After a long wait, the allowance for clock drift uses up most of the lease.
-		sent, l.until, err = l.extend(ctx, calls.timeout)
+		sent, l.until, err = l.extend(ctx, w, calls.timeout)
 	}
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
@@ -78,13 +78,15 @@ func (l *Lock) check() bool {
 }
 
 // Release releases the lock. It returns ErrLost if the lock had already been lost. If ctx is done first, the release
-// continues in the background. Further calls return the result of the first.
+// continues in the background, and Close waits for it. Further calls return the result of the first.
 func (l *Lock) Release(ctx context.Context) error {
 	l.mu.Lock()
 	if l.check() {
 		l.isOver = true
 		close(l.over)
+		end := l.calls.releases.begin(l.calls.timeout)
 		go func() {
+			defer end()
 			l.releaseErr = l.unlock()
 			close(l.released)
 		}()
@@ -103,20 +105,23 @@ func (l *Lock) Release(ctx context.Context) error {
 }
 
 func (l *Lock) unlock() error {
-	id, err := l.calls.request(context.Background())
+	id, err := l.calls.request(context.Background(), nil)
 	if refused, ok := err.(*Refused); ok && refused.Reason == mismatch {
 		return fmt.Errorf("%s: %w (%s)", l.Name, ErrLost, refused.Message)
 	} else if err != nil {
-		return err
+		return releaseFailed(l.Name, err)
 	}
-	result, err := l.calls.do(context.Background(), l.calls.timeout, l.cluster, func(uint32) *lockdpb.Operation {
+	result, err := l.calls.do(context.Background(), nil, l.calls.timeout, l.cluster, func(uint32) *lockdpb.Operation {
 		unlock := &lockdpb.UnlockRequest{Token: l.Token, Name: l.Name, Request: id}
 		return &lockdpb.Operation{What: &lockdpb.Operation_Unlock{Unlock: unlock}}
 	})
-	if err == nil && !result.GetUnlock().GetReleased() {
+	if err != nil {
+		return releaseFailed(l.Name, err)
+	}
+	if !result.GetUnlock().GetReleased() {
 		return fmt.Errorf("%s: %w", l.Name, ErrLost)
 	}
-	return err
+	return nil
 }
 
 // tend renews the lock, and detects its loss even while a renewal is in progress.
@@ -152,7 +157,7 @@ func (l *Lock) remaining() time.Duration {
 // renew renews the lock and returns the time of the next renewal. It checks the deadline before it accepts the
 // response, so that a late renewal cannot revive a lost lock.
 func (l *Lock) renew(ctx context.Context) time.Duration {
-	sent, until, err := l.extend(ctx, l.remaining())
+	sent, until, err := l.extend(ctx, nil, l.remaining())
 	if err != nil {
 		return now() + time.Duration(jitter()*float64(l.ttl/10))
 	}
@@ -165,8 +170,8 @@ func (l *Lock) renew(ctx context.Context) time.Duration {
 }
 
 // extend sends a renewal, and returns when it was sent and the new deadline. The deadline is 0 if the hold has ended.
-func (l *Lock) extend(ctx context.Context, timeout time.Duration) (sent, until time.Duration, err error) {
-	result, err := l.calls.do(ctx, timeout, l.cluster, func(uint32) *lockdpb.Operation {
+func (l *Lock) extend(ctx context.Context, w *wait, timeout time.Duration) (sent, until time.Duration, err error) {
+	result, err := l.calls.do(ctx, w, timeout, l.cluster, func(uint32) *lockdpb.Operation {
 		renew := &lockdpb.RenewRequest{Token: l.Token, TtlMs: uint64(l.ttl.Milliseconds())}
 		return &lockdpb.Operation{What: &lockdpb.Operation_Renew{Renew: renew}}
 	})

@@ -22,6 +22,7 @@ import (
 
 const (
 	undoWithin = 5 * time.Minute
+	undoLinger = time.Second // A cancellation may delay Close for this long.
 	maxSlots   = 4096
 	maxText    = 8192 // Nodes usually have lower limits for each field.
 )
@@ -39,6 +40,7 @@ type Config struct {
 type Client struct {
 	calls *calls
 	close context.CancelFunc
+	owner string // the default owner
 }
 
 // Open returns a client, which connects on its first call.
@@ -64,7 +66,7 @@ func Open(config Config) (*Client, error) {
 	if c.open = open; config.Token != "" {
 		c.open = metadata.AppendToOutgoingContext(open, "authorization", "Bearer "+strings.TrimSpace(config.Token))
 	}
-	return &Client{c, cancel}, nil
+	return &Client{c, cancel, defaultOwner()}, nil
 }
 
 func (config Config) transport() (grpc.DialOption, error) {
@@ -87,14 +89,18 @@ func (config Config) transport() (grpc.DialOption, error) {
 	return grpc.WithTransportCredentials(credentials.NewTLS(settings)), nil
 }
 
-// Close ends all calls and renewals. Locks that are still held are reported as lost, and expire with their leases.
-func (c *Client) Close() { c.close() }
+// Close waits up to the timeout for releases that are under way, and then ends all calls and renewals. Locks that are
+// still held are reported as lost, and expire with their leases.
+func (c *Client) Close() {
+	c.calls.releases.await()
+	c.close()
+}
 
 // Options configures one lock. Setting Slots or Take makes it a semaphore.
 type Options struct {
 	TTL    time.Duration // how long the lock lasts without a renewal; the default is 30 s
 	Shared bool          // takes a shared lock instead of an exclusive one
-	Owner  string        // a label that shows others who holds the lock
+	Owner  string        // a label that shows others who holds the lock; the default is user@host:pid
 	Reason string        // why the lock is held
 	Slots  int           // the number of slots that the semaphore has; the default is the size that an admin has set
 	Take   int           // the number of slots to take; the default is 1
@@ -132,9 +138,18 @@ func (o Options) request(name string, waitMs int64) (*lockdpb.LockRequest, error
 
 // Lock waits for the lock until ctx is done. Once granted, the lock is renewed until it is released or lost, even after
 // ctx is done.
+//
+// The wait outlasts outages once a node has queued it, or if ctx has a deadline and the client has ever reached a node.
+// If the deadline passes in an outage that has lasted longer than the timeout, Lock returns ErrUnavailable or
+// ErrUnknown instead of the context's error.
 func (c *Client) Lock(ctx context.Context, name string, options Options) (*Lock, error) {
+	_, isLimited := ctx.Deadline()
+	w := &wait{isLimited: isLimited}
 	for {
-		lock, err := c.acquire(ctx, name, options, -1)
+		lock, err := c.acquire(ctx, w, name, options)
+		if errors.Is(err, context.DeadlineExceeded) && w.isInOutage() {
+			return nil, w.failure
+		}
 		if lock != nil || err != nil {
 			return lock, err
 		}
@@ -144,7 +159,7 @@ func (c *Client) Lock(ctx context.Context, name string, options Options) (*Lock,
 // TryLock acquires the lock without waiting. It returns ErrHeld if the lock is not free.
 func (c *Client) TryLock(ctx context.Context, name string, options Options) (*Lock, error) {
 	for tries := 0; tries < 3; tries++ {
-		lock, err := c.acquire(ctx, name, options, 0)
+		lock, err := c.acquire(ctx, nil, name, options)
 		if lock != nil || err != nil {
 			return lock, err
 		}
@@ -179,16 +194,23 @@ func (c *Client) Do(ctx context.Context, name string, options Options, work func
 
 // acquire returns neither a lock nor an error if the request was withdrawn or its lease has already expired. The
 // caller can then send a new request.
-func (c *Client) acquire(ctx context.Context, name string, options Options, waitMs int64) (*Lock, error) {
+func (c *Client) acquire(ctx context.Context, w *wait, name string, options Options) (*Lock, error) {
+	if options.Owner == "" {
+		options.Owner = c.owner
+	}
+	waitMs := int64(0)
+	if w != nil {
+		waitMs = -1
+	}
 	message, err := options.request(name, waitMs)
 	if err != nil {
 		return nil, err
 	}
-	id, err := c.calls.request(ctx)
+	id, err := c.calls.request(ctx, w)
 	if err != nil {
 		return nil, err
 	}
-	result, err := c.calls.do(ctx, c.calls.timeout, anyCluster, func(attempt uint32) *lockdpb.Operation {
+	result, err := c.calls.do(ctx, w, c.calls.timeout, anyCluster, func(attempt uint32) *lockdpb.Operation {
 		numbered, _ := options.request(name, waitMs) // The stream may still be encoding the previous attempt.
 		numbered.Request, numbered.Attempt = id, attempt
 		return &lockdpb.Operation{What: &lockdpb.Operation_Lock{Lock: numbered}}
@@ -196,10 +218,8 @@ func (c *Client) acquire(ctx context.Context, name string, options Options, wait
 	if errors.Is(err, ErrUnknown) {
 		c.undo(id)
 	}
-	var refused *Refused
 	switch answer := result.GetLock(); {
-	case errors.As(err, &refused) && refused.Reason == "WITHDRAWN", answer.GetOutcome() == lockdpb.Outcome_LOST,
-		err != nil && ctx.Err() != nil:
+	case w.needsNewRequest(err), answer.GetOutcome() == lockdpb.Outcome_LOST, err != nil && ctx.Err() != nil:
 		return nil, ctx.Err()
 	case err != nil:
 		return nil, err
@@ -208,7 +228,7 @@ func (c *Client) acquire(ctx context.Context, name string, options Options, wait
 	case !answer.GetAcquired():
 		return nil, fmt.Errorf("%s: %w: %s", name, ErrHeld, owners(answer.GetHolders()))
 	}
-	lock, err := newLock(ctx, c.calls, message, result)
+	lock, err := newLock(ctx, w, c.calls, message, result)
 	if lock == nil {
 		c.undo(id)
 	}
@@ -217,9 +237,13 @@ func (c *Client) acquire(ctx context.Context, name string, options Options, wait
 
 // undo cancels the request in the background. If that fails, any lock that it acquired expires with its lease.
 func (c *Client) undo(id *lockdpb.RequestId) {
-	go c.calls.do(context.Background(), undoWithin, anyCluster, func(uint32) *lockdpb.Operation {
-		return &lockdpb.Operation{What: &lockdpb.Operation_Cancel{Cancel: &lockdpb.CancelRequest{Request: id}}}
-	})
+	end := c.calls.releases.begin(undoLinger)
+	go func() {
+		defer end()
+		c.calls.do(context.Background(), nil, undoWithin, anyCluster, func(uint32) *lockdpb.Operation {
+			return &lockdpb.Operation{What: &lockdpb.Operation_Cancel{Cancel: &lockdpb.CancelRequest{Request: id}}}
+		})
+	}()
 }
 
 func owners(holders []*lockdpb.Holder) string {

@@ -23,6 +23,7 @@ public final class Trial {
     private static final Map<String, Lock> locks = new ConcurrentHashMap<>();
     private static LockdClient client;
     private static Thread waiting;
+    private static String lastMessage;
 
     public static void main(String[] arguments) throws Exception {
         client = new LockdClient(List.of(arguments[0].split(",")), null, false, seconds(arguments[1]));
@@ -32,6 +33,7 @@ public final class Trial {
             try {
                 answer = run(line.split(" "));
             } catch (LockdException error) {
+                lastMessage = error.getMessage();
                 answer = NAMES.getOrDefault(error.getClass(), "Refused " + error.reason);
             } catch (IllegalArgumentException error) {
                 answer = "Refused INVALID_ARGUMENT";
@@ -83,6 +85,10 @@ public final class Trial {
             case "release":
                 locks.get(words[1]).close();
                 return "released";
+            case "shutdown":
+                return shutDown(locks.get(words[1]));
+            case "message":
+                return lastMessage;
             case "slots":
                 return locks.get(words[1]).slots.toString().replaceAll("[\\[\\],]", "");
             case "spin":
@@ -106,6 +112,23 @@ public final class Trial {
             default:
                 throw new AssertionError(words[0]);
         }
+    }
+
+    /** Closes the client in an interrupted thread, as after ExecutorService.shutdownNow(). */
+    private static String shutDown(Lock lock) {
+        new Thread(() -> {
+            try {
+                lock.close();
+            } catch (LockdException failed) {
+                // The test asks the node whether the lock is free.
+            }
+        }).start();
+        while (lock.isHeld()) {
+            Thread.yield();
+        }
+        Thread.currentThread().interrupt();
+        client.close();
+        return Thread.interrupted() ? "closed" : "the interrupt flag has changed";
     }
 
     private static Lock take(String[] words) throws LockdException {

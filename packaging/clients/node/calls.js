@@ -9,12 +9,14 @@ import { clamp, jitter, now } from './clock.js'
 import { Cluster, MISMATCH } from './cluster.js'
 import { LockdError, OutcomeUnknown, Unavailable } from './errors.js'
 import { Failure, FINAL, Stream } from './stream.js'
+import { Wait } from './wait.js'
 
 const ATTEMPT = 2.5 // A node may be silent for this many seconds. Each retry allows this much more.
 const MIN_PAUSE = 0.1
 const MAX_PAUSE = 5
 const STABLE_AFTER = 10 // A stream that lasts this many seconds resets the back-off.
 const IDLE_MS = 250 // An unused stream is ended after this time, because it would keep the process from exiting.
+const CLOSE_POLL_MS = 5
 const NOT_AFTER_MS = 240_000 // A new request id is accepted for this long.
 const OPTIONS = {
   'grpc.keepalive_time_ms': 10_000,
@@ -40,8 +42,9 @@ function openChannel(address, tls) {
 
 /** Sends calls to whichever node responds. Retries have the same request id, so a call takes effect only once. */
 export class Calls {
-  isClosed = false
-
+  #isClosed = false
+  #hasConnected = false // whether a node has been ready at some time
+  #releases = new Set() // the releases and cancellations that are under way
   #endpoints = [] // The current node is first.
   #cluster
   #tls
@@ -66,20 +69,21 @@ export class Calls {
   }
 
   /** Resolves to a new request id. */
-  async request(signal) {
-    const clock = this.#stream?.clock ?? (await this.call('status', {}, { signal })).answer.clock_ms
+  async request(options) {
+    const clock = this.#stream?.clock ?? (await this.call('status', {}, options)).answer.clock_ms
     return { id: randomBytes(16), not_after_ms: clock + NOT_AFTER_MS }
   }
 
   /**
-   * Resolves to the response, and the time at which the successful attempt was sent. The call may spend `wait` seconds
-   * queued for a lock. If `signal` aborts a call that was sent, its outcome is unknown. A background call lets the
-   * process exit while it waits to reconnect.
+   * Resolves to the response, and the time at which the successful attempt was sent. A call that is part of a `wait`
+   * can outlast its timeout. If `signal` aborts a call that was sent, its outcome is unknown. A background call lets
+   * the process exit while it waits to reconnect.
    *
    * The result also has the node's `cluster` ID, which a call with a fencing token must pass back. In another cluster,
    * the same number may be someone else's, so the call is not sent and its outcome is NOT_HELD.
    */
-  async call(kind, message, { wait = 0, timeout = this.#timeout, signal, cluster, isBackground = false } = {}) {
+  async call(kind, message, { wait = new Wait(0), timeout = this.#timeout, signal, cluster, isBackground } = {}) {
+    const requested = wait.left()
     let end = now() + timeout
     let attempt = 0
     let isInDoubt = false
@@ -87,25 +91,34 @@ export class Calls {
     try {
       for (let allowed = ATTEMPT; ; allowed += ATTEMPT) {
         let address
+        let wasQueued = false
+        const onQueued = () => {
+          wasQueued = true
+          wait.onQueued()
+        }
         try {
           const stream = await this.#connect(end, signal, isBackground)
           const patience = clamp((end - now()) / 2, MIN_PAUSE, allowed)
           address = this.#endpoints[0]
           await stream.ready(patience)
+          this.#hasConnected = true
           if (signal?.aborted) throw new Failure('the call was aborted')
           const sent = now()
           if (cluster && !stream.clusters.includes(cluster)) return { answer: { outcome: 'NOT_HELD' }, sent }
           const operation = { [kind]: kind === 'lock' ? { ...message, attempt: ++attempt } : message }
-          const result = await stream.exchange(operation, { patience, end, wait, signal })
+          const inQueue = Math.min(requested, wait.left(timeout)) // After an outage, the cluster ends a wait late.
+          const result = await stream.exchange(operation, { patience, end, wait: inQueue, signal, onQueued })
           return { answer: result[kind], sent, cluster: stream.clusters[0] }
         } catch (failure) {
           if (!(failure instanceof Failure)) throw failure
           const { message: text, reason, canRetry } = failure
           if (cluster && reason === MISMATCH) return { answer: { outcome: 'NOT_HELD' }, sent: now() }
-          if (failure.wasQueued) end = now() + timeout
+          // Moving the end by one timeout at a time keeps the pauses and the attempts short.
+          const retryTime = wasQueued ? wait.left(timeout) : wait.retryTime(this.#hasConnected)
+          end = Math.max(end, now() + Math.min(timeout, retryTime))
           isInDoubt ||= failure.isInDoubt && kind !== 'status'
           if (FINAL.has(reason) || !(canRetry || isInDoubt)) throw new LockdError(text, reason)
-          if (canRetry && !this.isClosed && !signal?.aborted && now() < end) continue
+          if (canRetry && !this.#isClosed && !signal?.aborted && now() < end) continue
           throw new (isInDoubt ? OutcomeUnknown : Unavailable)(address ? `${address}: ${text}` : text, reason)
         }
       }
@@ -129,8 +142,24 @@ export class Calls {
     }, IDLE_MS).unref()
   }
 
-  close() {
-    this.isClosed = true
+  /** Runs a release or a cancellation, which may delay `close` for `limit` seconds. */
+  async releasing(work, limit = this.#timeout) {
+    const release = { end: now() + limit }
+    this.#releases.add(release)
+    try {
+      return await work()
+    } finally {
+      this.#releases.delete(release)
+    }
+  }
+
+  /** Waits for the releases that are under way, and then ends all calls. */
+  async close() {
+    const end = now() + this.#timeout
+    for (const release of this.#releases) {
+      while (this.#releases.has(release) && now() < Math.min(end, release.end)) await sleep(CLOSE_POLL_MS)
+    }
+    this.#isClosed = true
     this.#stream?.end(new Failure('the client is closed'))
     this.#channel?.close()
   }
@@ -142,7 +171,7 @@ export class Calls {
    */
   async #connect(end, signal, isBackground) {
     for (;;) {
-      if (this.isClosed) throw new Failure('the client is closed')
+      if (this.#isClosed) throw new Failure('the client is closed')
       if (signal?.aborted) throw new Failure('the call was aborted')
       if (!this.#stream) return this.#open()
       const { cause, opened, endedAt } = this.#stream

@@ -18,7 +18,7 @@ export class LockTimeout extends LockdError {
 /** The lock was lost before it was released, so someone else may hold it. */
 export class LockLost extends LockdError {}
 
-/** No node responded, or none could reach a leader. Nothing changed. */
+/** No node responded, or none could reach a leader. The call had no effect. */
 export class Unavailable extends LockdError {}
 
 /** The call may or may not have taken effect. Any lock that it acquired is released, or expires with its lease. */

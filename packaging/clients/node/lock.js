@@ -2,7 +2,7 @@
 
 import { clamp, deadline, jitter, now } from './clock.js'
 import { MISMATCH } from './cluster.js'
-import { LockLost } from './errors.js'
+import { LockdError, LockLost } from './errors.js'
 
 const MAX_SLEEP = 1 // Timers may stop while the machine sleeps, so the deadline is checked this often, in seconds.
 
@@ -62,8 +62,9 @@ export class Lock {
     return (this.#released ??= this.#unlock())
   }
 
+  /** Ends an `await using` block. If the block has called `release`, that call has reported the result. */
   [Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')]() {
-    return this.held ? this.release() : Promise.resolve()
+    return this.#released ? Promise.resolve() : this.release()
   }
 
   /** Stops renewing the lock and reports it as lost. It expires with its lease. */
@@ -76,12 +77,21 @@ export class Lock {
   async #unlock() {
     this.check()
     this.#end()
-    const request = await this.#calls.request().catch((error) => {
-      throw error.reason === MISMATCH ? new LockLost(`${this.name} is lost: ${error.message}`) : error
-    })
-    const message = { token: this.token, name: this.name, request }
-    const { answer } = await this.#calls.call('unlock', message, { cluster: this.#cluster })
+    const { answer } = await this.#calls.releasing(() => this.#sendUnlock())
     if (!answer.released) throw new LockLost(`${this.name} was lost before it was released`)
+  }
+
+  /** Sends the release. Its errors name the release, so that nobody repeats the work. */
+  async #sendUnlock() {
+    try {
+      const message = { token: this.token, name: this.name, request: await this.#calls.request() }
+      return await this.#calls.call('unlock', message, { cluster: this.#cluster })
+    } catch (error) {
+      if (!(error instanceof LockdError)) throw error
+      if (error.reason === MISMATCH) throw new LockLost(`${this.name} is lost: ${error.message}`)
+      const what = `could not release ${this.name}, which may stay held until its lease ends`
+      throw new error.constructor(`${what}; work done under it is unaffected: ${error.message}`, error.reason)
+    }
   }
 
   #end() {

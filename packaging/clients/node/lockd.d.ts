@@ -24,8 +24,9 @@ export interface LockOptions {
   slots?: number
   /** Makes the lock a semaphore, and takes this many of its slots. Default: 1 */
   take?: number
-  /** Labels that show others who holds the lock, and why. */
+  /** A label that shows others who holds the lock. Default: user@host:pid */
   owner?: string
+  /** Why the lock is held. */
   reason?: string
   /** Cancels the wait. */
   signal?: AbortSignal
@@ -44,8 +45,11 @@ export declare class LockdClient {
   lock(name: string, options?: LockOptions): Promise<Lock>
   /** Runs `work` under a lock. Rejects with LockLost if the lock was lost in the meantime. */
   withLock<T>(name: string, options: LockOptions, work: (lock: Lock) => Promise<T> | T): Promise<T>
-  /** Ends all calls and renewals. Locks that are still held are reported as lost, and expire with their leases. */
-  close(): void
+  /**
+   * Ends all calls and renewals, and resolves once the releases that are under way have ended or the timeout has
+   * passed. Locks that are still held are reported as lost at once, and expire with their leases.
+   */
+  close(): Promise<void>
 }
 
 export declare class Lock {
@@ -64,7 +68,7 @@ export declare class Lock {
   release(): Promise<void>
   /** Stops renewing the lock and reports it as lost. It expires with its lease. */
   abandon(): void
-  /** Releases the lock if it is still held, at the end of an `await using` block. */
+  /** Calls `release` at the end of an `await using` block, unless the block has done so. */
   [Symbol.asyncDispose](): Promise<void>
 }
 
@@ -78,7 +82,7 @@ export declare class LockTimeout extends LockdError {
 }
 /** The lock was lost before it was released, so someone else may hold it. */
 export declare class LockLost extends LockdError {}
-/** No node responded, or none could reach a leader. Nothing changed. */
+/** No node responded, or none could reach a leader. The call had no effect. */
 export declare class Unavailable extends LockdError {}
 /** The call may or may not have taken effect. */
 export declare class OutcomeUnknown extends LockdError {}

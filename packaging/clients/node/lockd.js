@@ -1,22 +1,27 @@
 // A client for lockd, a Raft-replicated lock service. It renews locks in the background.
 
 import { readFileSync } from 'node:fs'
+import { hostname, userInfo } from 'node:os'
 import { Calls } from './calls.js'
 import { deadline, now } from './clock.js'
-import { LockdError, LockTimeout, OutcomeUnknown } from './errors.js'
+import { LockdError, LockTimeout, OutcomeUnknown, Unavailable } from './errors.js'
 import { extend, Lock } from './lock.js'
+import { Wait } from './wait.js'
 
 export * from './errors.js'
 export { Lock }
 
 const TRIES = 3 // A request that does not wait gets this many tries if it is withdrawn or granted too late to use.
 const UNDO_WITHIN = 300 // seconds
+const UNDO_LINGER = 1 // A cancellation may delay `close` for this many seconds.
 const MAX_SLOTS = 4096
 const MAX_TEXT = 8192 // Nodes usually have lower limits for each field.
 
 export class LockdClient {
   #calls
   #locks = new Set()
+  #owner = `${userName()}@${hostname()}:${process.pid}`
+  #isClosed = false
 
   /** Creates a client. lockd.d.ts describes the options. */
   constructor({ endpoints = ['127.0.0.1:2080'], token, caFile, tls, timeout = 10 } = {}) {
@@ -33,21 +38,22 @@ export class LockdClient {
    * within `wait` seconds. `signal` cancels the wait.
    */
   async lock(name, { ttl = 30, wait = Infinity, signal, ...options } = {}) {
-    const fields = lockFields(name, ttl, options)
-    const end = now() + wait
+    const fields = lockFields(name, ttl, { ...options, owner: options.owner || this.#owner })
+    const waiting = new Wait(wait)
     for (let tries = 1; ; tries++) {
       signal?.throwIfAborted()
-      const granted = await this.#acquire(fields, ttl, Math.max(0, end - now()), signal).catch((error) => {
+      if (this.#isClosed) throw new Unavailable('the client is closed')
+      const granted = await this.#acquire(fields, ttl, waiting, signal).catch((error) => {
         signal?.throwIfAborted()
-        if (error.reason !== 'WITHDRAWN') throw error
+        if (!waiting.needsNewRequest(error)) throw error
       })
       if (granted) {
         const lock = new Lock(this.#calls, fields.name, ttl, granted, () => this.#locks.delete(lock))
         this.#locks.add(lock)
-        if (this.#calls.isClosed) lock.abandon()
+        if (this.#isClosed) lock.abandon()
         return lock
       }
-      if (tries >= TRIES && now() >= end) {
+      if (tries >= TRIES && waiting.left() === 0) {
         throw new LockdError(`${name}: ${tries} requests were withdrawn, or expired before the response arrived`)
       }
     }
@@ -68,16 +74,21 @@ export class LockdClient {
     return result
   }
 
-  /** Ends all calls and renewals. Locks that are still held are reported as lost, and expire with their leases. */
+  /**
+   * Ends all calls and renewals, and resolves once the releases that are under way have ended or the timeout has
+   * passed. Locks that are still held are reported as lost at once, and expire with their leases.
+   */
   close() {
-    this.#calls.close()
+    this.#isClosed = true
     for (const lock of this.#locks) lock.abandon()
+    return this.#calls.close()
   }
 
   /** Resolves to the grant and its deadline, or to undefined if it has already expired. */
   async #acquire(fields, ttl, wait, signal) {
-    const request = await this.#calls.request(signal)
-    const message = { ...fields, request, wait_ms: wait === Infinity ? -1 : Math.round(1000 * wait) }
+    const request = await this.#calls.request({ wait, signal })
+    const left = wait.left()
+    const message = { ...fields, request, wait_ms: left === Infinity ? -1 : Math.round(1000 * left) }
     const { answer, sent, cluster } = await this.#calls.call('lock', message, { wait, signal }).catch((error) => {
       if (error instanceof OutcomeUnknown) this.#undo(request)
       throw error
@@ -93,23 +104,32 @@ export class LockdClient {
     let lease = { sent, until: deadline(sent, answer.lease_remaining_ms, answer.waited_ms) }
     if (lease.until - now() < ttl / 3) {
       // After a long wait, the allowance for clock drift uses up most of the lease.
-      lease = await extend(this.#calls, answer.token, ttl, { signal, cluster }).catch((error) => {
+      lease = await extend(this.#calls, answer.token, ttl, { wait, signal, cluster }).catch((error) => {
         this.#undo(request)
         throw error
       })
     }
-    if (now() >= lease.until || signal?.aborted) return this.#undo(request)
+    if (now() >= lease.until || signal?.aborted || this.#isClosed) return this.#undo(request)
     return { token: answer.token, cluster, slots: (answer.granted ?? []).flatMap((want) => want.held_slots), ...lease }
   }
 
   /** Cancels the request in the background. If that fails, any lock that it acquired expires with its lease. */
   #undo(request) {
-    this.#calls.call('cancel', { request }, { timeout: UNDO_WITHIN, isBackground: true }).catch(() => {})
+    const cancel = () => this.#calls.call('cancel', { request }, { timeout: UNDO_WITHIN, isBackground: true })
+    this.#calls.releasing(cancel, UNDO_LINGER).catch(() => {})
+  }
+}
+
+function userName() {
+  try {
+    return userInfo().username
+  } catch {
+    return process.getuid?.() ?? 'unknown' // A container's user may have no name.
   }
 }
 
 /** Checks the options and turns them into fields of a request. An oversized request would end the shared stream. */
-function lockFields(name, ttl, { shared = false, owner = '', reason = '', slots = 0, take = 0 }) {
+function lockFields(name, ttl, { shared = false, owner, reason = '', slots = 0, take = 0 }) {
   if (!(ttl >= 0.001 && ttl < Infinity)) throw new RangeError(`ttl is ${ttl}; it must be a positive number of seconds`)
   if (Buffer.byteLength(`${name}${owner}${reason}`) > MAX_TEXT) {
     throw new RangeError(`the name, owner and reason must not exceed ${MAX_TEXT} bytes in total`)

@@ -83,9 +83,10 @@ export class Stream {
 
   /**
    * Sends an operation and resolves to its result. The stream is ended if the node sends nothing at all for `patience`
-   * seconds. A node that is merely slow has until `end`, and a queued request has `wait` seconds more.
+   * seconds. A node that is merely slow has until `end`, and a queued request calls `onQueued` and has `wait` seconds
+   * more.
    */
-  exchange(operation, { patience, end, wait, signal }) {
+  exchange(operation, { patience, end, wait, signal, onQueued }) {
     return new Promise((resolve, reject) => {
       if (this.cause) throw this.cause
       let timer
@@ -94,7 +95,7 @@ export class Stream {
         clearTimeout(timer)
         signal?.removeEventListener('abort', abort)
         this.#pending.delete(id)
-        if (failure) reject(Object.assign(failure, { wasQueued }))
+        if (failure) reject(failure)
         else resolve(result)
       }
       const giveUp = (message) => finish(new Failure(message, { isInDoubt: true }))
@@ -112,6 +113,7 @@ export class Stream {
         if (!result) return giveUp(this.cause.message)
         if (result.lock?.outcome === 'QUEUED') {
           wasQueued = true
+          onQueued()
           return watch(wait + patience)
         }
         const failure = failureIn(result)

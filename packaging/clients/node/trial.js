@@ -6,7 +6,7 @@ import { LockdClient } from './lockd.js'
 
 const PLANNED = new Error('planned')
 const given = (word) => (word === '-' ? undefined : word)
-let client, locks, waiting
+let client, locks, waiting, lastError
 
 const ways = {
   return() {},
@@ -30,8 +30,8 @@ const commands = {
     previous?.close()
     return 'opened'
   },
-  close() {
-    client.close()
+  async close() {
+    await client.close()
     return 'closed'
   },
   async lock(name, ttl, wait, slots = 0, take = 0) {
@@ -42,17 +42,28 @@ const commands = {
     return `held ${lock.token}`
   },
   release: (name) => locks[name].release().then(() => 'released'),
+  shutdown(name) {
+    locks[name].release().catch(() => {})
+    return commands.close()
+  },
+  message: () => lastError.message,
   slots: (name) => locks[name].slots.join(' '),
   spin(name) {
     while (locks[name].held);
   },
   async block(name, way) {
-    if (way === 'dispose') {
-      const lock = await client.lock(name, { ttl: 3600 })
-      await lock[Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')]()
-    } else {
-      await client.withLock(name, { ttl: 3600 }, ways[way]).catch((error) => error === PLANNED || Promise.reject(error))
+    await client.withLock(name, { ttl: 3600 }, ways[way]).catch((error) => error === PLANNED || Promise.reject(error))
+    return 'left'
+  },
+  /** Does what `await using` does, whose syntax needs Node 24. */
+  async using(name, way) {
+    const lock = await client.lock(name, { ttl: 3600 })
+    try {
+      await ways[way](lock)
+    } catch {
+      // Only an error from the end of the block is of interest.
     }
+    await lock[Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')]()
     return 'left'
   },
   async many(prefix, count) {
@@ -77,6 +88,9 @@ function nameOf(error) {
 commands.open(...process.argv.slice(2))
 for await (const line of createInterface({ input: process.stdin })) {
   const [verb, ...words] = line.split(' ')
-  const answer = await (async () => commands[verb](...words))().catch(nameOf)
+  const answer = await (async () => commands[verb](...words))().catch((error) => {
+    lastError = error
+    return nameOf(error)
+  })
   if (answer) console.log(answer)
 }

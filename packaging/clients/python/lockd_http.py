@@ -23,9 +23,9 @@ import ssl
 import sys
 import threading
 import time
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
-from typing import Any, Callable, Sequence
+from typing import Any, Callable, Iterator, Sequence
 from urllib.parse import SplitResult, urlsplit
 
 __all__ = [
@@ -47,6 +47,8 @@ _KEEPALIVE_AFTER, _KEEPALIVE_PROBES = 3, 12  # TCP then checks its connection on
 _MIN_PAUSE, _MAX_PAUSE = 0.1, 5.0
 _MAX_SLEEP = 1.0  # Timers may stop while the machine sleeps, so deadlines are checked this often.
 _CANCEL_WITHIN = 300.0
+_CANCEL_LINGER = 1.0  # A cancellation may delay close() for this long.
+_CLOSE_POLL = 0.005
 _NOT_AFTER_MS = 240_000  # A new request id is accepted for this long.
 _TRIES = 3  # A request that does not wait gets this many tries if it is withdrawn or granted too late to use.
 _MAX_SLOTS = 4096
@@ -73,7 +75,7 @@ class LockLost(LockdError):
 
 
 class Unavailable(LockdError):
-    """No node responded, or none could reach a leader. Nothing changed."""
+    """No node responded, or none could reach a leader. The call had no effect."""
 
 
 class OutcomeUnknown(LockdError):
@@ -81,7 +83,7 @@ class OutcomeUnknown(LockdError):
 
 
 class Refused(LockdError):
-    """A node rejected the call, and nothing changed. `reason` is a name such as PERMISSION_DENIED."""
+    """A node rejected the call, so it had no effect. `reason` is a name such as PERMISSION_DENIED."""
 
     def __init__(self, message: str, reason: str = "") -> None:
         super().__init__(message)
@@ -175,8 +177,11 @@ class Client:
                     raise LockTimeout(f"{name} was not granted in {tries} tries: {error}") from None
 
     def close(self) -> None:
-        """Ends all waits and renewals. Locks that are still held count as lost, and expire with their leases."""
-        self._transport.closed = True
+        """Waits up to the timeout for releases that are under way, and then ends all waits and renewals.
+
+        Locks that are still held count as lost, and expire with their leases.
+        """
+        self._transport.close()
 
     def _request(self, call: _Call, on_lost: Callable[[Hold], object] | None) -> Hold:
         """Makes one lock request. Raises LockLost if it ended without a usable grant, so that a new one is needed."""
@@ -290,6 +295,10 @@ class Hold:
         """Releases the lock. Raises LockLost if it had been lost, and does nothing if it was already released."""
         if self.pid != os.getpid():
             self.check()
+        with self._transport.releasing():
+            self._release()
+
+    def _release(self) -> None:
         with self._changed:
             if self._state == "released":
                 return
@@ -300,8 +309,11 @@ class Hold:
             response = self._transport.send(
                 _Call("unlock", {"token": self.token, "name": self.name}, self._call.cluster)
             )
-        except BaseException:
+        except BaseException as error:
             self._transport.cancel(self._call)
+            if isinstance(error, (Unavailable, OutcomeUnknown, Refused)):
+                what = f"could not release {self.name}, which may stay held until its lease ends"
+                error.args = (f"{what}; work done under it is unaffected: {error}",)
             raise
         if response["outcome"] != "RELEASED":
             raise LockLost(f"{self.name} was lost before it was released")
@@ -386,6 +398,15 @@ class _Call:
                     self.body["inUse"] = True
 
 
+class _Release:
+    """A release or a cancellation that is under way. Closing the client waits for it until `end`."""
+
+    def __init__(self, limit: float, thread: int | None = None) -> None:
+        self.end = _now() + limit
+        self.pid = os.getpid()
+        self.thread = thread
+
+
 class _Cluster:
     """The first cluster that a client has reached, or its successor after a restore."""
 
@@ -424,6 +445,7 @@ class _Transport:
         self._has_connected = False
         self._outage = ""  # While all nodes are failing, this has their errors.
         self._tried_at = -math.inf
+        self._releases: set[_Release] = set()
 
     def send(self, call: _Call, timeout: float | None = None) -> dict[str, Any]:
         """Retries a call until it gets a response. A wait outlasts an outage, unless no node has ever worked."""
@@ -457,13 +479,39 @@ class _Transport:
 
     def cancel(self, call: _Call) -> None:
         """Undoes a lock request in the background. If that fails, any lock that it acquired expires with its lease."""
+        release = _Release(_CANCEL_LINGER)
+        self._releases.add(release)
 
         def run() -> None:
             with suppress(LockdError):
                 self.send(_Call("cancel", {"request": call.body["request"]}, call.cluster), _CANCEL_WITHIN)
+            self._releases.discard(release)
 
-        with suppress(RuntimeError):  # No thread can start while the interpreter exits.
+        try:
             _in_background(run)
+        except RuntimeError:  # No thread can start while the interpreter exits.
+            self._releases.discard(release)
+
+    @contextmanager
+    def releasing(self) -> Iterator[None]:
+        """Makes `close` wait for the block, for at most the timeout."""
+        release = _Release(self.timeout, threading.get_ident())
+        self._releases.add(release)
+        try:
+            yield
+        finally:
+            self._releases.discard(release)
+
+    def close(self) -> None:
+        """Waits for the releases that have begun so far, and then ends all calls."""
+        try:
+            for release in self._releases.copy():
+                # A forked child cannot wait for its parent, nor a signal handler for the thread that it interrupted.
+                can_end = release.pid == os.getpid() and release.thread != threading.get_ident()
+                while can_end and release in self._releases and _now() < release.end:
+                    time.sleep(_CLOSE_POLL)
+        finally:
+            self.closed = True
 
     def _back_off(self, rounds: int, left: Callable[[], float]) -> None:
         """Pauses before a round of attempts. In an outage, all calls share the pause, so that only one tries."""

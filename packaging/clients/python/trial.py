@@ -9,7 +9,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
-from lockd_http import Client, Hold, LockdError, Refused
+from lockd_http import Client, Hold, Lock, LockdError, Refused
 
 EXCEPTIONS = {"raise": ZeroDivisionError, "exit": SystemExit, "interrupt": KeyboardInterrupt}
 
@@ -24,6 +24,7 @@ class Trial:
     def __init__(self) -> None:
         self._client = Client()
         self._holds: dict[str, Hold] = {}
+        self.last_error = ""
 
     def open(self, endpoints: str, timeout: str, cacert: str = "-", credential: str = "-") -> str:
         previous = self._client
@@ -53,6 +54,18 @@ class Trial:
         self._holds[name].release()
         return "released"
 
+    def shutdown(self, name: str) -> str:
+        def release() -> None:
+            with suppress(LockdError):
+                self.release(name)
+
+        threading.Thread(target=release, daemon=True).start()
+        self.spin(name)
+        return self.close()
+
+    def message(self) -> str:
+        return self.last_error
+
     def slots(self, name: str) -> str:
         return " ".join(map(str, self._holds[name].slots))
 
@@ -61,7 +74,13 @@ class Trial:
             pass
 
     def block(self, name: str, way: str = "return") -> str:
-        with suppress(*EXCEPTIONS.values()), self._client.lock(name, ttl=3600) as hold:
+        return self._leave(self._client.lock(name, ttl=3600), way)
+
+    def using(self, name: str, way: str) -> str:
+        return self._leave(self._client.acquire(name, ttl=3600), way)
+
+    def _leave(self, block: Lock | Hold, way: str) -> str:
+        with suppress(*EXCEPTIONS.values()), block as hold:
             if way in EXCEPTIONS:
                 raise EXCEPTIONS[way]
             if way == "release":
@@ -103,10 +122,9 @@ def main() -> None:
             answer = getattr(trial, command)(*arguments)
         except ValueError:
             answer = "Refused INVALID_ARGUMENT"
-        except Refused as error:
-            answer = f"Refused {error.reason}"
         except LockdError as error:
-            answer = type(error).__name__
+            trial.last_error = str(error)
+            answer = f"Refused {error.reason}" if isinstance(error, Refused) else type(error).__name__
         if answer:
             say(answer)
 

@@ -9,6 +9,8 @@ require 'timeout'
 class Trial
   Planned = Class.new(StandardError)
 
+  attr_accessor :message
+
   def open(endpoints, timeout, ca_file = '-', token = '-')
     previous = @client
     options = { ca_file: ca_file, token: token }.reject { |_, value| value == '-' }
@@ -33,6 +35,16 @@ class Trial
   def release(name)
     @locks[name].release
     'released'
+  end
+
+  def shutdown(name)
+    Thread.new(@locks[name]) do |held|
+      held.release
+    rescue Lockd::Error
+      nil
+    end
+    Thread.pass while @locks[name].held?
+    close
   end
 
   def slots(name) = @locks[name].slots.join(' ')
@@ -107,7 +119,9 @@ $stdin.each_line do |line|
 rescue ArgumentError, Errno::ENOENT
   print "Refused INVALID_ARGUMENT\n"
 rescue Lockd::Refused => e
+  trial.message = e.message
   print "Refused #{e.reason}\n"
 rescue Lockd::Error => e
+  trial.message = e.message
   print "#{e.class.name.delete_prefix('Lockd::')}\n"
 end

@@ -7,9 +7,12 @@ error is printed by its name, or as `Refused REASON`. The program also prints `l
     close                                  Closes the client, and prints `closed`.
     lock NAME TTL WAIT [SLOTS TAKE]        Prints `held TOKEN`. WAIT is a number of seconds, or `for-ever`.
     release NAME                           Prints `released`.
+    shutdown NAME                          Starts a release, closes the client meanwhile, and prints `closed`.
+    message                                Prints the message of the last error.
     slots NAME                             Prints the numbers of the slots that are held.
     spin NAME                              Checks the lock in a busy loop until it is lost.
     block NAME WAY                         Holds the lock in a block, leaves the block in this way, and prints `left`.
+    using NAME WAY                         Does the same with the client's second form of block, if it has one.
     many PREFIX COUNT                      Takes and releases this many locks concurrently, and prints `done`.
     truncated PREFIX                       Takes and releases a lock whose name ends in half a character; prints `done`.
     wait NAME                              Starts to wait for the lock in the background.
@@ -64,6 +67,7 @@ class Client:
     example: list[str]
     ways_out: tuple[str, ...]
     uses_http: bool = False
+    blocks: tuple[str, ...] = ("block",)
 
 
 def code_blocks(language: str) -> list[str]:
@@ -91,7 +95,7 @@ def node(into: Path, endpoint: str) -> Client:
     _write_example("node", into / "example.mjs", endpoint)
     files = (folder / "trial.js", folder / "sample.js", into / "example.mjs")
     trial, sample, example = (["node", str(file)] for file in files)
-    return Client(trial, sample, example, ("return", "throw", "reject", "dispose"))
+    return Client(trial, sample, example, ("return", "throw", "reject"), blocks=("block", "using"))
 
 
 def build_go(source: Path, into: Path, *packages: str) -> Path:
@@ -156,7 +160,8 @@ def python(into: Path, endpoint: str) -> Client:
         shutil.copy(file, into)
     _write_example("python", into / "example.py", http_endpoint(endpoint))
     trial, sample, example = ([PYTHON38, "-ES", str(into / f"{name}.py")] for name in ("trial", "sample", "example"))
-    return Client(trial, sample, example, ("return", "raise", "exit", "interrupt"), uses_http=True)
+    ways_out = ("return", "raise", "exit", "interrupt")
+    return Client(trial, sample, example, ways_out, uses_http=True, blocks=("block", "using"))
 
 
 LANGUAGES: dict[str, Callable[[Path, str], Client]] = {
@@ -207,6 +212,10 @@ class Program:
     def says(self) -> str:
         """Returns the program's next line."""
         return self._lines.get(timeout=TIMEOUT_S)
+
+    def has_answered(self) -> bool:
+        """Returns whether the program has printed a line that has not been read."""
+        return not self._lines.empty()
 
     def ask(self, command: str) -> str:
         self.tell(command)

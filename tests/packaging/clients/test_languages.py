@@ -3,11 +3,14 @@
 They are all in this file so that one test process builds each client once.
 """
 
+import itertools
 import os
+import pwd
 import re
+import socket
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import grpc
@@ -16,7 +19,7 @@ import pytest
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail
 from tests.packaging.clients.nodes import NOWHERE, FakeNode, http_endpoint, running
-from tests.packaging.clients.programs import LANGUAGES, Client, Missing, Program
+from tests.packaging.clients.programs import LANGUAGES, Client, Missing, Program, code_blocks
 from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
@@ -24,6 +27,8 @@ from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
 pytestmark = pytest.mark.needs("other languages")
 
 LOST_ANSWER = Fail(grpc.StatusCode.UNAVAILABLE)
+NO_LEADER = Fail(grpc.StatusCode.UNAVAILABLE, "NO_LEADER")
+SHORT_TIMEOUT_S = 0.5
 
 
 @pytest.fixture(scope="module", params=LANGUAGES)
@@ -80,6 +85,20 @@ def token_of(answer: str) -> int:
     return int(token)
 
 
+def with_short_timeout(program: Program, scenario: Callable[[FakeNode], bool]) -> None:
+    """Runs a scenario with a new fake node, and a client that has a short timeout and holds the lock `job`.
+
+    On a busy machine, any call can exceed that timeout. The scenario then returns False, and starts again.
+    """
+
+    def attempt() -> bool:
+        with FakeNode() as node:
+            program.open(node.endpoint, timeout=SHORT_TIMEOUT_S)
+            return program.ask("lock job 3600 0").startswith("held") and scenario(node)
+
+    eventually(attempt)
+
+
 def test_sample_program_acquires_and_releases_a_lock(client: Client, cluster: Cluster) -> None:
     endpoint = cluster.nodes[1].endpoint
     env = {**os.environ, "LOCKD_ENDPOINTS": endpoint, "LOCKD_HTTP_ENDPOINTS": http_endpoint(endpoint)}
@@ -119,7 +138,7 @@ def test_holder_reports_a_broken_lock_as_lost(client: Client, cluster: Cluster) 
 def test_client_skips_an_unreachable_node(client: Client) -> None:
     with FakeNode() as node, Program(client, [NOWHERE, node.endpoint]) as program:
         token_of(program.ask("lock job 30 0"))
-        node.before.append(Fail(grpc.StatusCode.UNAVAILABLE, "NO_LEADER"))
+        node.before.append(NO_LEADER)
         assert program.ask("release job") == "released"
 
 
@@ -143,17 +162,169 @@ def test_lock_with_an_unknown_outcome_is_reported_and_cancelled(client: Client) 
         assert asked in {call.request.id for call in node.calls(lockd_pb2.CancelRequest)}
 
 
-# ---- blocks, and closing the client
+def test_default_owner_names_the_host_and_the_process(program: Program, fake: FakeNode) -> None:
+    token_of(program.ask("lock job 30 0"))
+    user = "" if program.client.uses_http else f"{pwd.getpwuid(os.getuid()).pw_name}@"
+    assert fake.holds["job"].owner == f"{user}{socket.gethostname()}:{program.process.pid}"
+
+
+# ---- waiting through an outage
+
+
+def join_queue(program: Program, node: FakeNode, wait: str) -> bool:
+    """Makes the program wait for the lock `job`, and returns False if its request failed instead."""
+    program.tell(f"lock job 3600 {wait}")
+    eventually(lambda: node.state.waiters or program.has_answered())
+    return not program.has_answered()
+
+
+def lose_leader(node: FakeNode) -> None:
+    node.leader_id = 0
+    node.break_connections()
+
+
+def restore_leader_after_the_timeout(node: FakeNode) -> None:
+    sleep_in_real_time(2 * SHORT_TIMEOUT_S)
+    node.leader_id = 1
+
+
+def test_unlimited_wait_outlasts_an_outage_with_the_same_request_id(program: Program) -> None:
+    def is_granted(node: FakeNode) -> bool:
+        if not join_queue(program, node, "for-ever"):
+            return False
+        lose_leader(node)
+        restore_leader_after_the_timeout(node)
+        node.lose(node.holds["job"].token)
+        answer = program.says()
+        ids = {call.request.id for call in node.calls(lockd_pb2.LockRequest) if call.wait_ms}
+        return answer.startswith("held") and len(ids) == 1
+
+    with_short_timeout(program, is_granted)
+
+
+@pytest.mark.parametrize("reason", ["WITHDRAWN", "TOO_OLD"])
+def test_wait_that_has_lost_its_place_outlasts_an_outage_with_a_new_request(program: Program, reason: str) -> None:
+    def is_granted(node: FakeNode) -> bool:
+        def begin_outage(context: object) -> None:
+            node.leader_id = 0
+            NO_LEADER(context)
+
+        if not join_queue(program, node, "for-ever"):
+            return False
+        node.before.extend([Fail(grpc.StatusCode.FAILED_PRECONDITION, reason), begin_outage])
+        node.break_connections()
+        eventually(lambda: not node.leader_id or program.has_answered())
+        node.state.waiters.clear()
+        node.lose(node.holds["job"].token)
+        restore_leader_after_the_timeout(node)
+        return program.says().startswith("held")
+
+    with_short_timeout(program, is_granted)
+
+
+def test_limited_wait_outlasts_an_outage_that_began_before_it(program: Program) -> None:
+    def is_granted(node: FakeNode) -> bool:
+        lose_leader(node)
+        node.before.append(NO_LEADER)
+        program.tell("lock another 3600 3600")
+        restore_leader_after_the_timeout(node)
+        return program.says().startswith("held")
+
+    with_short_timeout(program, is_granted)
+
+
+def test_limited_wait_that_ends_in_an_outage_reports_the_outage(program: Program) -> None:
+    """A timeout would tell the caller that somebody else is doing the work."""
+
+    def reports_outage(node: FakeNode) -> bool:
+        began = time.monotonic()
+        if not join_queue(program, node, "1"):
+            return False
+        lose_leader(node)
+        return program.says() == "OutcomeUnknown" and time.monotonic() - began > 0.99
+
+    with_short_timeout(program, reports_outage)
+
+
+def test_limited_wait_ends_although_the_cluster_keeps_it_queued(program: Program) -> None:
+    """The cluster's clock stands still during an outage, so afterwards it ends a wait late."""
+
+    def ends(node: FakeNode) -> bool:
+        return join_queue(program, node, "1") and program.says() in ("LockTimeout", "OutcomeUnknown")
+
+    with_short_timeout(program, ends)
+
+
+@pytest.mark.parametrize("wait", ["3600", "for-ever"])
+def test_wait_at_a_wrong_address_fails_after_the_timeout(program: Program, wait: str) -> None:
+    program.open(NOWHERE, timeout=0.1)
+    assert program.ask(f"lock job 30 {wait}") == "Unavailable"
+
+
+# ---- blocks, releases, and closing the client
 
 
 def test_every_exit_from_a_locked_code_block_releases_the_lock(
     client: Client, program: Program, cluster: Cluster, name: str
 ) -> None:
     with cluster.client() as python:
-        for way in (*client.ways_out, "release"):
-            assert program.ask(f"block {name}/{way} {way}") == "left", way
-            assert not python.is_locked(f"{name}/{way}"), way
-            assert python.history(f"{name}/{way}").entries, way
+        for block, way in itertools.product(client.blocks, (*client.ways_out, "release")):
+            lock = f"{name}/{block}/{way}"
+            assert program.ask(f"{block} {lock} {way}") == "left", lock
+            assert not python.is_locked(lock), lock
+            assert python.history(lock).entries, lock
+
+
+@pytest.mark.parametrize(
+    ("fault", "error"),
+    [
+        (NO_LEADER, "Unavailable"),
+        (LOST_ANSWER, "OutcomeUnknown"),
+        (Fail(grpc.StatusCode.PERMISSION_DENIED, "PERMISSION_DENIED"), "Refused PERMISSION_DENIED"),
+    ],
+    ids=["unavailable", "unknown", "refused"],
+)
+def test_failed_release_says_that_it_was_the_release(program: Program, fault: Fail, error: str) -> None:
+    def fails(node: FakeNode) -> bool:
+        node.before.extend([fault] * 200)
+        return program.ask("release job") == error
+
+    with_short_timeout(program, fails)
+    message = program.ask("message")
+    assert "could not release job" in message
+    assert "nothing" not in message.lower()
+
+
+def test_closing_the_client_waits_for_a_release_that_is_under_way(program: Program, fake: FakeNode) -> None:
+    token_of(program.ask("lock job 3600 0"))
+    fake.before.append(NO_LEADER)
+    assert program.ask("shutdown job") == "closed"
+    assert not fake.holds
+
+
+def test_closing_the_client_gives_up_on_a_release_that_gets_no_answer(program: Program) -> None:
+    def closes(node: FakeNode) -> bool:
+        node.before.extend([node.hang] * 200)
+        return program.ask("shutdown job") == "closed"
+
+    with_short_timeout(program, closes)
+
+
+def test_closing_the_client_waits_for_an_interrupted_wait_to_leave_the_queue(program: Program) -> None:
+    """Otherwise the lock could pass to a program that has exited. The client allows only a second for this."""
+
+    def leaves_queue() -> bool:
+        with FakeNode() as node:
+            program.open(node.endpoint)
+            node.lock(lockd_pb2.LockRequest(name="job", request=lockd_pb2.RequestId(id=b"another")), lambda _: None)
+            program.tell("wait job")
+            eventually(lambda: node.state.waiters)
+            node.before.append(NO_LEADER)
+            assert program.ask("interrupt") == "interrupted"
+            assert program.ask("close") == "closed"
+            return not node.state.waiters
+
+    eventually(leaves_queue)
 
 
 def test_closing_the_client_signals_the_loss_of_its_locks(program: Program, cluster: Cluster, name: str) -> None:
@@ -172,8 +343,16 @@ def test_holder_is_told_of_its_loss_if_no_thread_can_be_started_for_a_renewal(pr
     assert {program.ask("exhaust"), program.says()} == {"exhausted", "lost"}
 
 
-def test_closing_the_client_inside_a_locked_code_block_reports_the_lock_as_lost(program: Program, name: str) -> None:
-    assert program.ask(f"block {name} close") == "LockLost"
+def test_every_form_of_block_reports_a_lock_that_was_lost_inside_it(program: Program, fake: FakeNode) -> None:
+    for block in program.client.blocks:
+        program.open(fake.endpoint)
+        assert program.ask(f"{block} {block} close") == "LockLost", block
+
+
+def test_every_form_of_block_reports_a_loss_that_only_its_release_reveals(program: Program, fake: FakeNode) -> None:
+    for block in program.client.blocks:
+        fake.after.append(lambda _: fake.lose(fake.holds["job"].token))
+        assert program.ask(f"{block} job return") == "LockLost", block
 
 
 def test_an_interrupted_wait_leaves_the_queue(program: Program, cluster: Cluster, name: str) -> None:
@@ -207,6 +386,21 @@ def test_client_readme_example_runs_with_tls_and_an_access_token(client: Client,
     assert re.fullmatch(expected, done.stdout), done.stdout + done.stderr
     assert "DEP0123" not in done.stderr  # Node 20 warns of an IP address as the server name, and Node 26 refuses it.
     assert done.returncode == 0
+
+
+GIVES_UP_ON_A_HANDSHAKE = """
+import { LockdClient } from 'lockd-client'
+const client = new LockdClient({ endpoints: [process.argv[1]], tls: {}, timeout: 0.2 })
+await client.lock('job').catch(() => (process.exitCode = 3))
+"""
+
+
+@pytest.mark.parametrize("client", ["node"], indirect=True)
+def test_readme_recipe_lets_a_program_exit_during_a_tls_handshake(client: Client) -> None:
+    code = GIVES_UP_ON_A_HANDSHAKE + code_blocks("node")[1]
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        command = ["node", "--input-type=module", "--eval", code, f"127.0.0.1:{frozen.getsockname()[1]}"]
+        assert subprocess.run(command, cwd=Path(client.example[-1]).parent, timeout=TIMEOUT_S).returncode == 3
 
 
 def test_an_access_token_decides_what_may_be_locked(program: Program, secured: Cluster) -> None:
@@ -456,7 +650,7 @@ def test_client_does_not_fail_over_to_another_cluster(program: Program, restored
         program.open(own.endpoint, other.endpoint)
         token_of(program.ask("lock job 3600 0"))
         own.leader_id, other.leader_id = 0, 1
-        own.before.append(Fail(grpc.StatusCode.UNAVAILABLE, "NO_LEADER"))
+        own.before.append(NO_LEADER)
         other.seen.clear()
         program.tell("lock another 3600 0")
         eventually(lambda: other.holds or len(other.calls(lockd_pb2.StatusRequest)) > 1)

@@ -5,7 +5,8 @@ import subprocess
 
 import pytest
 
-from tests.packaging.clients.programs import CLIENTS
+from tests.packaging.clients.nodes import FakeNode
+from tests.packaging.clients.programs import CLIENTS, code_blocks
 from tests.support.eventually import TIMEOUT_S
 
 pytestmark = [
@@ -37,6 +38,27 @@ def test_a_thread_that_is_killed_while_it_closes_a_channel_does_not_abort_the_pr
     command = ["ruby", "-I", str(CLIENTS / "ruby" / "lib"), "-e", KILLS_READERS]
     done = subprocess.run(command, capture_output=True, text=True)
     assert (done.returncode, done.stdout) == (0, "done\n"), done.stderr
+
+
+FORKS = """
+require 'lockd'
+
+Lockd::Client.new(endpoints: [ARGV[0]], timeout: 60).lock('job') do
+  [-> { print 'output ' }, -> { exit 3 }, -> { raise 'planned' }].each do |work|
+    puts Process.wait2(fork(&work)).last.exitstatus
+  end
+end
+"""
+
+
+def test_readme_recipe_for_forks_keeps_the_output_and_exit_status_of_each_child() -> None:
+    with FakeNode() as node:
+        command = ["ruby", "-I", str(CLIENTS / "ruby" / "lib"), "-e", code_blocks("ruby")[1] + FORKS, node.endpoint]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
+        assert not node.holds
+    assert done.stdout == "output 0\n3\n1\n", done.stderr
+    assert "planned" in done.stderr
+    assert done.returncode == 0
 
 
 AT_THE_THREAD_LIMIT = """

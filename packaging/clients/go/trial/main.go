@@ -21,6 +21,7 @@ var (
 	locks      map[string]*lockd.Lock
 	replaced   chan struct{} // closed when the client is replaced
 	interrupt  context.CancelFunc
+	lastError  error
 )
 
 func main() {
@@ -31,6 +32,7 @@ func main() {
 		words := append(strings.Fields(lines.Text()), "0", "0")
 		answer, err := run(words[0], words[1], words[2:])
 		if err != nil {
+			lastError = err
 			answer = nameOf(err)
 		}
 		if answer != "" {
@@ -66,6 +68,16 @@ func run(verb, name string, rest []string) (string, error) {
 		return take(name, rest)
 	case "release":
 		return "released", locks[name].Release(background)
+	case "shutdown":
+		ctx, cancel := context.WithCancel(background)
+		cancel()
+		if err := locks[name].Release(ctx); err != nil && err != context.Canceled {
+			return "", err
+		}
+		client.Close()
+		return "closed", nil
+	case "message":
+		return lastError.Error(), nil
 	case "slots":
 		return strings.Trim(fmt.Sprint(locks[name].Slots), "[]"), nil
 	case "spin":
@@ -99,7 +111,13 @@ func take(name string, words []string) (string, error) {
 	if words[1] == "0" {
 		acquire = client.TryLock
 	}
-	lock, err := acquire(background, name, lockd.Options{TTL: time.Duration(number(words[0])) * time.Second,
+	ctx := background
+	if seconds := number(words[1]); seconds > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Duration(seconds)*time.Second)
+		defer cancel()
+	}
+	lock, err := acquire(ctx, name, lockd.Options{TTL: time.Duration(number(words[0])) * time.Second,
 		Slots: number(words[2]), Take: number(words[3])})
 	if err != nil {
 		return "", err
@@ -169,6 +187,9 @@ func number(word string) int {
 }
 
 func nameOf(err error) string {
+	if err == context.DeadlineExceeded {
+		return "LockTimeout"
+	}
 	for name, kind := range map[string]error{"LockTimeout": lockd.ErrHeld, "LockLost": lockd.ErrLost,
 		"Unavailable": lockd.ErrUnavailable, "OutcomeUnknown": lockd.ErrUnknown} {
 		if errors.Is(err, kind) {

@@ -1,6 +1,8 @@
 # frozen_string_literal: true
 
+require 'etc'
 require 'set'
+require 'socket'
 require 'lockd/calls'
 require 'lockd/lock'
 
@@ -10,6 +12,7 @@ module Lockd
   class Client
     TRIES = 3 # A request that does not wait gets this many tries if it is withdrawn or granted too late to use.
     UNDO_WITHIN = 300 # seconds
+    UNDO_LINGER = 1 # A cancellation may delay `close` for this many seconds.
     MAX_SLOTS = 4096
     MAX_TEXT = 8192 # Nodes usually have lower limits for each field.
 
@@ -27,8 +30,10 @@ module Lockd
 
     # Acquires a lock, and raises LockTimeout if it is not granted within `wait` seconds (nil waits forever). `slots` or
     # `take` makes it a semaphore. Without a block, this returns the lock. With a block, it releases the lock however
-    # the block is left, and raises LockLost if the lock was lost and the block raised nothing.
+    # the block is left, and raises LockLost if the lock was lost and the block raised nothing. The default `owner` is
+    # user@host:pid.
     def lock(name, ttl: 30, wait: nil, shared: false, owner: '', reason: '', slots: 0, take: 0)
+      owner = default_owner if owner.to_s.empty?
       fields = { name: name, owner: owner, reason: reason, slots: slots, take: take }
       check(ttl, shared, **fields)
       fields[:mode] = (slots + take).positive? ? :SLOTS : (shared ? :SHARED : :EXCLUSIVE)
@@ -45,7 +50,8 @@ module Lockd
       end
     end
 
-    # Ends all calls and renewals. Locks that are still held are reported as lost, and expire with their leases.
+    # Waits up to the timeout for releases that are under way, and then ends all calls and renewals. Locks that are
+    # still held are reported as lost, and expire with their leases.
     def close
       @calls.close
       @guard.synchronize { @locks.to_a }.each(&:held?)
@@ -58,6 +64,17 @@ module Lockd
     end
 
     private
+
+    def default_owner
+      @user ||= user_name
+      "#{@user.b}@#{Socket.gethostname.b}:#{Process.pid}".force_encoding(Encoding::UTF_8).scrub
+    end
+
+    def user_name
+      Etc.getpwuid&.name || Etc.getlogin || 'unknown' # Windows has no password database.
+    rescue ArgumentError # A container's user may have no name.
+      Process.uid.to_s
+    end
 
     def trusting(ca_file)
       pem = File.binread(ca_file)
@@ -81,15 +98,16 @@ module Lockd
       raise ArgumentError, 'shared cannot be combined with slots or take' if shared && (slots + take).positive?
     end
 
-    def acquire(fields, ttl, wait)
-      last = Lockd.now + (wait || Float::INFINITY)
+    def acquire(fields, ttl, seconds)
+      wait = Wait.new(seconds || Float::INFINITY)
       (1..).each do |tries|
-        left = [0, last - Lockd.now].max
+        id = @calls.request(wait: wait)
+        left = wait.left
         message = V1::LockRequest.new(ttl_ms: (1000 * ttl).round, wait_ms: left.finite? ? (1000 * left).round : -1,
-                                      request: request, in_use: true, **fields)
-        held = ask(message, ttl, left)
+                                      request: id, in_use: true, **fields)
+        held = ask(message, ttl, wait)
         return held if held
-        next if tries < TRIES || Lockd.now < last
+        next if tries < TRIES || wait.left.positive?
 
         raise LockLost, "#{message.name}: #{tries} requests were withdrawn, or expired before the response arrived"
       end
@@ -102,7 +120,7 @@ module Lockd
       is_settled = !answer.acquired
       return explain(message.name, answer) unless answer.acquired
 
-      held = Lock.new(@calls, message.name, ttl, answer, sent, cluster)
+      held = Lock.new(@calls, message.name, ttl, answer, sent, cluster, wait: wait)
       return unless held.held?
 
       @guard.synchronize { @locks << held }
@@ -111,7 +129,7 @@ module Lockd
       held
     rescue Refused, Unavailable => e
       is_settled ||= answer.nil?
-      raise unless e.is_a?(Refused) && e.reason == 'WITHDRAWN'
+      raise unless e.is_a?(Refused) && wait.needs_new_request?(e.reason)
     ensure
       undo(message.request) unless is_settled
     end
@@ -130,7 +148,10 @@ module Lockd
     # Cancels the request in the background. If that fails, any lock that it acquired expires with its lease.
     def undo(request)
       cancel = V1::CancelRequest.new(request: request)
-      quietly { Lockd.background { quietly { @calls.call(:cancel, cancel, timeout: UNDO_WITHIN) } } }
+      quietly do
+        thread = Lockd.background { quietly { @calls.call(:cancel, cancel, timeout: UNDO_WITHIN) } }
+        @calls.releases.add(thread, UNDO_LINGER)
+      end
     end
 
     # Ignores the client's errors, and the ThreadError that a call raises while the process is exiting.

@@ -4,7 +4,9 @@ require 'securerandom'
 require 'lockd/clock'
 require 'lockd/cluster'
 require 'lockd/errors'
+require 'lockd/releases'
 require 'lockd/stream'
+require 'lockd/wait'
 
 module Lockd
   # Sends calls to whichever node responds. Retries have the same request id, so a call takes effect only once.
@@ -15,7 +17,7 @@ module Lockd
     STABLE_AFTER = 10 # A stream that lasts this many seconds resets the back-off.
     NOT_AFTER_MS = 240_000 # A new request id is accepted for this long.
 
-    attr_reader :closed
+    attr_reader :closed, :releases, :timeout
 
     def initialize(endpoints, token, credentials, timeout)
       @endpoints = endpoints.shuffle # This spreads clients over the nodes.
@@ -24,19 +26,22 @@ module Lockd
       @metadata = token ? { 'authorization' => "Bearer #{token.strip}" } : {}
       @timeout = timeout
       @failures = 0 # the number of streams in a row that ended before the current one
+      @has_connected = false # whether a node has been ready at some time
+      @releases = Releases.new
       @guard = Mutex.new
     end
 
     # Returns a new request id.
-    def request
-      clock = @stream&.clock || call(:status, V1::StatusRequest.new).first.clock_ms
+    def request(**options)
+      clock = @stream&.clock || call(:status, V1::StatusRequest.new, **options).first.clock_ms
       V1::RequestId.new(id: SecureRandom.bytes(16), not_after_ms: clock + NOT_AFTER_MS)
     end
 
-    # Returns the response, the time at which the successful attempt was sent, and the node's cluster ID. The call may
-    # spend `wait` seconds queued for a lock. A call with a fencing token names the `cluster` that issued it. In another
-    # cluster, the same number may be someone else's, so the call is not sent and the response is nil.
-    def call(kind, message, wait: 0, timeout: @timeout, cluster: '')
+    # Returns the response, the time at which the successful attempt was sent, and the node's cluster ID. A call that
+    # is part of a `wait` can outlast its timeout. A call with a fencing token names the `cluster` that issued it. In
+    # another cluster, the same number may be someone else's, so the call is not sent and the response is nil.
+    def call(kind, message, wait: Wait.new(0), timeout: @timeout, cluster: '')
+      requested = wait.left
       last = Lockd.now + timeout
       in_doubt = false
       attempt = 0
@@ -45,16 +50,23 @@ module Lockd
         stream = connect(last)
         patience = ((last - Lockd.now) / 2).clamp(MIN_PAUSE, allowed)
         stream.await_ready(patience)
+        @has_connected = true
         return [nil, Lockd.now] unless cluster.empty? || stream.clusters.include?(cluster)
 
         message = message.dup.tap { |copy| copy.attempt = attempt += 1 } if kind == :lock
         sent = Lockd.now
-        result = stream.exchange(V1::Operation.new(kind => message), patience, last, wait) { was_queued = true }
+        in_queue = [requested, wait.left(timeout)].min # After an outage, the cluster ends a wait late.
+        result = stream.exchange(V1::Operation.new(kind => message), patience, last, in_queue) do
+          was_queued = true
+          wait.on_queued
+        end
         return [result[kind.to_s], sent, stream.clusters.first]
       rescue Failure => e
         return [nil, Lockd.now] if e.reason == Cluster::MISMATCH && !cluster.empty?
 
-        last = Lockd.now + timeout if was_queued
+        # Moving the end by one timeout at a time keeps the pauses and the attempts short.
+        retry_time = was_queued ? wait.left(timeout) : wait.retry_time(@has_connected)
+        last = [last, Lockd.now + [timeout, retry_time].min].max
         in_doubt ||= e.in_doubt && kind != :status
         raise Refused.new(e.message, e.reason) if Failure::FINAL.include?(e.reason) || !(e.can_retry || in_doubt)
         next if e.can_retry && !@closed && Lockd.now < last
@@ -64,6 +76,7 @@ module Lockd
     end
 
     def close
+      @releases.await
       @guard.synchronize { @closed = true }
       @stream&.close(Failure.new('the client is closed'))
     end

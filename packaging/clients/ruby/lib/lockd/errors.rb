@@ -9,13 +9,13 @@ module Lockd
   # The lock was lost before it was released, so someone else may hold it.
   class LockLost < Error; end
 
-  # No node responded, or none could reach a leader. Nothing changed.
+  # No node responded, or none could reach a leader. The call had no effect.
   class Unavailable < Error; end
 
   # The call may or may not have taken effect. Any lock that it acquired is released, or expires with its lease.
   class OutcomeUnknown < Error; end
 
-  # A node rejected the call, and nothing changed. `reason` is a name such as PERMISSION_DENIED.
+  # A node rejected the call, so it had no effect. `reason` is a name such as PERMISSION_DENIED.
   class Refused < Error
     attr_reader :reason
 

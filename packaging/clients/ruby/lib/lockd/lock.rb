@@ -1,6 +1,7 @@
 # frozen_string_literal: true
 
 require 'monitor'
+require 'lockd/wait'
 
 module Lockd
   # A granted lock. Rely on it only while `held?` returns true.
@@ -13,7 +14,7 @@ module Lockd
     # The numbers of the semaphore's slots that are held, counting from 0.
     attr_reader :slots
 
-    def initialize(calls, name, ttl, grant, sent, cluster)
+    def initialize(calls, name, ttl, grant, sent, cluster, wait: Wait.new(0))
       @cluster = cluster
       @calls = calls
       @name = name
@@ -22,7 +23,7 @@ module Lockd
       @slots = grant.granted.flat_map { |want| want.held_slots.to_a }
       @till = Lockd.deadline(sent, grant.lease_remaining_ms, grant.waited_ms)
       # After a long wait, the allowance for clock drift uses up most of the lease.
-      sent, @till = extend_lease if @till - Lockd.now < ttl / 3.0
+      sent, @till = extend_lease(wait: wait) if @till - Lockd.now < ttl / 3.0
       @renew_at = sent + (ttl / 3.0)
       @state = :held
       @listeners = []
@@ -67,16 +68,26 @@ module Lockd
         return if @state == :released
 
         check!
+        @calls.releases.add(Thread.current, @calls.timeout)
         finish(:released)
       end
-      message = V1::UnlockRequest.new(token: token, name: name, request: @calls.request)
-      answer, = @calls.call(:unlock, message, cluster: @cluster)
-      raise LockLost, "#{name} was lost before it was released" unless answer&.released
-    rescue Refused => e
-      raise e.reason == Cluster::MISMATCH ? LockLost.new("#{name} is lost: #{e.message}") : e
+      raise LockLost, "#{name} was lost before it was released" unless unlock&.released
+    ensure
+      @calls.releases.delete(Thread.current)
     end
 
     private
+
+    # Sends the release and returns the response. Its errors name the release, so that nobody repeats the work.
+    def unlock
+      message = V1::UnlockRequest.new(token: token, name: name, request: @calls.request)
+      @calls.call(:unlock, message, cluster: @cluster).first
+    rescue Error => e
+      raise LockLost, "#{name} is lost: #{e.message}" if e.is_a?(Refused) && e.reason == Cluster::MISMATCH
+
+      raise e, "could not release #{name}, which may stay held until its lease ends; " \
+               "work done under it is unaffected: #{e.message}"
+    end
 
     def finish(state)
       return unless @state == :held

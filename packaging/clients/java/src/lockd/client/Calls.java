@@ -19,7 +19,6 @@ import lockd.v1.Lockd.Result;
  * in milliseconds.
  */
 final class Calls {
-    static final long FOREVER = Long.MAX_VALUE / 2; // This leaves room to add to it.
     private static final long ATTEMPT = 2500; // A node may be silent for this long. Each retry allows this much more.
     private static final long MIN_PAUSE = 100;
     private static final long MAX_PAUSE = 5000;
@@ -49,6 +48,7 @@ final class Calls {
     private final SecureRandom random = new SecureRandom();
     private volatile Stream stream;
     private volatile boolean isClosed;
+    private volatile boolean hasConnected; // whether a node has been ready at some time
     private int failures; // the number of streams in a row that ended before the current one
     private double jitter; // scales the pause after the current stream
 
@@ -65,18 +65,18 @@ final class Calls {
     }
 
     /** Returns a new request id. */
-    RequestId request() throws LockdException {
+    RequestId request(Wait wait) throws LockdException {
         long clock = stream == null ? -1 : stream.clock();
         if (clock < 0) {
-            clock = call(Stream.STATUS.toBuilder(), 0, timeout).result.getStatus().getClockMs();
+            clock = call(Stream.STATUS.toBuilder(), wait, timeout).result.getStatus().getClockMs();
         }
         byte[] id = new byte[16];
         random.nextBytes(id);
         return RequestId.newBuilder().setId(ByteString.copyFrom(id)).setNotAfterMs(clock + NOT_AFTER).build();
     }
 
-    /** Retries a call until it gets a result. The call may spend up to `wait` queued for a lock. */
-    Answer call(Operation.Builder operation, long wait, long timeout) throws LockdException {
+    /** Retries a call until it gets a result. A call that is part of a wait can outlast its timeout. */
+    Answer call(Operation.Builder operation, Wait wait, long timeout) throws LockdException {
         return callIn("", operation, wait, timeout);
     }
 
@@ -84,7 +84,8 @@ final class Calls {
      * Makes a call with a fencing token that the given cluster issued. In another cluster, the same number may be
      * someone else's, so the call is not sent and its result is empty, as for a lock that is not held.
      */
-    Answer callIn(String cluster, Operation.Builder operation, long wait, long timeout) throws LockdException {
+    Answer callIn(String cluster, Operation.Builder operation, Wait wait, long timeout) throws LockdException {
+        long requested = wait.left();
         long end = Clock.now() + timeout;
         boolean isInDoubt = false;
         for (long allowed = ATTEMPT; ; allowed += ATTEMPT) {
@@ -94,6 +95,7 @@ final class Calls {
                 current = connect(end);
                 long patience = Clock.clamp((end - Clock.now()) / 2, MIN_PAUSE, allowed);
                 current.awaitReady(patience);
+                hasConnected = true;
                 if (!current.serves(cluster)) {
                     return new Answer(Result.getDefaultInstance(), Clock.now(), current.cluster());
                 }
@@ -101,15 +103,20 @@ final class Calls {
                     operation.getLockBuilder().setAttempt(operation.getLock().getAttempt() + 1);
                 }
                 long sent = Clock.now();
-                Result result = current.exchange(operation, patience, end, wait, () -> wasQueued.set(true));
+                // After an outage, the cluster ends a wait late.
+                long inQueue = Math.min(requested, wait.left(timeout));
+                Result result = current.exchange(operation, patience, end, inQueue, () -> {
+                    wasQueued.set(true);
+                    wait.onQueued();
+                });
                 return new Answer(result, sent, current.cluster());
             } catch (Failure failure) {
                 if (failure.reason.equals(Cluster.MISMATCH) && !cluster.isEmpty()) {
                     return new Answer(Result.getDefaultInstance(), Clock.now(), "");
                 }
-                if (wasQueued.get()) {
-                    end = Clock.now() + timeout;
-                }
+                // Moving the end by one timeout at a time keeps the pauses and the attempts short.
+                long retryTime = wasQueued.get() ? wait.left(timeout) : wait.retryTime(hasConnected);
+                end = Math.max(end, Clock.now() + Math.min(timeout, retryTime));
                 isInDoubt |= failure.isInDoubt && !operation.hasStatus();
                 if (Failure.FINAL.contains(failure.reason) || !(failure.canRetry || isInDoubt)) {
                     throw new LockdException(failure.getMessage(), failure.reason);

@@ -33,17 +33,21 @@ public final class LockdClient implements AutoCloseable {
     /** A request that does not wait gets this many tries if it is withdrawn or granted too late to use. */
     private static final int TRIES = 3;
     private static final long UNDO_WITHIN = 300_000;
+    private static final long UNDO_LINGER = 1000; // A cancellation may delay close() for this long.
     private static final int MAX_SLOTS = 4096;
     private static final int MAX_TEXT = 8192; // Nodes have a lower limit for names.
     private static final Duration DEFAULT_TIMEOUT = Duration.ofSeconds(10);
-    private static final Duration FOREVER = Duration.ofMillis(Calls.FOREVER);
+    private static final Duration FOREVER = Duration.ofMillis(Wait.FOREVER);
 
     // The threads of both executors end when they are idle, so listeners can still run after close().
     final Executor background = Executors.newCachedThreadPool(LockdClient::thread);
     /** Checks the locks' deadlines. Its tasks must never block. */
     final ScheduledThreadPoolExecutor timers = new ScheduledThreadPoolExecutor(1, LockdClient::thread);
     final Set<Lock> locks = ConcurrentHashMap.newKeySet();
+    final Releases releases = new Releases();
     final Calls calls;
+
+    private final String owner = Owner.ofThisProcess();
 
     /** Collects the settings of a client. */
     public static final class Builder {
@@ -126,35 +130,39 @@ public final class LockdClient implements AutoCloseable {
         return acquire(message.setSlots(slots).setTake(take), ttl, wait);
     }
 
-    /** Ends all calls and renewals. Locks that are still held are reported as lost, and expire with their leases. */
+    /**
+     * Waits up to the timeout for releases that are under way, and then ends all calls and renewals. Locks that are
+     * still held are reported as lost, and expire with their leases.
+     */
     @Override
     public void close() {
+        releases.await();
         calls.close();
         locks.forEach(Lock::isHeld);
     }
 
-    private Lock acquire(LockRequest.Builder message, Duration ttl, Duration wait) throws LockdException {
+    private Lock acquire(LockRequest.Builder message, Duration ttl, Duration limit) throws LockdException {
         require(ttl.toMillis() > 0, "ttl must be at least a millisecond");
         // An oversized request would end the stream that all calls share.
         int bytes = message.getName().getBytes(StandardCharsets.UTF_8).length;
         require(bytes <= MAX_TEXT, "the name must not exceed " + MAX_TEXT + " bytes");
-        message.setTtlMs(ttl.toMillis()).setInUse(true);
-        boolean isEndless = wait.compareTo(FOREVER) >= 0;
-        long end = Clock.now() + (isEndless ? Calls.FOREVER : wait.toMillis());
+        message.setTtlMs(ttl.toMillis()).setOwner(owner).setInUse(true);
+        boolean isEndless = limit.compareTo(FOREVER) >= 0;
+        Wait wait = new Wait(isEndless ? Wait.FOREVER : limit.toMillis());
         for (int tries = 1; ; tries++) {
-            long left = Math.max(0, end - Clock.now());
-            Lock lock = ask(message.setWaitMs(isEndless ? -1 : left).setRequest(calls.request()).build(), left);
+            message.setRequest(calls.request(wait));
+            Lock lock = ask(message.setWaitMs(isEndless ? -1 : wait.left()).build(), wait);
             if (lock != null) {
                 return lock;
             }
-            if (tries >= TRIES && Clock.now() >= end) {
+            if (tries >= TRIES && wait.left() == 0) {
                 throw new LockdException.Lost(message.getName());
             }
         }
     }
 
     /** Returns null if the request was withdrawn or its lease has already expired, so that a new one is needed. */
-    private Lock ask(LockRequest message, long wait) throws LockdException {
+    private Lock ask(LockRequest message, Wait wait) throws LockdException {
         String name = message.getName();
         Calls.Answer answer;
         try {
@@ -163,7 +171,7 @@ public final class LockdClient implements AutoCloseable {
             undo(message.getRequest());
             throw unknown;
         } catch (LockdException refused) {
-            if (refused.reason.equals("WITHDRAWN")) {
+            if (wait.needsNewRequest(refused.reason)) {
                 return null;
             }
             throw refused;
@@ -178,14 +186,14 @@ public final class LockdClient implements AutoCloseable {
         if (!response.getAcquired()) {
             String owners = response.getHoldersList().stream()
                     .map(Holder::getOwner)
-                    .filter(owner -> !owner.isEmpty())
+                    .filter(label -> !label.isEmpty())
                     .collect(Collectors.joining(", "));
             throw new LockdException.Timeout(name + " is held by " + (owners.isEmpty() ? "others" : owners));
         }
         Lock lock = new Lock(this, name, message.getTtlMs(), response, answer.sent, answer.cluster);
         boolean isHeld = false;
         try {
-            isHeld = lock.start();
+            isHeld = lock.start(wait);
             return isHeld ? lock : null;
         } finally {
             if (!isHeld) {
@@ -197,11 +205,14 @@ public final class LockdClient implements AutoCloseable {
     /** Cancels the request in the background. */
     private void undo(RequestId request) {
         CancelRequest cancel = CancelRequest.newBuilder().setRequest(request).build();
+        releases.begin(cancel, UNDO_LINGER);
         background.execute(() -> {
             try {
-                calls.call(Operation.newBuilder().setCancel(cancel), 0, UNDO_WITHIN);
+                calls.call(Operation.newBuilder().setCancel(cancel), Wait.none(), UNDO_WITHIN);
             } catch (LockdException failed) {
                 // Any lock that the request acquired expires with its lease.
+            } finally {
+                releases.end(cancel);
             }
         });
     }

@@ -7,9 +7,21 @@ public class LockdException extends Exception {
     /** The error's reason, such as PERMISSION_DENIED. Empty if no node gave one. */
     public final String reason;
 
+    private String context;
+
     LockdException(String message, String reason) {
         super(message);
         this.reason = reason;
+    }
+
+    @Override
+    public String getMessage() {
+        return context == null ? super.getMessage() : context + ": " + super.getMessage();
+    }
+
+    /** Begins the message with a description of what has failed. */
+    void setContext(String context) {
+        this.context = context;
     }
 
     /** The lock was not granted within the wait. */
@@ -30,7 +42,7 @@ public class LockdException extends Exception {
         }
     }
 
-    /** No node responded, or none could reach a leader. Nothing changed. */
+    /** No node responded, or none could reach a leader. The call had no effect. */
     public static final class Unavailable extends LockdException {
         private static final long serialVersionUID = 1;
 
