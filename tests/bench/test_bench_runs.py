@@ -195,3 +195,9 @@ def test_overload_benchmark_prints_its_table(tmp_path):
 def test_overload_benchmark_compares_two_deadlines():
     text = printed("overload", "--rounds", "1", "--seconds", "0.2", "--wait", "0.2", "--long-deadline", "0.5")
     assert rows(text).keys() >= {"0.2 s", "0.5 s"}
+
+
+@pytest.mark.long_bench
+def test_frozen_leader_benchmark_prints_its_table():
+    text = printed("frozen_leader", "--rounds", "1")
+    assert all(float(cell) > 0 for cell in rows(text)["Python, full client"]), text
