@@ -1,7 +1,7 @@
 """Tests when `lockd run` stops its command, and that the lock passes on only after the work has ended."""
 
 import re
-from signal import SIGABRT, SIGALRM, SIGKILL, SIGSEGV, SIGTERM, SIGTSTP, SIGTTIN, SIGUSR1
+from signal import SIGABRT, SIGALRM, SIGKILL, SIGSEGV, SIGTERM, SIGTSTP, SIGTTIN, SIGUSR1, SIGXCPU
 from unittest.mock import Mock
 
 import pytest
@@ -208,7 +208,7 @@ def test_stopped_job_leaves_its_lock_to_expire_if_it_has_started_remote_work(run
 # ---- background processes
 
 
-@pytest.mark.parametrize("status", [-SIGKILL, -SIGSEGV, 128 + SIGKILL, -SIGALRM])
+@pytest.mark.parametrize("status", [-SIGKILL, -SIGSEGV, 128 + SIGKILL, -SIGXCPU, -SIGALRM])
 @pytest.mark.parametrize("program", ["worker", "srun"])
 def test_crash_stops_what_the_command_has_left_behind(run, status, program):
     run.child.background = [program]
@@ -219,8 +219,17 @@ def test_crash_stops_what_the_command_has_left_behind(run, status, program):
     assert run.grace == 1
 
 
+def test_background_work_has_ten_seconds_to_finish_after_a_crash(run):
+    run.child.background = ["mail"]
+    run.at(1, run.child.exit, -SIGKILL)
+    run.at(10.9, run.child.end_background)
+    assert run.execute() == 128 + SIGKILL
+    assert run.order == ["released"]
+
+
 @pytest.mark.parametrize(
-    ("status", "program"), [*((code, "worker") for code in (0, 1, 129, 130, -SIGUSR1)), (-SIGKILL, "ssh")]
+    ("status", "program"),
+    [*((code, "worker") for code in (0, 1, 129, 130, 131, 143, -SIGTERM, -SIGUSR1)), (-SIGKILL, "ssh")],
 )
 def test_background_work_keeps_the_lock_after_an_ordinary_exit_or_if_it_is_remote(run, status, program):
     run.child.background = [program]
@@ -232,7 +241,7 @@ def test_background_work_keeps_the_lock_after_an_ordinary_exit_or_if_it_is_remot
     run.child.terminal.take_back.assert_called()
 
 
-@pytest.mark.parametrize("number", [SIGTERM, SIGALRM])
+@pytest.mark.parametrize("number", [SIGXCPU, SIGALRM])
 def test_children_may_clean_up_if_the_signal_that_ended_the_command_reaches_the_run_just_afterwards(run, number):
     run.child.background = ["worker"]
     run.at(1, run.child.exit, -number)
