@@ -76,6 +76,7 @@ def test_commands_accept_credentials_from_options_and_the_environment(
     assert OTHER not in wrong.stderr
 
 
+@pytest.mark.slow
 def test_watch_command_authenticates_with_an_access_token_file(
     guarded: FakeNode, authority: CertificateAuthority, token_file: Path
 ) -> None:
@@ -303,6 +304,7 @@ def test_token_create_reports_an_unknown_outcome(node: FakeNode) -> None:
     assert "a token may have been created, but its secret was not received; see `lockd token list`" in lost.stderr
 
 
+@pytest.mark.slow
 def test_token_list_command_shows_each_access_token_with_its_role_and_prefixes(node: FakeNode) -> None:
     assert (run(node, "token", "list").stdout, run(node, "token", "list").stderr) == (
         "",
@@ -329,6 +331,7 @@ def test_token_list_command_shows_each_access_token_with_its_role_and_prefixes(n
     }
 
 
+@pytest.mark.slow
 def test_token_revoke_asks_for_confirmation(node: FakeNode) -> None:
     run(node, "token", "create", "ci", "--role", "lock")
     refused = run(node, "token", "revoke", "1")

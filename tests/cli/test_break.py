@@ -12,7 +12,7 @@ from tests.support.cluster import running
 from tests.support.eventually import eventually
 from tests.support.examples import DOCS
 
-pytestmark = pytest.mark.forked_lockd
+pytestmark = [pytest.mark.slow, pytest.mark.forked_lockd]
 
 BREAK = "lockd break a --reason stuck --owner bob --yes"
 NEXT = "lockd run a -- sh -c 'kill -0 {pid} 2>&- && echo overlap || echo alone'"
@@ -47,7 +47,6 @@ def test_next_holder_starts_only_after_the_command_of_a_broken_lock_is_gone(sh, 
     assert "the lock a was broken by " in stderr
 
 
-@pytest.mark.slow
 def test_command_of_a_broken_lock_may_tidy_up_for_its_grace_period_and_is_not_recorded(sh, lockd_client):
     script = f"trap 'sleep 1.5; touch tidy; exit 0' TERM; echo $LOCKD_FENCE $$; {ENDLESS}"
     job, token, _ = hold(sh, "--once v1 --grace 1m", script)
@@ -56,7 +55,6 @@ def test_command_of_a_broken_lock_may_tidy_up_for_its_grace_period_and_is_not_re
     assert (finish(job)[0], lockd_client.run_record("a", "v1").succeeded) == (75, False)
 
 
-@pytest.mark.slow
 def test_break_now_does_not_wait_and_says_until_when_the_holder_may_go_on(sh):
     job, token, pid = hold(sh)
     code, _, stderr = sh.run(f"{BREAK} --token {token} --now")
@@ -67,7 +65,6 @@ def test_break_now_does_not_wait_and_says_until_when_the_holder_may_go_on(sh):
     assert (finish(job)[0], is_alive(pid)) == (75, False)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("option", "seconds", "message"),
     [("", 10, "It may go on working until"), ("--wait-for-expiry", 600, "but its lease has ended")],
@@ -88,7 +85,6 @@ def test_break_of_an_unreachable_holder_says_that_it_did_not_confirm(
     assert message in stderr
 
 
-@pytest.mark.slow
 def test_break_refuses_now_together_with_wait_for_expiry(sh):
     code, _, stderr = sh.run(f"{BREAK} --token 1 --now --wait-for-expiry")
     assert code == 64, stderr
@@ -110,7 +106,6 @@ def docker(sh):
     (sh.folder / "bin/docker").chmod(0o755)
 
 
-@pytest.mark.slow
 def test_run_of_docker_neither_confirms_a_break_nor_claims_to_have_killed_the_work(sh, docker, lockd_server):
     job = sh.start("exec lockd run a --ttl 10m -- docker run image")
     breaking = sh.start(f"{BREAK} --token {int(job.stdout.readline())}")
@@ -121,7 +116,6 @@ def test_run_of_docker_neither_confirms_a_break_nor_claims_to_have_killed_the_wo
     assert "did not confirm" in finish(breaking)[2]
 
 
-@pytest.mark.slow
 def test_container_wrapper_of_the_manual_removes_its_container_when_its_lock_is_broken(sh, docker):
     section = (DOCS / "jobs/run.md").read_text().partition("## Work that lockd cannot stop")[2].partition("\n## ")[0]
     wrapper, line = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
@@ -134,7 +128,6 @@ def test_container_wrapper_of_the_manual_removes_its_container_when_its_lock_is_
     assert (sh.folder / "removed").read_text() == f"rm --force job-{token}\n"
 
 
-@pytest.mark.slow
 def test_holder_confirms_a_break_after_its_node_has_died(tmp_path):
     with running(tmp_path) as cluster:
         leader = cluster.wait_until_healthy()

@@ -9,6 +9,8 @@ from lockd.testing import InProcessLockd
 from lockd_client.proto import lockd_pb2, lockd_pb2_grpc
 from tests.support.examples import DOCS
 
+pytestmark = pytest.mark.slow
+
 LOCKS = 20
 TTL_S = 300
 
@@ -32,7 +34,6 @@ def test_estimate_for_a_python_lock_matches_the_manual(lockd_server: InProcessLo
     assert each == pytest.approx(documented_bytes("the Python client", in_session), rel=0.1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("in_session", [True, False])
 def test_estimate_for_a_plain_grpc_lock_matches_the_manual(lockd_server: InProcessLockd, in_session: bool) -> None:
     client = lockd_server.client()

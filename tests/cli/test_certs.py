@@ -78,6 +78,7 @@ MADE = [
 # ---- init
 
 
+@pytest.mark.slow
 def test_certs_init_creates_all_certificates_and_secrets_of_the_example_cluster(folder: Path) -> None:
     assert init() == dict.fromkeys(MADE, "made")
     configs = [load(Flags(cluster=Path("cluster.yml"), id=id), {}) for id in (1, 2, 3)]
@@ -86,6 +87,7 @@ def test_certs_init_creates_all_certificates_and_secrets_of_the_example_cluster(
     assert re.fullmatch(r"lockd_[\w-]{43}\n", Path("pki/admin.token").read_text())
 
 
+@pytest.mark.slow
 def test_certs_init_makes_only_certificates_world_readable(folder: Path) -> None:
     init()
     modes = {str(path): stat.S_IMODE(path.stat().st_mode) for path in Path("pki").iterdir()}
@@ -93,12 +95,14 @@ def test_certs_init_makes_only_certificates_world_readable(folder: Path) -> None
     assert stat.S_IMODE(Path("pki").stat().st_mode) == 0o700
 
 
+@pytest.mark.slow
 def test_certs_init_does_not_print_secrets(folder: Path) -> None:
     output = certs("init", "--cluster", "cluster.yml").output
     for path in (Path("pki/admin.token"), Path("pki/peer.secret"), Path("pki/node-1.key")):
         assert not any(line in output for line in path.read_text().splitlines())
 
 
+@pytest.mark.slow
 def test_certs_init_keeps_existing_files(folder: Path) -> None:
     init()
     before = contents(folder)
@@ -110,6 +114,7 @@ def test_certs_init_keeps_existing_files(folder: Path) -> None:
         assert init() == dict.fromkeys(MADE, "left alone") | dict.fromkeys(missing, "made")
 
 
+@pytest.mark.slow
 def test_init_needs_the_ca_key_only_to_issue_missing_certificates(folder: Path) -> None:
     """The CA's key may be moved elsewhere once the nodes have their certificates."""
     init()
@@ -135,6 +140,7 @@ def test_init_refuses_an_incomplete_certificate_and_key_pair(folder: Path, there
     assert list(contents(folder / "pki")) == [folder / there]
 
 
+@pytest.mark.slow
 def test_init_reports_existing_files_that_are_invalid_or_from_another_ca(folder: Path) -> None:
     init()
     for name in ("pki/ca.crt", "pki/ca.key", "pki/node-1.crt", "pki/node-1.key"):
@@ -197,6 +203,7 @@ def test_certs_init_rejects_a_cluster_file_without_tls_auth_or_a_peer_secret(fol
     assert init() == {"pki/secret": "made"}
 
 
+@pytest.mark.slow
 def test_init_issues_certificates_for_non_loopback_hosts(folder: Path) -> None:
     """Only `serve` decides whether a node may listen on such an address."""
     Path("cluster.yml").write_text(
@@ -270,6 +277,7 @@ def test_node_certificate_is_issued_from_a_ca_directory(folder: Path) -> None:
     }
 
 
+@pytest.mark.slow
 def test_renew_replaces_only_the_nodes_certificate_and_key(folder: Path) -> None:
     init()
     before = contents(folder)
@@ -287,9 +295,9 @@ def test_renew_replaces_only_the_nodes_certificate_and_key(folder: Path) -> None
     assert init() == dict.fromkeys(MADE, "left alone")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", [("--cluster", "cluster.yml"), ("--ca", "pki")])
 @pytest.mark.parametrize("out", ["pki", "elsewhere"])
-@pytest.mark.slow_but_first
 def test_renewed_certificate_keeps_the_names_of_the_old_one(folder: Path, source: tuple[str, str], out: str) -> None:
     init()
     ok("node", "--cluster", "cluster.yml", "--id", "2", "--renew", "--host", "lockd.internal", "--host", "10.0.0.2")
@@ -300,6 +308,7 @@ def test_renewed_certificate_keeps_the_names_of_the_old_one(folder: Path, source
     assert hosts(Path(out, "node-2.crt")) == {"127.0.0.1", "localhost", "lockd.internal", "10.0.0.2"}
 
 
+@pytest.mark.slow
 def test_host_option_replaces_the_added_names_and_says_how_to_keep_them(folder: Path) -> None:
     init()
     renew = ("node", "--cluster", "cluster.yml", "--id", "2", "--renew", "--host")
@@ -309,6 +318,7 @@ def test_host_option_replaces_the_added_names_and_says_how_to_keep_them(folder: 
     assert hosts(Path("pki/node-2.crt")) == {"127.0.0.1", "localhost", "new.internal"}
 
 
+@pytest.mark.slow
 def test_damaged_certificate_can_be_renewed(folder: Path) -> None:
     init()
     Path("pki/node-2.crt").write_text("damaged")
@@ -449,6 +459,7 @@ def ask(port: int, host: str, ca: Path, cert: Path, key: Path) -> int:
         return int(stub.Check(health_pb2.HealthCheckRequest(), timeout=TIMEOUT_S).status)
 
 
+@pytest.mark.slow
 def test_grpc_accepts_the_generated_certificates(folder: Path) -> None:
     init()
     ok("client", "ci", "--ca", "pki")
@@ -467,6 +478,7 @@ def test_grpc_accepts_the_generated_certificates(folder: Path) -> None:
             assert raised.value.code() is grpc.StatusCode.UNAVAILABLE
 
 
+@pytest.mark.slow
 def test_documented_ca_rotation_works(folder: Path) -> None:
     """Rotates the CA as the manual describes: trust both, reissue the certificates, drop the old CA."""
     init()
@@ -489,6 +501,7 @@ def test_documented_ca_rotation_works(folder: Path) -> None:
     assert init() == dict.fromkeys(MADE, "left alone")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs the openssl command")
 def test_documented_openssl_certificates_are_accepted(folder: Path) -> None:
     script = (ROOT / "examples" / "openssl-certificates.sh").read_text()

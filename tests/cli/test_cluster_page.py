@@ -4,11 +4,14 @@ import re
 import shutil
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner
 
 from lockd.cli import main
 from lockd.config import Flags, load
 from tests.support.examples import DOCS
+
+pytestmark = pytest.mark.slow
 
 PAGE = (DOCS / "operations/cluster.md").read_text().partition("## Production checklist")[0]
 

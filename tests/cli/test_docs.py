@@ -35,6 +35,7 @@ def names(kind: type) -> set[str]:
     return {each.name for each in fields(kind)}
 
 
+@pytest.mark.slow
 def test_every_cli_option_appears_in_its_commands_help_or_in_the_top_level_help() -> None:
     texts = dict(help_texts())
     row = re.compile(r"^  (?:-\w, )?(--?[\w-]+)", re.MULTILINE)
@@ -47,12 +48,14 @@ def test_every_cli_option_appears_in_its_commands_help_or_in_the_top_level_help(
     assert [title for title, text in texts.items() if "--cacert" in row.findall(text)] == ["lockd"]
 
 
+@pytest.mark.slow
 def test_help_of_run_lists_each_option_once_and_under_a_heading_of_its_subject() -> None:
     text = dict(help_texts())["lockd run"]
     listed = re.findall(r"^  (?:-\w, )?(--[\w-]+)", text[text.index("Examples:") :], re.MULTILINE)
     assert listed == [*(option for options in HELP_SECTIONS.values() for option in options), "--help"]
 
 
+@pytest.mark.slow
 def test_short_help_of_run_fits_one_screen_and_spells_options_as_the_full_help_does() -> None:
     short, full = run(None, "run", "-h"), run(None, "run", "--help")
     assert (short.exit_code, full.exit_code) == (0, 0)
@@ -64,6 +67,7 @@ def test_short_help_of_run_fits_one_screen_and_spells_options_as_the_full_help_d
     assert set() < set(option.findall(short.stdout)) < set(option.findall(full.stdout))
 
 
+@pytest.mark.slow
 def test_help_of_serve_names_every_setting_that_sighup_applies() -> None:
     text = " ".join(dict(help_texts())["lockd serve"].split())
     applied = text.partition("SIGHUP")[2].partition("Any other change")[0]

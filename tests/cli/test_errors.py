@@ -135,6 +135,7 @@ def test_version_is_printed_and_help_lists_the_exit_codes() -> None:
         assert f"{code:>5}  {meaning}\n" in text
 
 
+@pytest.mark.slow
 def test_broken_pipe_exits_74_silently(node: FakeNode) -> None:
     run(node, "lock", "a")
     reading, writing = os.pipe()
@@ -177,6 +178,7 @@ def test_characters_outside_the_output_encoding_are_escaped(node: FakeNode) -> N
     assert b"caf\xe9/\\u6771\\u4eac" in done.stdout
 
 
+@pytest.mark.slow
 def test_importing_the_cli_does_not_import_server_dependencies() -> None:
     code = "import sys, lockd.cli; print(*sorted({n.partition('.')[0] for n in sys.modules}))"
     out = subprocess.run(

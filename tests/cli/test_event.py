@@ -124,6 +124,7 @@ def test_event_list_shows_ehive_jobs_created_outside_lockd_only_if_given_a_proce
     assert "cannot be read" in run(service, "list", "away").stderr
 
 
+@pytest.mark.slow
 def test_failed_event_job_can_be_retried_from_the_cli_and_the_python_client(service: Service) -> None:
     def fail() -> None:
         with service.jobs.database.writing() as connection:
@@ -189,6 +190,7 @@ def test_job_cancelled_through_the_event_service_cli_is_shown_as_cancelled(servi
     assert run(service, "cancel", first[0], "999").exit_code == exits.ANSWER_IS_NO
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("output", ["text", "json"])
 def test_event_list_says_that_there_are_more_jobs_only_if_there_are(service: Service, output: str) -> None:
     for genome in ("genome_1", "genome_2"):
@@ -200,6 +202,7 @@ def test_event_list_says_that_there_are_more_jobs_only_if_there_are(service: Ser
     assert run(service, "list", "dump_dna", "-n", "2", "-o", output).stderr == ""
 
 
+@pytest.mark.slow
 def test_event_list_says_when_it_omits_older_jobs_of_other_programs(service: Service, hive: Hive, monkeypatch):  # noqa: F811
     monkeypatch.setattr("lockd.workflows.event.service.FOREIGN_MAX", 1)
     hive.job("dump_dna", "FAILED")

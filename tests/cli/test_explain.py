@@ -85,6 +85,7 @@ def test_explain_reports_a_free_lock(cluster: Cluster) -> None:
     assert explained(cluster, "free") == (0, "", "free is free: it has no holder and no waiters\n")
 
 
+@pytest.mark.slow
 def test_explain_shows_holder_reason_ttl_and_waiters(cluster: Cluster, client: LockdClient) -> None:
     held = client.try_lock("db/a", ttl=100, owner="ann", reason="migration")
     with people(cluster, ("bob", "", "db/a")):
@@ -98,6 +99,7 @@ def test_explain_shows_holder_reason_ttl_and_waiters(cluster: Cluster, client: L
     assert "unless ann renews it" in stdout
 
 
+@pytest.mark.slow
 def test_explain_shows_when_a_lease_was_renewed(cluster: Cluster, client: LockdClient) -> None:
     held = client.try_lock("renewed", ttl=100)
 
@@ -130,6 +132,7 @@ def test_explain_follows_the_wait_chain_across_locks(cluster: Cluster, client: L
     assert (parsed["is_whole"], found.is_whole) == (True, True)
 
 
+@pytest.mark.slow
 def test_explain_warns_a_restricted_caller_that_the_result_is_incomplete(cluster: Cluster) -> None:
     with chain(cluster):
         code, stdout, _ = explained(cluster, "db/a", token="db")
@@ -146,6 +149,7 @@ def test_explain_reports_a_lock_delay(cluster: Cluster, client: LockdClient) -> 
     assert "the end of its lock delay" in stdout
 
 
+@pytest.mark.slow
 def test_asyncio_explain_returns_the_wait_chain(cluster: Cluster) -> None:
     async def use() -> list[str]:
         endpoints, credentials = cluster.endpoints(), cluster.secured.credentials()
@@ -156,6 +160,7 @@ def test_asyncio_explain_returns_the_wait_chain(cluster: Cluster) -> None:
         assert asyncio.run(use()) == ["db/b", "c"]
 
 
+@pytest.mark.slow
 def test_list_command_shows_only_locks_under_the_prefixes_that_the_access_token_allows(
     cluster: Cluster, client: LockdClient
 ) -> None:
@@ -169,6 +174,7 @@ def test_list_command_shows_only_locks_under_the_prefixes_that_the_access_token_
         client.unlock(token)
 
 
+@pytest.mark.slow
 def test_history_of_all_locks_shows_only_the_prefixes_that_the_access_token_allows(
     cluster: Cluster, client: LockdClient
 ) -> None:
@@ -197,6 +203,7 @@ def test_unlock_of_one_name_under_a_tree_lock_suggests_releasing_the_whole_tree(
     assert f"lockd unlock db/tree/ --token {fence}" in stderr
 
 
+@pytest.mark.slow
 async def test_explain_names_an_offer_that_its_node_has_not_claimed(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("lockd.machine.transaction.Transaction.claim", lambda *_: False)
     async with running_node() as node:

@@ -38,6 +38,7 @@ def submit(service: Service, folder: Path, name: str = samples.CORE) -> str:
     return result.stdout.strip()
 
 
+@pytest.mark.slow
 def test_cli_shows_a_submitted_database_handover_until_it_is_deleted(service: Service, tmp_path: Path) -> None:
     token = submit(service, tmp_path)
     for what in (token, samples.CORE):
@@ -51,6 +52,7 @@ def test_cli_shows_a_submitted_database_handover_until_it_is_deleted(service: Se
     assert run(service, "get", token).exit_code == exits.ANSWER_IS_NO
 
 
+@pytest.mark.slow
 def test_rejected_handover_is_reported_with_the_reason(service: Service, tmp_path: Path) -> None:
     result = run(service, "submit", f"sqlite:///{tmp_path}/nothing_core_100_1.db", *WHO)
     assert result.exit_code == exits.DATA
@@ -68,6 +70,7 @@ def test_password_is_rejected_in_the_uri_and_read_from_a_prompt(service: Service
     assert "s3cret" not in result.output
 
 
+@pytest.mark.slow
 def test_password_in_the_target_is_rejected_with_advice_that_works(service: Service, tmp_path: Path, monkeypatch):
     source = f"mysql://ann@127.0.0.1:1/{MOUSE}"
     result = run(service, "submit", source, "--target", "mysql://bob:s3cret@127.0.0.1:1/", *WHO)
@@ -86,6 +89,7 @@ def test_password_in_the_target_is_rejected_with_advice_that_works(service: Serv
     assert received["tgt_uri"] == "mysql://bob:sec%40nd@127.0.0.1:1/"
 
 
+@pytest.mark.slow
 def test_spreadsheet_given_as_a_bulk_file_is_named_as_such(service: Service, tmp_path: Path) -> None:
     with zipfile.ZipFile(tmp_path / "friday.xlsx", "w") as workbook:
         workbook.writestr("[Content_Types].xml", "<Types/>")
@@ -95,6 +99,7 @@ def test_spreadsheet_given_as_a_bulk_file_is_named_as_such(service: Service, tmp
     assert "save the sheet as CSV" in result.stderr
 
 
+@pytest.mark.slow
 def test_repeating_a_bulk_submit_creates_no_duplicates(service: Service, tmp_path: Path) -> None:
     lines = [
         "# Friday",
@@ -113,7 +118,7 @@ def test_repeating_a_bulk_submit_creates_no_duplicates(service: Service, tmp_pat
     assert [each["comment"] for each in listed] == ["new assembly", "new genes and more"]
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "said"),
     [
@@ -166,6 +171,7 @@ def test_unreachable_service_error_suggests_handover_serve() -> None:
     assert "lockd handover serve" in result.stderr
 
 
+@pytest.mark.slow
 def test_suggested_handover_command_keeps_the_connection_options(service: Service) -> None:
     options = ("--service", environment(service)["LOCKD_HANDOVER"], "--insecure")
     assert f"see `lockd handover list {' '.join(options)}`" in run(service, "get", "nothing", *options).stderr
@@ -178,6 +184,7 @@ def test_connecting_to_the_http_port_suggests_the_grpc_port(service: Service) ->
     assert "That is an HTTP port. Clients use the gRPC port (2180 by default)" in result.stderr
 
 
+@pytest.mark.slow
 def test_handover_list_says_that_there_are_more_only_if_there_are(service: Service, tmp_path: Path) -> None:
     older = submit(service, tmp_path)
     newer = submit(service, tmp_path, MOUSE)

@@ -25,6 +25,7 @@ def test_suggested_commands_keep_the_connection_options(
     assert f"{suggested} {shlex.join(options)}\n" in run(node, *arguments, *options).output
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("command", ["list", "info", "explain", "wait", "unlock", "break"])
 def test_wildcard_in_a_name_gets_a_hint_about_prefixes(node: FakeNode, command: str) -> None:
     run(node, "lock", "ci/build")

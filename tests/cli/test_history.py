@@ -73,6 +73,7 @@ def test_history_command_filters_by_time_with_the_at_and_since_options(endpoint:
     assert "'noon' is not a valid time" in run(endpoint, "history", "db/main", "--at", "noon").stderr
 
 
+@pytest.mark.slow
 def test_history_shows_each_run_once_attempt_with_its_count_of_refused_lock_requests() -> None:
     with InProcessLockd() as node, LockdClient(endpoints=[node.endpoint]) as client:
 
@@ -132,6 +133,7 @@ def test_sync_and_async_clients_return_the_same_history(endpoint: str) -> None:
                 client.history(**asked)
 
 
+@pytest.mark.slow
 def test_history_in_a_pipe_says_that_there_are_more_entries_only_if_there_are(endpoint: str) -> None:
     assert "There are more entries than the 2 shown" in run(endpoint, "history", "db/main", "-n", "2").stderr
     assert "more entries" not in run(endpoint, "history", "db/main", "-n", "3").stderr

@@ -3,10 +3,14 @@
 import re
 import threading
 
+import pytest
+
 from lockd.testing import InProcessLockd
 from lockd_client import LockdClient
 from tests.cli.command import run
 from tests.conventions.sources import ROOT
+
+pytestmark = pytest.mark.slow
 
 SHOWN = re.compile(r"^\$ lockd explain (\S+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 TIME_OF_DAY = re.compile(r"since \d\d:\d\d")

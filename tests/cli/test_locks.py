@@ -91,6 +91,7 @@ def test_lock_with_wait_acquires_once_the_lock_is_free(node: FakeNode) -> None:
     assert node.holds["a"].owner == "bob"
 
 
+@pytest.mark.slow
 def test_timed_out_wait_exits_1_and_names_the_holder(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     with Process(node, "lock", "a", "--wait", "60", "-o", "json") as waiting:
@@ -202,6 +203,7 @@ def test_unlock_with_a_wrong_fencing_token_fails(node: FakeNode) -> None:
     assert "a is held by ann" in refused.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 def test_lock_prints_the_fencing_token_on_stderr_if_stdout_is_full(node: FakeNode, tmp_path: Path) -> None:
     with open("/dev/full", "wb") as full, Process(node, "lock", "a", "b", stdout=full) as process:
@@ -278,6 +280,7 @@ def test_break_asks_for_confirmation(node: FakeNode, typed: str, code: int, is_h
     assert err.startswith(f"a is held by ann for 0s: token 1, no TTL\nBreak the lock of ann? [y/N]:{space}")
 
 
+@pytest.mark.slow
 def test_ctrl_c_at_the_break_prompt_keeps_the_lock(node: FakeNode) -> None:
     run(node, "lock", "a")
     ours, theirs = pty.openpty()

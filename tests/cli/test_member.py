@@ -37,6 +37,7 @@ def test_member_list_prints_a_table_or_json(endpoint: str) -> None:
     }
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [

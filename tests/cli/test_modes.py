@@ -165,6 +165,7 @@ def test_cli_shows_which_slots_of_a_semaphore_are_held_and_by_whom(cli: Cli, que
     assert [each["name"] for each in cli.json("list --mode shared")["holders"]] == ["plain"]
 
 
+@pytest.mark.slow
 def test_slots_command_sets_lists_and_removes_a_semaphore_size(cli: Cli) -> None:
     assert cli.json("slots set gpu 3") == {"name": "gpu", "size": 3, "previous_size": 0}
     assert cli("explain gpu")[2].endswith("(0 of 3 slots held)\n")
@@ -196,6 +197,7 @@ def test_frozen_prefix_blocks_the_locks_beneath_it_until_it_is_thawed(cli: Cli) 
     cli.ok("lock db/main")
 
 
+@pytest.mark.slow
 def test_timed_out_freeze_command_lists_the_remaining_lock_holders(cli: Cli) -> None:
     cli.ok("lock db/a --owner ann")
     cli.ok("lock db/b --shared --owner bob")
@@ -226,6 +228,7 @@ def test_freeze_command_waits_one_minute_for_lock_holders_by_default(cli: Cli, l
     assert stderr.startswith("lockd: db/ was not frozen within 1m00s. These holders are left:\n  db/a is held by ann")
 
 
+@pytest.mark.slow
 def test_explain_shows_who_blocks_a_waiting_tree_lock_and_who_overtakes_it(cli: Cli, queue: Queue) -> None:
     cli.ok("lock db/busy --owner bob")
     cli.ok("lock db/first --owner eve")
@@ -277,6 +280,7 @@ def test_convert_command_replaces_the_fencing_token_only_if_it_succeeds(cli: Cli
     assert cli.json(f"convert index --shared --slot-of gpu=2 --token {upgraded}")["held_slots"] == {"gpu": [0]}
 
 
+@pytest.mark.slow
 def test_lock_handover_ticket_can_be_used_only_once(cli: Cli) -> None:
     ticket = cli.ok("lock export --slot-of copy=4 --ttl 10m --heir bob")
     taken = cli.json(f"lock --take-over {ticket} --ttl 1m --owner worker")
@@ -286,6 +290,7 @@ def test_lock_handover_ticket_can_be_used_only_once(cli: Cli) -> None:
     assert (holder["owner"], holder["token"], holder["ttl"]) == ("worker", taken["token"], 60)
 
 
+@pytest.mark.slow
 def test_watch_command_describes_tree_locks_slots_release_requests_and_conversions(
     cli: Cli, lockd_client: LockdClient
 ) -> None:

@@ -29,6 +29,7 @@ def test_empty_list_prints_a_note_on_stderr(node: FakeNode) -> None:
     assert run(node, "list", "-o", "json").stdout == '{"holders": []}\n'
 
 
+@pytest.mark.slow
 def test_list_command_filters_locks_by_prefix_and_owner(node: FakeNode) -> None:
     for name, owner in (("a/1", "ann"), ("a/2", "bob"), ("b/1", "ann")):
         run(node, "lock", name, "--owner", owner)
@@ -40,6 +41,7 @@ def test_list_command_filters_locks_by_prefix_and_owner(node: FakeNode) -> None:
     assert node.calls(lockd_pb2.ListRequest)[-1].mode == lockd_pb2.ONLY_SHARED
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("owner", "found"),
     [
@@ -65,6 +67,7 @@ def test_list_command_filters_lock_owners_by_user_or_by_host(node: FakeNode, own
     assert [each["name"] for each in held] == found
 
 
+@pytest.mark.slow
 def test_list_omits_empty_columns(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     assert run(node, "list").stdout.splitlines()[0].split() == ["NAME", "TOKEN", "OWNER", "AGE", "REMAINING"]
@@ -76,6 +79,7 @@ def test_list_omits_empty_columns(node: FakeNode) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_list_with_waiters_shows_the_queue(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     with Process(node, "lock", "a", "--wait", "60", "--owner", "bob"):
@@ -97,6 +101,7 @@ def test_list_command_shows_locks_acquired_through_the_go_lockd_api(node: FakeNo
     assert node.calls(lockapi_pb2.LockName)
 
 
+@pytest.mark.slow
 def test_control_characters_from_callers_are_escaped(node: FakeNode) -> None:
     node.holds["x\u202ey"] = lockd_pb2.Holder(name="x\u202ey", token=5, owner="\x1b[2Jann\n", reason="\\")
     outputs = [
@@ -189,6 +194,7 @@ def test_wait_returns_at_once_for_a_free_lock(node: FakeNode) -> None:
     assert not node.calls(lockd_pb2.WatchRequest)
 
 
+@pytest.mark.slow
 def test_wait_ends_when_the_lock_is_free(node: FakeNode) -> None:
     run(node, "lock", "a")
     with Process(node, "wait", "a") as process:

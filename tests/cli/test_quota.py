@@ -22,6 +22,7 @@ def none_left(endpoint: str) -> Iterator[None]:
         run(endpoint, "quota", "remove", "--prefix", quota["prefix"])
 
 
+@pytest.mark.slow
 def test_quota_is_listed_and_enforced(endpoint: str) -> None:
     assert run(endpoint, "quota", "list").stderr == "there are no quotas\n"
     done = run(endpoint, "quota", "set", "--prefix", "ci/", "--holds", "1", "--waiters", "5")

@@ -26,6 +26,8 @@ from tests.support import examples
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.examples import DOCS
 
+pytestmark = pytest.mark.slow
+
 SYSTEM_CRONTAB = (examples.EXAMPLES / "cron" / "system.crontab").read_text()
 PIP, DEBIAN = "/usr/local/bin", "/usr/bin"
 """The directories into which pip and the Debian packages install the command."""
@@ -137,7 +139,6 @@ def test_example_crontab_makes_one_backup_on_two_hosts_without_output(hosts: Hos
     assert (hosts.root / "shop.sql").read_text() == "rows\n"
 
 
-@pytest.mark.slow
 def test_each_crontab_line_of_the_manual_runs_its_job_without_output(hosts: Hosts) -> None:
     hosts.finish()
     for _, command, environment in cron_jobs(*examples.blocks("jobs/scheduled-jobs.md", "", "crontab")):
@@ -171,7 +172,6 @@ def runs_at(lockd: InProcessLockd, expression: str, *times: str) -> list[str]:
     return ran
 
 
-@pytest.mark.slow
 def test_monthly_recipe_runs_once_in_a_month_of_31_days(lockd_server: InProcessLockd) -> None:
     (command,) = [
         command
@@ -182,14 +182,12 @@ def test_monthly_recipe_runs_once_in_a_month_of_31_days(lockd_server: InProcessL
     assert ran == ["01-01T06:01", "02-01T06:01"]
 
 
-@pytest.mark.slow
 def test_timer_that_catches_up_at_boot_leaves_the_next_run_for_its_time(lockd_server: InProcessLockd) -> None:
     expression = option(unit(TIMER)["Service"]["ExecStart"], "--cron")
     ran = runs_at(lockd_server, expression, "01-05T04:01", "01-06T02:00", "01-06T04:01")
     assert ran == ["01-05T04:01", "01-06T04:01"]
 
 
-@pytest.mark.slow
 def test_time_limit_example_stops_a_hung_job_and_lets_the_next_host_try(hosts: Hosts) -> None:
     (command,) = examples.blocks("jobs/scheduled-jobs.md", "Hung jobs", "sh")
     hosts.program("report")
@@ -201,7 +199,6 @@ def test_time_limit_example_stops_a_hung_job_and_lets_the_next_host_try(hosts: H
     assert hosts.log()[-1] == "ends"
 
 
-@pytest.mark.slow
 def test_minimum_hold_example_runs_the_job_on_one_host_and_skips_it_silently_on_the_other(hosts: Hosts) -> None:
     (command,) = examples.blocks("jobs/scheduled-jobs.md", "Jobs without a schedule", "sh")
     hosts.program("sync-mirror")
@@ -213,7 +210,6 @@ def test_minimum_hold_example_runs_the_job_on_one_host_and_skips_it_silently_on_
     assert hosts.log() == ["begins sync-mirror ", "ends"]
 
 
-@pytest.mark.slow
 def test_scheduled_function_examples_run_once_in_each_period(lockd_server: InProcessLockd) -> None:
     _, example = examples.examples("jobs/scheduled-jobs.md", "In Python")
     done: list[str] = []
@@ -240,7 +236,6 @@ def unit(heading: str, place: int = 0) -> configparser.ConfigParser:
 
 
 @pytest.mark.parametrize("hosts", [DEBIAN], indirect=True)
-@pytest.mark.slow
 def test_systemd_timer_example_runs_the_job_once_and_succeeds_on_both_hosts(hosts: Hosts) -> None:
     hosts.program("report")
     hosts.finish()
@@ -260,7 +255,6 @@ with open(os.environ["LOG"], "a", buffering=1) as log:
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("heading", "name"), [(TIMER, "timer/report"), (LEADER, "leader/scheduler")])
 def test_systemctl_stop_signals_the_program_through_lockd_and_fails_no_unit(
     hosts: Hosts, lockd_client: LockdClient, heading: str, name: str
@@ -316,7 +310,6 @@ def ci_commands() -> dict[str, str]:
     }
 
 
-@pytest.mark.slow
 def test_ci_jobs_of_three_services_deploy_one_after_the_other(hosts: Hosts, lockd_client: LockdClient) -> None:
     hosts.program("deploy.sh")
     github, gitlab, jenkins = ci_commands().values()
@@ -331,7 +324,6 @@ def test_ci_jobs_of_three_services_deploy_one_after_the_other(hosts: Hosts, lock
     assert hosts.log() == ["begins deploy.sh ", "ends"] * 3
 
 
-@pytest.mark.slow
 def test_database_migration_example_runs_on_one_replica_at_a_time(hosts: Hosts, lockd_client: LockdClient) -> None:
     hosts.program("alembic")
     (typed,) = blocks("Database migrations", "sh")
@@ -344,7 +336,6 @@ def test_database_migration_example_runs_on_one_replica_at_a_time(hosts: Hosts, 
     assert hosts.log() == ["begins alembic upgrade head", "ends"] * 2
 
 
-@pytest.mark.slow
 def test_leader_election_example_fails_over_when_the_leading_host_dies(
     hosts: Hosts, lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
@@ -366,7 +357,6 @@ def test_ci_examples_are_valid_shell_syntax(script: str) -> None:
     assert subprocess.run(["sh", "-n", "-c", script], check=False).returncode == 0
 
 
-@pytest.mark.slow
 def test_gpu_semaphore_example_gives_each_job_its_own_gpu(hosts: Hosts) -> None:
     hosts.program("train", WORK.replace("$*", "$CUDA_VISIBLE_DEVICES"))
     (command,) = blocks(GPU, "sh")
@@ -377,7 +367,6 @@ def test_gpu_semaphore_example_gives_each_job_its_own_gpu(hosts: Hosts) -> None:
         assert (first.end()[0], second.end()[0]) == (0, 0)
 
 
-@pytest.mark.slow
 def test_slurm_example_builds_the_shared_index_once_before_any_job_uses_it(
     hosts: Hosts, lockd_client: LockdClient
 ) -> None:

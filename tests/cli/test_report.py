@@ -16,6 +16,8 @@ from tests.support.cluster import Cluster
 from tests.support.night import CULPRIT, CULPRIT_LOCK, Night
 from tests.support.recording import HUNG, write_troubled_night
 
+pytestmark = pytest.mark.slow
+
 HOSTILE = "evil\u202e/x"
 
 
@@ -120,7 +122,6 @@ def test_contention_report_says_it_is_incomplete_if_lock_history_is_missing(endp
         assert list(summary(replace(report, gaps=gaps), ""))[1:] == [f"This report is incomplete: {text}."]
 
 
-@pytest.mark.slow
 def test_report_command_shows_refused_lock_attempts_and_periods_without_a_leader(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         write_troubled_night(cluster.nodes[1].data)

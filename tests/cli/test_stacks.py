@@ -9,6 +9,7 @@ from tests.client.fake_node import FakeNode
 from tests.support.eventually import eventually
 
 
+@pytest.mark.slow
 def test_timeout_shows_the_stacks_of_a_hung_process(node: FakeNode) -> None:
     with pytest.raises(subprocess.TimeoutExpired) as failure, Process(node, "watch") as process:
         eventually(lambda: node.seen)

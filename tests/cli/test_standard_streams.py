@@ -12,6 +12,8 @@ import pytest
 
 from tests.support.eventually import TIMEOUT_S
 
+pytestmark = pytest.mark.slow
+
 SET_UP = """
 import ctypes, logging, os, resource, sys, threading, warnings
 from lockd.logs import writer
@@ -51,7 +53,6 @@ def test_everything_is_written_before_a_process_exits_with_an_error():
 
 
 @pytest.mark.parametrize("kind", ["pipe", "socket", "pipe without a reader"])
-@pytest.mark.slow
 def test_process_runs_to_its_end_while_its_log_is_blocked(kind: str):
     reader, writer = (each.detach() for each in socket.socketpair()) if kind == "socket" else os.pipe()
     os.set_blocking(writer, False)
@@ -70,7 +71,6 @@ def test_process_runs_to_its_end_while_its_log_is_blocked(kind: str):
             os.close(reader)
 
 
-@pytest.mark.slow
 def test_line_that_cannot_be_formatted_is_replaced_without_showing_its_values():
     done = run("logging.getLogger('library').error('%d', 'private')")
     line = json.loads(done.stderr)
@@ -78,14 +78,12 @@ def test_line_that_cannot_be_formatted_is_replaced_without_showing_its_values():
     assert "private" not in done.stderr
 
 
-@pytest.mark.slow
 def test_process_without_standard_streams_can_log():
     assert (
         run(EVERY_WAY.replace("sys.stdout", "sys.stderr"), "sh", "-c", 'exec "$@" <&- >&- 2>&-', "sh").returncode == 0
     )
 
 
-@pytest.mark.slow
 @pytest.mark.linux
 def test_crash_in_c_code_is_reported():
     done = run("os.abort()")
@@ -93,7 +91,6 @@ def test_crash_in_c_code_is_reported():
     assert "Fatal Python error: Aborted" in done.stderr
 
 
-@pytest.mark.slow
 def test_program_that_replaces_the_process_gets_the_original_streams():
     done = run("print('before'); release_streams(); os.execvp('echo', ['echo', 'after'])")
     assert (done.stderr, done.stdout) == ("before\n", "after\n")

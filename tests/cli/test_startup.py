@@ -12,6 +12,8 @@ from tests.cli.command import FOLDERS
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import atexit, gc, sys
 atexit.register(lambda: print(gc.isenabled(), *sys.modules))
@@ -67,7 +69,6 @@ def test_run_imports_only_what_it_needs(node: FakeNode) -> None:
     assert modules.isdisjoint(UNUSED_BY_RUN), modules.intersection(UNUSED_BY_RUN)
 
 
-@pytest.mark.slow
 def test_cli_help_does_not_import_grpc_or_server_dependencies(node: FakeNode) -> None:
     modules = imported_by(node, "--help")
     assert modules >= {f"lockd.cli.{module}" for module in COMMANDS.values()}

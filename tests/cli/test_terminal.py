@@ -13,6 +13,8 @@ from tests.cli.stacks import MAIN
 from tests.cli.terminal import Terminal
 from tests.support.cluster import running
 
+pytestmark = pytest.mark.slow
+
 WIDTH = 80
 LONG = "ci/a-name/that-is-longer/than-people-like/in-a-table/of-80-columns/main"
 
@@ -45,7 +47,6 @@ def test_lock_prints_the_unlock_command(endpoint: str) -> None:
     assert read(endpoint, *text.splitlines()[-1].split()[1:]) == (0, "")
 
 
-@pytest.mark.slow
 def test_waiting_lock_shows_the_holder_and_queue_position(endpoint: str) -> None:
     with LockdClient(endpoints=[endpoint]) as client:
         first = client.try_lock("crane", ttl=60, owner="ann", reason="beams")

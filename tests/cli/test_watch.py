@@ -32,6 +32,7 @@ BROKEN = lockd_pb2.Event(
 )
 
 
+@pytest.mark.slow
 def test_watch_prints_events_as_they_arrive(node: FakeNode) -> None:
     node.state.events.append(GRANTED)
     with Process(node, "watch", "--from", "1") as process:
@@ -51,6 +52,7 @@ def test_watch_json_prints_one_object_per_line(node: FakeNode) -> None:
     assert (events[1]["by"], events[1]["reason"], events[1]["revision"]) == ("ops", "gone\n", 2)
 
 
+@pytest.mark.slow
 def test_watch_starts_at_the_current_revision_by_default(node: FakeNode) -> None:
     node.state.events.append(GRANTED)
     with Process(node, "watch", "a") as process:
@@ -68,6 +70,7 @@ def test_watch_from_a_compacted_revision_exits_65(node: FakeNode) -> None:
     assert "revision 5" in gone.stderr
 
 
+@pytest.mark.slow
 def test_watch_exits_74_silently_on_a_broken_pipe(node: FakeNode, tmp_path: Path) -> None:
     node.state.events.append(GRANTED)
     reading, writing = os.pipe()

@@ -11,6 +11,7 @@ from lockd_client._rpc import runs
 from tests.support.eventually import async_eventually
 
 
+@pytest.mark.slow
 async def test_asyncio_client_lists_all_run_once_records_and_can_delete_only_finished_ones(lockd_server, monkeypatch):
     monkeypatch.setattr(runs, "page", partial(runs.page, limit=2))
     async with lockd_server.async_client() as client:
@@ -23,6 +24,7 @@ async def test_asyncio_client_lists_all_run_once_records_and_can_delete_only_fin
         assert await client.run_record("load", "b") is None
 
 
+@pytest.mark.slow
 async def test_removing_a_periodic_job_keeps_the_record_of_its_last_successful_run(lockd_server):
     async with lockd_server.async_client() as client:
         async with client.run_lock("report", every=7 * 86_400, timezone="UTC"):
@@ -47,6 +49,7 @@ async def test_async_run_once_job_fails_if_a_nested_job_raises_already_done(lock
         assert not (await client.run_record("outer", "k")).succeeded
 
 
+@pytest.mark.slow
 async def test_forget_runs_removes_all_pages_of_records_under_a_prefix(lockd_server, monkeypatch):
     monkeypatch.setattr(machine_runs, "RUNS_PER_ENTRY", 2)
     async with lockd_server.async_client() as client:

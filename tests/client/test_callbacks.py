@@ -150,6 +150,7 @@ def test_list_of_tested_callbacks_is_complete() -> None:
     assert callbacks_of(LockdClient, AsyncLockdClient, redis_lock.Lock, redis_lock.AsyncLock, DistributedLock) == set()
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("what", mostly_slow([*CALLBACKS, "logging"], quick_every=7))
 def test_callback_that_blocks_for_three_ttls_costs_no_lock(program: Program, obstacle: Obstacle, what: str) -> None:
     program.trigger(what, obstacle)
@@ -158,6 +159,7 @@ def test_callback_that_blocks_for_three_ttls_costs_no_lock(program: Program, obs
     assert not program.kept.lost.is_set()
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("what", mostly_slow([*CALLBACKS, "logging"], quick_every=7))
 def test_callback_that_raises_is_reported_and_costs_no_lock(program: Program, obstacle: Obstacle, what: str) -> None:
     obstacle.error = KeyError("the application's")

@@ -238,6 +238,7 @@ def test_every_exported_name_can_be_imported() -> None:
         lockd_client.nothing  # noqa: B018  # the lookup is the test
 
 
+@pytest.mark.slow
 def test_importing_the_messages_does_not_load_grpc() -> None:
     script = "import sys, lockd_client.proto.lockd_pb2; sys.exit('grpc' in sys.modules)"
     folder = Path(lockd_client.__file__).parents[1]

@@ -383,6 +383,7 @@ def stack() -> Iterator[ExitStack]:
         yield stack
 
 
+@pytest.mark.slow
 def test_client_with_endpoints_of_two_clusters_uses_the_majority_cluster_and_raises_on_a_tie(
     stack: ExitStack, caplog: pytest.LogCaptureFixture
 ):

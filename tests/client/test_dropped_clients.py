@@ -134,6 +134,7 @@ def test_watch_and_copy_keep_their_client_connected(node: FakeNode) -> None:
     assert not duplicate._transport._is_unreferenced
 
 
+@pytest.mark.slow
 def test_finalizer_can_still_use_a_client_that_has_disconnected(node: FakeNode) -> None:
     client = LockdClient(port=node.port)
     with_block(client)

@@ -40,6 +40,7 @@ def test_program_publishes_its_host_name_and_resigns_when_it_ends(lockd_client: 
     assert lockd_client.leader(NAME) is None
 
 
+@pytest.mark.slow
 def test_leader_is_elected_again_with_a_higher_token_after_its_lease_expires(
     lead: Any, lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:

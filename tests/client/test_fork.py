@@ -8,6 +8,8 @@ from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.client.programs import run
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def node() -> Iterator[FakeNode]:
@@ -69,7 +71,6 @@ IN_THE_MIDDLE = """
     """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("verb", "patience", "thread"),
     [
@@ -86,7 +87,6 @@ def test_fork_during_a_call_leaves_the_client_usable_in_both_processes(
     assert sorted(out) == ["child False", "parent False", thread]
 
 
-@pytest.mark.slow
 def test_inherited_locks_are_lost_in_the_child_and_stay_held_in_the_parent(node: FakeNode) -> None:
     out = run(
         """
@@ -135,7 +135,6 @@ def test_inherited_locks_are_lost_in_the_child_and_stay_held_in_the_parent(node:
     ]
 
 
-@pytest.mark.slow
 def test_forked_child_does_not_inherit_the_acquisition_count_of_a_reentrant_lock(node: FakeNode) -> None:
     out = run(
         """
@@ -168,7 +167,6 @@ def test_forked_child_does_not_inherit_the_acquisition_count_of_a_reentrant_lock
     assert out.splitlines() == ["False", "True True", "False False"]
 
 
-@pytest.mark.slow
 def test_a_thread_that_waits_for_a_lock_goes_on_waiting_after_a_fork(node: FakeNode) -> None:
     out = run(
         """
@@ -197,7 +195,6 @@ def test_a_thread_that_waits_for_a_lock_goes_on_waiting_after_a_fork(node: FakeN
 
 
 @pytest.mark.parametrize("stall_s", [0, 0.2], ids=["idle", "busy"])
-@pytest.mark.slow
 def test_signal_during_a_fork_is_handled_after_the_fork(stall_s: float, node: FakeNode) -> None:
     """Python discards an exception in a fork hook, which would also leave the client half prepared."""
     out = run(
@@ -243,7 +240,6 @@ def test_signal_during_a_fork_is_handled_after_the_fork(stall_s: float, node: Fa
     assert out.splitlines() == ["interrupted True"] * 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["LockdClient", "AsyncLockdClient"])
 def test_children_forked_before_a_client_is_first_used_get_distinct_client_ids(node: FakeNode, kind: str) -> None:
     """As with Celery or gunicorn's --preload, two children send identical first requests. Only one may get the lock."""
@@ -271,7 +267,6 @@ def test_children_forked_before_a_client_is_first_used_get_distinct_client_ids(n
     assert len({call.request.client for call in node.calls(lockd_pb2.LockRequest)}) == 2
 
 
-@pytest.mark.slow
 def test_asyncio_client_has_a_distinct_caller_id_in_each_forked_child(node: FakeNode) -> None:
     out = run(
         """
@@ -294,7 +289,6 @@ def test_asyncio_client_has_a_distinct_caller_id_in_each_forked_child(node: Fake
     assert len(set(out.split())) == 3
 
 
-@pytest.mark.slow
 def test_threads_that_start_together_in_a_forked_child_get_distinct_caller_ids(node: FakeNode) -> None:
     out = run(
         """
@@ -346,7 +340,6 @@ WITHOUT_HOOKS = """
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "wait"), [("LockdClient", ""), ("AsyncLockdClient", "asyncio.run")])
 def test_children_forked_without_at_fork_hooks_get_distinct_client_ids_and_owners(
     node: FakeNode, kind: str, wait: str
@@ -361,7 +354,6 @@ def test_children_forked_without_at_fork_hooks_get_distinct_client_ids_and_owner
     assert len({part for call in calls for part in (call.request.client, call.agent, call.owner)}) == 6
 
 
-@pytest.mark.slow
 def test_child_forked_without_python_fork_hooks_owns_no_lock_and_gets_an_error_from_client_calls(
     node: FakeNode,
 ) -> None:
@@ -375,7 +367,6 @@ def test_child_forked_without_python_fork_hooks_owns_no_lock_and_gets_an_error_f
     assert "set lazy-apps" in error
 
 
-@pytest.mark.slow
 def test_client_call_in_a_forked_child_fails_at_once_if_grpc_fork_support_is_off(node: FakeNode) -> None:
     script = """
     client = LockdClient()
@@ -386,7 +377,6 @@ def test_client_call_in_a_forked_child_fails_at_once_if_grpc_fork_support_is_off
     assert "Set GRPC_ENABLE_FORK_SUPPORT=1" in run(turn_off + WITHOUT_HOOKS + script, node)
 
 
-@pytest.mark.slow
 def test_client_does_not_generate_its_random_ids_before_first_use(node: FakeNode) -> None:
     script = """
         import os

@@ -11,6 +11,8 @@ import pytest
 from tests.client.fake_node import FakeNode
 from tests.client.programs import run
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def node() -> Iterator[FakeNode]:
@@ -28,7 +30,6 @@ def test_grpc_enables_fork_support_from_the_variable_that_the_client_sets(node: 
     assert run(script, node).strip() == "True"
 
 
-@pytest.mark.slow
 def test_grpc_works_in_a_child_forked_right_after_the_last_client_was_freed(node: FakeNode) -> None:
     script = """
         import gc, os
@@ -44,7 +45,6 @@ def test_grpc_works_in_a_child_forked_right_after_the_last_client_was_freed(node
     assert run(script, node).strip() == "7"
 
 
-@pytest.mark.slow
 def test_grpc_aio_has_a_recognizable_polling_thread_until_its_objects_are_collected(node: FakeNode) -> None:
     script = """
         import asyncio, gc

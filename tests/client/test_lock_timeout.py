@@ -67,6 +67,7 @@ def test_lock_timeout_error_says_so_if_the_same_lock_object_is_already_in_use(lo
         assert str(refused(lock)) == "Lock 'x' could not be acquired in time: this lock object is already in use."
 
 
+@pytest.mark.slow
 def test_asyncio_lock_timeout_names_the_holder(lockd_server: InProcessLockd) -> None:
     client = lockd_server.client()
     held = client.try_lock("x", ttl=0, owner="ada")

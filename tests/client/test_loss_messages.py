@@ -8,6 +8,8 @@ from lockd_client import DeadlockError, LockLost, SuccessNotRecorded
 from tests.support.cluster import running
 from tests.support.eventually import TIMEOUT_S
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
@@ -21,7 +23,6 @@ def reported_pause(error):
     return float(found[1])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("reentrant", [False, True])
 def test_lock_lost_in_a_pause_says_how_long_its_renewal_was_overdue(cluster, client_clock, reentrant):
     with cluster.client() as client:
@@ -34,7 +35,6 @@ def test_lock_lost_in_a_pause_says_how_long_its_renewal_was_overdue(cluster, cli
             assert reported_pause(lost.value) == 400
 
 
-@pytest.mark.slow
 def test_success_lost_in_a_pause_names_the_pause(cluster, client_clock):
     with cluster.client() as client, pytest.raises(SuccessNotRecorded) as lost, client.run_lock("run", "v1", ttl=300):
         client_clock.advance(500)

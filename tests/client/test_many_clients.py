@@ -194,6 +194,7 @@ def idle_clients(count: int) -> list[Client]:
 # ---- the choice of a node
 
 
+@pytest.mark.slow
 def test_idle_clients_spread_over_voters_and_learners() -> None:
     clients = idle_clients(120)
     nodes = Counter(client.node for client in clients)
@@ -213,6 +214,7 @@ def test_idle_clients_leave_a_node_with_a_slow_disk_and_stay_away() -> None:
         assert "b:1" not in [endpoint for _, endpoint in client.opened]
 
 
+@pytest.mark.slow
 def test_idle_client_switches_nodes_at_most_once_and_keeps_one_connection() -> None:
     for client in idle_clients(6):
         client.run(3 * REVIEW_S)
@@ -304,6 +306,7 @@ def in_an_outage(seed: int) -> tuple[Client, Lease]:
     return client, lease
 
 
+@pytest.mark.slow
 def test_clients_spread_their_renewal_retries_over_the_remaining_lease_time_during_an_outage() -> None:
     second_attempts, attempts = [], []
     for seed in range(40):
@@ -315,6 +318,7 @@ def test_clients_spread_their_renewal_retries_over_the_remaining_lease_time_duri
     assert sum(attempts) / len(attempts) <= 24, "a caller who waits makes about 90 attempts in this time"
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("left_s", [15, 8, 4, 1])
 def test_lease_survives_an_outage_if_a_node_returns_before_the_lease_expires(left_s: float) -> None:
     for seed in range(10):
@@ -356,7 +360,7 @@ def test_slow_lease_renewal_responses_do_not_make_the_client_fail_over(is_connec
     assert "a:1" not in client.replaced
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("has_settled", [True, False])
 @pytest.mark.parametrize("slow_part", ["nodes", "log"])
 @pytest.mark.parametrize(("ttl", "delay_s"), [(9, 2.7), (30, 3.5), (30, 4.5), (30, 8), (30, 12), (600, 19)])
@@ -449,6 +453,7 @@ def test_timed_out_calls_do_not_disrupt_renewals_on_their_connection() -> None:
         assert not lease.is_lost
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("ttl", [3, 10, 12, 15, 30, 600])
 def test_lease_is_renewed_through_another_node_if_the_connected_node_stops_responding(ttl: float) -> None:
     for seed in range(10):

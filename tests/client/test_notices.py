@@ -94,6 +94,7 @@ def test_run_that_was_told_to_stop_records_no_success(lockd_client, break_hold):
     assert not lockd_client.run_record("a", "v1").succeeded
 
 
+@pytest.mark.slow
 def test_reentering_a_lock_that_is_being_broken_raises_lock_lost(lockd_client, break_hold):
     outer = lockd_client.lock("a", ttl=TTL_S, reentrant=True)
     outer.acquire()
@@ -167,6 +168,7 @@ def test_finished_run_once_is_broken_without_a_stop(lockd_server, break_hold):
     assert (holder.in_use, answer.released, answer.confirmed, answer.may_run_for) == (False, True, None, 0)
 
 
+@pytest.mark.slow
 def test_minimum_hold_confirms_a_stop_that_it_had_not_heard_of(lockd_client, break_hold, monkeypatch):
     monkeypatch.setattr(LeaseRenewer, "handle_notices", lambda *_: None)
     with lockd_client.lock("a", ttl=TTL_S, at_least=60) as lock:

@@ -72,7 +72,7 @@ def test_job_that_has_moved_west_is_skipped_with_a_warning_before_version_11(
     assert "'* * * * * UTC' is skipped, because it has succeeded with the schedule '* * * * * Etc/GMT-1'" in caplog.text
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new"),
     [
@@ -99,6 +99,7 @@ def test_late_start_after_an_edit_runs_once_the_old_schedule_is_due_again(start)
     assert [start("02T05:59", "0 3 * * *"), start("02T06:00", "0 3 * * *")] == [None, "2024-01-02T03:00"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("time", "key"), [("01T07:14", "2024-01-01T07:00"), ("01T07:16", None)])
 def test_start_within_15_minutes_of_its_time_counts_despite_an_edit(start, time, key):
     start("01T06:00", "0 6 1 * *")
@@ -120,6 +121,7 @@ def test_late_start_after_an_edit_runs_if_the_job_was_forgotten(start, lockd_cli
     assert start("01T11:00", "0 7 1 * *") == "2024-01-01T07:00"
 
 
+@pytest.mark.slow
 def test_late_start_does_not_repeat_a_run_of_the_old_schedule_that_it_has_waited_for(start, lockd_server):
     edited = lockd_server.client().run_lock("job", cron="0 5 * * *", timezone="UTC")
     with ThreadPoolExecutor(1) as pool:

@@ -40,6 +40,7 @@ def run_at(lock_at):
     return run_at
 
 
+@pytest.mark.slow
 def test_job_that_has_moved_west_runs_once_at_each_time(run_at, caplog):
     assert [run_at(hour, 0) for hour in (0, 1)] == ["2024-01-01T12:00", "2024-01-01T13:00"]
     assert [run_at(hour, -2) for hour in (2, 2, 3, 4)] == [
@@ -69,6 +70,7 @@ def test_daily_job_that_has_moved_east_runs_on_the_next_day(run_at):
     assert run_at(11, 13, "0 12 * * *") == "2024-01-02T12:00"
 
 
+@pytest.mark.slow
 def test_host_whose_clock_is_behind_is_not_taken_for_one_in_another_zone(run_at, caplog):
     assert [bool(run_at(hour, 0)) for hour in (0, 2, 1, 0)] == [True, True, True, False]
     assert "time zone" not in caplog.text
@@ -100,6 +102,7 @@ def test_limit_on_attempts_counts_those_in_another_zone(lock_at):
         lock_at(0, 0, attempts=2).acquire()
 
 
+@pytest.mark.slow
 def test_overlapping_job_skips_only_the_time_that_is_running_in_another_zone(lock_at):
     with lock_at(0, -2, overlap=True):
         with pytest.raises(AttemptsExhausted):

@@ -8,6 +8,8 @@ import pytest
 from lockd_client import OutcomeUnknown, SessionLost, Unavailable
 from tests.support.eventually import TIMEOUT_S, eventually
 
+pytestmark = pytest.mark.slow
+
 HOUR = 3600
 
 
@@ -31,7 +33,6 @@ def partition_once_queued(server, client):
     server.partition(client)
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("reentrant", [False, True])
 @pytest.mark.parametrize(
     ("timeout", "outage"), [(HOUR, 40), (None, 40), pytest.param(HOUR, 700, marks=pytest.mark.slow)]
@@ -54,7 +55,6 @@ def test_waiting_acquire_gets_the_lock_after_a_network_outage(
     assert (len(lockd_server.holders("a")), lockd_server.waiters("a")) == (1, ())
 
 
-@pytest.mark.slow
 @pytest.mark.anyio
 async def test_waiting_async_acquire_gets_the_lock_after_a_network_outage(lockd_server, holder):
     async with lockd_server.async_client() as client:
@@ -68,7 +68,6 @@ async def test_waiting_async_acquire_gets_the_lock_after_a_network_outage(lockd_
         assert await waits
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("reentrant", [False, True])
 def test_acquire_started_during_a_network_outage_gets_the_lock_afterwards(
     lockd_server, lockd_client, in_thread, reentrant
@@ -84,7 +83,6 @@ def test_acquire_started_during_a_network_outage_gets_the_lock_afterwards(
     assert waits.result(TIMEOUT_S)
 
 
-@pytest.mark.slow
 def test_client_that_never_reached_a_node_fails_after_its_timeout(lockd_server, lockd_client, in_thread):
     lockd_server.partition(lockd_client)
     waits = in_thread(lockd_client.lock("a").acquire, timeout=HOUR)
@@ -93,7 +91,6 @@ def test_client_that_never_reached_a_node_fails_after_its_timeout(lockd_server, 
     assert isinstance(waits.exception(TIMEOUT_S), Unavailable)
 
 
-@pytest.mark.slow
 def test_default_acquire_that_never_reaches_the_lock_queue_fails_after_the_client_timeout(
     lockd_server, lockd_client, in_thread
 ):
@@ -105,7 +102,6 @@ def test_default_acquire_that_never_reaches_the_lock_queue_fails_after_the_clien
     assert isinstance(waits.exception(TIMEOUT_S), OutcomeUnknown)
 
 
-@pytest.mark.slow
 def test_acquire_raises_outcome_unknown_if_a_network_outage_outlasts_its_timeout(
     lockd_server, lockd_client, holder, in_thread
 ):
@@ -117,7 +113,6 @@ def test_acquire_raises_outcome_unknown_if_a_network_outage_outlasts_its_timeout
     assert isinstance(waits.exception(TIMEOUT_S), OutcomeUnknown)
 
 
-@pytest.mark.slow
 def test_acquire_times_out_on_time_even_if_an_outage_delayed_its_request(lockd_server, lockd_client, holder, in_thread):
     lockd_client.is_locked("a")
     lockd_server.advance(61)  # The client must fetch the cluster time again before it sends the request.
@@ -131,7 +126,6 @@ def test_acquire_times_out_on_time_even_if_an_outage_delayed_its_request(lockd_s
     assert lockd_server.waiters("a") == ()
 
 
-@pytest.mark.slow
 def test_wait_raises_session_lost_when_its_session_expires_in_an_outage(lockd_server, lockd_client, holder, in_thread):
     with lockd_client.open_session(ttl=20) as session:
         waits = in_thread(lockd_client.lock("a", session=session).acquire, timeout=HOUR)

@@ -43,6 +43,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 def test_both_clients_lock_over_tls_with_settings_from_a_windows_profile(tmp_path, node, authority):
     cert, key = authority.client("ann")
     key.write_text(key.read_text(), encoding="utf-16")  # PowerShell's > writes this encoding.

@@ -11,6 +11,8 @@ from tests.client.fake_node import FakeNode
 from tests.client.programs import run
 from tests.support.eventually import TIMEOUT_S, eventually
 
+pytestmark = pytest.mark.slow
+
 PRELUDE = f"""
     import _thread, atexit, contextlib, threading
 
@@ -43,7 +45,6 @@ def test_program_waits_for_the_thread_that_a_dropped_client_has_started() -> Non
         assert run(PRELUDE + script, node).split() == ["True", "0"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "call"), [("lockd-stream", "client.is_locked('a')"), ("lockd-watch", "next(client.watch())")]
 )
@@ -85,7 +86,6 @@ def test_call_that_is_about_to_start_opens_no_connection_after_close(
         assert client._transport._channels.take_all() == []
 
 
-@pytest.mark.slow
 def test_program_that_holds_a_lock_until_it_exits_is_not_told_of_a_loss() -> None:
     script = """
     import atexit, os
@@ -102,7 +102,6 @@ def test_program_that_holds_a_lock_until_it_exits_is_not_told_of_a_loss() -> Non
         assert run(script, node).split() == ["True", "False"]
 
 
-@pytest.mark.slow
 def test_holder_is_told_if_its_lease_ends_during_a_later_exit_handler() -> None:
     script = """
     import atexit, threading, types
@@ -125,7 +124,6 @@ def test_holder_is_told_if_its_lease_ends_during_a_later_exit_handler() -> None:
         assert run(script, node).split() == ["True", "True"]
 
 
-@pytest.mark.slow
 def test_signal_handler_can_close_the_client_at_any_point_of_a_wait_for_the_loss() -> None:
     """A trace function stands in for the handler, because it can run before each line in turn."""
     script = """

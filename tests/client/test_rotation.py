@@ -66,6 +66,7 @@ def test_client_switches_to_a_new_access_token_without_a_failed_call(
     assert len(set(node.peers_of_streams)) == 1  # a token needs no other connection
 
 
+@pytest.mark.slow
 def test_revoking_a_replaced_access_token_fails_no_calls(
     node: FakeNode, authority: CertificateAuthority, token_file: Path
 ) -> None:

@@ -13,6 +13,7 @@ from lockd.testing import InProcessLockd
 from lockd_client import InvalidArgument, LockdClient, LockLost, LockTimeout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "at_least", [5, 50, timedelta(seconds=50)], ids=["shorter than the TTL", "longer", "timedelta"]
 )
@@ -28,6 +29,7 @@ def test_lock_released_before_its_minimum_hold_time_stays_held_until_that_time_h
     assert not lockd_server.holders("a")
 
 
+@pytest.mark.slow
 def test_lock_held_past_its_minimum_hold_time_is_freed_immediately_on_release(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
@@ -37,6 +39,7 @@ def test_lock_held_past_its_minimum_hold_time_is_freed_immediately_on_release(
     assert not lockd_server.holders("b")
 
 
+@pytest.mark.slow
 def test_lock_stays_held_for_its_minimum_hold_time_after_the_client_closes(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
@@ -48,6 +51,7 @@ def test_lock_stays_held_for_its_minimum_hold_time_after_the_client_closes(
     assert not lockd_server.holders("a")
 
 
+@pytest.mark.slow
 def test_reacquiring_a_lock_within_its_minimum_hold_time_waits_without_a_deadlock_error(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
@@ -88,6 +92,7 @@ def test_invalid_minimum_hold_time_options_are_rejected(options: dict[str, Any],
         client.lock("a", **options)
 
 
+@pytest.mark.slow
 def test_run_once_function_runs_on_only_one_client_within_its_minimum_hold_time(lockd_server: InProcessLockd) -> None:
     def report(team: str) -> str:
         return team
@@ -111,6 +116,7 @@ def test_run_once_propagates_an_exception_and_skips_the_next_call(lockd_client: 
     assert report() is None
 
 
+@pytest.mark.slow
 def test_run_once_decorator_skips_a_repeated_async_call_from_another_event_loop(lockd_server: InProcessLockd) -> None:
     @lockd_server.async_client().run_once("report", at_least=5)
     async def report() -> bool:
@@ -127,6 +133,7 @@ CLEAN_EXIT = "The run of 'a' ended with sys.exit(0), so it is not recorded as do
 EXITS = [(0, 1), (None, 1), (3, 0), ("failed", 0)]
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(("code", "warnings"), EXITS)
 def test_run_that_exits_is_not_recorded_as_done_and_warns_of_a_clean_exit(
     lockd_client: LockdClient, caplog: pytest.LogCaptureFixture, code: Any, warnings: int
@@ -144,6 +151,7 @@ def test_run_that_exits_is_not_recorded_as_done_and_warns_of_a_clean_exit(
     assert (record.attempts, record.succeeded) == (2, False)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(("code", "warnings"), EXITS)
 async def test_asyncio_run_that_exits_warns_of_a_clean_exit(
     lockd_server: InProcessLockd, caplog: pytest.LogCaptureFixture, code: Any, warnings: int

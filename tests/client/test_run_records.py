@@ -41,6 +41,7 @@ def monday(lockd_server, monkeypatch):
     monkeypatch.setattr(clock, "_unix_offset", 1_704_067_201 - clock.now())
 
 
+@pytest.mark.slow
 def test_run_once_runs_a_function_until_it_succeeds_once_for_each_key(lockd_client):
     @lockd_client.run_once("index", key=lambda version: version, owner="ann")
     def build(version):
@@ -61,6 +62,7 @@ def test_run_once_runs_a_function_until_it_succeeds_once_for_each_key(lockd_clie
         build(None)
 
 
+@pytest.mark.slow
 async def test_one_run_once_waiter_takes_over_from_a_cancelled_task_and_the_rest_skip_the_work(lockd_server):
     started = asyncio.Event()
 
@@ -116,6 +118,7 @@ def test_run_once_raises_if_the_job_is_still_running_or_has_no_attempts_left(loc
     assert pickle.loads(pickle.dumps(refusal.value)).record.attempts == 1
 
 
+@pytest.mark.slow
 def test_run_once_records_no_success_if_the_function_itself_raises_already_done(lockd_client):
     inner = pickle.loads(pickle.dumps(lockd_client.run_lock("inner", "v1")))
     with inner:
@@ -125,6 +128,7 @@ def test_run_once_records_no_success_if_the_function_itself_raises_already_done(
     assert not lockd_client.run_record("outer", "v1").succeeded
 
 
+@pytest.mark.slow
 def test_run_once_runs_the_function_again_after_the_retention_period(lockd_server, lockd_client):
     build = lockd_client.run_once("index", key="v1", keep=60)(lambda: "built")
     assert build() == "built"
@@ -134,6 +138,7 @@ def test_run_once_runs_the_function_again_after_the_retention_period(lockd_serve
     assert build() == "built"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("noticed", [False, True])
 def test_run_once_records_no_success_if_its_lock_is_lost(lockd_server, lockd_client, noticed):
     @lockd_client.run_once("index", key="v1")
@@ -274,6 +279,7 @@ def test_periodic_job_keeps_waiting_for_its_lock_after_one_lock_request_times_ou
     assert waiter.result(TIMEOUT_S) == "ran"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("monday")
 def test_cron_job_runs_once_for_each_scheduled_time_of_the_test_clock(lockd_server, lockd_client):
     job = lockd_client.run_once("job", cron="1 0 * * 1-5", timezone="UTC")(lambda: current_run().key)
@@ -300,7 +306,7 @@ async def test_asyncio_cron_job_runs_on_weekdays_of_the_test_clock_without_warni
     assert "lockd runs forget" not in caplog.text
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.usefixtures("monday")
 @pytest.mark.parametrize(
     ("schedule", "hours"),

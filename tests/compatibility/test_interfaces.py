@@ -108,6 +108,7 @@ def test_breaking_protobuf_change_is_detected(file: str, was: str, now: str, sen
     assert any(each.startswith(file) and sentence in each for each in found), found
 
 
+@pytest.mark.slow
 def test_breaking_command_line_change_is_detected(monkeypatch: pytest.MonkeyPatch):
     today = command_line.described()
     assert list(command_line.broken(today, today)) == []

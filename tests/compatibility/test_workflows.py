@@ -21,6 +21,8 @@ from tests.support.ports import free_port
 from tests.workflows.handover.ensembl import Ensembl, serving
 from tests.workflows.reports.mailbox import Mailbox
 
+pytestmark = pytest.mark.slow
+
 COMMITS = [commit for commit in stored_releases() if Recorded(commit).archive.exists()]
 
 STAGED_GENES = {"homo_sapiens": 5, "mus_musculus": 4, "bos_taurus": 6}
@@ -40,7 +42,6 @@ ANNOUNCED = [
 """The events of the handovers that the release left unfinished. The one that had succeeded is not announced again."""
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("kind", JOB_DATABASES)
 @pytest.mark.parametrize("commit", COMMITS)
 def test_jobs_and_reports_stored_by_a_release_are_read_completely(commit: str, kind: str, tmp_path: Path):

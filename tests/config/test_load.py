@@ -251,6 +251,7 @@ def test_loopback_nodes_share_a_generated_per_user_peer_secret(tmp_path: Path) -
     assert list(path.parent.iterdir()) == [path]
 
 
+@pytest.mark.slow
 def test_concurrently_starting_nodes_get_the_same_generated_peer_secret(tmp_path: Path) -> None:
     with ThreadPoolExecutor(16) as pool:
         for round in range(20):

@@ -14,6 +14,8 @@ from tests.cron.hosts import KEY, UNTIL_GO
 from tests.support import examples
 from tests.support.eventually import TIMEOUT_S, eventually
 
+pytestmark = pytest.mark.slow
+
 slow = pytest.mark.slow
 
 

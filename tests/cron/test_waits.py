@@ -15,6 +15,8 @@ from lockd_client._schedules.cron import checked_cron
 from lockd_client.aio_locks import AsyncLock
 from lockd_client.clock import unix_time
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def home(monkeypatch, tmp_path):

@@ -12,8 +12,9 @@ from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S
 from tests.support.ports import free_port
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this system has no IPv6")
 def test_node_on_all_addresses_accepts_ipv4_and_ipv6_on_every_port(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, settings={"insecure": True, "peer_secret": "s" * 32}) as cluster:

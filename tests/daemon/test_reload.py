@@ -30,6 +30,7 @@ def ignore(*_: object) -> None:
     pass
 
 
+@pytest.mark.slow
 def test_reload_keeps_old_certificates_if_new_ones_are_unusable(config: Config, tmp_path: Path) -> None:
     """Whichever check fails, the node keeps its certificates, logs the reason once, and accepts the next valid ones."""
     taken: list[Material] = []

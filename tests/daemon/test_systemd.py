@@ -13,7 +13,7 @@ from lockd.daemon.systemd import SystemdNotifier
 from tests.support.eventually import TIMEOUT_S
 from tests.support.ports import free_port
 
-pytestmark = pytest.mark.linux
+pytestmark = [pytest.mark.slow, pytest.mark.linux]
 
 
 class Manager:

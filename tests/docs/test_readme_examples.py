@@ -14,6 +14,8 @@ from lockd_client import AsyncLockdClient, LockdClient
 from tests.support.cluster import ROOT, Cluster, running
 from tests.support.examples import examples
 
+pytestmark = pytest.mark.slow
+
 README, CLIENTS = ROOT / "README.md", ROOT / "pyclient" / "README.md"
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 GUIDE = ROOT / "docs" / "python/client.md"
@@ -61,7 +63,6 @@ def test_migration_guide_doctests_pass(here: None) -> None:
         client.close()
 
 
-@pytest.mark.slow
 def test_first_sessions_of_the_guide_print_what_it_shows(lockd_server: InProcessLockd) -> None:
     text = "".join(sessions(GUIDE)).replace("time.sleep", "advance")
     test = doctest.DocTestParser().get_doctest(text, {"advance": lockd_server.advance}, GUIDE.name, str(GUIDE), 0)

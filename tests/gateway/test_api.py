@@ -34,6 +34,7 @@ def test_every_error_reason_maps_to_an_http_status() -> None:
     assert set(STATUS) == set(Reason)
 
 
+@pytest.mark.slow
 def test_lock_can_be_acquired_read_and_released_over_http() -> None:
     async def go() -> None:
         async with serving() as (http, _):
@@ -111,6 +112,7 @@ def test_bad_request_gets_problem_details(verb: str, path: str, body: bytes, sta
     run(go())
 
 
+@pytest.mark.slow
 def test_disconnected_http_caller_leaves_the_queue() -> None:
     async def go() -> None:
         async with serving() as (http, node):
@@ -123,6 +125,7 @@ def test_disconnected_http_caller_leaves_the_queue() -> None:
     run(go())
 
 
+@pytest.mark.slow
 def test_watch_resumes_after_last_event_id() -> None:
     async def go() -> None:
         async with serving() as (http, node):
@@ -149,6 +152,7 @@ async def _first(answer: httpx.Response, count: int) -> Any:
             return
 
 
+@pytest.mark.slow
 def test_watch_from_a_compacted_revision_returns_410() -> None:
     async def go() -> None:
         async with serving(events_kept_max=1) as (http, node):
@@ -160,6 +164,7 @@ def test_watch_from_a_compacted_revision_returns_410() -> None:
     run(go())
 
 
+@pytest.mark.slow
 def test_disconnected_watchers_do_not_count_towards_the_limit() -> None:
     async def go() -> None:
         async with serving(watchers_max=2) as (http, _):
@@ -174,6 +179,7 @@ def test_disconnected_watchers_do_not_count_towards_the_limit() -> None:
     run(go())
 
 
+@pytest.mark.slow
 def test_request_without_a_leader_returns_503_with_retry_after() -> None:
     async def go() -> None:
         async with serving(leads=False, default_deadline_ms=200) as (http, _):
@@ -184,6 +190,7 @@ def test_request_without_a_leader_returns_503_with_retry_after() -> None:
     run(go())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "allowed"),
     [("/v1/registry", "GET, HEAD, POST"), ("/v1/sessions/7/keep-alive", "POST"), ("/v1/lock", "POST")],
@@ -197,6 +204,7 @@ def test_wrong_method_returns_405_with_all_allowed_methods(path: str, allowed: s
     run(go())
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_a_request_for_another_cluster_changes_nothing() -> None:
     async with serving() as (http, _):

@@ -9,6 +9,8 @@ import pytest
 from tests.gateway.compat import said
 from tests.gateway.web import serving
 
+pytestmark = pytest.mark.slow
+
 DB = "mysql://server:3306/mydb"
 PIPELINE = "ProteinFeaturePipeline"
 
@@ -55,7 +57,6 @@ async def test_ensembl_api_shares_read_locks_and_returns_424_for_a_conflicting_w
         assert [each["name"] for each in (await http.get("/clients")).json()] == [PIPELINE]  # and no "other"
 
 
-@pytest.mark.slow
 async def test_ensembl_api_lock_filters_are_combined_and_unknown_values_match_nothing() -> None:
     async with serving() as (http, _):
         await lock(http, "read", "ann", "a")
@@ -75,7 +76,6 @@ async def test_ensembl_api_lock_filters_are_combined_and_unknown_values_match_no
             assert (answer.status_code, [each["resource"]["uri"] for each in answer.json()]) == (200, found)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "query", "id", "name"),
     [("/clients", "client_name", "client_id", "name"), ("/resources", "resource_uri", "resource_id", "uri")],
@@ -122,7 +122,6 @@ async def test_ensembl_api_clients_and_resources_can_be_deleted_only_when_unused
         ("DELETE", "/resources/7", b"", 404, "No resource"),
     ],
 )
-@pytest.mark.slow
 async def test_invalid_ensembl_api_request_gets_a_descriptive_error(
     verb: str, path: str, body: bytes, status: int, error: str
 ) -> None:

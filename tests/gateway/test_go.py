@@ -8,6 +8,8 @@ from lockd_client.proto import lockapi_pb2
 from tests.gateway.compat import said
 from tests.gateway.web import serving
 
+pytestmark = pytest.mark.slow
+
 CONFLICT = (409, {"error": "Lock conflict"})
 NOT_FOUND = (404, {"error": "Not Found"})
 
@@ -38,7 +40,6 @@ async def test_go_lockd_api_accepts_the_lock_name_in_a_json_field(base: str) -> 
         assert await said(http, "POST", f"{base}/unlock", **body) == (409, {"error": "Not locked"})
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("path", "name"),
     [
@@ -59,7 +60,6 @@ async def test_lock_name_in_an_http_url_refers_to_the_same_lock_as_in_grpc(path:
         assert await said(http, "GET", f"/lock/{path}") == NOT_FOUND
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("verb", "path", "body", "status", "error"),
     [

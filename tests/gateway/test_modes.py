@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import httpx
+import pytest
 
 from tests.gateway.compat import info, said
 from tests.server.modes import AUTH, OPS, TEAM
@@ -29,6 +30,7 @@ async def post(http: httpx.AsyncClient, path: str, **fields: Any) -> Any:
     return response.json()
 
 
+@pytest.mark.slow
 def test_semaphore_tree_lock_and_lock_handover_calls_over_http_appear_in_the_metrics():
     async def scenario(http: httpx.AsyncClient) -> None:
         assert (await post(http, "sizes", name="gpu/1", size=4))["previousSize"] == 0

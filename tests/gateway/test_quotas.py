@@ -1,7 +1,11 @@
 """Tests quotas over HTTP and in the metrics."""
 
+import pytest
+
 from tests.support.metrics import metrics
 from tests.support.node import running_with_http
+
+pytestmark = pytest.mark.slow
 
 WHOSE = {"prefix": "ci/", "identity": "", "counted": "holds"}
 

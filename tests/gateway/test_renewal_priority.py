@@ -8,8 +8,9 @@ from lockd.serving.limits.scheduler import RENEWALS, FairScheduler
 from lockd_client.proto import lockd_pb2 as pb
 from tests.gateway.web import serving
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow_but_first
+
 @pytest.mark.parametrize("way", ["http", "unary", "stream"])
 def test_only_renewals_and_keep_alives_are_scheduled_with_priority(way: str, monkeypatch: pytest.MonkeyPatch) -> None:
     queued: list[str] = []

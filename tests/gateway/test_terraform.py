@@ -11,6 +11,8 @@ from lockd_client.proto import lockd_pb2 as pb
 from tests.gateway.compat import info, said
 from tests.gateway.web import serving
 
+pytestmark = pytest.mark.slow
+
 STATE = "/terraform/prod/network"
 
 
@@ -50,7 +52,6 @@ async def test_terraform_force_unlock_accepts_a_bare_lock_id_or_an_empty_body(bo
         assert (await node.get("prod/network")).holders_count == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("metadata", [{}, *({"terraform": text} for text in ("{", "[]", '{"ID": 7}', '{"ID": ""}'))])
 async def test_terraform_cannot_take_or_release_a_native_lock(metadata: dict[str, str]) -> None:
     async with serving() as (http, node):
@@ -82,7 +83,6 @@ def secret_of(name: str) -> str:
     return f"{name}-{'a' * 40}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "error"),
     [

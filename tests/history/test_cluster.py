@@ -88,6 +88,7 @@ def locks() -> Locks:
     return Locks(Cluster())
 
 
+@pytest.mark.slow
 def test_lock_history_records_why_each_hold_ended(locks):
     released = locks.take("a", owner="cron", reason="nightly")
     locks.free(released)

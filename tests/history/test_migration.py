@@ -22,6 +22,7 @@ def contents(node: Node) -> object:
     return holds, node.totals(), sum(attempts for attempts, _ in node.refusals())
 
 
+@pytest.mark.slow
 def test_history_migration_survives_a_crash_after_every_write(monkeypatch):
     monkeypatch.setattr(jobs, "STEP_RECORDS", 3)
     monkeypatch.setattr(sorting, "BATCH_NAMES", 4)

@@ -12,6 +12,8 @@ from lockd.server.reports.spans import Period, Scope
 from tests.history.recording import START_UNIX_MS, Node, Recording
 from tests.machine.driver import break_lock, exclusive, lock, shared, shared_tree, slots, tree, unlock
 
+pytestmark = pytest.mark.slow
+
 WANTS: list[Want | Slots] = [
     *[mode(name) for mode in (exclusive, shared) for name in ("db/a", "db/b", "ex/a")],
     *[mode(prefix) for mode in (tree, shared_tree) for prefix in ("d", "db/a", "ex/")],
@@ -76,7 +78,6 @@ def test_pruning_uncontended_locks_from_history_does_not_change_who_waited_for_w
     assert not any(block.has_rows for block in machine.node.blocks())
 
 
-@pytest.mark.slow
 @few_examples
 @given(stories)
 def test_history_pruning_marks_a_period_as_unknown_if_it_drops_lock_waits_from_that_period(story):

@@ -17,6 +17,8 @@ from tests.support.cluster import Cluster, new_secret, running
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
@@ -123,7 +125,6 @@ def test_disabling_tls_or_auth_needs_a_restart(cluster: Cluster, changes: dict[s
     assert not is_known(cluster, new_secret())
 
 
-@pytest.mark.slow
 def test_reload_removes_and_adds_http_origins(tmp_path: Path) -> None:
     origin, port = "https://console.example", free_port()
 
@@ -172,7 +173,6 @@ def test_reload_with_unusable_certificates_applies_no_changes(cluster: Cluster) 
 # ---- files that change by themselves
 
 
-@pytest.mark.slow
 def test_node_keeps_its_certificate_while_the_files_are_invalid(cluster: Cluster) -> None:
     authority, folder = cluster.secured.authority, cluster.secured.folder
     cert, key = folder / "node-1.crt", folder / "node-1.key"
@@ -199,7 +199,6 @@ def expired(authority: CertificateAuthority) -> list[NewFile]:
     ]
 
 
-@pytest.mark.slow
 def test_node_keeps_an_access_token_while_its_file_is_invalid(cluster: Cluster) -> None:
     secured = cluster.secured
     path, right = secured.folder / "dashboard.token", secured.secret("dashboard")
@@ -216,7 +215,6 @@ def test_node_keeps_an_access_token_while_its_file_is_invalid(cluster: Cluster) 
         right = following
 
 
-@pytest.mark.slow
 def test_access_token_stays_valid_until_its_deleted_file_is_replaced(cluster: Cluster) -> None:
     path, right = cluster.secured.folder / "dashboard.token", cluster.secured.secret("dashboard")
     with logs(cluster, "access tokens were not reloaded"):

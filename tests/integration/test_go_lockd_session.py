@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.cluster import GO_PEER_PORT_OFFSET, ROOT, running
 
+pytestmark = pytest.mark.slow
+
 SAMPLE = """\
 >>> from lockd import LockdClient
 >>> lockd_client = LockdClient()

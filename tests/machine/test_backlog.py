@@ -44,6 +44,7 @@ def reloaded(farm):
     return replica
 
 
+@pytest.mark.slow
 def test_releasing_a_tree_lock_grants_waiters_in_arrival_order_across_several_log_entries():
     farm = Farm()
     freeze, jobs = frozen(farm, 600)

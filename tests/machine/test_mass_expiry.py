@@ -134,6 +134,7 @@ def test_conversion_ends_the_lapsed_readers_of_its_lock():
     assert isinstance(farm.run(convert(token, "x"), at=LATE_MS), Granted)
 
 
+@pytest.mark.slow
 def test_every_try_lock_of_a_large_entry_ends_its_own_blocker():
     farm = crowded()
     answers = outcomes(farm.entry(*[lock(f"crowd/{number:04}") for number in range(CROWD)], at=LATE_MS))

@@ -8,8 +8,9 @@ import pytest
 from lockd.machine.index import names, sorted_set
 from lockd.machine.index.names import SortedNames
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow_but_first
+
 @pytest.mark.parametrize("share", [0.5, 0.9, 0.2], ids=["as many come as go", "it grows", "it is mostly empty"])
 def test_lock_name_index_stays_sorted_through_additions_and_removals(monkeypatch: pytest.MonkeyPatch, share: float):
     monkeypatch.setattr(sorted_set, "CHUNK_SIZE", 4)

@@ -24,6 +24,7 @@ def packed_entry(epoch: int, stamp_ms: int, packed: list[bytes], wall_ms: int) -
     return build_batch([Proposal(encoded=packed)], epoch, stamp_ms, wall_ms, PACKED)[0]
 
 
+@pytest.mark.slow
 @given(commands)
 def test_command_round_trips_through_the_compact_binary_encoding(command):
     assert codec.unpack(codec.pack(command)) == command
@@ -37,6 +38,7 @@ def test_log_entry_decodes_to_the_same_commands_from_the_compact_and_the_protobu
     assert codec.decode_entry(packed) == codec.decode_entry(messages)
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_log_entry_with_a_damaged_packed_command_decodes_or_raises_codec_error(data):
     packed = codec.pack(data.draw(commands))

@@ -228,6 +228,7 @@ def test_request_id_of_a_waiter_is_remembered_for_as_long_as_it_waits(machine):
     assert granted(machine.run(again(ask)))
 
 
+@pytest.mark.slow
 def test_retried_lock_request_gets_its_original_grant_for_as_long_as_the_lock_is_held(machine):
     ask = lock("jobs", ttl_ms=1_000)
     machine.run(ask)

@@ -26,6 +26,7 @@ def test_at_least_twelve_state_machine_scenario_files_are_found():
     assert len(SCENARIOS) >= 12
 
 
+@pytest.mark.slow
 def test_regenerating_a_state_machine_scenario_transcript_is_idempotent():
     """Rewriting a transcript a second time changes nothing."""
     for path in SCENARIOS:

@@ -216,6 +216,7 @@ def test_session_remembers_a_limited_number_of_taken_holds(machine):
     assert machine.run(keep_alive(session)).taken == tuple(tokens[1:])
 
 
+@pytest.mark.slow
 def test_many_overdue_stops_are_spread_over_several_entries(machine):
     machine.entry(*[lock(str(number), ttl_ms=TTL_MS, in_use=True) for number in range(NAMES_PER_ENTRY + 1)])
     machine.entry(*map(stop, list(machine.state.holds)))

@@ -14,6 +14,8 @@ from lockd_client.proto import lockd_pb2 as pb
 from tests.support.metrics import metrics, until
 from tests.support.node import StreamClient, running_with_http
 
+pytestmark = pytest.mark.slow
+
 SECRET = "a" * 40
 READER = DeclaredToken(name="reader", role="read", prefixes=("a/",), sha256=hashlib.sha256(SECRET.encode()).digest())
 

@@ -64,6 +64,7 @@ async def test_wait_and_hold_time_metrics_are_labelled_by_lock_name_pattern():
         assert found.value("lockd_lock_wait_seconds_sum", name="job/*") == waited_ms / 1000
 
 
+@pytest.mark.slow
 async def test_restricted_token_sees_only_metrics_of_names_within_its_prefixes():
     async with running_with_http(auth=Auth(tokens=TOKENS)) as (_, http):
         admin, ci = ({"Authorization": f"Bearer {secret}"} for secret in (ADMIN, CI))

@@ -63,6 +63,7 @@ async def test_node_with_an_expired_certificate_is_not_ready():
 GOOD, SLOW, LAGGING = Fitness(), Fitness(is_slow=True), Fitness(can_lead=False)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("voters", "reports", "is_ready"),
     [

@@ -363,6 +363,7 @@ RECORD_CHANGES: dict[str, Callable[[dict[bytes, bytes]], None]] = {
 }
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("name", RECORD_CHANGES)
 def test_record_checksum_detects_changes_that_leveldb_accepts(data: Path, name: str):
     db = plyvel.DB(str(data))

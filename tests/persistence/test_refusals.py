@@ -43,6 +43,7 @@ def test_opening_a_store_twice_raises_store_in_use(tmp_path: Path):
     assert contents(tmp_path) == {b"a": b"1"}
 
 
+@pytest.mark.slow
 def test_store_directory_cannot_be_opened_by_two_processes(tmp_path: Path):
     store = open_store(tmp_path, node_id=1)
     program = (

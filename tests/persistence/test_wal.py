@@ -64,6 +64,7 @@ def test_wal_check_accepts_a_real_leveldb_log_and_detects_a_torn_write(tmp_path:
     assert isinstance(examine(flipped(data, 70_000)), Damage)
 
 
+@pytest.mark.slow
 @given(records=RECORDS, zeros=st.integers(0, 3 * BLOCK_SIZE))
 def test_intact_log_is_not_reported_as_damage_even_with_trailing_zeros(records: list[bytes], zeros: int):
     log, _ = log_of(*records)

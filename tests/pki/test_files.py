@@ -75,6 +75,7 @@ def test_certificates_issued_by_lockd_load_without_warnings(tmp_path: Path) -> N
 ROOT = forge.authority()
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("names", "uses", "host"),
     [
@@ -115,6 +116,7 @@ def test_cas_with_the_same_name_need_key_identifiers(files: Files) -> None:
     assert said.endswith("would be refused by peers and clients: certificate signature failure")
 
 
+@pytest.mark.slow
 def test_expiring_certificate_causes_a_warning(files: Files) -> None:
     files.of(ROOT, forge.node(ROOT, days=(-1, 40)))
     (warning,) = files.read().warnings  # the authority has 30 days
@@ -227,7 +229,7 @@ def test_damaged_certificate_is_refused(files: Files) -> None:
     assert files.write(ROOT.cert, damaged, forge.node(ROOT).key).refusal().endswith("a damaged certificate")
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_loading_randomly_corrupted_certificate_files_raises_only_certificate_error(tmp_path: Path, seed: int) -> None:
     """Parts of a certificate are decoded late, some of them by OpenSSL; no damage may come out as another error."""

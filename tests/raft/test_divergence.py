@@ -143,6 +143,7 @@ def test_tie_is_not_decided_by_a_node_that_needs_a_snapshot():
     assert not is_damaged(stale)
 
 
+@pytest.mark.slow
 def test_leader_in_dispute_does_not_hand_over_to_a_rival_that_has_not_noticed():
     cluster = start()
     sound, (damaged, absent) = cluster.leader, cluster.followers
@@ -187,6 +188,7 @@ def test_copy_becomes_independent_once_an_unrelated_voter_has_confirmed_it():
     cluster.until(lambda: other.replica.divergence.is_outvoted)
 
 
+@pytest.mark.slow
 def test_confirmed_copy_that_replays_its_log_gives_no_digest_from_before_its_confirmation():
     cluster = start()
     source, (copy, other) = cluster.leader, cluster.followers
@@ -238,6 +240,7 @@ def test_node_that_diverges_while_joining_recovers_when_its_data_directory_is_em
     assert not is_damaged(joining)
 
 
+@pytest.mark.slow
 def test_rejected_node_of_two_voters_is_not_told_to_empty_its_store():
     cluster = start(2)
     sound, (damaged,) = cluster.leader, cluster.followers

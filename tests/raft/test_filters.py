@@ -14,6 +14,8 @@ from lockd.raft.errors import Diverged
 from lockd.raft.journal import LogEntry
 from tests.raft.rig import ManualClock, Ours, append
 
+pytestmark = pytest.mark.slow
+
 FOLLOWERS_TERMS, LEADERS_TERMS, LEADER = (1, 3, 5), (2, 4, 6), 7
 
 
@@ -112,7 +114,6 @@ def test_follower_matches_the_model_from_the_raft_paper(pair: tuple[Model, list[
         assert ours.commit <= max(message["commit_index"], before[0][1], model.commit)
 
 
-@pytest.mark.slow
 @settings(max_examples=3 * settings().max_examples)
 @given(followers_and_leaders(honest=False), st.data())
 def test_follower_stops_if_and_only_if_the_leaders_log_conflicts_with_its_committed_entries(

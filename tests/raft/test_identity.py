@@ -38,6 +38,7 @@ def test_new_cluster_has_a_unique_id_by_the_time_it_grants_its_first_lock(size: 
     assert one != other
 
 
+@pytest.mark.slow
 def test_cluster_id_survives_restarts_and_is_transferred_in_a_snapshot():
     cluster = started(locks=30, compact_entries=8)
     before = ids(cluster)
@@ -66,6 +67,7 @@ def test_a_cluster_gets_its_id_when_its_last_node_is_upgraded():
     assert not any(map(problems, cluster.alive))
 
 
+@pytest.mark.slow
 def test_node_that_was_removed_before_it_learned_the_cluster_id_is_told_so():
     cluster = started(version=BEFORE)
     absent = next(member for member in cluster.alive if member is not cluster.leader)
@@ -125,6 +127,7 @@ def test_node_with_another_clusters_data_is_not_elected_even_if_it_starts_first(
     assert len(cluster.alive) == 3
 
 
+@pytest.mark.slow
 def test_node_partitioned_before_its_proposed_cluster_id_was_committed_can_rejoin_the_cluster():
     cluster, first = Cluster(), list[Member]()
 
@@ -192,6 +195,7 @@ def test_member_started_with_a_standalone_nodes_data_grants_no_locks_on_its_own(
     assert problems(stranger) == [(ProblemKind.FOREIGN_NODE, 1)]
 
 
+@pytest.mark.slow
 def test_member_started_with_the_data_of_a_newly_created_standalone_node_is_quarantined():
     alone, cluster = started(1, seed=7, locks=0), started()
     alone.until(lambda: alone.leader.replica.cluster_id)
@@ -205,6 +209,7 @@ def test_member_started_with_the_data_of_a_newly_created_standalone_node_is_quar
     assert stranger.replica.monitor.is_quarantined
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["empty", "stop"])
 def test_sole_voter_grants_nothing_beside_one_foreign_node_until_that_is_emptied_or_stopped(remedy: str):
     alone, cluster = started(1, seed=7, locks=1), started()

@@ -36,6 +36,7 @@ def joined(member: Member) -> bool:
 # -- bootstrapping
 
 
+@pytest.mark.slow
 def test_cluster_bootstraps_only_after_all_nodes_report_empty_stores():
     cluster = Cluster(boot=False)
     watch = Watch(cluster)

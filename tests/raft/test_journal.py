@@ -75,6 +75,7 @@ def operations(draw: st.DrawFn) -> list[tuple[str, Any, Any]]:
     return [(draw(names), draw(st.integers(0, 6)), draw(data)) for _ in range(draw(st.integers(1, 30)))]
 
 
+@pytest.mark.slow
 @given(operations())
 def test_raft_log_behaves_like_the_pysyncobj_journal_and_is_unchanged_after_a_reload(steps: list[tuple[str, Any, Any]]):
     twins, term = Twins(), 0

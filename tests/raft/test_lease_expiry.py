@@ -6,11 +6,12 @@ from msgspec.structs import replace
 from lockd.machine.constants import CLEARED_PER_ENTRY
 from tests.raft.cluster import Cluster, acquire
 
+pytestmark = pytest.mark.slow
+
 TTL_S = 3
 LATE_S = 0.5
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("kill_after_s", [None, 0.39, 0.75, 1.5, 1.95, 2.25])
 def test_lease_expires_at_most_half_a_second_late_plus_the_time_without_a_leader(kill_after_s):
     cluster = Cluster()
@@ -34,7 +35,6 @@ def test_lease_expires_at_most_half_a_second_late_plus_the_time_without_a_leader
     assert cluster.world.now - sent <= TTL_S + LATE_S + election_s
 
 
-@pytest.mark.slow
 def test_caller_waits_for_no_entry_that_only_removes_expired_locks():
     cluster = Cluster()
     leader, count = cluster.leader, 12 * CLEARED_PER_ENTRY

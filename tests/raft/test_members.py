@@ -71,6 +71,7 @@ def test_fourth_node_stays_a_learner_until_a_voter_is_removed():
     cluster.until(lambda: voters(cluster) == [1, 3, 4])
 
 
+@pytest.mark.slow
 def test_caught_up_learner_is_promoted_without_waiting_for_a_tick(monkeypatch: pytest.MonkeyPatch):
     """Under load a learner is fully caught up only at some entries, which need not coincide with a tick."""
     cluster = grown()
@@ -95,6 +96,7 @@ def test_membership_change_can_be_sent_through_a_follower():
     assert other.id not in voters(cluster)
 
 
+@pytest.mark.slow
 def test_learner_that_crashes_before_recording_its_join_catches_up():
     cluster = grown()
     new = standing_by(cluster)
@@ -105,6 +107,7 @@ def test_learner_that_crashes_before_recording_its_join_catches_up():
     cluster.until(lambda: new.replica.journal.applied == cluster.leader.replica.journal.applied)
 
 
+@pytest.mark.slow
 def test_rejoin_attempt_by_a_node_that_is_already_a_member_leaves_membership_unchanged():
     cluster = grown()
     member = cluster.followers[0]
@@ -118,6 +121,7 @@ def test_rejoin_attempt_by_a_node_that_is_already_a_member_leaves_membership_unc
 # -- removing
 
 
+@pytest.mark.slow
 def test_removed_node_stops_and_stops_again_after_a_restart():
     cluster = grown()
     gone = cluster.followers[0]
@@ -148,6 +152,7 @@ def test_leader_can_be_removed_from_the_cluster_and_the_rest_keep_serving():
     cluster.do(range(20, 23))
 
 
+@pytest.mark.slow
 def test_cluster_shrinks_to_one_voter_which_cannot_be_removed():
     cluster = grown()
     for node in (2, 3):
@@ -170,6 +175,7 @@ def test_removal_that_would_lose_quorum_is_refused():
 # -- lost
 
 
+@pytest.mark.slow
 def test_dead_member_can_be_removed_and_replaced():
     cluster = grown()
     lost = cluster.followers[0]
@@ -214,6 +220,7 @@ def without_first_leader(size: int, *, absent: int = 0) -> tuple[Cluster, list[M
     return cluster, down
 
 
+@pytest.mark.slow
 def test_lost_leader_can_be_removed_as_the_first_change_and_stops_if_it_returns():
     cluster, (lost,) = without_first_leader(3)
     assert ask(cluster, REMOVED, lost.id) == ""
@@ -225,6 +232,7 @@ def test_lost_leader_can_be_removed_as_the_first_change_and_stops_if_it_returns(
     assert cluster.leader.replica.engine.term == term
 
 
+@pytest.mark.slow
 def test_node_id_of_a_removed_lost_leader_can_be_used_again():
     cluster, (lost,) = without_first_leader(3)
     assert ask(cluster, REMOVED, lost.id) == ""
@@ -278,12 +286,14 @@ def test_first_removal_lists_no_placeholder_for_a_voter_while_the_upgrade_can_be
     assert cluster.leader.replica.members.config.voters[absent.id] == absent.replica.members.storage_id
 
 
+@pytest.mark.slow
 def test_first_change_cannot_remove_a_running_node_that_the_quorum_needs():
     cluster, (lost,) = without_first_leader(3)
     (other,) = {1, 2, 3} - {lost.id, cluster.leader.id}
     assert "the 2 remaining voters would have no quorum" in ask(cluster, REMOVED, other)
 
 
+@pytest.mark.slow
 def test_first_change_cannot_add_a_node_while_a_voter_is_missing():
     cluster, (lost,) = without_first_leader(3)
     start(cluster, 4)
@@ -426,6 +436,7 @@ def test_learner_reports_no_leader_while_the_quorum_is_lost():
 # -- lost disks
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("sends_only_status", [False, True])
 @pytest.mark.parametrize("make", [Cluster, grown])
 def test_acknowledgement_from_a_lost_disk_does_not_count_toward_quorum(make: Callable[[], Cluster], sends_only_status):
@@ -450,6 +461,7 @@ def test_acknowledgement_from_a_lost_disk_does_not_count_toward_quorum(make: Cal
     cluster.until(lambda: isinstance(proposal.outcome, Granted))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_itself", [True, False], ids=["its own", "another node's"])
 def test_candidate_does_not_count_the_vote_of_a_member_removed_during_the_election(is_itself: bool):
     cluster = grown(5)

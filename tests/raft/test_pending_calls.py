@@ -46,6 +46,7 @@ def test_cancelled_lock_call_leaves_the_wait_queue_after_the_reconnect_grace_per
     cluster.until(lambda: not len(node.replica.calls))
 
 
+@pytest.mark.slow
 def test_a_caller_that_is_cancelled_as_its_grant_arrives_holds_nothing(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ):
@@ -114,6 +115,7 @@ def test_partitioned_follower_keeps_only_one_pending_request_for_its_own_lease(c
     assert len([command for command in asked if isinstance(command, c.OpenNode)]) == 1
 
 
+@pytest.mark.slow
 def test_replica_returns_the_results_of_a_batch_of_requests_in_one_batch(cluster: Cluster):
     """This also holds through a follower, and calls that time out fail together."""
     for node in (cluster.leader, cluster.followers[0]):

@@ -112,6 +112,7 @@ def test_leader_appends_nothing_until_a_membership_change_or_revocation_is_appli
     assert_granted(cluster, proposals)
 
 
+@pytest.mark.slow
 def test_state_machine_upgrade_entry_is_not_pipelined_with_other_entries():
     cluster = Cluster(boot=False)
     for member in cluster.members.values():
@@ -129,6 +130,7 @@ def test_state_machine_upgrade_entry_is_not_pipelined_with_other_entries():
     assert_granted(cluster, proposals)
 
 
+@pytest.mark.slow
 def test_leadership_transfer_drains_the_replication_pipeline_under_load():
     cluster = distant_cluster()
     leader = cluster.leader
@@ -139,6 +141,7 @@ def test_leadership_transfer_drains_the_replication_pipeline_under_load():
     assert_granted(cluster, proposals)
 
 
+@pytest.mark.slow
 def test_log_entries_after_a_lost_append_message_are_resent_only_once():
     cluster = distant_cluster()
     leader, follower, sent = cluster.leader, cluster.followers[0], list[int]()

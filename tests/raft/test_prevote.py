@@ -6,6 +6,8 @@ from lockd.raft.replica import DEAD_LEADER_STAGGER_S
 from tests.raft.cluster import Cluster
 from tests.raft.safeguards import BEFORE, started
 
+pytestmark = pytest.mark.slow
+
 
 def terms(cluster: Cluster) -> set[int]:
     return {member.replica.engine.term for member in cluster.alive}
@@ -19,7 +21,6 @@ def test_fault_21_without_a_pre_vote_a_node_that_hears_nobody_keeps_deposing_the
     assert min(terms(cluster)) > term + 5
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("fault", ["hears nobody", "does not hear the leader", "is cut off"])
 def test_fault_21_a_node_with_a_broken_link_causes_no_election(size: int, fault: str):
@@ -35,7 +36,6 @@ def test_fault_21_a_node_with_a_broken_link_causes_no_election(size: int, fault:
     assert (cluster.leader, terms(cluster)) == (leader, before)
 
 
-@pytest.mark.slow
 def test_leader_that_can_send_but_not_receive_is_replaced_in_a_single_election():
     cluster = started()
     deaf, (term,) = cluster.leader, terms(cluster)
@@ -45,7 +45,6 @@ def test_leader_that_can_send_but_not_receive_is_replaced_in_a_single_election()
     assert max(terms(cluster)) == term + 1
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("lag_s", [-0.005, 0.0, 0.005])
 def test_a_dead_leader_is_replaced_at_once_whichever_follower_notices_first(lag_s: float):
     cluster = started()

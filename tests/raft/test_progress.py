@@ -7,6 +7,8 @@ from lockd.raft.engine.messages import AppendEntries
 from lockd.raft.membership.progress import LAG_S
 from tests.raft.cluster import Cluster
 
+pytestmark = pytest.mark.slow
+
 
 def behind(cluster: Cluster) -> list[set[int]]:
     return [set(member.replica.progress.behind()) for member in cluster.alive]
@@ -44,7 +46,6 @@ def test_member_that_responds_but_gets_no_entries_is_behind():
     assert cluster.leader.replica.progress.behind() == {deaf.id}
 
 
-@pytest.mark.slow
 def test_voter_with_an_empty_store_is_behind_until_it_has_rejoined():
     cluster = Cluster(5)
     cluster.do(range(3))

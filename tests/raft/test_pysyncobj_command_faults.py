@@ -103,6 +103,7 @@ def test_fault_11_pysyncobj_never_fires_callbacks_of_entries_in_a_snapshot(clock
     assert fired == []
 
 
+@pytest.mark.slow
 def test_fault_11_lockd_answers_a_call_whose_entry_arrived_in_a_snapshot():
     cluster = Cluster(compact_entries=10)
     leader, follower = cluster.leader, cluster.followers[0]
@@ -300,6 +301,7 @@ def test_fault_15_partitioned_leader_steps_down_after_the_election_timeout(clock
     assert plain._isLeader()
 
 
+@pytest.mark.slow
 def test_fault_15_partitioned_leader_serves_no_reads():
     cluster = Cluster()
     cluster.do(range(2))
@@ -507,6 +509,7 @@ def test_fault_19_repeatedly_paused_nodes_still_elect_a_leader():
     assert any(follower.replica.engine.is_leader for follower in followers)
 
 
+@pytest.mark.slow
 def test_fault_19_paused_node_campaigns_at_once_if_the_leader_is_known_dead():
     cluster = Cluster()
     leader, first = cluster.leader, min(cluster.followers, key=lambda member: member.id)

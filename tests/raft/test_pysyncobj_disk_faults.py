@@ -65,6 +65,7 @@ def test_fault_02_pysyncobj_never_syncs_to_disk(clock: ManualClock, tmp_path: Pa
     assert len(plain.applied) == 20
 
 
+@pytest.mark.slow
 def test_fault_02_lockd_persists_votes_and_entries_before_acknowledging():
     """Every acknowledgement and vote is on disk before it is sent, across elections, crashes and rejoins.
 

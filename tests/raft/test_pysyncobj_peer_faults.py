@@ -156,6 +156,7 @@ def test_fault_01_lockd_stops_at_an_unsupported_entry_kind_in_its_log(clock: Man
     assert ours.engine._raft.otherNodes == {Node(2), Node(3)}
 
 
+@pytest.mark.slow
 def test_fault_01_lockd_never_uses_pickle(monkeypatch: pytest.MonkeyPatch):
     for name in ("loads", "load", "dumps", "dump", "_loads", "_load"):
         monkeypatch.setattr(pickle, name, refuse_call(f"pickle.{name}"))
@@ -240,6 +241,7 @@ def test_fault_06_message_without_a_log_position_commits_no_entries(clock: Manua
     assert (ours.commit, ours.applied) == (1, [])
 
 
+@pytest.mark.slow
 def test_fault_06_a_leader_that_compacted_does_not_commit_a_followers_stale_tail():
     """A follower has a dead leader's entries that no other node has, and the new leader has compacted past them."""
     cluster = Cluster(compact_entries=20)

@@ -77,6 +77,7 @@ def test_backup_restored_on_one_node_reaches_all_nodes(backup: bytes, size: int)
         assert member.replica.journal.joined
 
 
+@pytest.mark.slow
 def test_restored_node_creates_only_one_snapshot_for_its_peers(backup: bytes):
     cluster = fresh()
     restore(cluster.members[1], backup)
@@ -154,6 +155,7 @@ def test_grace_period_does_not_run_while_a_member_may_still_be_serving_the_old_c
     cluster.do(range(5, 6))
 
 
+@pytest.mark.slow
 def test_second_restored_node_without_a_grace_period_does_not_start_the_cluster(backup: bytes):
     cluster = fresh()
     restore(cluster.members[1], backup, quiet_ms=DAY_MS)
@@ -244,6 +246,7 @@ def test_restored_node_refuses_to_join_a_cluster_that_has_data(backup: bytes, qu
     cluster.until(lambda: lost.replica.journal.joined)
 
 
+@pytest.mark.slow
 def test_separately_restored_nodes_refuse_each_other(backup: bytes):
     cluster = fresh()
     restore(cluster.members[1], backup)

@@ -61,7 +61,7 @@ def stalled_leader(cluster: Cluster) -> Member:
     return leader
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1, 4))
 def test_leader_keeps_leadership_during_a_slow_write_and_responds_afterwards(seed: int):
     cluster = Cluster(seed=seed)
@@ -100,7 +100,7 @@ def test_backup_requested_during_a_write_contains_all_applied_entries():
     assert len(load_state(backup).holds) >= 3
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["on_snapshot_installed", "apply"])
 @pytest.mark.parametrize("seed", range(1, 4))
 def test_follower_that_applies_slowly_does_not_depose_the_leader(seed: int, step: str, monkeypatch: pytest.MonkeyPatch):

@@ -190,7 +190,7 @@ def lagging() -> Cluster:
     return cluster
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["deleted", "truncated", "changed"])
 def test_leader_replaces_a_snapshot_whose_file_is_damaged(damage: str):
     cluster = lagging()
@@ -211,6 +211,7 @@ def test_leader_replaces_a_snapshot_whose_file_is_damaged(damage: str):
     assert leader.replica.engine.term == term
 
 
+@pytest.mark.slow
 def test_a_follower_installs_no_garbled_snapshot_and_asks_again(monkeypatch: pytest.MonkeyPatch):
     cluster = lagging()
     leader = cluster.leader
@@ -233,6 +234,7 @@ def test_a_follower_installs_no_garbled_snapshot_and_asks_again(monkeypatch: pyt
     assert list(follower.replica.state.all_records()) == list(leader.replica.state.all_records())
 
 
+@pytest.mark.slow
 def test_follower_that_needs_a_snapshot_catches_up_although_its_term_is_ahead_of_the_leaders():
     """A node is left with such a term if it crashes just as it starts an election."""
     cluster = Cluster(compact_entries=10)
@@ -290,6 +292,7 @@ def test_snapshot_that_became_outdated_during_its_fetch_is_not_installed():
     assert list(follower.replica.state.all_records()) == before
 
 
+@pytest.mark.slow
 def test_snapshot_installation_stores_state_log_and_indices_in_one_write():
     cluster = lagging()
     follower = next(m for m in cluster.members.values() if (m.id, cluster.leader.id) in cluster.cut)

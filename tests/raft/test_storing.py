@@ -45,6 +45,7 @@ def node() -> Member:
     return Cluster(1).leader
 
 
+@pytest.mark.slow
 def test_short_lived_hold_is_never_written_to_the_stored_state(node: Member):
     cluster = node.cluster
     for number in range(30):

@@ -13,6 +13,8 @@ from lockd.raft.settings import Preferences
 from lockd.raft.succession.policy import Reason
 from tests.raft.cluster import HOP_S, Cluster
 
+pytestmark = pytest.mark.slow
+
 numbers = count()
 
 
@@ -45,7 +47,6 @@ def test_leader_with_a_slow_disk_transfers_leadership_once_despite_its_priority(
     assert cluster.leader.replica.engine.term == term + 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("case", ["slow everywhere", "starved of CPU", "turned off", "older peers"])
 def test_slow_leader_stays_if_cpu_starved_or_no_peer_is_known_to_be_faster_or_transfer_is_disabled(case):
     cluster = Cluster(boot=False)
@@ -69,7 +70,6 @@ def test_slow_leader_stays_if_cpu_starved_or_no_peer_is_known_to_be_faster_or_tr
     assert leader.replica.succession.disk.is_slow == (case == "turned off")
 
 
-@pytest.mark.slow
 def test_preferred_node_takes_leadership_unless_an_operator_chose_the_leader():
     cluster = Cluster()
     preferred, chosen = cluster.followers
@@ -94,7 +94,6 @@ def test_stopping_leader_waits_for_the_preferred_node_although_it_lags_under_loa
     assert cluster.leader is far
 
 
-@pytest.mark.slow
 def test_slow_leader_tries_another_successor_if_the_first_does_not_take_over():
     cluster = Cluster()
     slow, (deaf, other) = cluster.leader, cluster.followers

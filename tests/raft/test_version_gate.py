@@ -70,6 +70,7 @@ def entries(member: Member) -> list[c.Entry]:
     return [codec.decode_entry(data[1:]) for data, _, _ in journal if data[:1] == b"\0"]
 
 
+@pytest.mark.slow
 def test_optional_state_machine_upgrade_happens_only_when_a_node_requests_it():
     cluster = cluster_of(*[ON_DEMAND] * 3)
     cluster.until(lambda: in_force(cluster) == {AUTOMATIC})
@@ -79,6 +80,7 @@ def test_optional_state_machine_upgrade_happens_only_when_a_node_requests_it():
         cluster.until(lambda: in_force(cluster) == {ON_DEMAND})
 
 
+@pytest.mark.slow
 def test_cluster_does_not_upgrade_its_state_machine_for_a_request_whose_caller_has_given_up():
     """The upgrade would prevent downgrades although no caller needs it any more."""
     cluster = cluster_of(ON_DEMAND, ON_DEMAND, AUTOMATIC)
@@ -100,6 +102,7 @@ def test_older_node_blocks_a_new_state_machine_version_until_it_is_upgraded():
     cluster.until(lambda: in_force(cluster) == {NEXT})
 
 
+@pytest.mark.slow
 def test_node_can_be_downgraded_before_the_new_state_machine_version_is_enabled():
     cluster = cluster_of(NEXT, NEXT, FIRST)
     cluster.run(1.0)
@@ -145,6 +148,7 @@ def test_version_rises_only_when_the_last_node_lifts_its_limit():
     assert in_force(cluster) == {apply.VERSION}
 
 
+@pytest.mark.slow
 def test_node_whose_limit_is_below_the_version_in_force_keeps_working():
     cluster = cluster_of(*[apply.VERSION] * 3)
     cluster.do(range(1))
@@ -154,6 +158,7 @@ def test_node_whose_limit_is_below_the_version_in_force_keeps_working():
     assert in_force(cluster) == {apply.VERSION}
 
 
+@pytest.mark.slow
 def test_offline_node_blocks_a_new_state_machine_version():
     cluster = cluster_of(NEXT, NEXT, NEXT)
     cluster.run(0.01)
@@ -215,6 +220,7 @@ def test_newer_state_with_unknown_records_asks_for_an_upgrade_instead_of_reporti
         load_state(MemoryStore({codec.STATE + b"a new table": b"", key: value}))
 
 
+@pytest.mark.slow
 def test_empty_node_gets_the_enabled_state_machine_version_from_a_snapshot():
     cluster = cluster_of(NEXT, NEXT, NEXT, compact_entries=8)
     cluster.until(lambda: in_force(cluster) == {NEXT})

@@ -49,6 +49,7 @@ def test_node_with_replicated_membership_stops_if_its_cluster_file_omits_most_vo
     assert isinstance(cluster.members[1].failure, VotersDropped)
 
 
+@pytest.mark.slow
 def test_shrunk_cluster_restarts_with_a_single_node_cluster_file():
     cluster = grown()
     last = cluster.leader
@@ -151,6 +152,7 @@ def test_edited_cluster_file_does_not_enlarge_the_quorum_once_the_upgrade_is_fin
     assert is_granted(cluster.members[1], 9)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("odd", [1, 2])
 def test_node_that_lost_its_disk_counts_no_node_that_never_joined_if_its_peers_disagree(odd: int):
     cluster = started()
@@ -210,6 +212,7 @@ def test_new_cluster_waits_until_all_cluster_files_name_the_same_nodes():
     assert {tuple(member.replica.members.config.voters) for member in cluster.alive} == {(1, 2, 3)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrong", [(1, 2, 4), (1, 2, 3, 4, 5)])
 def test_voters_are_restored_after_reverting_a_cluster_file_edit_whose_new_nodes_never_started(wrong: tuple[int, ...]):
     cluster = started()

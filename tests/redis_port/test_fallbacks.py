@@ -21,6 +21,7 @@ def refusals(lines):
     return [line["command"] for line in lines if line["event"] == "Redis command refused"]
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("command", "words"),
     [

@@ -83,6 +83,7 @@ def test_lease_outlasts_its_ttl_and_pttl_gives_the_ttl_back():
         assert mapping.guaranteed_ms(lease_ms) == ttl_ms
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("interval", [60, 300, 3600, 86_400])
 async def test_lock_for_one_second_less_than_its_interval_is_free_in_time(interval):
     async with stopped_clock() as (lockd, redis):
@@ -103,6 +104,7 @@ async def test_lapsed_lock_that_has_not_been_removed_yet_refuses_nobody(monkeypa
         assert await redis("SET", "k", "new", "NX", "EX", 10) == "+OK"
 
 
+@pytest.mark.slow
 async def test_key_exists_until_the_millisecond_in_which_it_can_be_acquired():
     async with stopped_clock() as (lockd, redis):
         await redis("SET", "k", "old", "NX", "EX", 10)
@@ -124,6 +126,7 @@ async def test_lock_is_released_only_with_its_value_and_an_equal_value_does_not_
         assert [await redis(*script("release", "k", value)), await redis("GET", "k")] == [0, None]
 
 
+@pytest.mark.slow
 async def test_lock_lasts_for_its_ttl_and_a_late_holder_cannot_touch_its_successor():
     async with stopped_clock() as (lockd, redis):
         await redis("SET", "k", "old", "EX", 10, "NX")
@@ -302,6 +305,7 @@ async def test_release_that_a_break_overtakes_leaves_the_lock_held(monkeypatch):
         assert await redis("SETNX", "k", "w") == 1
 
 
+@pytest.mark.slow
 async def test_delayed_del_does_not_end_the_next_holders_lock(monkeypatch):
     async with stopped_clock() as (lockd, redis), connected(lockd.redis_port) as other:
         await redis("SET", "k", "old", "NX", "EX", 3)
@@ -340,6 +344,7 @@ async def test_slow_grant_is_renewed_so_that_its_ttl_counts_from_the_reply(monke
         assert [await redis.read(), await redis("PTTL", "k")] == ["+OK", 5000]
 
 
+@pytest.mark.slow
 async def test_grant_that_expired_before_its_reply_is_an_error(monkeypatch):
     async with stopped_clock() as (lockd, redis):
         grant = HeldAnswers(monkeypatch, lockd, o.Granted)
@@ -350,6 +355,7 @@ async def test_grant_that_expired_before_its_reply_is_an_error(monkeypatch):
         assert (await redis.read()).startswith("-TRYAGAIN the lock was granted, but ended")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("expiry", [(), ("EX", 600)])
 async def test_set_with_an_unknown_outcome_gets_an_error_and_is_withdrawn(monkeypatch, expiry):
     async with stopped_clock() as (lockd, redis), connected(lockd.redis_port) as other:
@@ -460,6 +466,7 @@ async def test_release_takes_effect_although_its_client_does_not_wait_for_the_re
         await async_eventually(lambda: not lockd.holders("k"))
 
 
+@pytest.mark.slow
 async def test_polls_and_the_releases_that_follow_them_write_no_commands_to_the_log(monkeypatch):
     async with stopped_clock() as (_, redis):
         await redis("SET", "k", "held", "NX", "EX", 60)

@@ -17,6 +17,7 @@ def _long_search(monkeypatch):
     monkeypatch.setattr(loss_reason, "SEARCH_TIMEOUT_S", TIMEOUT_S)
 
 
+@pytest.mark.slow
 def test_lost_lock_message_says_whether_the_lock_was_released_broken_taken_over_or_expired(lockd_server, lockd_client):
     client = lockd_client
     released = client.try_lock("a", ttl=600).token

@@ -91,6 +91,7 @@ def test_facts_decide_the_release_the_exit_code_and_the_message(facts, release, 
     assert message in said if message else not said
 
 
+@pytest.mark.slow
 def test_no_combination_of_facts_gives_a_false_success_or_confirms_a_doubtful_stop():
     helpers = [{"lost_helper": name} for name in ("witness", "watchdog")]
     endings: list[Any] = [{}, EXPIRING, EXPIRED, BROKEN, LIMIT, CRASH | {"has_stopped_launcher": True}, *helpers]

@@ -49,6 +49,7 @@ async def taken(node: Node) -> Backup:
     return read(b"".join([part.data for part in await parts(node)]))
 
 
+@pytest.mark.slow
 async def test_backup_contains_every_acknowledged_lock():
     async with running() as node:
         for number in range(200):
@@ -163,6 +164,7 @@ async def test_backup_reads_the_stored_state_only_once(monkeypatch):
     assert STATE + b"h" not in prefixes
 
 
+@pytest.mark.slow
 async def test_backup_fails_if_the_node_never_finishes_its_digest(monkeypatch):
     check = Mock(is_hashing=True, is_finished=False, has_passed=False, may_pass=True, wait=AsyncMock())
     monkeypatch.setattr("lockd.raft.replica.Replica.check_state", lambda *_: check)
@@ -236,6 +238,7 @@ async def test_cancelled_backups_do_not_count_against_the_concurrent_backup_limi
         await async_eventually(can)
 
 
+@pytest.mark.slow
 def test_truncated_or_corrupted_backup_is_refused():
     async def run() -> bytes:
         async with running() as node:

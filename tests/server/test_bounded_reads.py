@@ -33,6 +33,7 @@ def waits(name, count):
     return [pb.Operation(id=n + 1, lock=pb.LockRequest(name=name, wait_ms=-1, owner=f"job{n}")) for n in range(count)]
 
 
+@pytest.mark.slow
 async def test_callers_role_is_checked_before_the_http_request_body_is_converted(spy):
     tokens = tuple(
         DeclaredToken(name=role, role=role, prefixes=(), sha256=hashlib.sha256(10 * role.encode()).digest())

@@ -279,6 +279,7 @@ async def test_status_reports_counts_leader_and_versions():
         assert (await refusal(waiting)).reason == "SESSION_ENDED"
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("method", "fields", "message"),
     [

@@ -87,6 +87,7 @@ async def test_grant_is_withdrawn_if_its_call_is_cancelled_during_the_claim(monk
         assert (await node.lock("a", wait_ms=WAIT_MS)).token == token + 2
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("version", "wait_ms", "is_followed", "leaves"),
     [

@@ -9,6 +9,8 @@ from lockd_client.proto import lockd_pb2_grpc
 from tests.server.credentials import ADMIN, AUTH, READER, bearer
 from tests.support.node import Node, Refusal, StreamClient, running
 
+pytestmark = pytest.mark.slow
+
 
 async def opens(talk: StreamClient) -> bool:
     try:
@@ -37,7 +39,6 @@ async def test_streams_and_watches_of_one_caller_leave_room_for_others():
         assert await opens(watch(ADMIN))
 
 
-@pytest.mark.slow
 async def test_caller_limits_apply_per_connection_when_auth_is_disabled():
     async with running(sessions_per_caller_max=20, records_per_caller_max=100) as node, node.connect() as channel:
         another = lockd_pb2_grpc.LockServiceStub(channel)

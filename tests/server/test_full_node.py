@@ -23,6 +23,8 @@ from tests.support import cluster as processes
 from tests.support.eventually import TIMEOUT_S, async_eventually, eventually
 from tests.support.node import Node, StreamClient, running
 
+pytestmark = pytest.mark.slow
+
 LIMIT, ROOM = 24, 21
 WAIT = pb.LockRequest(name="db", wait_ms=-1)
 
@@ -65,7 +67,6 @@ async def test_http_waiters_leave_room_for_renewals_releases_and_probes() -> Non
     assert not node.admission.http_calls.callers
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["connections_max", "streams_max"])
 async def test_grpc_newcomer_may_release_and_take_a_free_lock_but_not_wait(
     limit: str, monkeypatch: pytest.MonkeyPatch
@@ -92,7 +93,6 @@ async def test_grpc_newcomer_may_release_and_take_a_free_lock_but_not_wait(
             assert (await newcomer.result()).unlock.outcome == pb.RELEASED
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["connections_max", "streams_max"])
 async def test_stream_may_wait_beside_idle_clients_until_only_the_spare_room_is_left(
     limit: str, monkeypatch: pytest.MonkeyPatch
@@ -113,7 +113,6 @@ async def test_stream_may_wait_beside_idle_clients_until_only_the_spare_room_is_
             assert (await last.result()).error.reason == "NODE_FULL"
 
 
-@pytest.mark.slow
 async def test_waiters_leave_a_stream_for_a_holder_with_the_same_identity() -> None:
     """One caller may have 128 of 144 streams, so its share runs out before the node does."""
     async with running(streams_max=144) as node, AsyncExitStack() as stack:
@@ -126,7 +125,6 @@ async def test_waiters_leave_a_stream_for_a_holder_with_the_same_identity() -> N
             assert (await holder.result()).unlock.outcome == pb.RELEASED
 
 
-@pytest.mark.slow
 async def test_holders_may_use_the_reserve_except_for_the_spare_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(long_calls, "SPARE_CONNECTIONS", LIMIT - ROOM - 1)
     share = pb.Operation(id=1, lock=pb.LockRequest(name="db", wait_ms=-1, mode=pb.SHARED))
@@ -172,7 +170,6 @@ async def test_call_that_queues_after_all_gives_up_its_spare_connection_and_can_
             assert (await node.locks.Lock(request)).acquired
 
 
-@pytest.mark.slow
 async def test_refused_waiter_disconnects_between_its_attempts() -> None:
     async with running(connections_max=LIMIT) as node:
         await node.lock("db")
@@ -190,7 +187,6 @@ async def test_refused_waiter_disconnects_between_its_attempts() -> None:
             await asyncio.wait([waiting])
 
 
-@pytest.mark.slow
 def test_client_tries_every_node_before_it_reports_a_limit(tmp_path: Path) -> None:
     with processes.running(tmp_path, settings={"limits": {"streams_max": 1}}) as cluster, ExitStack() as stack:
         *fitting, last = [stack.enter_context(cluster.client(timeout=TIMEOUT_S)) for _ in range(4)]
@@ -202,7 +198,6 @@ def test_client_tries_every_node_before_it_reports_a_limit(tmp_path: Path) -> No
         assert cluster.wait_for_log(1, "a limit has refused a call")["limit"] == "streams_max"
 
 
-@pytest.mark.slow
 def test_doctor_advises_a_restart_when_the_manifest_is_large(tmp_path: Path) -> None:
     with processes.running(tmp_path, 1) as cluster:
         with (cluster.nodes[1].data / "store/MANIFEST-000000").open("wb") as sparse:

@@ -24,6 +24,7 @@ async def test_history_reports_holders_and_how_each_hold_ended():
         assert answer.staleness.applied_index
 
 
+@pytest.mark.slow
 async def test_history_pages_return_every_entry_in_order():
     async with running() as node:
         for name in ("a", "b", "a/b", "c"):
@@ -42,6 +43,7 @@ async def test_history_pages_return_every_entry_in_order():
         assert found == list(whole)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("asked", "message"),
     [

@@ -21,6 +21,7 @@ def request_id(id: bytes) -> pb.RequestId:
 # -- semaphores
 
 
+@pytest.mark.slow
 async def test_semaphore_slots_are_numbered_counted_and_reported_as_shared_holds():
     async with running() as node:
         first = await node.lock("gpu", mode=pb.SLOTS, slots=4, take=3)
@@ -253,6 +254,7 @@ BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
 ]
 
 
+@pytest.mark.slow
 async def test_invalid_semaphore_or_tree_lock_request_is_refused_and_enables_no_new_cluster_feature():
     async with running(machine_version=MODES) as node:
         for method, fields, expected in BAD_INPUT:

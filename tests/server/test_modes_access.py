@@ -4,6 +4,7 @@ import asyncio
 import time
 from typing import Any
 
+import pytest
 from structlog.testing import capture_logs
 
 from lockd.access.admission import Answer, Pending
@@ -112,6 +113,7 @@ async def test_caller_may_request_release_of_any_lock_that_covers_a_name_in_its_
             await ask(node, "Unlock", OPS, token=token)
 
 
+@pytest.mark.slow
 async def test_lock_on_a_parent_prefix_does_not_leak_names_outside_the_callers_allowed_prefixes():
     async with running(auth=AUTH) as node:
         blocker = await token_of(node, "Lock", OPS, name="db/secret", owner="secret owner")

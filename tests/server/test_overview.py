@@ -22,6 +22,7 @@ def token(name: str, *prefixes: str) -> DeclaredToken:
     )
 
 
+@pytest.mark.slow
 async def test_contended_locks_are_listed_with_the_longest_wait_first(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(overview, "ROWS_PER_CHUNK", 2)
 

@@ -69,6 +69,7 @@ async def test_large_waiter_list_is_truncated_but_fully_counted():
         await leave(waiting)
 
 
+@pytest.mark.slow
 async def test_pages_of_a_large_lock_set_contain_every_name():
     async with running(metadata_bytes=65_536) as node:
         wants = [pb.Want(name=f"s/{number:02}") for number in range(64)]

@@ -46,6 +46,7 @@ async def test_only_admins_change_quotas_and_listing_is_filtered_by_caller():
         assert seen == {CI: {"ci/", "ci"}, READER: {"ci/", "c", "db/", "ci", "ops"}}
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("fields", "said"),
     [

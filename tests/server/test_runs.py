@@ -5,6 +5,7 @@ import time
 from typing import Any
 from unittest.mock import patch
 
+import pytest
 from structlog.testing import capture_logs
 
 from lockd.machine.constants import DAY_MS
@@ -135,6 +136,7 @@ BAD_INPUT: list[tuple[str, dict[str, Any], str]] = [
 ]
 
 
+@pytest.mark.slow
 async def test_invalid_run_once_request_is_refused_with_the_field_name_and_changes_nothing():
     async with running() as node:
         await node.call("Lock", **ONCE | {"name": "held"})

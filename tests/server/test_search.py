@@ -53,6 +53,7 @@ def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(search, "ROWS_PER_CHUNK", 2)
 
 
+@pytest.mark.slow
 def test_search_keeps_each_sort_order_across_pages() -> None:
     async def scenario(node: Node) -> None:
         by_owner = sorted(OWNERS, key=OWNERS.__getitem__)
@@ -66,6 +67,7 @@ def test_search_keeps_each_sort_order_across_pages() -> None:
     with_locks(scenario)
 
 
+@pytest.mark.slow
 def test_lock_search_owner_filter_matches_a_user_or_a_host() -> None:
     async def scenario(node: Node) -> None:
         assert await names(node, owner="ada") == ["ci/b/1", "db/main"]
@@ -81,6 +83,7 @@ def test_lock_search_owner_filter_matches_a_user_or_a_host() -> None:
     with_locks(scenario)
 
 
+@pytest.mark.slow
 def test_lock_search_result_shows_the_holder_that_matches_the_filter() -> None:
     async def scenario(node: Node) -> None:
         session = await node.open_session(60_000)
@@ -108,6 +111,7 @@ def test_lock_search_groups_names_by_the_first_path_segment_after_the_prefix() -
     with_locks(scenario)
 
 
+@pytest.mark.slow
 def test_invalid_lock_search_request_is_refused_with_the_field_name() -> None:
     async def scenario(node: Node) -> None:
         bad: list[dict[str, Any]] = [{"order": 9}, {"mode": 9}, {"limit": 1001}, {"prefix": "x" * 513}]
@@ -159,6 +163,7 @@ async def test_lock_search_returns_only_locks_within_the_callers_prefixes() -> N
             assert "secret" not in str(found)
 
 
+@pytest.mark.slow
 def test_lock_search_reports_semaphore_sizes_and_blocking_tree_locks() -> None:
     async def scenario(node: Node) -> None:
         await node.call("SetSize", name="gpu", size=8)

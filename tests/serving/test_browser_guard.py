@@ -8,11 +8,12 @@ import pytest
 from lockd.config import Auth, DeclaredToken
 from tests.gateway.web import serving
 
+pytestmark = pytest.mark.slow
+
 SECRET = "a" * 40
 READER = DeclaredToken(name="reader", role="read", prefixes=("a/",), sha256=hashlib.sha256(SECRET.encode()).digest())
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("headers", "status"),
     [
@@ -47,7 +48,6 @@ async def test_cors_preflight_allows_only_listed_origins() -> None:
         assert "access-control-allow-origin" not in (await http.options("/v1/lock", headers=asked)).headers
 
 
-@pytest.mark.slow
 async def test_http_enforces_the_role_and_prefixes_of_a_token() -> None:
     async with serving(auth=Auth(tokens=(READER,))) as (http, _):
         known = {"Authorization": f"Bearer {SECRET}"}

@@ -44,6 +44,7 @@ def test_nightly_goes_on_after_a_failure_and_reports_each_result_with_its_seed(n
     assert (tmp_path / "mutants.log").read_text().endswith("running suite with NAME=mutants ARGS=\n")
 
 
+@pytest.mark.slow
 def test_parts_together_run_every_suite_once_and_share_one_table(nightly):
     outputs = [nightly("--part", f"{number}/3").output for number in (1, 2, 3)]
     started = STARTED.findall("".join(outputs))

@@ -8,6 +8,8 @@ from lockd.testing import InProcessLockd
 from lockd_client import AsyncLockdClient, ClientClosed
 from lockd_client.errors import LockLost
 
+pytestmark = pytest.mark.slow
+
 
 def test_advancing_the_fake_clock_from_asyncio_triggers_lock_renewals_expiries_and_grants(
     lockd_server, lockd_async_client
@@ -43,7 +45,6 @@ def test_async_lock_wait_ends_when_the_manual_clock_reaches_its_timeout(lockd_se
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_task_that_is_cancelled_leaves_no_waiter_behind(lockd_server, lockd_async_client):
     async def main() -> None:
         await lockd_server.async_client().lock("a").acquire()
@@ -56,7 +57,6 @@ def test_a_task_that_is_cancelled_leaves_no_waiter_behind(lockd_server, lockd_as
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_advancing_the_test_clock_once_lets_all_waiting_asyncio_tasks_get_the_lock_in_order(
     lockd_server, lockd_async_client
 ):
@@ -76,7 +76,6 @@ def test_advancing_the_test_clock_once_lets_all_waiting_asyncio_tasks_get_the_lo
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_async_client_recovers_after_a_partition_heals(lockd_server, lockd_async_client):
     async def main() -> None:
         assert not await lockd_async_client.is_locked("a")
@@ -104,7 +103,6 @@ def test_in_process_server_simulates_lock_loss_and_expiry_inside_an_event_loop(l
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_blocking_and_asyncio_clients_keep_their_locks_when_a_coroutine_advances_the_fake_clock(
     lockd_server, lockd_client, lockd_async_client
 ):
@@ -119,7 +117,6 @@ def test_blocking_and_asyncio_clients_keep_their_locks_when_a_coroutine_advances
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_client_renews_its_locks_while_its_loop_is_not_running(lockd_server):
     with asyncio.Runner() as runner:
         client = AsyncLockdClient()

@@ -7,6 +7,7 @@ from lockd_client.errors import LockLost, NotOwned, OutcomeUnknown, SessionLost,
 from tests.support.eventually import TIMEOUT_S
 
 
+@pytest.mark.slow
 def test_a_client_that_is_cut_off_loses_its_lock_before_anybody_else_gets_it(lockd_server, lockd_client, in_thread):
     lock = lockd_client.lock("a", ttl=30)
     lock.acquire()
@@ -92,6 +93,7 @@ def test_client_call_succeeds_immediately_after_a_simulated_partition_heals(lock
         assert lockd_client.Unlock("a")
 
 
+@pytest.mark.slow
 def test_client_reconnects_without_advancing_the_clock(lockd_server, lockd_client):
     (proxy,) = lockd_server._proxies_of(lockd_client)
     for _ in range(5):
@@ -155,6 +157,7 @@ def test_in_process_server_refuses_to_simulate_a_partition_for_another_servers_c
         lockd_server.partition(stranger)
 
 
+@pytest.mark.slow
 def test_client_detects_a_simulated_lease_expiry_at_its_next_renewal(lockd_server, lockd_client, in_thread):
     lock = lockd_client.lock("a", ttl=30)
     lock.acquire()

@@ -22,7 +22,7 @@ def warnings_in(caplog):
     return [message for message in caplog.messages if WARNING in message]
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", HOLDERS)
 def test_held_lock_without_a_reference_logs_a_warning_before_it_expires(lockd_server, lockd_client, caplog, kind):
     assert HOLDERS[kind](lockd_client).acquire()
@@ -116,7 +116,7 @@ def suspended_in(block):
     return generator
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", BLOCKS)
 def test_generator_that_is_closed_in_the_nodes_thread_releases_its_lock(lockd_server, lockd_client, kind):
     generator = suspended_in(BLOCKS[kind](lockd_client))

@@ -1,10 +1,13 @@
 """Tests that run records and scheduled jobs follow the clock of the in-process node."""
 
 import grpc
+import pytest
 
 from lockd.testing import InProcessLockd
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto.lockd_pb2_grpc import LockServiceStub
+
+pytestmark = pytest.mark.slow
 
 HOUR_S = 3_600
 

@@ -37,6 +37,7 @@ def shared(real: Cluster) -> Iterator[LockdClient]:
         yield client
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reentrant", [False, True])
 def test_existing_client_uses_an_in_process_server_only_while_that_server_runs(shared, reentrant):
     lock, endpoints = shared.lock("stock", 50, reentrant=reentrant), shared.endpoints
@@ -66,6 +67,7 @@ def test_client_partitioned_from_one_test_server_can_reach_the_next_test_server(
             assert lock.lost.is_set()
 
 
+@pytest.mark.slow
 def test_lock_object_from_an_earlier_test_server_cannot_release_a_lock_on_the_next_one(shared):
     with InProcessLockd():
         left = shared.lock("stock")
@@ -79,6 +81,7 @@ def test_lock_object_from_an_earlier_test_server_cannot_release_a_lock_on_the_ne
         assert server.holders("stock")
 
 
+@pytest.mark.slow
 def test_call_left_waiting_by_a_test_does_not_reach_the_real_cluster(shared):
     with ThreadPoolExecutor() as pool, InProcessLockd() as server:
         assert server.client().try_lock("awaited", ttl=TTL_S)
@@ -88,6 +91,7 @@ def test_call_left_waiting_by_a_test_does_not_reach_the_real_cluster(shared):
     assert not shared.is_locked("awaited")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reentrant", [False, True])
 def test_lock_on_a_real_cluster_stays_held_while_its_client_is_redirected_to_a_test_server(shared, reentrant, caplog):
     with shared.lock("staging", TTL_S, reentrant=reentrant) as held:
@@ -139,6 +143,7 @@ def test_copied_and_unpickled_clients_are_redirected_to_the_in_process_server(sh
     assert {(each.endpoints, each.is_locked("copied")) for each in copies} == {(shared.endpoints, False)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("names_endpoint", [False, True])
 def test_client_created_at_import_is_redirected_to_the_in_process_server(names_endpoint, tmp_path, monkeypatch):
     endpoint = f"127.0.0.1:{free_port()}"
@@ -155,6 +160,7 @@ def test_client_created_at_import_is_redirected_to_the_in_process_server(names_e
         assert client.endpoints == (endpoint,)
 
 
+@pytest.mark.slow
 def test_client_created_under_one_test_server_works_with_the_next():
     with InProcessLockd():
         client = LockdClient()
@@ -164,6 +170,7 @@ def test_client_created_under_one_test_server_works_with_the_next():
         assert server.holders("stock")
 
 
+@pytest.mark.slow
 def test_celery_client_uses_the_in_process_server_without_its_production_ca_file(tmp_path):
     app = Celery(broker="memory://", set_as_current=False, fixups=[])
     app.conf.lockd_options = {"endpoints": f"127.0.0.1:{free_port()}", "cacert": tmp_path / "missing.crt"}
@@ -218,6 +225,7 @@ def test_in_process_server_with_capture_false_does_not_redirect_clients(shared):
         assert not server.holders("elsewhere")
 
 
+@pytest.mark.slow
 def test_in_process_server_does_not_reopen_a_closed_client(shared):
     with InProcessLockd():
         shared.close()

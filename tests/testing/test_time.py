@@ -61,6 +61,7 @@ def test_unrenewed_lock_passes_to_the_next_waiter_after_its_ttl(lockd_server, in
     assert waits.result(TIMEOUT_S)
 
 
+@pytest.mark.slow
 def test_waiter_gives_up_when_the_clock_reaches_its_timeout(lockd_server, lockd_client, in_thread):
     lockd_client.lock("a").acquire()
     waits = in_thread(lockd_server.client().lock("a").acquire, timeout=5)

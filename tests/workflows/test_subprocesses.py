@@ -30,35 +30,42 @@ def gone(file: Path) -> bool:
     return not psutil.pid_exists(int(file.read_text()))
 
 
+@pytest.mark.slow
 def test_subprocess_gets_its_input_and_returns_its_exit_status_stdout_and_stderr():
     ended = run("cat; echo $EVENT >&2; exit 3", EVENT="é")
     assert ended == subprocesses.CommandResult(3, '{"type": "new"}', "é\n")
 
 
+@pytest.mark.slow
 def test_long_subprocess_output_is_truncated_to_its_last_64_kib():
     ended = run("seq 100000; exec >&-; sleep 0.1")
     assert (len(ended.stdout), ended.stdout[-7:], ended.status) == (64 * 1024, "100000\n", 0)
 
 
+@pytest.mark.slow
 def test_command_succeeds_without_reading_its_large_input():
     ended = subprocesses.run(["true"], "x" * 1_000_000, {}, wait)
     assert ended.status == 0
 
 
+@pytest.mark.slow
 def test_killed_command_has_the_negative_signal_number_as_status():
     assert run("kill -9 $$").status == -9
 
 
+@pytest.mark.slow
 def test_job_subprocess_with_a_missing_executable_fails_with_the_os_error():
     with pytest.raises(Failed, match="/no/such cannot be started: No such file or directory"):
         subprocesses.run(["/no/such"], "", {}, wait)
 
 
+@pytest.mark.slow
 def test_background_children_of_a_job_subprocess_are_killed_when_it_exits(tmp_path):
     assert run(SLEEPERS.format(tmp_path / "pid") + "echo done").stdout == "done\n"
     assert gone(tmp_path / "pid")
 
 
+@pytest.mark.slow
 def test_stopping_a_job_terminates_its_subprocess(tmp_path):
     def pause(seconds: float) -> None:
         if (tmp_path / "pid").exists() and (tmp_path / "pid").read_text():
@@ -119,6 +126,7 @@ def test_job_subprocess_keeps_running_while_its_lease_is_renewed_and_the_jobs_th
     assert subprocesses.run(["sh", "-c", script], "", {}, blocked).status == 0
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 def test_job_subprocess_in_another_process_group_is_killed_if_its_supervisor_dies(tmp_path):
     script = f"set -m; sleep 1000 & echo $! > {tmp_path}/pid; kill -9 $PPID; wait"
@@ -127,6 +135,7 @@ def test_job_subprocess_in_another_process_group_is_killed_if_its_supervisor_die
     eventually(lambda: not is_alive(int((tmp_path / "pid").read_text())))
 
 
+@pytest.mark.slow
 def test_job_subprocess_that_ends_its_own_helpers_with_kill_0_succeeds():
     assert run("sleep 1000 & trap 'exit 0' TERM; kill 0").status == 0
 
@@ -160,12 +169,14 @@ def test_job_subprocess_whose_child_runs_kill_0_fails_with_its_output():
     assert ended.stdout == "sent\n"
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 def test_background_processes_that_a_job_subprocess_leaves_are_named_in_its_result():
     (leftover,) = run("sleep 1000 &").leftovers
     assert leftover.startswith("`sleep 1000` (pid ")
 
 
+@pytest.mark.slow
 def test_variable_whose_value_is_none_is_removed_from_a_job_subprocess(monkeypatch):
     monkeypatch.setenv("SECRET", "inherited")
     assert run("echo ${SECRET-unset}", SECRET=None).stdout == "unset\n"
@@ -191,6 +202,7 @@ def test_work_of_a_job_subprocess_has_ended_when_its_killed_supervisor_is_report
     assert not is_alive(int(file.read_text()))
 
 
+@pytest.mark.slow
 def test_job_subprocess_that_is_being_terminated_is_killed_when_its_lease_is_cut_short(tmp_path, monkeypatch):
     """A break stops the job and shortens its lease. The stop timeout is endless, so only that can cause SIGKILL."""
     patient = subprocesses._SUPERVISOR.replace("main()", "main.__globals__['STOP_TIMEOUT_S'] = 1e9; main()")
@@ -211,6 +223,7 @@ def test_job_subprocess_that_is_being_terminated_is_killed_when_its_lease_is_cut
     assert cut_short[-1]
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 def test_variable_that_is_withheld_from_a_command_is_withheld_from_its_supervisor(monkeypatch):
     monkeypatch.setenv("HIVE_PASSWORD", "hunter2")

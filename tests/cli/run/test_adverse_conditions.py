@@ -35,6 +35,8 @@ from tests.cli.running import (
 from tests.client.fake_node import Fail, FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
 
+pytestmark = pytest.mark.slow
+
 
 def is_watchdog(process: psutil.Process) -> bool:
     with suppress(psutil.NoSuchProcess):
@@ -54,7 +56,6 @@ def test_a_terminal_that_hangs_up_ends_the_command(node: FakeNode, tmp_path: Pat
     assert not node.holds
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("first", ["", "trap '' HUP; "], ids=["the command ignores it", "both do, as under nohup"])
 def test_command_that_ignores_sighup_holds_the_lock_until_it_exits(node: FakeNode, tmp_path: Path, first: str) -> None:
     end, said = tmp_path / "end", tmp_path / "said"
@@ -78,7 +79,6 @@ def test_hangup_of_the_parent_shell_releases_the_lock_silently(node: FakeNode, t
     assert said.read_text() == ""
 
 
-@pytest.mark.slow
 def test_terminal_hangup_removes_a_waiting_lockd_run_from_the_lock_queue(node: FakeNode, tmp_path: Path) -> None:
     ran, said = tmp_path / "ran", tmp_path / "said"
     with LockdClient(port=node.port) as client:
@@ -91,7 +91,6 @@ def test_terminal_hangup_removes_a_waiting_lockd_run_from_the_lock_queue(node: F
     assert not ran.exists()
 
 
-@pytest.mark.slow
 def test_run_under_nohup_keeps_waiting_after_a_hangup(node: FakeNode, tmp_path: Path) -> None:
     ran, said = tmp_path / "ran", tmp_path / "said"
     with LockdClient(port=node.port) as client:
@@ -105,7 +104,6 @@ def test_run_under_nohup_keeps_waiting_after_a_hangup(node: FakeNode, tmp_path: 
     assert ran.exists()
 
 
-@pytest.mark.slow
 def test_lost_lock_exits_75_after_the_terminal_hangs_up(node: FakeNode) -> None:
     with on_a_terminal(node, *renewing_run(f"trap '' HUP; echo ready; {ENDLESS}")) as terminal:
         terminal.sees("ready")
@@ -114,7 +112,6 @@ def test_lost_lock_exits_75_after_the_terminal_hangs_up(node: FakeNode) -> None:
         assert terminal.ends_with() == 75
 
 
-@pytest.mark.slow
 def test_run_exits_130_if_its_terminal_closes_while_it_waits_for_the_lock(node: FakeNode) -> None:
     with LockdClient(port=node.port) as client:
         client.try_lock("a", ttl=0)
@@ -124,7 +121,6 @@ def test_run_exits_130_if_its_terminal_closes_while_it_waits_for_the_lock(node: 
             assert terminal.ends_with() == 130
 
 
-@pytest.mark.slow
 @pytest.mark.linux
 def test_a_release_that_failed_does_not_change_the_commands_exit_code(node: FakeNode) -> None:
     """The exit code also stays the same if the failure cannot be printed."""
@@ -137,7 +133,6 @@ def test_a_release_that_failed_does_not_change_the_commands_exit_code(node: Fake
 # ---- a terminal that is another's
 
 
-@pytest.mark.slow
 def test_parent_shell_can_read_from_the_terminal_after_lockd_run_exits(node: FakeNode) -> None:
     """A shell without job control does not take it back by itself."""
     script = '"$@"; read x; echo "g"ot "$x"'
@@ -149,7 +144,6 @@ def test_parent_shell_can_read_from_the_terminal_after_lockd_run_exits(node: Fak
         assert terminal.ends_with() == 0
 
 
-@pytest.mark.slow
 def test_command_under_lockd_run_can_read_a_tty_that_is_not_its_controlling_terminal(node: FakeNode) -> None:
     """As under setsid(1), `lockd run` can neither give the terminal to the command nor take it back."""
     here, there = os.openpty()
@@ -164,7 +158,6 @@ def test_command_under_lockd_run_can_read_a_tty_that_is_not_its_controlling_term
     assert not node.holds
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "how",
     [
@@ -216,7 +209,6 @@ def test_run_exits_75_if_another_users_command_outlives_the_lock(node: FakeNode)
         assert "the lock a was lost; setpriv kept running, and has now exited" in stderr
 
 
-@pytest.mark.slow
 def test_run_terminates_a_command_suspended_by_sigstop_if_its_lock_cannot_be_renewed(node: FakeNode) -> None:
     script = f"trap 'exit 0' TERM; echo $$; kill -STOP $$; {ENDLESS}"
     with Started(node, *lockd_run(script, "--ttl", "6", "--grace", "3", "--timeout", "3")) as process:
@@ -231,7 +223,6 @@ def test_run_terminates_a_command_suspended_by_sigstop_if_its_lock_cannot_be_ren
 
 
 @pytest.mark.linux
-@pytest.mark.slow
 @pytest.mark.parametrize("closed", [(0,), (1,), (2,), (0, 1), (0, 1, 2)])
 def test_file_descriptors_closed_for_lockd_run_stay_closed_for_its_command(
     node: FakeNode, closed: tuple[int, ...]
@@ -244,7 +235,6 @@ def test_file_descriptors_closed_for_lockd_run_stay_closed_for_its_command(
 
 @pytest.mark.linux
 @pytest.mark.parametrize("how", ["2>&-", "2>/dev/full"])
-@pytest.mark.slow
 def test_invalid_executable_exits_126_without_a_usable_stderr(node: FakeNode, tmp_path: Path, how: str) -> None:
     program = tmp_path / "program"
     program.write_bytes(b"\x7fELF nonsense")
@@ -265,7 +255,6 @@ def ran_nothing(node: FakeNode, process: Started, expected: int = 130) -> None:
     eventually(lambda: not node.holds)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_signal_while_the_grant_is_in_flight_skips_the_command(node: FakeNode, number: signal.Signals) -> None:
     process_of_it: queue.SimpleQueue[subprocess.Popen[str]] = queue.SimpleQueue()
@@ -295,7 +284,6 @@ def signalled_at(event: str, function: str) -> tuple[str, ...]:
     return run_of(("echo", "ran"), code=SIGNALLED_AT.format(place=(event, function)))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "place",
     [
@@ -312,7 +300,6 @@ def test_signal_between_grant_and_command_start_releases_the_lock(node: FakeNode
         ran_nothing(node, process)
 
 
-@pytest.mark.slow
 def test_signal_during_command_startup_terminates_the_command(node: FakeNode) -> None:
     """The signal goes to the command, so the exit code is 128 + N although the command never ran."""
     with Started(node, *signalled_at("call", "_packed")) as process:
@@ -348,7 +335,6 @@ main()
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "raises"),
     [(ENDLESS, RAISES), ("sleep 60 & wait", RAISES.removesuffix("main()\n") + REST_DIES_LATER)],
@@ -369,7 +355,6 @@ def test_internal_error_ends_the_command_before_the_lock_is_released(node: FakeN
     assert not node.holds
 
 
-@pytest.mark.slow
 def test_failed_release_does_not_mask_an_internal_error(node: FakeNode) -> None:
     node.before.extend([lambda _context: None, Fail(grpc.StatusCode.PERMISSION_DENIED)])
     with Started(node, *run_of(("sh", "-c", ENDLESS), code=RAISES)) as process:
@@ -402,7 +387,6 @@ finally:
 """
 
 
-@pytest.mark.slow
 def test_late_lock_loss_notification_does_not_write_to_a_reused_file_descriptor(node: FakeNode) -> None:
     with Started(node, *run_of(("true",), code=TOLD_LATE)) as process:
         assert process.end() == (0, "1 []\n", "")

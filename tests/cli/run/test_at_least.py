@@ -13,6 +13,8 @@ from tests.cli.running import ENDLESS, ended_by
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
 
+pytestmark = pytest.mark.slow
+
 
 def runs(lockd: InProcessLockd, *arguments: str, **files: Any) -> Process:
     return Process(cast(FakeNode, lockd), "run", *arguments, **files)  # It uses only the endpoint.
@@ -22,7 +24,6 @@ def hold(client: LockdClient, name: str = "job") -> Holder | None:
     return next(iter(client.holders(name)), None)
 
 
-@pytest.mark.slow
 def test_at_least_option_stops_a_host_with_a_late_clock_from_running_the_job_again(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
@@ -56,7 +57,6 @@ def test_lock_is_kept_for_its_minimum_hold_time_even_if_lockd_run_is_killed(
     assert hold(lockd_client)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_run_with_a_minimum_hold_time_keeps_the_lock_if_the_job_is_interrupted(
     lockd_server: InProcessLockd, lockd_client: LockdClient, number: signal.Signals
@@ -68,7 +68,6 @@ def test_run_with_a_minimum_hold_time_keeps_the_lock_if_the_job_is_interrupted(
     assert hold(lockd_client)
 
 
-@pytest.mark.slow
 def test_run_with_the_at_least_option_keeps_all_its_locks_after_the_command_exits(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
@@ -79,7 +78,6 @@ def test_run_with_the_at_least_option_keeps_all_its_locks_after_the_command_exit
     assert len(list(lockd_client.list())) == 2
 
 
-@pytest.mark.slow
 def test_run_stays_alive_for_a_minimum_hold_time_that_is_shorter_than_the_ttl(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
@@ -92,7 +90,6 @@ def test_run_stays_alive_for_a_minimum_hold_time_that_is_shorter_than_the_ttl(
     assert not hold(lockd_client)
 
 
-@pytest.mark.slow
 def test_interrupting_lockd_run_after_its_job_ends_keeps_a_lock_within_its_minimum_hold_time(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
@@ -106,7 +103,6 @@ def test_interrupting_lockd_run_after_its_job_ends_keeps_a_lock_within_its_minim
     assert hold(lockd_client)
 
 
-@pytest.mark.slow
 def test_lockd_run_releases_the_lock_on_exit_if_its_job_outlasted_the_minimum_hold_time(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
@@ -115,7 +111,6 @@ def test_lockd_run_releases_the_lock_on_exit_if_its_job_outlasted_the_minimum_ho
     assert not hold(lockd_client)
 
 
-@pytest.mark.slow
 def test_lockd_run_with_a_minimum_hold_time_waits_for_a_held_lock_if_given_the_wait_option(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
@@ -128,7 +123,6 @@ def test_lockd_run_with_a_minimum_hold_time_waits_for_a_held_lock_if_given_the_w
         assert process.end()[:2] == (0, "done\n")
 
 
-@pytest.mark.slow
 def test_lock_broken_during_the_job_exits_75(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
     with runs(
         lockd_server, "--at-least", "50", "job", "--", "sh", "-c", "echo; read x", stdin=subprocess.PIPE
@@ -143,7 +137,6 @@ def test_lock_broken_during_the_job_exits_75(lockd_server: InProcessLockd, lockd
     assert "the lock job was broken by ann: for a test" in stderr
 
 
-@pytest.mark.slow
 def test_lockd_run_rejects_a_minimum_hold_time_above_the_cluster_limit(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
@@ -157,7 +150,6 @@ def test_lockd_run_rejects_a_minimum_hold_time_above_the_cluster_limit(
     assert not hold(lockd_client)
 
 
-@pytest.mark.slow
 def test_lock_that_is_left_to_expire_does_not_count_as_a_dead_holder(
     lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
@@ -169,7 +161,6 @@ def test_lock_that_is_left_to_expire_does_not_count_as_a_dead_holder(
     assert [lockd_client.history(name).entries[0].end for name in ("job", "function")] == [EventKind.RELEASED] * 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("--lock-delay", "30")], ids=["exited", "waiting"])
 def test_break_of_a_finished_job_neither_waits_nor_warns(
     lockd_server: InProcessLockd, lockd_client: LockdClient, options: tuple[str, ...]

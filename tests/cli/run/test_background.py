@@ -16,7 +16,10 @@ from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.processes import has_ended
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere only the process group is known")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="elsewhere only the process group is known"),
+]
 
 UNTIL_TOLD = "until [ -e $END ]; do sleep 0.05; done"
 WHERE = {
@@ -47,7 +50,6 @@ def says_what_it_waits_for(process: Started) -> str:
     return process.popen.stderr.readline() + process.popen.stderr.readline()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("script", WHERE.values(), ids=WHERE)
 def test_lock_is_held_until_the_last_background_process_exits(node: FakeNode, end: Path, script: str) -> None:
     with Started(node, *renewing_run(f"{script} exit 3")) as process:
@@ -73,7 +75,6 @@ def test_run_with_the_close_option_releases_the_lock_without_waiting_for_backgro
         assert process.end() == (3, "over\n", "")
 
 
-@pytest.mark.slow
 def test_run_releases_the_lock_without_waiting_for_a_daemonized_child(node: FakeNode, end: Path) -> None:
     """A daemon has its own session. A warning says that it keeps running without the lock."""
     with Started(node, *lockd_run(f"setsid sh -c 'echo $$; {UNTIL_TOLD}' & read x; exit 3")) as process:
@@ -89,7 +90,6 @@ def test_run_releases_the_lock_without_waiting_for_a_daemonized_child(node: Fake
         assert " in a separate session, like a daemon" in said
 
 
-@pytest.mark.slow
 def test_run_prints_no_message_about_a_short_lived_background_process(node: FakeNode) -> None:
     """A process counts as short-lived for LEFTOVER_WAIT_S, which is made longer here than any stall."""
     patient = f"from lockd.run import supervisor; supervisor.LEFTOVER_WAIT_S = {TIMEOUT_S / 2}; {MAIN}"
@@ -97,7 +97,6 @@ def test_run_prints_no_message_about_a_short_lived_background_process(node: Fake
         assert process.end() == (4, "", "")
 
 
-@pytest.mark.slow
 def test_run_does_not_wait_for_child_processes_inherited_from_the_shell(node: FakeNode, end: Path) -> None:
     shell = ("sh", "-c", f'({UNTIL_TOLD}) >&- 2>&- & timeout 60 sh -c "{UNTIL_TOLD}" >&- 2>&- & exec "$@"', "sh")
     with Started(node, *shell, *lockd_run("exit 3")) as process:
@@ -115,7 +114,6 @@ def run_with_crash_wait(script: str, seconds: float = 0) -> tuple[str, ...]:
     return run_of(("sh", "-c", script), code=code)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize(
     ("crash", "code"),
@@ -138,7 +136,6 @@ def test_crash_stops_the_processes_that_the_command_left_behind(
     assert not node.holds
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
 def test_background_process_can_finish_by_itself_after_a_crash(node: FakeNode) -> None:
     """For example, it may be mailing the command's log."""
@@ -147,7 +144,6 @@ def test_background_process_can_finish_by_itself_after_a_crash(node: FakeNode) -
     assert not node.holds
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
 @pytest.mark.parametrize(
     ("ending", "code"), [("kill -TERM $$", 143), ("kill -HUP $$", 129), ("kill -INT $$", 130), ("exit 131", 131)]
@@ -162,7 +158,6 @@ def test_background_work_keeps_the_lock_after_a_stopping_signal_to_the_command_a
         assert process.end() == (code, "finished\n", "")
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
 def test_sigxcpu_to_the_whole_group_is_no_crash_and_lets_children_clean_up(node: FakeNode, end: Path) -> None:
     script = f"ulimit -c 0; (trap '' XCPU; echo $$; {UNTIL_TOLD}; echo clean) & wait"
@@ -173,7 +168,6 @@ def test_sigxcpu_to_the_whole_group_is_no_crash_and_lets_children_clean_up(node:
         assert process.end() == (152, "clean\n", "")
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
 def test_forwarded_alarm_is_no_crash_and_lets_children_clean_up(node: FakeNode, end: Path) -> None:
     with Started(node, *lockd_run(f"(trap '' ALRM; echo ready; {UNTIL_TOLD}; echo clean) & wait")) as process:
@@ -184,7 +178,6 @@ def test_forwarded_alarm_is_no_crash_and_lets_children_clean_up(node: FakeNode, 
         assert process.end() == (142, "clean\n", "")
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
 def test_crash_keeps_the_lock_while_ssh_waits_for_remote_work(node: FakeNode, end: Path, tmp_path: Path) -> None:
     (tmp_path / "ssh").symlink_to("/bin/sh")
@@ -199,7 +192,6 @@ def test_crash_keeps_the_lock_while_ssh_waits_for_remote_work(node: FakeNode, en
 # ---- signals, and the loss of the lock
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signal_to_lockd_run_ends_the_commands_background_processes(
     node: FakeNode, end: Path, number: signal.Signals
@@ -212,7 +204,6 @@ def test_signal_to_lockd_run_ends_the_commands_background_processes(
     assert not node.holds
 
 
-@pytest.mark.slow
 def test_ctrl_c_ends_background_processes(node: FakeNode, end: Path) -> None:
     with on_a_terminal(node, "env", f"END={end}", *lockd_run(f"({UNTIL_TOLD}) &")) as terminal:
         terminal.sees("Ctrl-C stops")
@@ -221,7 +212,6 @@ def test_ctrl_c_ends_background_processes(node: FakeNode, end: Path) -> None:
     assert not node.holds
 
 
-@pytest.mark.slow
 def test_lost_lock_kills_background_processes(node: FakeNode, end: Path) -> None:
     script = f"trap '' TERM; timeout 60 sh -c '{UNTIL_TOLD}' & ({UNTIL_TOLD}) & exit 0"
     with Started(node, *renewing_run(script)) as process:
@@ -235,7 +225,6 @@ def test_lost_lock_kills_background_processes(node: FakeNode, end: Path) -> None
         eventually(lambda: all(has_ended(each) for each in left))
 
 
-@pytest.mark.slow
 def test_run_kills_a_child_in_another_process_group_if_the_lock_is_lost(node: FakeNode, end: Path) -> None:
     """This also holds while the command is still running."""
     with Started(node, *renewing_run(f"timeout 60 sh -c 'echo; {UNTIL_TOLD}'")) as process:
@@ -246,7 +235,6 @@ def test_run_kills_a_child_in_another_process_group_if_the_lock_is_lost(node: Fa
         eventually(lambda: all(has_ended(each) for each in everything))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("--close",)], ids=["", "with --close"])
 def test_run_kills_an_awaited_child_in_another_unix_session_if_the_lock_is_lost(
     node: FakeNode, end: Path, options: tuple[str, ...]
@@ -261,7 +249,6 @@ def test_run_kills_an_awaited_child_in_another_unix_session_if_the_lock_is_lost(
         eventually(lambda: all(has_ended(each) for each in everything))
 
 
-@pytest.mark.slow
 def test_run_kills_a_child_in_another_unix_session_that_ignores_sigterm(node: FakeNode, end: Path) -> None:
     """The session's parent exits first, after which the session would look like a daemon."""
     script = f"setsid --wait sh -c 'trap \"\" TERM; echo; {UNTIL_TOLD}'"
@@ -273,7 +260,6 @@ def test_run_kills_a_child_in_another_unix_session_that_ignores_sigterm(node: Fa
         eventually(lambda: all(has_ended(each) for each in everything))
 
 
-@pytest.mark.slow
 def test_lockd_run_gives_child_processes_a_grace_period_to_clean_up_after_the_lock_is_lost(
     node: FakeNode, tmp_path: Path
 ) -> None:
@@ -296,7 +282,6 @@ main()
 """
 
 
-@pytest.mark.slow
 def test_run_waits_for_the_process_group_without_procfs(node: FakeNode, end: Path) -> None:
     with Started(node, *run_of(("sh", "-c", f"({UNTIL_TOLD}) & exit 3"), code=WITHOUT_PROC)) as process:
         assert "sh exited and left the process group " in says_what_it_waits_for(process)
@@ -306,7 +291,6 @@ def test_run_waits_for_the_process_group_without_procfs(node: FakeNode, end: Pat
     assert not node.holds
 
 
-@pytest.mark.slow
 def test_run_forwards_signals_to_children_that_left_the_process_group(node: FakeNode, end: Path) -> None:
     with Started(node, *lockd_run(f"timeout 60 sh -c 'echo; {UNTIL_TOLD}' & wait")) as process:
         process.line()

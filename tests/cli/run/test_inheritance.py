@@ -9,7 +9,7 @@ import pytest
 
 from tests.cli.shell import finish
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the tests read /proc")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="the tests read /proc")]
 
 SUPERVISOR = """
 import signal, subprocess, sys
@@ -49,7 +49,6 @@ def test_run_adds_only_lockd_variables_to_the_commands_environment(sh, variables
     assert environment("lockd run a --slots 2 --") == environment("")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "setup",
     [
@@ -68,7 +67,6 @@ def test_command_under_lockd_run_inherits_signal_state_resource_limits_and_file_
     assert sh.run(f"{after(setup)} lockd run a -- {probe}") == (0, expected, "")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "setup"),
     [
@@ -86,7 +84,6 @@ def test_run_with_forward_to_command_signals_the_command_but_not_its_children(sh
     assert not lockd_server.holders("a")
 
 
-@pytest.mark.slow
 def test_run_with_signal_forwarding_off_still_signals_the_command_on_a_release_request(sh, lockd_client):
     process = sh.start(f"exec lockd run a --forward-to none --when-asked TERM -- {python(SUPERVISOR)}")
     process.stdout.readline()
@@ -95,7 +92,6 @@ def test_run_with_signal_forwarding_off_still_signals_the_command_on_a_release_r
     assert finish(process)[:2] == (0, f"{signal.SIGTERM:d} 0\n")
 
 
-@pytest.mark.slow
 def test_waiting_run_survives_a_checkpoint_signal_to_all_its_processes(sh, lockd_server, lockd_client):
     with lockd_client.lock("a"):
         process = sh.start("exec lockd run a -- echo ran")
@@ -105,7 +101,6 @@ def test_waiting_run_survives_a_checkpoint_signal_to_all_its_processes(sh, lockd
     assert finish(process) == (0, "ran\n", "")
 
 
-@pytest.mark.slow
 def test_watchdog_name_has_no_space_that_would_hide_the_command_from_slurm(sh):
     (name,) = sh.run("lockd run a -- sh -c 'cat /proc/$PPID/comm'")[1].split()
     assert name.startswith("watchdog")

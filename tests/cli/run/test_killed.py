@@ -12,7 +12,7 @@ from tests.cli.shell import Shell, finish
 from tests.support.eventually import eventually
 from tests.support.processes import has_ended, kill_all
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has subreapers")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="only Linux has subreapers")]
 
 WORK = "sh -c 'echo $$ > $0.new; mv $0.new $0; exec sleep 600'"
 """This command writes its process ID to the file that its argument names, and then keeps running."""
@@ -50,13 +50,11 @@ def test_killing_run_kills_all_descendants_but_daemons_before_the_lock_expires(
         kill_all([daemon, *workers])
 
 
-@pytest.mark.slow
 def test_the_command_can_signal_lockd_run_through_its_parent(sh: Shell) -> None:
     script = 'trap "echo forwarded; exit 3" USR1; kill -USR1 $PPID; while :; do sleep 0.05; done'
     assert sh.run(f"lockd run a -- sh -c '{script}'")[:2] == (3, "forwarded\n")
 
 
-@pytest.mark.slow
 def test_if_the_watchdog_is_killed_the_command_dies_and_the_lock_is_released(
     sh: Shell, lockd_client: LockdClient
 ) -> None:

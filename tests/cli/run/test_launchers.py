@@ -77,6 +77,7 @@ def test_launcher_that_the_watchdog_has_killed_is_reported(sh):
     assert "elsewhere with mpirun may still be running" in stderr
 
 
+@pytest.mark.slow
 def test_run_record_around_a_bare_submission_warns_even_with_quiet(sh):
     install(sh, "sbatch", "#!/bin/sh\necho Submitted batch job 7")
     install(sh, "submit", "#!/bin/sh\nsbatch job.sh")

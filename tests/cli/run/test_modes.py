@@ -10,6 +10,8 @@ from tests.cli.shell import Shell, finish
 from tests.support.cluster import running
 from tests.support.eventually import eventually
 
+pytestmark = pytest.mark.slow
+
 JOBS_PER_WORKER = 2
 
 LISTENER = """
@@ -37,7 +39,6 @@ def test_run_passes_semaphore_slot_numbers_in_the_commands_environment(sh: Shell
     assert not list(lockd_client.list())
 
 
-@pytest.mark.slow
 def test_run_accepts_a_lock_handover_ticket_only_once(sh: Shell, lockd_client: LockdClient) -> None:
     ticket = lockd_client.try_lock("export", ttl=600).token
     script = f"lockd run --take-over {ticket} -E 7 -- printenv LOCKD_NAME LOCKD_FENCE"
@@ -48,7 +49,6 @@ def test_run_accepts_a_lock_handover_ticket_only_once(sh: Shell, lockd_client: L
     assert f"ticket {ticket} holds no lock" in stderr
 
 
-@pytest.mark.slow
 def test_run_signals_the_command_once_for_a_waiter_and_once_for_a_release_request(
     sh: Shell, lockd_client: LockdClient
 ) -> None:
@@ -70,7 +70,6 @@ def test_run_signals_the_command_once_for_a_waiter_and_once_for_a_release_reques
     assert finish(waiter) == (0, "next\n", "")
 
 
-@pytest.mark.slow
 def test_nested_lockd_run_is_not_blocked_by_a_pending_prefix_freeze(sh: Shell, lockd_client: LockdClient) -> None:
     job = sh.start("lockd run db/a --slots 2 -- sh -c 'await go; lockd run db/b -- printenv LOCKD_SLOTS'")
     eventually(lambda: lockd_client.is_locked("db/a"))
@@ -81,7 +80,6 @@ def test_nested_lockd_run_is_not_blocked_by_a_pending_prefix_freeze(sh: Shell, l
     assert finish(freeze)[0] == 0
 
 
-@pytest.mark.slow
 def test_no_slot_is_held_twice_while_the_leader_is_killed(tmp_path: Path) -> None:
     workers = [
         "lockd run gpu --slots 5 --take 4 -- sh use gpu",

@@ -41,7 +41,7 @@ def starts(node: FakeNode, script: str, *options: str, trap: str = "") -> Proces
 # ---- how it ends
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "code"), [("exit 0", 0), ("exit 7", 7), ("kill -TERM $$", 143), ("kill -KILL $$", 137)]
 )
@@ -96,6 +96,7 @@ def test_nonblocking_run_skips_the_command_if_the_lock_is_held(node: FakeNode) -
         assert ended(node, "-w", "0", "-E", "9", "a", "--", "echo", "ran")[:2] == (9, "")
 
 
+@pytest.mark.slow
 def test_run_skips_the_command_if_no_node_is_reachable(node: FakeNode) -> None:
     code, stdout, stderr = ended(node, "--timeout", "0.3", "a", "--", "echo", "ran", env={"LOCKD_ENDPOINTS": NOWHERE})
     assert (code, stdout) == (69, "")
@@ -163,6 +164,7 @@ def test_command_that_handles_a_signal_keeps_its_exit_code(node: FakeNode) -> No
         assert process.popen.wait(TIMEOUT_S) == 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_interrupted_wait_leaves_the_queue_and_skips_the_command(node: FakeNode, number: signal.Signals) -> None:
     with LockdClient(port=node.port) as client:
@@ -176,6 +178,7 @@ def test_interrupted_wait_leaves_the_queue_and_skips_the_command(node: FakeNode,
         eventually(lambda: not node.state.waiters)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems do not end the children of what is killed")
 def test_the_command_does_not_outlive_lockd_run(node: FakeNode) -> None:
     with Process(node, "run", "a", "--", "sh", "-c", f"trap '' TERM HUP; echo $$; {ENDLESS}") as process:

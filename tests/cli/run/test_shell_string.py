@@ -15,7 +15,7 @@ def test_skipped_run_performs_no_redirection_and_no_second_command(sh):
     assert sh.run(f"{line}; {line}; cat dump") == (0, "sent\na\n", "")
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shell", "used"),
     [("", "/bin/sh"), ("/bin/false", "/bin/sh"), ("/sbin/nologin", "/bin/sh"), ("/bin/../bin/sh", "/bin/../bin/sh")],

@@ -12,6 +12,8 @@ from tests.cli.running import ENDLESS, on_a_terminal
 from tests.cli.shell import finish
 from tests.support.eventually import eventually
 
+pytestmark = pytest.mark.slow
+
 TIDY = f"ulimit -c 0; trap 'exit 0' TERM INT HUP QUIT XCPU USR1; echo $$; {ENDLESS}"
 """This command prints its process ID, and exits with 0 when it is told to stop."""
 ONCE = "lockd run index --once v1"
@@ -46,7 +48,6 @@ def test_command_that_exits_0_after_a_stopping_signal_is_not_recorded(sh, lockd_
     assert not is_done(lockd_client)
 
 
-@pytest.mark.slow
 def test_command_that_exits_0_after_the_signal_of_when_asked_is_not_recorded(sh, lockd_client):
     process, _ = start(sh, TIDY, f"exec {ONCE} --when-asked USR1")
     lockd_client.ask("index", reason="deploy")
@@ -54,7 +55,6 @@ def test_command_that_exits_0_after_the_signal_of_when_asked_is_not_recorded(sh,
     assert not is_done(lockd_client)
 
 
-@pytest.mark.slow
 def test_trust_exit_code_records_a_command_that_exits_0_after_sigterm(sh, lockd_client):
     process, _ = start(sh, TIDY, f"exec {ONCE} --trust-exit-code")
     process.terminate()
@@ -62,14 +62,12 @@ def test_trust_exit_code_records_a_command_that_exits_0_after_sigterm(sh, lockd_
     assert is_done(lockd_client)
 
 
-@pytest.mark.slow
 def test_run_without_a_record_keeps_exit_code_0_after_sigterm(sh):
     process, _ = start(sh, TIDY, "exec lockd run index")
     process.terminate()
     assert finish(process)[0] == 0
 
 
-@pytest.mark.slow
 def test_sighup_under_nohup_does_not_keep_a_run_from_being_recorded(sh, lockd_client):
     process, pid = start(sh, "echo $$; await end", f"exec nohup {ONCE}")
     for target in process.pid, -int(pid):
@@ -79,7 +77,6 @@ def test_sighup_under_nohup_does_not_keep_a_run_from_being_recorded(sh, lockd_cl
     assert is_done(lockd_client)
 
 
-@pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.parametrize("fate", [signal.SIGCONT, signal.SIGSTOP], ids=["runs", "lags"])
 def test_signal_to_all_processes_during_the_wait_does_not_count_against_the_run(sh, lockd_client, fate):
@@ -98,7 +95,6 @@ def test_signal_to_all_processes_during_the_wait_does_not_count_against_the_run(
     assert is_done(lockd_client)
 
 
-@pytest.mark.slow
 @pytest.mark.linux
 def test_command_does_not_start_if_its_witness_was_killed_during_the_wait(sh, lockd_client):
     with lockd_client.lock("index"):
@@ -109,7 +105,6 @@ def test_command_does_not_start_if_its_witness_was_killed_during_the_wait(sh, lo
     assert not is_done(lockd_client)
 
 
-@pytest.mark.slow
 @pytest.mark.linux
 def test_work_is_killed_with_its_witness(sh, lockd_client):
     process, _ = start(sh, TIDY)
@@ -120,7 +115,6 @@ def test_work_is_killed_with_its_witness(sh, lockd_client):
     assert not lockd_client.is_locked("index")
 
 
-@pytest.mark.slow
 @pytest.mark.linux
 def test_work_that_exits_0_before_the_death_of_its_witness_is_noticed_is_not_recorded(sh, lockd_client):
     process, pid = start(sh, TIDY)
@@ -135,7 +129,6 @@ def test_work_that_exits_0_before_the_death_of_its_witness_is_noticed_is_not_rec
     assert not is_done(lockd_client)
 
 
-@pytest.mark.slow
 @pytest.mark.linux
 def test_work_with_a_trusted_exit_code_outlives_its_witness(sh, lockd_client):
     process, _ = start(sh, "echo started; await end", f"exec {ONCE} --trust-exit-code")
@@ -154,14 +147,12 @@ os.register_at_fork(after_in_child=lambda: os.kill(os.getpid(), signal.SIGXCPU))
 """
 
 
-@pytest.mark.slow
 def test_signal_that_reaches_the_helpers_as_they_start_does_not_count_against_the_run(sh, lockd_client):
     (sh.folder / "sitecustomize.py").write_text(SIGNALS_NEW_PROCESSES)
     assert sh.run(f"ulimit -c 0; exec env PYTHONPATH=.:{FOLDERS} {ONCE} -- echo ran") == (0, "ran\n", "")
     assert is_done(lockd_client)
 
 
-@pytest.mark.slow
 @pytest.mark.linux
 def test_signal_after_the_start_counts_although_the_witness_lags(sh, lockd_client):
     process, pid = start(sh, TIDY)
@@ -173,7 +164,6 @@ def test_signal_after_the_start_counts_although_the_witness_lags(sh, lockd_clien
     assert not is_done(lockd_client)
 
 
-@pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.parametrize(("end", "code"), [("exit 3", 3), pytest.param("kill -9 $$", 137, marks=pytest.mark.slow)])
 def test_run_whose_background_process_fails_is_not_recorded(sh, lockd_client, end, code):
@@ -184,7 +174,6 @@ def test_run_whose_background_process_fails_is_not_recorded(sh, lockd_client, en
     assert not is_done(lockd_client)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "script",
     [
@@ -200,7 +189,6 @@ def test_run_is_recorded_although_a_helper_of_its_script_fails(sh, lockd_client,
     assert is_done(lockd_client)
 
 
-@pytest.mark.slow
 @pytest.mark.linux
 def test_run_waits_for_background_work_in_a_pid_namespace_with_a_foreign_proc(sh, lockd_client):
     unshare = "unshare --map-root-user --pid --fork"
@@ -217,7 +205,6 @@ def test_run_waits_for_background_work_in_a_pid_namespace_with_a_foreign_proc(sh
 # ---- work without retries
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("target", "is_final"), [("lockd run", False), ("the command's group", True)])
 def test_stopped_work_is_repeated_only_if_the_signal_reached_lockd_run(sh, lockd_client, target, is_final):
     process, pid = start(sh, TIDY, f"exec {ONCE} --no-retry")
@@ -232,7 +219,6 @@ def customized(sh, code, option="--no-retry"):
     return f"exec env PYTHONPATH=.:{FOLDERS} {ONCE} {option} --ttl 1h"
 
 
-@pytest.mark.slow
 def test_work_is_repeated_if_a_shutdown_reaches_it_before_lockd_run(sh, lockd_client):
     process, pid = start(sh, TIDY, customized(sh, "from lockd.run import signals; signals.SPREAD_S = 600"))
     os.killpg(int(pid), signal.SIGTERM)
@@ -263,14 +249,12 @@ LockdClient.record_failure = record_after_outage
 """This makes each of the first tries to record a failure seem to time out after a minute."""
 
 
-@pytest.mark.slow
 def test_final_failure_is_recorded_after_an_outage_of_several_minutes(sh, lockd_client):
     process, _ = start(sh, "exit 3", customized(sh, LONG_OUTAGE.format(minutes=3)))
     assert finish(process)[0] == 3
     assert lockd_client.run_record("index", "v1").is_final
 
 
-@pytest.mark.slow
 def test_signal_ends_a_long_wait_to_record_a_failure(sh):
     process, _ = start(sh, "exit 3", customized(sh, LONG_OUTAGE.format(minutes=None)))
     process.terminate()
@@ -294,7 +278,6 @@ LockdClient.record_failure = fail
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("option", ["", "--no-retry"])
 def test_exit_code_is_kept_if_the_lease_ends_while_the_failure_is_being_recorded(sh, option):
     process, _ = start(sh, "exit 3", customized(sh, ENDLESS_OUTAGE.format(ends_lease=True), option))
@@ -304,7 +287,6 @@ def test_exit_code_is_kept_if_the_lease_ends_while_the_failure_is_being_recorded
     assert "before sh exited" not in stderr
 
 
-@pytest.mark.slow
 def test_first_signal_ends_the_wait_to_record_a_failure_that_is_not_final(sh):
     process, _ = start(sh, "exit 3", customized(sh, ENDLESS_OUTAGE.format(ends_lease=False), option=""))
     process.terminate()
@@ -326,7 +308,6 @@ signals.RECORDING_PROTECTED_S = 1
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "option", "method", "expected"),
     [
@@ -358,7 +339,6 @@ sys.meta_path.insert(0, Replaced())
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("end", "code"), [("succeeds", 0), ("fails", 3), ("is broken", 75), ("is done", 0), ("times out", 1)]
 )
@@ -388,7 +368,6 @@ def test_run_imports_nothing_after_its_wait_has_begun(sh, lockd_server, lockd_cl
 # ---- Ctrl-C
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "step",
     [
@@ -410,7 +389,6 @@ def test_ctrl_c_stops_the_script_that_called_lockd_run(sh, lockd_server, shell, 
     assert not (sh.folder / "next").exists()
 
 
-@pytest.mark.slow
 def test_script_goes_on_if_its_command_handles_ctrl_c_and_succeeds(sh, lockd_server):
     step = f"{sh.folder}/bin/lockd run a -- sh -c 'trap \"exit 0\" INT; echo ready; {ENDLESS}'"
     with on_a_terminal(lockd_server, "bash", "-c", f"{step}; exit 7") as terminal:
@@ -419,7 +397,6 @@ def test_script_goes_on_if_its_command_handles_ctrl_c_and_succeeds(sh, lockd_ser
         assert terminal.ends_with() == 7
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("inner", ["", "lockd run inner --"], ids=["directly", "below a nested run"])
 def test_command_that_exits_0_after_ctrl_c_is_not_recorded(sh, lockd_server, lockd_client, inner):
     (sh.folder / "job").write_text(f"trap 'exit 0' INT; echo ready; {ENDLESS}")

@@ -16,6 +16,8 @@ from tests.client.adapters.peers import redis_server
 from tests.support.eventually import TIMEOUT_S
 from tests.support.interrupting import handling, interrupted_at
 
+pytestmark = pytest.mark.slow
+
 PACKAGE = str(Path(distributed_lock.__file__).parent)
 LINES_MIN = 50  # lines of the module that run to acquire and release
 

@@ -11,6 +11,8 @@ from lockd_client.distributed_lock.choice import CHOICE
 from tests.client.adapters.distributed_lock_user import User
 from tests.support.client_time import LONG_TTL_S
 
+pytestmark = pytest.mark.slow
+
 
 def test_lock_passes_from_one_process_to_another_only_after_its_release(tmp_path, lockd_server, lockd_client):
     file = tmp_path / "locking.yml"

@@ -14,6 +14,8 @@ from tests.support.cluster import running
 from tests.support.ports import free_port
 from tests.support.proxy import Proxy
 
+pytestmark = pytest.mark.slow
+
 FILE = {"type": "file"}
 
 
@@ -33,7 +35,6 @@ def refused(kind: str, **config: Any) -> str:
     return text
 
 
-@pytest.mark.slow
 def test_distributed_lock_does_not_try_the_next_backend_after_a_lockd_auth_or_tls_error(tmp_path: Path) -> None:
     with running(tmp_path, 1, tls="none") as cluster:
         cacert, endpoints = str(cluster.secured.authority.ca), cluster.endpoints()
@@ -57,7 +58,6 @@ def test_wrong_redis_password_raises_instead_of_falling_back_to_another_backend(
         assert "password" in refused("redis", host=HOST, port=peer.port, username="u", password="wrong")
 
 
-@pytest.mark.slow
 def test_redis_tls_mismatch_raises_without_fallback(tmp_path: Path) -> None:
     """A lockd node stands in for the TLS server. The client never gets far enough to notice."""
     with running(tmp_path, 1, tls="none") as cluster:

@@ -12,6 +12,8 @@ from tests.client.adapters.peers import Peer
 from tests.support.cluster import Cluster
 from tests.support.examples import examples
 
+pytestmark = pytest.mark.slow
+
 THREE = "db1:2080,db2:2080,db3:2080"
 
 

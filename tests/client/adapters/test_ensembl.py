@@ -67,6 +67,7 @@ def test_ensembl_lock_reports_its_type_client_and_resource(locker: ResourceLocke
     assert locker.get_locks() == [lock]
 
 
+@pytest.mark.slow
 def test_read_locks_are_shared_and_have_distinct_ids(locker: ResourceLocker) -> None:
     locks = [locker.lock(name, DB, "read") for name in (ANN, BOB, ANN)]
     assert ids(locker.get_locks(resource_uri=DB)) == sorted(set(ids(locks)))
@@ -74,7 +75,7 @@ def test_read_locks_are_shared_and_have_distinct_ids(locker: ResourceLocker) -> 
     assert ids(locker.get_locks()) == ids(locks[1:])
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize(("first", "second"), [("write", "read"), ("read", "write"), ("write", "write")])
 @pytest.mark.parametrize("who", [ANN, BOB])
 def test_conflict_with_a_write_lock_raises_without_waiting(
@@ -94,6 +95,7 @@ def test_conflict_with_a_write_lock_raises_without_waiting(
     assert locker.lock(who, DB, second).resource_lock_id > lock.resource_lock_id
 
 
+@pytest.mark.slow
 def test_conflict_error_lists_three_blockers_and_counts_the_rest(locker: ResourceLocker) -> None:
     for _ in range(5):
         locker.lock(ANN, DB, "read")
@@ -101,6 +103,7 @@ def test_conflict_error_lists_three_blockers_and_counts_the_rest(locker: Resourc
         locker.lock(BOB, DB, "write")
 
 
+@pytest.mark.slow
 def test_ensembl_lock_can_be_released_by_id_from_another_resource_locker(locker: ResourceLocker, url: str) -> None:
     first, second = locker.lock(ANN, DB, "read"), locker.lock(ANN, DB, "read")
     with ResourceLocker(url) as another:
@@ -110,6 +113,7 @@ def test_ensembl_lock_can_be_released_by_id_from_another_resource_locker(locker:
     assert locker.get_lock(first.resource_lock_id) is None
 
 
+@pytest.mark.slow
 def test_unlocking_an_unknown_lock_raises_value_error_and_changes_nothing(locker: ResourceLocker) -> None:
     lock, other = locker.lock(ANN, DB, "write"), locker.lock(ANN, "another", "write")
     locker.unlock(lock)
@@ -135,6 +139,7 @@ def test_ensembl_lock_has_no_ttl_and_stays_held_after_its_resource_locker_closes
         another.unlock(lock)
 
 
+@pytest.mark.slow
 def test_ensembl_locker_lists_only_locks_that_match_every_filter(locker: ResourceLocker) -> None:
     a_read, a_write = locker.lock(ANN, DB, "read"), locker.lock(ANN, "another", "write")
     b_read = locker.lock(BOB, DB, "read")
@@ -162,6 +167,7 @@ def test_ensembl_locker_lists_only_locks_that_match_every_filter(locker: Resourc
         locker.get_locks(client=ANN)  # type: ignore[call-arg]  # else a slip of the pen would list everything
 
 
+@pytest.mark.slow
 def test_ensembl_locker_lists_all_locks_clients_and_resources_when_results_are_paginated(
     locker: ResourceLocker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -209,6 +215,7 @@ def test_ensembl_locker_accepts_a_client_name_and_resource_uri_of_maximum_length
 # ---- other holds on the same names
 
 
+@pytest.mark.slow
 def test_ensembl_locker_respects_and_lists_locks_taken_with_the_native_client(
     locker: ResourceLocker, client: LockdClient
 ) -> None:
@@ -235,6 +242,7 @@ def test_ensembl_locker_ignores_an_invalid_creation_time_in_lock_metadata(
     assert abs(lock.created - datetime.now(UTC).replace(tzinfo=None)) < timedelta(seconds=60)
 
 
+@pytest.mark.slow
 def test_ensembl_locker_lists_a_multi_name_lock_as_one_lock_per_name_with_the_same_id(
     locker: ResourceLocker, client: LockdClient
 ) -> None:
@@ -250,6 +258,7 @@ def test_ensembl_locker_lists_a_multi_name_lock_as_one_lock_per_name_with_the_sa
         assert found.resource == locks[0].resource
 
 
+@pytest.mark.slow
 def test_read_lock_is_refused_while_a_writer_waits(locker: ResourceLocker, client: LockdClient) -> None:
     lock = locker.lock(ANN, DB, "read")
     writer = client.lock(DB, ttl=60)
@@ -266,6 +275,7 @@ def test_read_lock_is_refused_while_a_writer_waits(locker: ResourceLocker, clien
 # ---- clients and resources
 
 
+@pytest.mark.slow
 def test_ensembl_locker_creates_fetches_lists_and_deletes_clients(locker: ResourceLocker) -> None:
     ann, bob = locker.get_client(ANN), locker.get_client(BOB)
     assert (ann.name, ann.to_dict()) == (ANN, {"client_id": ann.client_id, "name": ANN})
@@ -283,6 +293,7 @@ def test_ensembl_locker_creates_fetches_lists_and_deletes_clients(locker: Resour
             locker.delete_client(gone)
 
 
+@pytest.mark.slow
 def test_resources_can_be_created_fetched_listed_and_deleted(locker: ResourceLocker) -> None:
     first, second = locker.get_resource(DB), locker.get_resource(ANN)
     assert (first.uri, first.to_dict()) == (DB, {"resource_id": first.resource_id, "uri": DB})
@@ -299,6 +310,7 @@ def test_resources_can_be_created_fetched_listed_and_deleted(locker: ResourceLoc
             locker.delete_resource(gone)
 
 
+@pytest.mark.slow
 def test_client_or_resource_with_active_locks_cannot_be_deleted(locker: ResourceLocker) -> None:
     """Otherwise a listing would find a lock without a client."""
     lock = locker.lock(ANN, DB, "read")
@@ -385,6 +397,7 @@ def test_ensembl_lock_is_released_if_the_client_and_resource_registry_is_full(tm
         eventually(lambda: locker.get_locks() == [])
 
 
+@pytest.mark.slow
 def test_ensembl_lock_error_under_a_frozen_prefix_names_the_prefix_and_reason(locker: ResourceLocker, url: str) -> None:
     with LockdClient(url.removeprefix("lockd://")) as client:
         token = client.freeze("mysql://", reason="disk swap", owner="ops")

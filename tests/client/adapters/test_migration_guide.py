@@ -18,6 +18,8 @@ from tests.support.cluster import Cluster, running
 from tests.support.examples import examples, section
 from tests.support.ports import free_port
 
+pytestmark = pytest.mark.slow
+
 PAGE = "clients/migrating.md"
 NODES = '"db1:2080", "db2:2080", "db3:2080"'
 
@@ -64,7 +66,6 @@ def test_examples_for_migrating_from_go_lockd_hold_the_lock_while_their_work_run
     assert held == [True, True]
 
 
-@pytest.mark.slow
 def test_go_lockd_example_cluster_file_is_valid() -> None:
     (text,) = re.findall(r"```yaml\n(.*?)```", section(PAGE, "The Go lockd"), re.DOTALL)
     cluster = parse(dedent(text), "cluster.yml")

@@ -59,6 +59,7 @@ def test_lock_is_held_inside_its_block_and_released_afterwards(side: Side) -> No
     assert (lock.locked(), lock.owned(), lock.local.token) == (False, False, None)
 
 
+@pytest.mark.slow
 def test_second_redis_lock_object_cannot_acquire_a_held_lock(side: Side) -> None:
     other = side.lock(timeout=30)
     with side.lock(timeout=30):
@@ -98,6 +99,7 @@ def test_operations_on_an_unheld_lock_raise_lock_error(side: Side) -> None:
     check_not_held(lock, LockError)
 
 
+@pytest.mark.slow
 def test_lock_expires_after_its_timeout(side: Side) -> None:
     lock, other = side.lock(timeout=SHORT_TTL_S), side.lock(timeout=30)
     assert lock.acquire()
@@ -138,6 +140,7 @@ def test_extend_adds_to_the_remaining_ttl(side: Side) -> None:
         assert 6000 - TIMEOUT_S < side.remaining() <= 6000
 
 
+@pytest.mark.slow
 def test_extend_succeeds_if_the_new_ttl_is_below_a_nodes_minimum(timed_side: TimedSide) -> None:
     with timed_side.lock(timeout=SHORT_TTL_S) as lock:
         timed_side.pass_time(0.35)
@@ -152,6 +155,7 @@ def test_reacquire_resets_the_ttl(side: Side) -> None:
         assert 1000 - TIMEOUT_S < side.remaining() <= 1000
 
 
+@pytest.mark.slow
 def test_an_extended_lock_outlives_its_timeout(timed_side: TimedSide) -> None:
     lock = timed_side.lock(timeout=SHORT_TTL_S)
     with lock:
@@ -172,6 +176,7 @@ def test_extend_and_reacquire_raise_for_a_lock_without_a_timeout(side: Side, tim
         assert lock.owned()
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("token", ["worker 7", b"worker 7", b"\xff\x00%2f"])
 def test_redis_lock_can_be_released_by_another_instance_with_its_custom_owner_token(
     side: Side, token: bytes | str
@@ -242,6 +247,7 @@ def test_another_thread_can_release_only_if_thread_local_is_false(side: Side) ->
         in_another_thread(lock.release)
 
 
+@pytest.mark.slow
 def test_threads_that_share_a_redis_lock_object_exclude_each_other(side: Side) -> None:
     lock = side.lock(timeout=30, sleep=0.01)
     inside: list[int] = []

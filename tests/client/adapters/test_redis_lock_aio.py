@@ -262,6 +262,7 @@ def test_lost_lock_does_not_mask_an_exception_from_the_block(run_ours: Run) -> N
     run_ours(body)
 
 
+@pytest.mark.slow
 def test_async_redis_lock_is_renewed_only_if_it_has_no_timeout(run_ours: Run) -> None:
     async def body(make: Make) -> None:
         async with make(timeout=3600) as lock:

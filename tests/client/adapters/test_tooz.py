@@ -22,6 +22,8 @@ from lockd_client.tooz_driver import LockdDriver, LockdLock
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import TIMEOUT_S, eventually
 
+pytestmark = pytest.mark.slow
+
 
 def stand_in(driver: str, name: str) -> None:
     """Registers a stub of another driver, whose class tooz's tests refer to, so that its library is not needed."""
@@ -85,14 +87,12 @@ def check_passed(result: unittest.TestResult) -> None:
     assert [reason for _, reason in result.skipped] == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", LOCKS)
 def test_tooz_driver_passes_the_upstream_lock_tests(result_of: Callable[[str], unittest.TestResult], name: str) -> None:
     check_passed(result_of(name))
 
 
 @pytest.mark.parametrize("name", ELECTIONS)
-@pytest.mark.slow_but_first
 def test_tooz_driver_passes_the_upstream_election_tests(
     result_of: Callable[[str], unittest.TestResult], monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
@@ -109,7 +109,6 @@ def done(*_: object) -> "coordination.CoordinatorResult[None]":
 
 
 @pytest.mark.parametrize("name", GROUPS)
-@pytest.mark.slow_but_first
 def test_upstream_tooz_group_tests_are_skipped_as_not_implemented(
     result_of: Callable[[str], unittest.TestResult], name: str
 ) -> None:
@@ -254,7 +253,6 @@ def test_heartbeat_reports_a_lost_lock_once(coordinator: LockdDriver, client: Lo
         assert not lost.release()
 
 
-@pytest.mark.slow
 def test_tooz_lock_is_renewed_automatically_without_heartbeat_calls(url: str, client: LockdClient) -> None:
     with started(url, lock_timeout=2) as coordinator, coordinator.get_lock(b"quiet") as lock:
         assert eventually(lambda: client.holders("tooz/locks/quiet")[0].age > 3)
@@ -273,7 +271,6 @@ def test_stopping_a_tooz_coordinator_releases_its_locks_and_group_leadership(url
     assert list(client.list("ended/")) == []
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
 def test_tooz_coordinator_can_be_stopped_while_the_cluster_is_down(tmp_path: Path) -> None:
     with running(tmp_path, 1) as cluster:

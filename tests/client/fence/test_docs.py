@@ -18,6 +18,8 @@ from tests.client.fence.resources import put_to_asgi
 from tests.support.cluster import running
 from tests.support.examples import examples
 
+pytestmark = pytest.mark.slow
+
 _DJANGO, SQL, FILE, REQUEST, SERVICE, STRICT, ERRORS, SLOT = examples("locks/fencing.md")
 
 
@@ -70,7 +72,6 @@ def test_documented_fencing_examples_record_the_token_in_sql_write_a_file_and_se
     assert names["sent"] == [{"Lockd-Fence": f"nightly-report {names['token']}"}]
 
 
-@pytest.mark.slow
 def test_service_example_rejects_a_stale_token(names: dict[str, Any]) -> None:
     *imports, wrapped, _comment, added = SERVICE.strip().split("\n")
     exec("\n".join(imports), names)
@@ -84,7 +85,6 @@ def test_service_example_rejects_a_stale_token(names: dict[str, Any]) -> None:
     assert asyncio.run(put_to_asgi(app.guarded, {}))[0] == 428
 
 
-@pytest.mark.slow
 def test_error_handler_example_returns_409_for_a_stale_token(names: dict[str, Any]) -> None:
     names["app"] = Application()
     exec(ERRORS, names)

@@ -98,6 +98,7 @@ def test_corrupt_fencing_token_file_fails_every_token_check(path, mark, content)
     assert mark.read_bytes() == content
 
 
+@pytest.mark.slow
 def test_any_corrupted_byte_or_truncation_of_the_fencing_token_file_is_detected(path, mark):
     FileFence(path).check(123456)
     whole = mark.read_bytes()
@@ -235,6 +236,7 @@ def run(program: str, path: Path) -> "subprocess.Popen[str]":
     return subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT)
 
 
+@pytest.mark.slow
 def test_killed_writer_releases_its_file_lock_and_its_fencing_token_stays_recorded(path):
     program = """
         with fence.write(7):

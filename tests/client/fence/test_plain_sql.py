@@ -152,6 +152,7 @@ both_directions = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.slow_but_first
 @both_directions
 @pytest.mark.parametrize("database", DATABASES, indirect=True)
 @pytest.mark.parametrize("creator", ["page", "SqlFence"])

@@ -268,6 +268,7 @@ def test_wrapper_that_only_forwards_connection_is_fenced_like_its_session(sqlite
             FENCE.check(wrapper, name, 6)
 
 
+@pytest.mark.slow
 def test_without_sqlalchemy_the_error_names_the_extra():
     program = "import sys; sys.modules['sqlalchemy'] = None; import lockd_client.fence.sql"
     run = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, cwd=ROOT, check=False)

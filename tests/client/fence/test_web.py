@@ -26,6 +26,7 @@ names = st.text(st.characters(exclude_categories=["Cc", "Cs"]), min_size=1, max_
 fences = st.builds(Fence, names, st.integers(1, 2**53 - 1), st.booleans())
 
 
+@pytest.mark.slow
 @given(st.lists(fences, min_size=1, max_size=8, unique_by=lambda fence: fence.name))
 def test_fencing_token_header_round_trips_and_is_printable_ascii(holds):
     value = header(*holds)[HEADER]

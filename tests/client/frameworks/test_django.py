@@ -243,6 +243,7 @@ def test_lock_of_an_adapter_that_ends_inside_a_transaction_warns(adapter: str, c
     assert caplog.text.count(f"{name!r} was released before the transaction") == 1
 
 
+@pytest.mark.slow
 def test_unique_task_that_is_queued_and_revoked_in_a_transaction_does_not_warn(caplog, monkeypatch) -> None:
     monkeypatch.setattr("lockd_client._sync.early_release._warned_names", set())
     app = Celery(broker="memory://", set_as_current=False, fixups=[])
@@ -303,8 +304,8 @@ REQUESTS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", REQUESTS, ids=str)
-@pytest.mark.slow_but_first
 def test_transaction_holds_both_of_two_overlapping_locks(other, first):
     for second in REQUESTS:
         with transaction.atomic():
@@ -337,6 +338,7 @@ def test_upgrade_that_times_out_keeps_the_shared_lock(server, other):
         assert len(server.holders("a")) == 2
 
 
+@pytest.mark.slow
 def test_first_of_two_shared_lock_upgrades_waits_and_the_second_raises_deadlock_error(other):
     def read_then_write():
         with atomic_lock("a", shared=True), atomic_lock("a"):
@@ -502,6 +504,7 @@ def test_django_command_with_a_short_minimum_hold_time_returns_only_after_releas
     assert not server.holders(COMMAND_LOCK)
 
 
+@pytest.mark.slow
 def test_django_migrate_takes_no_lock_with_the_plan_check_or_no_lock_option(other: LockdClient) -> None:
     with other.lock(f"django/migrate/{connection.settings_dict['NAME']}"):
         for option in ("--plan", "--check", "--no-lock"):

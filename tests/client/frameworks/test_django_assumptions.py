@@ -12,6 +12,8 @@ import pytest
 
 from tests.support.eventually import TIMEOUT_S
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import contextlib, json, sys, unittest
 import django
@@ -67,7 +69,6 @@ def seen(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[object]]:
     return dict(json.loads(subprocess.check_output(program, timeout=TIMEOUT_S)))
 
 
-@pytest.mark.slow
 def test_atomic_block_ends_through_the_methods_of_the_connection_object(seen: dict[str, list[object]]) -> None:
     assert (seen["commit"], seen["rollback"]) == (["commit", "on_commit"], ["rollback"])
 

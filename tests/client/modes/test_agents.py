@@ -38,6 +38,7 @@ def test_deadlock_is_found_across_kinds_of_locks(lockd_server, client, other, in
     waiting.result(TIMEOUT_S)
 
 
+@pytest.mark.slow
 def test_reentrant_lock_holder_can_take_another_lock_under_a_pending_prefix_freeze(
     lockd_server, client, other, in_thread
 ):
@@ -74,6 +75,7 @@ async def test_pool_thread_can_wait_for_a_lock_that_its_previous_job_took(lockd_
     assert await waiting
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.parametrize("run", [asyncio.to_thread, anyio.to_thread.run_sync])
 async def test_thread_pool_job_that_waits_for_a_lock_it_already_holds_raises_deadlock_error(client, run):
@@ -85,7 +87,7 @@ async def test_thread_pool_job_that_waits_for_a_lock_it_already_holds_raises_dea
         await run(job)
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.parametrize("run", [asyncio.to_thread, anyio.to_thread.run_sync])
 @pytest.mark.parametrize("same_object", [False, True])
@@ -104,6 +106,7 @@ async def test_pool_job_cannot_reenter_a_lock_that_an_earlier_job_took(client, r
     assert caplog.text.count("cannot re-enter a lock that an earlier job acquired") == 1
 
 
+@pytest.mark.slow
 def test_multiprocessing_thread_pool_job_can_reenter_only_its_own_lock(client):
     def reenter():
         with second, first:
@@ -117,6 +120,7 @@ def test_multiprocessing_thread_pool_job_can_reenter_only_its_own_lock(client):
         assert pool.apply(reenter)
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_task_cancelled_while_taking_over_a_lock_can_then_acquire_it_without_a_deadlock_error(lockd_server):
     async with lockd_server.async_client() as client:
@@ -132,6 +136,7 @@ async def test_task_cancelled_while_taking_over_a_lock_can_then_acquire_it_witho
             assert lock.token > ticket
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.parametrize("same_object", [False, True])
 async def test_abandoned_async_generator_causes_no_deadlock(lockd_server, same_object):
@@ -155,6 +160,7 @@ async def test_abandoned_async_generator_causes_no_deadlock(lockd_server, same_o
             assert again.owned
 
 
+@pytest.mark.slow
 def test_lock_held_by_an_abandoned_generator_can_be_acquired_again_without_a_deadlock(client, request):
     def rows(_cycle):
         with client.lock("a"):

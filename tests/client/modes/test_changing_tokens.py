@@ -60,6 +60,7 @@ def test_lease_renewal_refused_during_a_lock_conversion_is_retried_by_the_next_c
         assert [response.outcome for response in faults.responses("renew")] == [NOT_HELD, RENEWED]
 
 
+@pytest.mark.slow
 def test_request_to_release_a_lock_reaches_a_holder_that_keeps_upgrading_and_downgrading_it(client, other, monkeypatch):
     def convert_and_ask(*arguments):
         assert lock.convert([("index", not lock.names[0][1])])

@@ -103,6 +103,7 @@ def test_closing_the_client_does_not_report_released_locks_or_those_without_a_tt
     assert (released.lost.is_set(), endless.lost.is_set(), endless.owned) == (False, False, True)
 
 
+@pytest.mark.slow
 def test_closing_the_client_cancels_a_wait_in_the_session_of_a_held_reentrant_lock(
     client, other, lockd_server, in_thread
 ):

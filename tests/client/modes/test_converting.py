@@ -18,7 +18,7 @@ from lockd_client._holds.lock_items import common_items
 from tests.client.modes.faults import held
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("lease", ["own", "none", "session", "reentrant"])
 def test_lock_stays_held_with_a_higher_fencing_token_after_each_upgrade_or_downgrade(lockd_server, client, lease):
     options = {"none": {"ttl": 0}, "session": {"session": client.open_session()}, "reentrant": {"reentrant": True}}
@@ -41,6 +41,7 @@ def test_lock_stays_held_with_a_higher_fencing_token_after_each_upgrade_or_downg
     assert not client.is_locked("a")
 
 
+@pytest.mark.slow
 def test_shared_lock_upgrade_fails_and_keeps_the_lock_if_another_reader_holds_it(client, other):
     with client.lock("a", shared=True) as lock, other.lock("a", shared=True):
         token = lock.token
@@ -48,6 +49,7 @@ def test_shared_lock_upgrade_fails_and_keeps_the_lock_if_another_reader_holds_it
         assert (lock.token, lock.names) == (token, (("a", True),))
 
 
+@pytest.mark.slow
 def test_lock_downgrade_does_not_change_the_lease_deadline(lockd_server, client):
     lock = client.lock("a", ttl=30, auto_renew=False)
     lock.acquire()
@@ -59,6 +61,7 @@ def test_lock_downgrade_does_not_change_the_lease_deadline(lockd_server, client)
     assert (lock.owned, len(lockd_server.holders("a"))) == (False, 1)
 
 
+@pytest.mark.slow
 def test_converted_lock_object_reverts_to_its_original_locks_when_acquired_again(client, other):
     blocker = other.semaphore("gpu", slots=4)
     blocker.acquire()
@@ -75,6 +78,7 @@ def test_converted_lock_object_reverts_to_its_original_locks_when_acquired_again
         assert (lock.names, lock.slots) == ((("a", False), ("gpu", True)), (0,))
 
 
+@pytest.mark.slow
 def test_invalid_conversions_of_unheld_reentrant_and_semaphore_locks_are_rejected(lockd_server, client):
     lock = client.lock("a", shared=True, reentrant=True)
     with pytest.raises(NotOwned):

@@ -47,6 +47,7 @@ def test_dispatcher_example_gives_each_task_a_slot_and_releases_it(client):
     assert list(client.list()) == []
 
 
+@pytest.mark.slow
 def test_handover_example_passes_the_lock_to_a_worker_only_once(client, other):
     request, task = examples("locks/kinds.md", "Passing a lock on")
     queue, written = list[int](), list[int]()
@@ -63,6 +64,7 @@ def test_handover_example_passes_the_lock_to_a_worker_only_once(client, other):
     assert ([token > ticket for token in written], list(client.list())) == ([True], [])
 
 
+@pytest.mark.slow
 def test_documented_tree_lock_examples_lock_the_names_under_their_prefix(client):
     seen: list[Mode] = []
 
@@ -74,6 +76,7 @@ def test_documented_tree_lock_examples_lock_the_names_under_their_prefix(client)
     assert (seen, list(client.list())) == ([Mode.SHARED, Mode.EXCLUSIVE, Mode.EXCLUSIVE], [])
 
 
+@pytest.mark.slow
 def test_release_request_examples_end_their_work_when_asked_for_the_lock(lockd_server, client, other, capsys):
     loop, ask, callbacks = examples("locks/kinds.md", "Asking for a lock")
     steps = iter(range(10))
@@ -92,6 +95,7 @@ def test_release_request_examples_end_their_work_when_asked_for_the_lock(lockd_s
     assert (len(asks), output.count("needs the lock: deploy at 14:00")) == (2, 1)
 
 
+@pytest.mark.slow
 def test_lock_upgrade_and_conversion_examples_in_the_docs_hold_the_right_locks_at_each_step(client):
     upgrade, convert = examples("locks/kinds.md", "Upgrading and downgrading")
     seen = []

@@ -61,6 +61,7 @@ def test_taken_over_lock_expires_after_the_ttl_set_by_its_new_holder(lockd_serve
     assert not client.is_locked("a")
 
 
+@pytest.mark.slow
 def test_lock_can_be_handed_over_from_one_client_session_to_another(client, other):
     with client.open_session() as session, client.lock("a", session=session) as lock:
         ticket = lock.detach(60)
@@ -124,6 +125,7 @@ def test_lock_is_reported_lost_and_released_if_the_client_cannot_tell_whether_de
     assert (client.is_locked("a"), len(faults.responses("unlock"))) == (False, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("fault", "is_still_valid"), [("failing", False), ("dropping", True)])
 def test_lock_takeover_with_an_unknown_outcome_leaves_the_receiver_without_the_lock(
     lockd_server, client, other, fault, is_still_valid
@@ -137,9 +139,9 @@ def test_lock_takeover_with_an_unknown_outcome_leaves_the_receiver_without_the_l
     assert (lock.owned, [holder.token for holder in client.holders("a")]) == (False, [ticket] * is_still_valid)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_response", [False, True])
 @pytest.mark.parametrize("call", ["detach", "take_over"])
-@pytest.mark.slow_but_first
 def test_asyncio_task_cancelled_during_a_lock_handover_leaves_the_lock_free(
     lockd_server, lockd_async_client, call, has_response
 ):

@@ -48,6 +48,7 @@ def test_thread_that_skipped_the_release_of_a_lost_lock_acquires_it_again(client
     check_usable(lock, other, blocking=blocking)
 
 
+@pytest.mark.slow
 def test_acquiring_again_confirms_the_stop_of_a_lock_that_is_being_broken(client, other, in_thread):
     lock = client.lock("a")
     lock.acquire()
@@ -57,6 +58,7 @@ def test_acquiring_again_confirms_the_stop_of_a_lock_that_is_being_broken(client
     assert answer.result(TIMEOUT_S).confirmed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"reentrant": True}])
 def test_lost_lock_is_free_once_its_thread_has_ended(client, other, options):
     lock = client.lock("a", **options)
@@ -66,6 +68,7 @@ def test_lost_lock_is_free_once_its_thread_has_ended(client, other, options):
     check_usable(lock, other, timeout=TIMEOUT_S)
 
 
+@pytest.mark.slow
 def test_lost_lock_is_free_once_its_pool_job_has_ended(client, other):
     lock = client.lock("a")
     with ThreadPoolExecutor(1) as pool:
@@ -73,6 +76,7 @@ def test_lost_lock_is_free_once_its_pool_job_has_ended(client, other):
         check_usable(lock, other, timeout=TIMEOUT_S)
 
 
+@pytest.mark.slow
 def test_lost_lock_is_not_taken_from_a_thread_that_is_still_running(client, other, in_thread, caplog):
     lock = client.lock("a")
     work_and_lose(lock, other)
@@ -154,7 +158,7 @@ async def test_lost_lock_is_not_acquired_again_while_its_thread_works(lockd_serv
         assert await lock.acquire()
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("stop_within", [0, 600])
 def test_lock_lost_says_who_broke_the_lock_and_why(client, other, in_thread, form, stop_within):

@@ -23,6 +23,7 @@ class NamedClient(LockdClient):
         self.own_lock = self.lock(name)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("names", [["a"], [Slots("a", 2)], [Tree("a"), "b"]])
 def test_unpickled_lock_has_the_settings_of_the_original(client, names):
     lock = client.lock_all(names, 77, reason="index", metadata=MappingProxyType({"job": "7"}))

@@ -14,7 +14,7 @@ KINDS = {
 }
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_lock_can_be_acquired_again_at_once_and_is_free_afterwards(client, kind):
     lock, tokens = KINDS[kind](client, wait=0, wait_for_release=False), []
@@ -27,7 +27,7 @@ def test_lock_can_be_acquired_again_at_once_and_is_free_afterwards(client, kind)
     assert tokens == sorted(set(tokens))
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.parametrize("kind", KINDS)
 async def test_asyncio_lock_can_be_acquired_again_at_once_and_is_free_afterwards(lockd_server, kind):

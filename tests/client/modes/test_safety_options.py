@@ -75,6 +75,7 @@ def is_free(client, way):
     return is_acquired
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", METHODS)
 def test_lock_delay_keeps_others_out_after_an_expiry(run_under, way, lockd_server, other):
     def work():
@@ -88,6 +89,7 @@ def test_lock_delay_keeps_others_out_after_an_expiry(run_under, way, lockd_serve
     assert run_under(way, work, lock_delay=2)
 
 
+@pytest.mark.slow
 async def test_lock_delay_of_try_lock_keeps_others_out_after_its_ttl(lockd_server, client):
     async with lockd_server.async_client() as async_client:
         assert await asyncio.to_thread(client.try_lock, "a", ttl=2, lock_delay=5)
@@ -98,6 +100,7 @@ async def test_lock_delay_of_try_lock_keeps_others_out_after_its_ttl(lockd_serve
                 assert (await async_client.try_lock(name, ttl=30)).acquired is is_over
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", METHODS)
 def test_work_without_progress_loses_its_lock_after_its_ttl(run_under, way, lockd_server, other):
     def work():
@@ -109,6 +112,7 @@ def test_work_without_progress_loses_its_lock_after_its_ttl(run_under, way, lock
     assert run_under(way, work, ttl=3, progress_within=0.5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", METHODS)
 def test_lock_is_renewed_by_default(run_under, way, lockd_server, other):
     def work():
@@ -118,6 +122,7 @@ def test_lock_is_renewed_by_default(run_under, way, lockd_server, other):
     assert run_under(way, work, ttl=3) is False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["lock", "lock_all", "synchronized", "run_once with at_least"])
 def test_at_least_keeps_others_out_after_the_work(run_under, way, lockd_server, other):
     assert run_under(way, lambda: True, ttl=3, at_least=6)
@@ -127,12 +132,14 @@ def test_at_least_keeps_others_out_after_the_work(run_under, way, lockd_server, 
     assert is_free(other, way)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["lock", "lock_all", "semaphore", "elect", "run_lock", "synchronized", "run_once"])
 def test_work_does_not_start_if_its_wait_ends(run_under, way, other):
     with other.lock("a", independent=True), pytest.raises(LockTimeout):
         run_under(way, pytest.fail, wait=0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["run_lock", "run_once"])
 def test_attempts_limit_the_work_for_as_long_as_its_record_is_kept(run_under, way, lockd_server):
     with pytest.raises(ZeroDivisionError):
@@ -153,6 +160,7 @@ def test_work_does_not_start_with_the_ticket_of_another_lock(run_under):
     assert run_under("take_over", lambda: True, name="b") is None
 
 
+@pytest.mark.slow
 def test_release_after_at_least_is_not_left_to_a_timer(client, lockd_server, monkeypatch):
     monkeypatch.setattr("lockd_client._holds.minimum_hold._unlock", lambda *_: None)
     with client.lock("a", at_least=1):
@@ -160,6 +168,7 @@ def test_release_after_at_least_is_not_left_to_a_timer(client, lockd_server, mon
     assert not lockd_server.holders("a")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["lock", "lock_all", "semaphore", "take_over"])
 def test_lock_in_a_session_outlasts_the_release_of_another_but_not_the_session(way, client, other, lockd_server):
     arguments = METHODS[way] or {"ticket": other.try_lock("a", ttl=30).token}

@@ -11,6 +11,7 @@ from lockd_client.fence.web import headers
 from tests.support.eventually import TIMEOUT_S
 
 
+@pytest.mark.slow
 def test_holders_get_the_lowest_free_slots_and_keep_them_while_they_renew(lockd_server, client):
     first, second = client.semaphore("gpu", slots=4), client.semaphore("gpu", slots=4, take=2)
     assert first.acquire()
@@ -40,6 +41,7 @@ def test_lock_all_acquires_slots_of_several_semaphores(client):
     assert lock.held_slots == {}
 
 
+@pytest.mark.slow
 def test_free_semaphore_slots_are_reserved_for_a_waiter_that_needs_more_of_them(lockd_server, client, other, in_thread):
     small = client.semaphore("gpu", slots=5, take=2)
     assert small.acquire()
@@ -55,6 +57,7 @@ def test_free_semaphore_slots_are_reserved_for_a_waiter_that_needs_more_of_them(
     assert large.slots == (0, 1, 2, 3)
 
 
+@pytest.mark.slow
 def test_client_sets_lists_and_removes_semaphore_sizes(client, monkeypatch):
     monkeypatch.setattr(sizes, "PAGE", 1)
     with pytest.raises(TooFewSlots, match="It takes 1 of 'gpu/a'"):
@@ -70,6 +73,7 @@ def test_client_sets_lists_and_removes_semaphore_sizes(client, monkeypatch):
     assert (client.remove_size("gpu/a"), client.remove_size("gpu/a")) == (2, None)
 
 
+@pytest.mark.slow
 def test_shrinking_a_semaphore_fails_a_waiting_request_that_no_longer_fits(lockd_server, client, other, in_thread):
     client.set_size("gpu", 3)
     with client.semaphore("gpu") as held:
@@ -81,6 +85,7 @@ def test_shrinking_a_semaphore_fails_a_waiting_request_that_no_longer_fits(lockd
         held.check()
 
 
+@pytest.mark.slow
 def test_watch_events_and_lock_history_include_semaphore_slot_numbers(client):
     start = client.status().revision + 1
     with client.semaphore("gpu", slots=4, take=2):

@@ -49,6 +49,7 @@ async def test_tasks_sharing_a_semaphore_object_queue_a_limited_number_of_reques
     assert held(other) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 def test_thread_holding_all_semaphore_slots_can_wait_for_another_thread_to_release_one(
     lockd_server, client, in_thread, size
@@ -88,6 +89,7 @@ def test_exit_stacks_release_their_own_semaphore_slots_in_any_order(client):
         assert held(client) == [1]
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_async_blocks_of_one_task_release_their_own_semaphore_slots_in_any_order(lockd_server, other):
     async with lockd_server.async_client() as client, AsyncExitStack() as stack:
@@ -134,6 +136,7 @@ def test_semaphore_with_block_released_early_does_not_release_another_threads_sl
         assert held(client) == [0]
 
 
+@pytest.mark.slow
 def test_semaphore_with_block_that_exits_in_another_thread_releases_its_own_slot(client, in_thread):
     def dependency():
         with gpus as mine:
@@ -146,6 +149,7 @@ def test_semaphore_with_block_that_exits_in_another_thread_releases_its_own_slot
         assert held(client) == left
 
 
+@pytest.mark.slow
 def test_semaphore_keeps_all_its_slots_while_it_cannot_tell_which_one_another_thread_released(client, in_thread):
     gpus = client.semaphore("gpu", slots=2)
     assert [gpus.acquire() and gpus.slots for _ in range(2)] == [(0,), (1,)]
@@ -165,6 +169,7 @@ def test_nesting_more_with_blocks_than_a_semaphore_has_slots_raises_deadlock_err
     assert held(client) == []
 
 
+@pytest.mark.slow
 def test_losing_one_semaphore_slot_calls_on_lost_and_keeps_the_other_slots_held(lockd_server, client):
     gpus, lost = client.semaphore("gpu", slots=2), threading.Event()
     gpus.on_lost(lost.set)

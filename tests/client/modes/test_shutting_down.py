@@ -108,6 +108,7 @@ def test_close_lets_a_running_job_record_its_success(other, lockd_server, in_thr
         client.is_locked("a")
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_asyncio_close_ends_waits_and_lets_a_running_job_finish(lockd_server, monkeypatch):
     monkeypatch.setattr(any_loop, "POLL_S", 0.01)

@@ -177,7 +177,7 @@ def test_registering_a_callback_returns_it(method, kind, client_class):
     assert getattr(OBJECTS[kind](client_class()), method)(print) is print
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("disguise", DISGUISES)
 def test_mock_or_decorated_callable_works_as_a_callback_and_to_name_a_lock(client, lockd_server, disguise):
     create, called = DISGUISES[disguise], threading.Event()

@@ -7,6 +7,8 @@ import pytest
 from lockd_client import DeadlockError, EventKind, LockTimeout, Tree
 from tests.support.eventually import TIMEOUT_S
 
+pytestmark = pytest.mark.slow
+
 
 def test_shared_tree_lock_allows_only_shared_locks_under_its_prefix(client, other):
     with client.lock("db/", tree=True, shared=True, owner="ada") as tree:
@@ -27,7 +29,6 @@ def test_tree_lock_reports_locked_if_any_name_under_its_prefix_is_held(client):
         assert tree.locked()
 
 
-@pytest.mark.slow
 def test_tree_lock_holder_can_lock_a_name_under_its_prefix_only_reentrantly(client):
     with client.lock("db/", tree=True), pytest.raises(DeadlockError):
         client.lock("db/a").acquire()
@@ -67,7 +68,6 @@ def test_thawing_a_prefix_does_not_release_locks_that_freeze_did_not_create(clie
             assert client.thaw("db/") is None
 
 
-@pytest.mark.slow
 def test_timeout_while_freezing_a_prefix_names_the_remaining_lock_holders(lockd_server, client, other, in_thread):
     with other.lock("db/a", owner="ada"), other.lock("db/b", owner="bob"):
         freezing = in_thread(client.freeze, "db/", reason="disk swap")
@@ -79,7 +79,6 @@ def test_timeout_while_freezing_a_prefix_names_the_remaining_lock_holders(lockd_
     assert not client.is_locked("db/a")
 
 
-@pytest.mark.slow
 def test_explain_shows_holders_that_block_a_queued_tree_lock_and_waiters_that_bypass_it(
     lockd_server, client, other, in_thread
 ):

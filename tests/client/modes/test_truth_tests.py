@@ -48,6 +48,7 @@ def enter(lock):
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["lock", "semaphore"])
 def test_tested_lock_object_that_is_also_used_does_not_warn(client, other, recwarn, kind):
     def fail_to_acquire(lock):

@@ -20,6 +20,7 @@ def no_watch_from_an_earlier_test():
     eventually(lambda: not watch_threads())
 
 
+@pytest.mark.slow
 def test_lock_holder_does_not_poll_or_watch_for_waiters_by_default(lockd_server, client, other):
     faults = Faults(client)
     with client.lock("a") as lock:
@@ -29,7 +30,7 @@ def test_lock_holder_does_not_poll_or_watch_for_waiters_by_default(lockd_server,
         assert (faults.responses("check_token"), watch_threads()) == ([], [])
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("held", "requested"),
     [
@@ -72,6 +73,7 @@ def test_lock_wanted_event_is_set_when_a_waiter_queues_and_cleared_when_it_times
             assert (waiting.result(TIMEOUT_S), lock.wanted.is_set()) == (False, False)
 
 
+@pytest.mark.slow
 def test_lock_wanted_event_is_cleared_when_a_downgrade_admits_the_waiter(lockd_server, client, other, in_thread):
     with client.lock("a") as lock:
         waiting = in_thread(other.lock("a", shared=True).acquire)
@@ -129,6 +131,7 @@ def test_holder_watching_for_waiters_detects_a_broken_lock_before_its_next_renew
     assert lock.lost.wait(TIMEOUT_S)
 
 
+@pytest.mark.slow
 def test_client_stops_watching_for_waiters_after_the_lock_object_is_garbage_collected(client, other):
     lock = client.lock("a", ttl=0)
     lock.acquire()
@@ -155,6 +158,7 @@ def test_asyncio_lock_holder_is_notified_of_a_release_request_on_its_event_loop(
     asyncio.run(test())
 
 
+@pytest.mark.slow
 def test_asyncio_lock_holder_is_notified_of_a_release_request_after_its_event_loop_closes(lockd_async_client, other):
     lock = lockd_async_client.lock("a")
     lock.on_wanted(lambda: None)
@@ -164,6 +168,7 @@ def test_asyncio_lock_holder_is_notified_of_a_release_request_after_its_event_lo
     assert lock.asked is not None
 
 
+@pytest.mark.slow
 def test_asyncio_lock_holder_is_notified_of_a_release_request_while_its_event_loop_is_stopped(
     lockd_async_client, other
 ):

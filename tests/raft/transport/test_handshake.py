@@ -111,6 +111,7 @@ async def test_invalid_peer_handshake_is_refused_with_the_reason(attack):
         await unharmed(*nodes[1])
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("attack", CLOSED)
 async def test_peer_connection_that_sends_garbage_is_closed_without_a_response(attack):
     async with links(1, members=3) as nodes:

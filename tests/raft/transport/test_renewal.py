@@ -292,6 +292,7 @@ def test_frames_queued_during_certificate_renewal_are_delivered(loop, authority)
     run_on(loop, scenario())
 
 
+@pytest.mark.slow
 @on_each_loop
 def test_peer_that_does_not_reconnect_in_time_after_a_certificate_reload_is_disconnected(loop, authority):
     async def scenario():
@@ -312,6 +313,7 @@ def test_peer_that_does_not_reconnect_in_time_after_a_certificate_reload_is_disc
     run_on(loop, scenario())
 
 
+@pytest.mark.slow
 @on_each_loop
 def test_outgoing_handshake_during_certificate_renewal_is_redialled(loop, authority):
     async def scenario():
@@ -464,6 +466,7 @@ def proven_secrets(nodes):
     return {connection and connection._handshake.shared_secret for connection in outgoing + incoming}
 
 
+@pytest.mark.slow
 @on_each_loop
 def test_replacing_the_secret_on_one_node_at_a_time_loses_no_frames(loop):
     async def scenario():

@@ -55,8 +55,8 @@ def reasons(lines, peer: int | None) -> set[str]:
     return {line["reason"] for line in lines if line.get("peer") == peer and "reason" in line}
 
 
+@pytest.mark.slow
 @on_each_loop
-@pytest.mark.slow_but_first
 def test_peers_exchange_frames_and_snapshots_over_tls(loop, security):
     async def scenario():
         data = random.Random(5).randbytes(5 * 1024 * 1024)
@@ -102,7 +102,7 @@ STRANGERS = {
 }
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @on_each_loop
 @pytest.mark.parametrize("stranger", STRANGERS)
 def test_untrusted_peer_is_rejected_in_both_directions_and_the_reason_is_logged(
@@ -216,6 +216,7 @@ def test_connecting_node_sends_no_credentials_to_a_peer_with_another_nodes_certi
     run_on(loop, scenario())
 
 
+@pytest.mark.slow_but_first
 @on_each_loop
 @pytest.mark.parametrize("purpose", [RAFT, SNAPSHOT])
 def test_peer_is_refused_if_its_claimed_node_id_does_not_match_its_certificate(loop, security, purpose):
@@ -238,6 +239,7 @@ class Writes:
         return os.mkdir, (str(self.path),)
 
 
+@pytest.mark.slow
 @on_each_loop
 def test_pickle_is_not_loaded_at_any_stage_of_a_connection(loop, security, tmp_path):
     async def scenario():

@@ -16,6 +16,7 @@ from tests.raft.transport.wire import CHUNK, SECRET, Events, Raw, addresses_of, 
 from tests.support.eventually import async_eventually
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("offset", [0, 1, 3 * 1024 * 1024 + 7, 5 * 1024 * 1024])
 async def test_a_snapshot_is_fetched_from_any_offset(offset):
     data = random.Random(5).randbytes(5 * 1024 * 1024)

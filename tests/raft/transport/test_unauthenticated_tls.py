@@ -89,6 +89,7 @@ def test_stalled_tls_handshake_is_closed_after_the_timeout(loop, start, security
     run_on(loop, scenario())
 
 
+@pytest.mark.slow
 @on_each_loop
 def test_pending_tls_handshakes_are_limited_and_do_not_block_peers(loop, security):
     async def scenario():

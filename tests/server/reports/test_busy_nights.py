@@ -46,6 +46,7 @@ def reasons(response):
     return {gap.reason for gap in response.coverage.gaps}
 
 
+@pytest.mark.slow
 async def test_report_keeps_contention_and_totals_after_uncontended_holds_are_pruned_from_history():
     night = recording(routine_bytes=10_000)
     incident(night, 10)
@@ -78,6 +79,7 @@ async def test_lock_timeline_lists_the_locks_of_a_quiet_prefix_but_only_totals_f
             assert (found.total_rows, found.coverage.complete) == (1, True)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("held", "wanted"),
     [("a/b", ["a/b"]), (tree("a/"), ["a/b"]), (slots("a/b", of=1), [slots("a/b", of=1)]), ("a/b", ["a/a", "a/b"])],
@@ -179,6 +181,7 @@ async def test_report_from_a_follower_that_cannot_catch_up_is_marked_incomplete(
         assert (report.coverage.complete, reasons(report)) == (False, {pb.GAP_NO_CONTACT})
 
 
+@pytest.mark.slow
 async def test_report_on_hours_of_lock_polling_stays_within_its_memory_limit(monkeypatch):
     monkeypatch.setattr("lockd.server.reports.source.MEMORY_MAX_BYTES", 30_000)
     night = recording()

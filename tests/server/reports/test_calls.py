@@ -23,6 +23,7 @@ def night() -> Night:
     return Night(2_000, names=20)
 
 
+@pytest.mark.slow
 async def test_report_and_blockers_identify_the_holder_that_delayed_a_job() -> None:
     made_up = night()
 

@@ -145,6 +145,7 @@ def test_reported_blockers_of_a_lock_wait_match_the_reference_model(seed: int) -
         assert found.unattributed_ms == wait.stop - wait.start - caused.total()
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("seed", SEEDS)
 def test_lock_activity_histogram_matches_the_reference_model(seed: int) -> None:
     _, start, stop = view = views_of(seed)[2]

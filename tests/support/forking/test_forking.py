@@ -28,6 +28,7 @@ def result(process):
     return process.returncode, stdout, stderr.splitlines()[-1:]
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     "code",
     [
@@ -47,12 +48,14 @@ def test_forked_program_has_the_output_and_exit_code_of_a_real_start(code, tmp_p
     assert result(fork(code, **options)) == result(real)
 
 
+@pytest.mark.slow
 def test_program_is_forked_unless_an_option_needs_a_real_start():
     code = "import sys; print('colorsys' in sys.modules)"
     assert result(fork(code)) == (0, "True\n", [])
     assert result(fork(code, process_group=0)) == (0, "False\n", [])
 
 
+@pytest.mark.slow
 def test_programs_of_different_families_have_different_hash_seeds():
     assert result(fork("print(hash('a'))", env={"A": ""})) != result(fork("print(hash('a'))", env={"A": ""}, family=1))
 

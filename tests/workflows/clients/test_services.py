@@ -173,6 +173,7 @@ def test_access_token_is_not_sent_to_proxies_redirects_or_remote_http(
     assert len(server.asked) == 3
 
 
+@pytest.mark.slow
 def test_event_client_accepts_an_https_service_only_if_its_certificate_is_trusted(
     server: Server, tmp_path: Path
 ) -> None:

@@ -12,6 +12,8 @@ from lockd.workflows.databases.mysql.connection import open_session
 from tests.workflows.databases.rich import create
 from tests.workflows.handover import samples
 
+pytestmark = pytest.mark.slow
+
 META = {
     "species__production_name": "oat",
     "assembly__accession": "GCA_1",
@@ -63,7 +65,6 @@ def expected(staged, release, here, there, genome):
     return ["new_genebuild" if before[0] == genome[0] else "new_assembly"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_events_of_two_releases_and_two_targets_in_any_order_match_a_model(history, seed):
     chance = random.Random(seed)
@@ -77,7 +78,6 @@ def test_events_of_two_releases_and_two_targets_in_any_order_match_a_model(histo
         staged[release, here] = genome
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("key", "event"),
     [
@@ -94,13 +94,11 @@ def test_change_of_one_key_is_announced(history, key, event):
     assert history.hand_over(**{key: "changed"}) == [event]
 
 
-@pytest.mark.slow
 def test_start_date_identifies_a_genebuild_without_a_version(history):
     history.hand_over(genebuild__version="")
     assert history.hand_over(genebuild__version="", genebuild__start_date="2026-02") == ["new_genebuild"]
 
 
-@pytest.mark.slow
 def test_only_a_new_top_level_sequence_is_a_new_assembly(history):
     sql = [
         "ALTER TABLE meta ADD species_id DEFAULT 1",
@@ -122,14 +120,12 @@ def test_upgrade_alone_announces_nothing_new(history):
     assert history.hand_over() == ["other"]
 
 
-@pytest.mark.slow
 def test_release_follows_the_previous_one_on_the_other_staging_server(history):
     history.hand_over(110, "even")
     history.hand_over(111, "odd", assembly__default="v2")
     assert history.hand_over(112, "even", assembly__default="v2") == ["other"]
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("fails", [False, True])
 @pytest.mark.parametrize("other", [{"release": 111}, {"place": "test"}, {"name": "trial"}])
 def test_correction_does_not_announce_the_assembly_of_another_release_or_target(history, other, fails):
@@ -138,7 +134,6 @@ def test_correction_does_not_announce_the_assembly_of_another_release_or_target(
     assert history.hand_over() == ["other"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("release", [110, 111])
 def test_copy_that_was_renamed_to_replace_a_database_is_the_next_predecessor(history, release):
     history.hand_over()

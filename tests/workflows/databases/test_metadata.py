@@ -47,6 +47,7 @@ def kinds(loaded: metadata.Loaded) -> list[tuple[str, str]]:
     return [(event["type"], event["genome"]) for event in loaded.events]
 
 
+@pytest.mark.slow
 def test_metadata_load_emits_events_for_new_genome_data(store: Address, handed_over: Callable[..., Address]) -> None:
     def load(token: str, assembly: str, genebuild: str) -> list[tuple[str, str]]:
         database = handed_over("zea_mays_core_100_7", ("zea_mays", assembly, genebuild))

@@ -47,6 +47,7 @@ def leave_in_log(path: Path, value: str) -> None:
     assert Path(f"{path}-wal").stat().st_size
 
 
+@pytest.mark.slow
 def test_sqlite_copy_and_rollback_include_data_that_is_still_in_the_write_ahead_log(tmp_path: Path) -> None:
     source, target = make(tmp_path / "s.db", "first", "WAL"), make(tmp_path / "t.db", "second", "WAL")
     leave_in_log(tmp_path / "s.db", "new")
@@ -122,6 +123,7 @@ class Os:
         return counting
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("act", [replace, restore, finalize])
 @pytest.mark.parametrize("former", ["former", None])
 def test_sqlite_file_swap_interrupted_at_any_point_succeeds_on_retry(

@@ -30,6 +30,7 @@ def load(tmp_path, store):
     return load
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new", "is_superseded", "is_rival"),
     [
@@ -59,6 +60,7 @@ def test_renamed_copy_supersedes_nothing(store, load):
     assert metadata.would_supersede(store, renamed, source, 100) == []
 
 
+@pytest.mark.slow
 def test_only_the_latest_recorded_handover_of_a_database_supersedes(store, load):
     load(OLD)
     new = load(NEW)
@@ -67,6 +69,7 @@ def test_only_the_latest_recorded_handover_of_a_database_supersedes(store, load)
     assert metadata.superseded(store, new) == []
 
 
+@pytest.mark.slow
 def test_forgetting_a_database_affects_no_other_name_or_folder(store, load):
     old = load(OLD)
     new = load(NEW)
@@ -80,6 +83,7 @@ def test_forgetting_a_database_affects_no_other_name_or_folder(store, load):
     assert metadata.superseded(store, new) == []
 
 
+@pytest.mark.slow
 def test_handover_that_reuses_an_id_keeps_the_unsent_events_of_its_predecessor(store, tmp_path):
     def hand_over(assembly):
         database = samples.sqlite(tmp_path / f"{samples.CORE}.db", assembly__default=assembly)

@@ -13,6 +13,8 @@ from lockd.workflows.steps import TryAgain
 from tests.support.certificates import CertificateAuthority
 from tests.workflows.serving.credentials import secret
 
+pytestmark = pytest.mark.slow
+
 
 def test_an_event_is_sent_with_the_configured_ca_and_token(tmp_path: Path) -> None:
     authority, token, lookup = CertificateAuthority(tmp_path / "pki"), tmp_path / "token", tmp_path / "lookup.json"

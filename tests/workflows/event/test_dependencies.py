@@ -23,6 +23,7 @@ def collide(hive: Hive, emitter: int, existing: int, input: str = "") -> None:
     log(hive, emitter, f"JobAdaptor failed to store the local {job}, possibly due to a collision")
 
 
+@pytest.mark.slow
 def test_ehive_job_is_not_complete_until_the_downstream_jobs_it_shares_with_another_job_are_done(either_hive):
     hive = either_hive
     first = hive.job("dump_dna", "DONE")
@@ -48,6 +49,7 @@ def test_ehive_job_is_reported_as_failed_if_a_dependency_added_by_another_job_fa
     assert ehive.read_state(hive.address, first).status is Status.FAILED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_long", [False, True])
 def test_ehive_job_that_reuses_an_existing_job_shares_its_outcome(either_hive, is_long):
     hive = either_hive
@@ -76,6 +78,7 @@ def test_ehive_job_that_creates_the_same_child_twice_is_not_failed_by_an_unrelat
     assert (seen.status, seen.reused) == (Status.COMPLETE, 0)
 
 
+@pytest.mark.slow
 def test_resetting_an_ehive_job_resets_only_its_failed_dependencies(either_hive):
     hive = either_hive
     unrelated, root = hive.job("part", "FAILED"), hive.job("dump_dna", "DONE")
@@ -111,6 +114,7 @@ def test_ehive_query_cost_is_linear_in_the_number_of_jobs(hive, shape):
     assert instructions(20_000) < 5 * instructions(5000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-8", "latin-1"])
 def test_ehive_text_is_decoded_from_utf8_or_latin1(either_hive, encoding):
     hive = either_hive

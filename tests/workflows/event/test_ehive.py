@@ -64,6 +64,7 @@ def test_withdrawing_ehive_jobs_keeps_the_running_and_finished_ones(either_hive)
     assert either_hive.jobs() == {ids[2]: "RUN", ids[3]: "DONE"}
 
 
+@pytest.mark.slow
 def test_ehive_job_is_complete_once_all_its_descendants_are_done(either_hive):
     address, id = either_hive.address, either_hive.job("dump_dna", "RUN")
 
@@ -143,6 +144,7 @@ def test_truncating_an_ehive_progress_message_does_not_expose_a_password(hive):
     assert "S3cret" not in ehive.read_state(hive.address, root).message
 
 
+@pytest.mark.slow
 def test_removing_an_ehive_job_deletes_only_that_job_and_its_result(either_hive):
     root = either_hive.job("dump_dna", "DONE")
     factory = either_hive.job("dump_dna", "DONE", led_by=root)

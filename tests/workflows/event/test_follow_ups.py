@@ -12,6 +12,8 @@ from lockd.workflows.event import State
 from tests.support.eventually import eventually
 from tests.workflows.event.progress import define, has_ended, is_now, messages, submit
 
+pytestmark = pytest.mark.slow
+
 
 def follow_ups(jobs):
     return [job.spec["event"] for job in jobs.list(labels={"process": "list"}).jobs]
@@ -52,7 +54,6 @@ def test_each_process_of_an_event_with_an_event_id_gets_a_follow_up_with_the_sam
     assert follow_ups(jobs) == [{"type": "listed", "genome": "newt", "event_id": 17}] * 2
 
 
-@pytest.mark.slow
 def test_event_that_is_submitted_again_after_its_job_was_deleted_gets_a_new_follow_up(events, serve, jobs):
     serve(events)
     for _ in range(2):
@@ -61,7 +62,6 @@ def test_event_that_is_submitted_again_after_its_job_was_deleted_gets_a_new_foll
     assert len(follow_ups(jobs)) == 2
 
 
-@pytest.mark.slow
 def test_refused_follow_up_fails_the_job_and_a_retry_submits_only_that_one(events, serve, jobs, tmp_path):
     define(events, "dump", f"echo ran >> {tmp_path}/runs", events=("later", "listed"))
     serve(events)
@@ -78,7 +78,6 @@ def test_refused_follow_up_fails_the_job_and_a_retry_submits_only_that_one(event
     assert (tmp_path / "runs").read_text() == "ran\n"
 
 
-@pytest.mark.slow
 def test_follow_up_that_another_service_refuses_fails_the_job(events, serve, remote):
     remote.status = 400
     serve(events)
@@ -86,7 +85,6 @@ def test_follow_up_that_another_service_refuses_fails_the_job(events, serve, rem
     assert [body for _, body in remote.got] == [{"type": "listed", "genome": "homo_sapiens"}]
 
 
-@pytest.mark.slow
 def test_follow_ups_with_one_event_id_differ_for_another_service(events, serve, jobs, remote):
     define(events, "second", "true", events=("listed",))
     serve(events)
@@ -98,7 +96,6 @@ def test_follow_ups_with_one_event_id_differ_for_another_service(events, serve, 
         assert body == {"type": "listed", "genome": "homo_sapiens", "event_id": 17}
 
 
-@pytest.mark.slow
 def test_follow_up_is_repeated_with_its_id_during_an_outage_while_other_commands_run(events, serve, remote):
     events.settings = replace(events.settings, commands_at_once=1)
     remote.status = 503

@@ -14,6 +14,8 @@ from tests.support.eventually import eventually
 from tests.workflows.event.hives import Hive
 from tests.workflows.event.progress import define, has_ended, is_now, says, submit
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def journal(events, tmp_path):
@@ -31,7 +33,6 @@ def leave_as(jobs, job, state, **values):
     claim.write({"state": state, **values})
 
 
-@pytest.mark.slow
 def test_events_run_in_order_after_a_restart_with_more_workers(events, serve, journal, tmp_path):
     first = serve(events)
     submitted = [submit(events, "dump", id=str(number)) for number in range(1, 5)]
@@ -44,7 +45,6 @@ def test_events_run_in_order_after_a_restart_with_more_workers(events, serve, jo
     assert journal() == ["1", "2", "3", "4"]
 
 
-@pytest.mark.slow
 def test_queued_job_has_no_thread_or_lock_and_says_what_it_waits_for(events, serve, jobs, journal, lockd_client):
     events.settings = replace(events.settings, commands_at_once=1)
     running, behind = submit(events, "dump", id="1"), submit(events, "dump", id="2")
@@ -59,7 +59,6 @@ def test_queued_job_has_no_thread_or_lock_and_says_what_it_waits_for(events, ser
     assert (other.state, other.message) == (State.SUBMITTED, "Waiting for a free worker")
 
 
-@pytest.mark.slow
 def test_added_worker_takes_a_queued_command(events, serve, journal):
     events.settings = replace(events.settings, commands_at_once=1)
     first, second = (submit(events, "dump", genome) for genome in "ab")
@@ -69,7 +68,6 @@ def test_added_worker_takes_a_queued_command(events, serve, journal):
     is_now(events, second, State.RUNNING)
 
 
-@pytest.mark.slow
 def test_job_whose_lock_someone_holds_leaves_its_slot_to_another(events, serve, journal, lockd_client, tmp_path):
     events.settings = replace(events.settings, commands_at_once=1)
     with lockd_client.lock("event:dump:a"):
@@ -83,7 +81,6 @@ def test_job_whose_lock_someone_holds_leaves_its_slot_to_another(events, serve, 
     assert journal() == ["b", "a"]
 
 
-@pytest.mark.slow
 def test_full_pipeline_delays_neither_commands_nor_another_pipeline(
     events, hive, serve, journal, tmp_path, monkeypatch
 ):
@@ -100,7 +97,6 @@ def test_full_pipeline_delays_neither_commands_nor_another_pipeline(
     eventually(lambda: other.jobs() == {1: "READY"})
 
 
-@pytest.mark.slow
 def test_newer_job_stays_queued_while_ehive_runs_the_job_of_a_dead_service(events, hive, serve, jobs, lockd_client):
     first_service = serve(events)
     first = submit(events, "assembled")
@@ -116,7 +112,6 @@ def test_newer_job_stays_queued_while_ehive_runs_the_job_of_a_dead_service(event
     eventually(lambda: hive.jobs()[2] == "READY")
 
 
-@pytest.mark.slow
 def test_retry_of_an_older_job_is_refused_until_the_operator_accepts_the_order(events, serve, jobs, journal, tmp_path):
     for name in ("go", "fail"):
         (tmp_path / name).touch()
@@ -134,7 +129,6 @@ def test_retry_of_an_older_job_is_refused_until_the_operator_accepts_the_order(e
     assert journal() == ["1", "2", "1"]
 
 
-@pytest.mark.slow
 def test_retry_of_an_older_job_is_still_refused_after_the_newer_one_was_deleted(events, serve):
     older, newer = (submit(events, "listed", id=id) for id in "12")
     events.cancel(older.process, older.id)
@@ -159,7 +153,6 @@ def test_job_waits_for_one_that_has_failed_while_ehive_was_running_it(events, hi
     eventually(lambda: hive.jobs()[2] == "READY")
 
 
-@pytest.mark.slow
 def test_job_that_waits_for_the_ehive_jobs_of_a_failed_one_gives_way_to_its_retry(events, hive, serve, jobs):
     failed, following = (submit(events, "assembled") for _ in range(2))
     leave_as(jobs, failed, EngineState.FAILED, memory={"under_way": True}, ended_ms=1)
@@ -172,7 +165,6 @@ def test_job_that_waits_for_the_ehive_jobs_of_a_failed_one_gives_way_to_its_retr
     assert hive.jobs()[2] == "SEMAPHORED"
 
 
-@pytest.mark.slow
 def test_older_retry_waits_for_the_ehive_jobs_of_a_newer_job_that_is_retried_too(events, hive, serve, jobs):
     older, newer = (submit(events, "assembled") for _ in range(2))
     events.cancel(older.process, older.id)
@@ -185,7 +177,6 @@ def test_older_retry_waits_for_the_ehive_jobs_of_a_newer_job_that_is_retried_too
     assert hive.jobs() == {2: "RUN"}
 
 
-@pytest.mark.slow
 def test_job_whose_retry_was_cancelled_still_counts_as_having_run(events, serve, jobs):
     older, newer = (submit(events, "listed", id=id) for id in "12")
     events.cancel(older.process, older.id)
@@ -198,7 +189,6 @@ def test_job_whose_retry_was_cancelled_still_counts_as_having_run(events, serve,
         events.retry(older.process, older.id)
 
 
-@pytest.mark.slow
 def test_retried_job_runs_before_a_newer_one_that_is_waiting_for_its_lock(
     events, serve, journal, lockd_client, tmp_path
 ):
@@ -214,7 +204,6 @@ def test_retried_job_runs_before_a_newer_one_that_is_waiting_for_its_lock(
     assert journal() == ["1", "2"]
 
 
-@pytest.mark.slow
 def test_job_that_an_earlier_release_has_passed_over_fails_instead_of_running_last(events, serve, jobs, journal):
     older, newer = (submit(events, "dump", id=id) for id in "12")
     leave_as(jobs, older, EngineState.WAITING)
@@ -224,7 +213,6 @@ def test_job_that_an_earlier_release_has_passed_over_fails_instead_of_running_la
     assert journal() == []
 
 
-@pytest.mark.slow
 def test_command_that_an_earlier_release_started_too_soon_runs_again_in_its_turn(
     events, serve, jobs, journal, tmp_path
 ):
@@ -238,7 +226,6 @@ def test_command_that_an_earlier_release_started_too_soon_runs_again_in_its_turn
     assert journal() == ["1", "2", "3"]
 
 
-@pytest.mark.slow
 def test_job_that_ehive_is_running_ends_before_an_older_one_is_retried(events, hive, serve, jobs):
     older, newer = (submit(events, "assembled") for _ in range(2))
     events.cancel(older.process, older.id)

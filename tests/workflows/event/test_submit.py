@@ -29,6 +29,7 @@ def test_event_service_creates_a_job_for_each_process_configured_for_the_event_t
     assert hive.jobs() == {1: "SEMAPHORED", 2: "SEMAPHORED"}  # blocked until a worker of the service holds their locks
 
 
+@pytest.mark.slow
 def test_job_that_runs_a_command_gets_the_id_of_its_event_submission(events):
     listed, dna = events.submit(EVENT | {"type": "mixed"}, id="friday")
     assert (listed.id, listed.task, dna.id, dna.task) == ("friday", "friday:list", "1", "friday:dump_dna")
@@ -71,6 +72,7 @@ def test_event_submission_with_an_invalid_option_is_rejected(events, given):
         events.submit(EVENT, **given)
 
 
+@pytest.mark.slow
 def test_event_service_starts_no_jobs_for_an_event_if_one_of_its_pipelines_is_unreachable(events, jobs, hive):
     with pytest.raises(TryAgain) as refusal:
         events.submit(EVENT | {"type": "half_away"})
@@ -78,6 +80,7 @@ def test_event_service_starts_no_jobs_for_an_event_if_one_of_its_pipelines_is_un
     assert (hive.jobs(), jobs.list().jobs) == ({}, ())
 
 
+@pytest.mark.slow
 def test_ehive_jobs_are_removed_if_the_event_cannot_be_stored(events, jobs, hive, monkeypatch):
     def down(*_):
         assert len(hive.jobs()) == 2
@@ -104,6 +107,7 @@ def test_event_submission_succeeds_if_the_database_connection_drops_after_its_jo
     assert len(hive.jobs()) == 2
 
 
+@pytest.mark.slow
 def test_resubmitting_an_event_with_the_same_id_creates_no_new_jobs(events, hive):
     first = events.submit(EVENT, id="friday")
     assert events.submit(EVENT | {"size": 3}, id="friday") == first
@@ -171,6 +175,7 @@ def test_ehive_jobs_created_outside_lockd_are_listed_newest_first(events, hive):
         events.foreign_jobs("no")
 
 
+@pytest.mark.slow
 def test_ehive_job_created_outside_lockd_can_be_read_and_deleted(events, hive):
     other, mine = hive.job("part", "RUN"), hive.job("dump_dna", "FAILED")
     seen = events.get("dump_dna", str(mine))

@@ -12,6 +12,8 @@ from lockd.workflows.steps import TryAgain
 from tests.support.eventually import eventually
 from tests.workflows.event.progress import define, is_now, submit
 
+pytestmark = pytest.mark.slow
+
 
 def test_command_fails_at_its_time_limit_even_if_it_then_exits_with_0(events, serve):
     define(events, "hang", "trap 'exit 0' TERM; sleep 1000 & wait", time_limit=0.2)
@@ -19,7 +21,6 @@ def test_command_fails_at_its_time_limit_even_if_it_then_exits_with_0(events, se
     assert "hang was stopped at its time limit" in is_now(events, submit(events, "hang"), State.FAILED).message
 
 
-@pytest.mark.slow
 def test_running_and_cancelled_command_shows_its_latest_output(events, serve, monkeypatch):
     monkeypatch.setattr(subprocesses, "OUTPUT_INTERVAL_S", 0)
     define(events, "talk", "trap 'echo stopped >&2; exit' TERM; echo from ftp://ada:S3cret@x/; sleep 1000 & wait")
@@ -31,7 +32,6 @@ def test_running_and_cancelled_command_shows_its_latest_output(events, serve, mo
     assert is_now(events, job, State.CANCELLED).output == shown | {"stderr": "stopped\n"}
 
 
-@pytest.mark.slow
 def test_cancelled_ehive_job_is_created_again_under_its_id_with_its_passwords(either_hive, events, serve):
     define(events, "dump_dna", hive=either_hive.address)
     job = submit(events, "assembled", uri="ftp://ada:S3cret@x/")
@@ -45,7 +45,6 @@ def test_cancelled_ehive_job_is_created_again_under_its_id_with_its_passwords(ei
     is_now(events, job, State.COMPLETE)
 
 
-@pytest.mark.slow
 def test_job_whose_passwords_an_earlier_release_has_erased_cannot_be_retried(events, jobs, monkeypatch):
     job = submit(events, "listed", uri="ftp://ada:S3cret@x/")
     with monkeypatch.context() as patched:
@@ -55,7 +54,6 @@ def test_job_whose_passwords_an_earlier_release_has_erased_cannot_be_retried(eve
         events.retry(job.process, job.id)
 
 
-@pytest.mark.slow
 def test_job_of_a_command_that_has_become_an_analysis_says_why_it_cannot_run(events, hive, serve):
     cancelled, queued = (submit(events, "listed", genome) for genome in "ab")
     events.cancel(cancelled.process, cancelled.id)
@@ -67,7 +65,6 @@ def test_job_of_a_command_that_has_become_an_analysis_says_why_it_cannot_run(eve
     assert reason in is_now(events, queued, State.FAILED).message
 
 
-@pytest.mark.slow
 def test_job_of_an_analysis_that_has_become_a_command_says_why_it_cannot_run(events, serve):
     job = submit(events, "assembled")
     define(events, "dump_dna", "true")
@@ -75,7 +72,6 @@ def test_job_of_an_analysis_that_has_become_a_command_says_why_it_cannot_run(eve
     assert "dump_dna was an analysis in eHive, but is now a command" in is_now(events, job, State.FAILED).message
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("time_limit", "outage_max", "reason"), [(None, 0.05, "tried for"), (0.01, 1000, "time limit")]
 )
@@ -100,7 +96,6 @@ def test_cancellation_needs_no_free_slot(events, hive, serve, jobs):
     is_now(events, claimed, State.CANCELLED)
 
 
-@pytest.mark.slow
 def test_each_job_is_listed_and_counted_under_the_state_that_it_shows(events, hive, serve, lockd_client):
     wanted = {
         "ready": State.SUBMITTED,
@@ -128,7 +123,6 @@ def test_each_job_is_listed_and_counted_under_the_state_that_it_shows(events, hi
             assert [events.view(job).state for job in page.jobs] == [state] * expected[state]
 
 
-@pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.parametrize(
     ("kill", "starts_max", "runs", "reason"),

@@ -63,6 +63,7 @@ def test_handover_outside_allowed_sources_or_allowed_targets_is_rejected(site):
         Settings.of({"allowed_targets": []}, site.folder)
 
 
+@pytest.mark.slow
 def test_handover_refuses_lockd_state_and_non_database_files_as_source_or_target(site):
     source = site.source(1)
     for folder in ("state", "web"):

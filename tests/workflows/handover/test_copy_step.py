@@ -39,6 +39,7 @@ def add_genes_before_copies(monkeypatch, *ids: int) -> None:
     monkeypatch.setattr(databases, "copy", write_and_copy)
 
 
+@pytest.mark.slow
 def test_a_source_that_changes_during_the_copy_is_checked_and_copied_again(site, monkeypatch):
     add_genes_before_copies(monkeypatch, 10)
     run = site.run(site.source(3))

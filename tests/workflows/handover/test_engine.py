@@ -16,6 +16,8 @@ from tests.workflows.handover import samples
 from tests.workflows.handover.engine import Gate
 from tests.workflows.handover.samples import CORE, genes
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def start_workers(service):
@@ -37,7 +39,6 @@ def test_two_handovers_to_one_target_run_one_after_the_other(service, monkeypatc
     assert service.messages("second")[-1].startswith("Handover successful: ")
 
 
-@pytest.mark.slow
 def test_handover_cannot_be_retried_after_a_newer_one_has_replaced_its_target_from_another_source(service, monkeypatch):
     gate = Gate(monkeypatch, "copy")
     service.submit(service.source(2), "first")
@@ -51,7 +52,6 @@ def test_handover_cannot_be_retried_after_a_newer_one_has_replaced_its_target_fr
         check_order(service.jobs, service.job("older"))
 
 
-@pytest.mark.slow
 def test_one_of_two_handovers_that_target_each_others_source_fails_with_a_deadlock_error(service, monkeypatch):
     gate = Gate(monkeypatch, "copy")
     one, other = service.source(3), service.source(5)
@@ -71,7 +71,6 @@ def test_one_of_two_handovers_that_target_each_others_source_fails_with_a_deadlo
 ONE_COPY_AT_A_TIME = pytest.mark.parametrize("service", [{"copies_per_server": "1"}], indirect=True)
 
 
-@pytest.mark.slow
 @ONE_COPY_AT_A_TIME
 def test_limit_on_concurrent_database_copies_applies_to_each_server_separately(service, monkeypatch):
     gate = Gate(monkeypatch, "copy")
@@ -94,7 +93,6 @@ def test_limit_on_concurrent_database_copies_applies_to_each_server_separately(s
     assert [genes(target) for target in (service.target, beside, elsewhere)] == [3, 5, 7]
 
 
-@pytest.mark.slow
 @ONE_COPY_AT_A_TIME
 def test_handover_waiting_for_its_target_lock_does_not_count_against_the_concurrent_copy_limit(service):
     with service.client.lock(service.target.resource, owner="someone"):
@@ -105,7 +103,6 @@ def test_handover_waiting_for_its_target_lock_does_not_count_against_the_concurr
     assert service.ended("blocked").state is State.SUCCEEDED
 
 
-@pytest.mark.slow
 @ONE_COPY_AT_A_TIME
 def test_handover_can_be_deleted_while_it_waits_at_the_concurrent_copy_limit(service):
     with service.client.semaphore(f"sqlite:///{service.folder}/staging/.copies", slots=1):
@@ -116,7 +113,6 @@ def test_handover_can_be_deleted_while_it_waits_at_the_concurrent_copy_limit(ser
     assert list((service.folder / "staging").iterdir()) == []
 
 
-@pytest.mark.slow
 @ONE_COPY_AT_A_TIME
 def test_failed_database_copy_releases_its_semaphore_slots_before_the_rollback(service, monkeypatch):
     def fail(*_: object, **__: object) -> None:
@@ -131,7 +127,6 @@ def test_failed_database_copy_releases_its_semaphore_slots_before_the_rollback(s
     assert service.ended("a").message == "Handover failed: the disk is full"
 
 
-@pytest.mark.slow
 def test_failed_handover_reports_its_error_and_leaves_the_target_unchanged(service, monkeypatch):
     samples.sqlite(Path(service.target.path), genes=1)
 
@@ -145,7 +140,6 @@ def test_failed_handover_reports_its_error_and_leaves_the_target_unchanged(servi
     assert genes(service.target) == 1
 
 
-@pytest.mark.slow
 def test_deleting_a_running_handover_leaves_the_target_unchanged(service, monkeypatch):
     samples.sqlite(Path(service.target.path), genes=1)
     gate = Gate(monkeypatch, "replace")
@@ -158,7 +152,6 @@ def test_deleting_a_running_handover_leaves_the_target_unchanged(service, monkey
     assert [path.name for path in (service.folder / "staging").iterdir()] == [f"{CORE}.db"]
 
 
-@pytest.mark.slow
 def test_only_the_last_handover_message_contains_success_or_failure_keywords(service):
     """Ensembl's clients look for these words in the newest message."""
     service.submit(service.source(3), "a")

@@ -49,6 +49,7 @@ def ask(run, ensembl, settings=SETTINGS, **options):
     )
 
 
+@pytest.mark.slow
 def test_remote_job_status_is_polled_at_growing_intervals(run, ensembl):
     ensembl.states = [{"status": "submitted"}, *[{"status": "running"}] * 9, {"status": "complete", "output": 5}]
     assert ask(run, ensembl)["output"] == 5

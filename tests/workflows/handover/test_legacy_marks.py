@@ -1,7 +1,11 @@
 """Tests the mark of a handover that lockd 0.4 began, which stored no fingerprint of its source."""
 
+import pytest
+
 from lockd.workflows.handover import build_workflow
 from tests.workflows.handover.samples import genes
+
+pytestmark = pytest.mark.slow
 
 
 def test_handover_without_a_fingerprint_completes_after_it_has_asked_for_its_metadata(site):

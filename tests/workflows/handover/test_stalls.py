@@ -155,6 +155,7 @@ def test_server_that_stops_answering_is_reported(mariadb, new_name, start, monke
         assert outcome(service) is State.SUCCEEDED
 
 
+@pytest.mark.slow
 def test_web_service_that_does_not_answer_is_reported(lockd_client, monkeypatch):
     monkeypatch.setattr(ensembl_services, "RESPONSE_S", 3000)
     run = SmallRun(lockd_client, {})

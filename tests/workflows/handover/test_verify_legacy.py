@@ -11,6 +11,8 @@ from tests.workflows.handover.samples import CORE, genes
 from tests.workflows.handover.site import Killed, Site
 from tests.workflows.handover.small_run import SmallRun
 
+pytestmark = pytest.mark.slow
+
 
 def interrupted(site: Site, source: Address, step: str) -> SmallRun:
     """Runs a handover up to this step, and leaves it with what lockd 0.4 would have remembered."""
@@ -33,7 +35,6 @@ def damage(database: Address) -> None:
 
 
 @pytest.mark.parametrize("step", ["copy", "metadata", "dispatch", "superseded", "events"])
-@pytest.mark.slow
 def test_handover_left_unfinished_by_an_older_lockd_completes_if_its_database_copy_is_intact(site, step):
     run = interrupted(site, site.source(3), step)
     site.work(run)
@@ -52,7 +53,6 @@ def test_handover_begun_by_an_older_lockd_redoes_a_damaged_copy_if_metadata_is_n
 
 
 @pytest.mark.parametrize(("step", "place"), [("dispatch", "staging"), ("superseded", "web"), ("events", "staging")])
-@pytest.mark.slow
 def test_handover_begun_by_an_older_lockd_fails_on_a_damaged_copy_if_metadata_is_already_loaded(site, step, place):
     source = site.source(3)
     run = interrupted(site, source, step)

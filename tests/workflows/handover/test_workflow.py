@@ -64,6 +64,7 @@ def test_schema_that_was_never_loaded_does_not_replace_a_target_that_was_loaded_
     assert genes(target) == 2
 
 
+@pytest.mark.slow
 def test_schema_that_was_never_loaded_does_not_cause_a_loaded_database_to_be_dropped(site):
     site.work(site.run(site.source(3, "mus_musculus_core_100_38")))
     run = site.run(site.source(0, "mus_musculus_core_100_39"), "job-2")
@@ -240,6 +241,7 @@ def test_handover_resumed_after_a_crash_repeats_its_datachecks_if_the_source_dat
     assert not databases.exists(site.target())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("tables", "reason"), [(["meta", "gene"], "is empty"), (["meta"], "may be incomplete")])
 def test_source_that_loses_its_tables_after_submission_does_not_replace_the_target(site, tables, reason):
     samples.sqlite(Path(site.target().path), genes=1)

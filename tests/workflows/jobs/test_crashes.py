@@ -11,6 +11,8 @@ from lockd.workflows.steps import Run, Step, Workflow
 from lockd_client import LockdClient
 from tests.workflows.inline import run_job
 
+pytestmark = pytest.mark.slow
+
 KIND = "handover"
 LIMIT = 3
 
@@ -54,14 +56,12 @@ def test_a_job_that_always_crashes_is_rolled_back_and_can_be_retried(work: Work,
     assert work(lambda _run: None).state is State.SUCCEEDED
 
 
-@pytest.mark.slow
 def test_job_fails_with_an_incomplete_rollback_if_its_rollback_crashes(work: Work) -> None:
     job = work(die, die)
     assert job.state is State.FAILED
     assert job.message.endswith("It was set aside, and its rollback is incomplete")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("progress", ["remembers", "polls"])
 def test_job_that_progresses_between_crashes_does_not_reach_the_crash_limit(
     work: Work, monkeypatch: pytest.MonkeyPatch, progress: str

@@ -84,6 +84,7 @@ def test_passwords_are_erased_from_the_free_space_of_the_database(jobs, ending):
     assert "st1ll-needed" in jobs.get("handover", "running").spec["src_uri"]
 
 
+@pytest.mark.slow
 def test_passwords_of_an_earlier_release_are_erased_when_the_service_starts(jobs):
     for id in ("succeeded", "damaged", "deleted"):
         submit(jobs, id)

@@ -14,6 +14,8 @@ from lockd_client.errors import OutcomeUnknown
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import TIMEOUT_S, eventually
 
+pytestmark = pytest.mark.slow
+
 
 class Deaf:
     """A client that loses the replies to its lock requests while `is_deaf` is set."""
@@ -135,7 +137,6 @@ def test_job_has_no_lease_left_once_one_of_its_locks_was_broken(job_locks: JobLo
     eventually(lambda: job_locks.lease_remaining() == 0)
 
 
-@pytest.mark.slow
 def test_job_confirms_a_break_that_outlasts_its_time_to_stop(job_locks: JobLocks, client: LockdClient) -> None:
     assert take(job_locks, a=False)
     with ThreadPoolExecutor(1) as pool:
@@ -157,7 +158,6 @@ def test_job_is_told_to_retry_if_its_own_earlier_request_got_the_lock_without_it
     eventually(lambda: holds(client) == ["a EXCLUSIVE"])
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("stall_free_clock")
 def test_closing_a_jobs_locks_does_not_raise_while_lockd_is_down(tmp_path: Path) -> None:
     with running(tmp_path, 1) as cluster, cluster.client(timeout=1) as client:
@@ -169,7 +169,6 @@ def test_closing_a_jobs_locks_does_not_raise_while_lockd_is_down(tmp_path: Path)
             job_locks.check()
 
 
-@pytest.mark.slow
 def test_job_that_closes_its_own_locks_is_not_told_that_it_lost_them(cluster: Cluster) -> None:
     losses: list[str] = []
     with cluster.client() as client:

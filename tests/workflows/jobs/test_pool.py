@@ -14,6 +14,7 @@ from tests.support.eventually import eventually
 from tests.workflows.jobs.progress import Serve, ended, is_at, messages
 
 
+@pytest.mark.slow
 def test_job_steps_run_in_order_and_can_read_values_saved_by_earlier_steps(
     local_jobs: Jobs, serve: Serve, client: LockdClient
 ) -> None:
@@ -104,6 +105,7 @@ def test_worker_retries_a_job_step_after_a_transient_error(local_jobs: Jobs, ser
     ]
 
 
+@pytest.mark.slow
 def test_job_fails_with_the_cause_if_a_service_it_needs_stays_unavailable_for_too_long(
     local_jobs: Jobs, serve: Serve
 ) -> None:
@@ -247,6 +249,7 @@ def test_a_clean_stop_releases_the_locks_and_the_job_resumes(
     assert begun == ["first", "second", "second"]
 
 
+@pytest.mark.slow
 def test_a_deadlock_fails_one_of_the_jobs(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
     both = threading.Barrier(2)
 

@@ -77,6 +77,7 @@ def test_second_worker_cannot_take_a_jobs_lock_until_the_first_has_closed(job_lo
         assert second.acquire_job_lock("job")
 
 
+@pytest.mark.slow
 def test_job_that_is_asked_to_stop_has_only_that_long_and_confirms_it(job_locks, lockd_client, lost):
     token = lockd_client.holders("target")[0].token
     with ThreadPoolExecutor(1) as pool:
@@ -88,6 +89,7 @@ def test_job_that_is_asked_to_stop_has_only_that_long_and_confirms_it(job_locks,
     assert 0 < remaining <= 20
 
 
+@pytest.mark.slow
 def test_lock_whose_release_failed_is_released_before_the_next_request(job_locks, lockd_client, monkeypatch):
     assert job_locks.acquire({"source": True}, blocking=False)
     with lockd_client.lock("source", shared=True, owner="reader"):
@@ -98,6 +100,7 @@ def test_lock_whose_release_failed_is_released_before_the_next_request(job_locks
         assert [holder.owner for holder in lockd_client.holders("source")] == ["reader"]
 
 
+@pytest.mark.slow
 def test_job_names_the_owner_that_it_would_wait_for_and_detects_a_deadlock_with_it(job_locks, lockd_server):
     def read_and_write(other):
         other.acquire({"source": True}, blocking=False)

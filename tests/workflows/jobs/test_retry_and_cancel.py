@@ -14,6 +14,8 @@ from lockd_client import LockdClient
 from tests.support.eventually import eventually
 from tests.workflows.jobs.progress import Serve, ended, is_at, messages
 
+pytestmark = pytest.mark.slow
+
 KIND = "handover"
 
 
@@ -46,7 +48,6 @@ def test_queued_job_can_be_cancelled_and_retried_on_every_database_engine(jobs: 
     assert jobs.list().jobs == ()
 
 
-@pytest.mark.slow
 def test_retried_job_resumes_at_the_step_that_failed(local_jobs: Jobs, serve: Serve) -> None:
     calls: list[str] = []
 
@@ -70,7 +71,6 @@ def test_retried_job_resumes_at_the_step_that_failed(local_jobs: Jobs, serve: Se
             call(KIND, "a")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("restart", [False, True])
 def test_cancelled_job_is_rolled_back_and_stays_visible_as_cancelled(
     local_jobs: Jobs, serve: Serve, client: LockdClient, restart: bool
@@ -94,7 +94,6 @@ def test_cancelled_job_is_rolled_back_and_stays_visible_as_cancelled(
     assert local_jobs.get(KIND, "a").ended is not None
 
 
-@pytest.mark.slow
 def test_unreadable_jobs_fail_without_blocking_others(local_jobs: Jobs, serve: Serve) -> None:
     damage = {"spec": '{"cut', "memory": "[]", "done": "[" * 100_000, "state": "UNHEARD_OF"}
     for column, value in damage.items():
@@ -155,7 +154,6 @@ def test_job_fails_if_its_progress_cannot_be_recorded(local_jobs: Jobs, serve: S
     assert "its progress could not be recorded: IntegrityError" in job.message
 
 
-@pytest.mark.slow
 def test_job_in_retry_backoff_lets_another_job_run_without_exceeding_the_concurrency_limit(
     local_jobs: Jobs, serve: Serve
 ) -> None:

@@ -172,6 +172,7 @@ def test_job_database_with_a_newer_schema_version_is_refused(address: str) -> No
         Database(address)
 
 
+@pytest.mark.slow
 def test_an_unreachable_server_is_reported_without_its_password() -> None:
     with pytest.raises(DatabaseDown, match="does not answer") as caught:
         Database("postgresql://ada:s3cret@127.0.0.1:1/jobs")

@@ -9,6 +9,8 @@ from lockd.workflows.steps import Failed, Run
 from lockd_client import LockdClient
 from tests.workflows.jobs.progress import Serve, ended, is_at
 
+pytestmark = pytest.mark.slow
+
 STEPS = ("first", "second", "third")
 
 
@@ -36,7 +38,6 @@ def test_job_reports_the_lock_it_waits_for_and_the_timestamps_of_its_steps(
     assert (again[0], again[1].began_ms) == (one, 0)
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("stored", [None, [], {"steps": {"copy": ["soon"]}}, {"locks": 1}])
 def test_malformed_stored_job_step_timings_are_read_as_empty(stored: Any) -> None:
     assert trace.split({"kept": 1, trace.KEY: stored}) == ({"kept": 1}, trace.Trace())

@@ -73,7 +73,7 @@ def test_mail_is_retried_after_a_temporary_smtp_error_without_delaying_other_mai
     assert set_aside(database, "mail") == []
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("stage", ["RCPT", "DATA", "content"])
 def test_permanent_smtp_error_marks_the_mail_as_failed_with_the_reason(database, mailbox, stage):
     mailbox.refusals[stage, ADA] = "554 never"
@@ -89,6 +89,7 @@ def test_permanent_smtp_error_marks_the_mail_as_failed_with_the_reason(database,
     assert set_aside(database, "mail") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("days", "kept"), [(8, 1), (31, 0)])
 def test_mail_unsent_for_a_week_is_marked_as_failed_and_later_deleted(database, mailbox, days, kept):
     fail(database, ADA)
@@ -113,7 +114,7 @@ def test_only_a_non_ascii_local_part_requires_smtputf8(database, mailbox, extens
     assert ["SMTPUTF8" in each["error"] for each in set_aside(database, "mail")] == [True] * (1 - len(first))
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "contact", ["=?utf-8?q?eve=40example.org=2C?=@example.org", "team:eve@example.org", "a(b)@example.org", "a@b..c"]
 )
@@ -135,7 +136,7 @@ def test_mail_subject_arrives_unchanged(database, mailbox, text):
     assert received["Message-ID"].endswith("@example.org>")
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize(("security", "password"), [("", "s3cret"), ("starttls", "sécret"), ("tls", "s3cret")])
 def test_mail_is_sent_with_tls_and_a_login(database, mailbox, tmp_path, security, password):
     cacert = offer_tls(mailbox, tmp_path)

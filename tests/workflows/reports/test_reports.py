@@ -189,6 +189,7 @@ def test_job_contact_is_emailed_about_a_failure_but_not_about_progress(database:
     assert "lockd handover get a" in text
 
 
+@pytest.mark.slow
 def test_a_refused_recipient_delays_no_other_mail(database: Database) -> None:
     port = free_port()
     reports = Reports(database, CommonSettings(jobs_uri="", smtp_server=f"127.0.0.1:{port}"))

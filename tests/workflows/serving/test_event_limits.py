@@ -21,6 +21,8 @@ from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa:
 from tests.workflows.event.hives import Hive
 from tests.workflows.serving.service import Service, started
 
+pytestmark = pytest.mark.slow
+
 EVENT = {"type": "listed", "genome": "homo_sapiens"}
 JSON = {"content-type": "application/json"}
 
@@ -115,7 +117,6 @@ def test_grpc_event_with_nan_or_an_id_too_large_for_a_double_is_refused(service,
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-@pytest.mark.slow_but_first
 def test_json_event_with_a_byte_order_mark_is_accepted(http, encoding):
     event = EVENT | {"by": "José", "avogadro": 6.02e23}
     for path, body in (("/jobs", event), ("/v1/jobs", {"event": event})):
@@ -125,7 +126,6 @@ def test_json_event_with_a_byte_order_mark_is_accepted(http, encoding):
 
 
 @pytest.mark.parametrize(("form", "depth_max"), [('{"a":%s}', 32), ("[%s]", 48)])
-@pytest.mark.slow_but_first
 def test_value_too_deep_for_protobuf_is_shown_as_json_text(service, stub, form, depth_max):
     store(service, "fits", x=json.loads(nested(depth_max, form)))
     store(service, "deep", output={"x": json.loads(nested(700, form))}, x=json.loads(nested(depth_max + 1, form)))
@@ -136,7 +136,6 @@ def test_value_too_deep_for_protobuf_is_shown_as_json_text(service, stub, form, 
     assert deep.HasField("output")
 
 
-@pytest.mark.slow
 def test_ehive_jobs_created_outside_lockd_are_listed_despite_unusual_data(http, stub, hive: Hive):  # noqa: F811
     outputs = ['{"p": NaN}', f'{{"p": {10**400}}}', '{"p": "\\ud800"}', nested(100_000, "[%s]"), nested(200)]
     for output in outputs:
@@ -160,7 +159,6 @@ def test_a_damaged_job_is_listed_and_can_be_deleted(service, stub):
     assert service.jobs.list().jobs == ()
 
 
-@pytest.mark.slow
 def test_event_job_list_pages_stay_within_the_size_limit(service, http, stub, hive: Hive, monkeypatch):  # noqa: F811
     monkeypatch.setattr(paging, "BATCH", 7)
     event = {"type": "assembled", "genome": "g", "genes": "x" * 99_000}
@@ -185,7 +183,6 @@ def test_event_job_list_pages_stay_within_the_size_limit(service, http, stub, hi
     assert caught[0].filename == __file__
 
 
-@pytest.mark.slow
 def test_job_output_over_the_response_size_limit_is_omitted(service, http, stub):
     store(service, "small", output={"n": 1})
     store(service, "large", output={"text": "x" * 5_000_000})

@@ -17,6 +17,8 @@ from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa:
 from tests.workflows.event.hives import Hive
 from tests.workflows.serving.service import Service, serving
 
+pytestmark = pytest.mark.slow
+
 EVENT = {"type": "new_assembly", "genome": "homo_sapiens", "event_id": 17, "score": 0.5}
 
 
@@ -55,7 +57,6 @@ def test_posting_an_event_creates_a_job_for_each_configured_process(run: Callabl
     run(test)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("event", "said"),
     [
@@ -77,7 +78,6 @@ def test_rejected_event_gets_status_400_with_the_reason_and_is_reported(
     run(test)
 
 
-@pytest.mark.slow
 def test_invalid_requests_get_an_error_status_and_message(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         for path, status in (
@@ -97,7 +97,6 @@ def test_invalid_requests_get_an_error_status_and_message(run: Callable[..., Non
     run(test)
 
 
-@pytest.mark.slow
 def test_event_for_a_genome_with_an_unfinished_job_gets_409_if_the_caller_asks_not_to_queue(
     run: Callable[..., None],
 ) -> None:
@@ -110,7 +109,6 @@ def test_event_for_a_genome_with_an_unfinished_job_gets_409_if_the_caller_asks_n
     run(test)
 
 
-@pytest.mark.slow
 def test_event_service_serves_a_job_at_a_url_made_of_its_process_name_and_job_id(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         event = {"type": "new_assembly", "genome": "homo_sapiens"}
@@ -125,7 +123,6 @@ def test_event_service_serves_a_job_at_a_url_made_of_its_process_name_and_job_id
     run(test)
 
 
-@pytest.mark.slow
 def test_ehive_jobs_created_outside_lockd_are_listed_after_lockds_own_jobs(
     run: Callable[..., None],
     hive: Hive,  # noqa: F811
@@ -160,7 +157,6 @@ def test_ehive_jobs_created_outside_lockd_are_listed_after_lockds_own_jobs(
     run(test)
 
 
-@pytest.mark.slow
 def test_jobs_of_a_removed_process_are_still_listed(run: Callable[..., None], events: Events) -> None:  # noqa: F811
     events.submit({"type": "assembled", "genome": "homo_sapiens"})
     events.settings = replace(events.settings, lookups=replace(events.settings.lookups, types={}, processes={}))
@@ -172,7 +168,6 @@ def test_jobs_of_a_removed_process_are_still_listed(run: Callable[..., None], ev
     run(test)
 
 
-@pytest.mark.slow
 def test_listing_event_jobs_succeeds_while_the_ehive_database_is_unreachable(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         assert (await service.http.get("/jobs/away")).json() == []
@@ -184,7 +179,6 @@ def test_listing_event_jobs_succeeds_while_the_ehive_database_is_unreachable(run
     run(test)
 
 
-@pytest.mark.slow
 def test_event_service_lists_its_event_types_and_the_processes_they_start(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         assert "new_assembly" in (await service.http.get("/events")).json()

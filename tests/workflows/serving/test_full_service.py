@@ -11,6 +11,8 @@ from lockd.workflows.serving import server
 from tests.support.eventually import async_eventually
 from tests.workflows.serving.service import serving
 
+pytestmark = pytest.mark.slow
+
 
 async def test_service_logs_that_its_port_is_nearly_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log = CapturingLogger()

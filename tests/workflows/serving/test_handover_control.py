@@ -24,6 +24,8 @@ from tests.support.eventually import eventually
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import Service, started
 
+pytestmark = pytest.mark.slow
+
 OLD, NEW = "mus_musculus_core_100_38", "mus_musculus_core_100_39"
 CHECK = {"name": "Genes", "expects": "there are genes", "value": "SELECT COUNT(*) FROM gene", "at_least": 1}
 
@@ -70,7 +72,6 @@ def site(tmp_path: Path, lockd_client: LockdClient) -> Iterator[Site]:
         assert workers.stop()
 
 
-@pytest.mark.slow
 def test_a_dry_run_predicts_the_handover_and_changes_nothing(site: Site) -> None:
     site.reaches(site.client.submit_handover(site.spec(OLD)), State.SUCCEEDED)
     spec = site.spec()
@@ -99,7 +100,6 @@ def test_a_dry_run_predicts_the_handover_and_changes_nothing(site: Site) -> None
     assert [path.stem for path in (site.folder / "staging").iterdir()] == [NEW]
 
 
-@pytest.mark.slow
 def test_drop_unreadable_reaches_the_job_from_every_interface(site: Site) -> None:
     spec = site.spec()
     (site.folder / "list.txt").write_text(spec["src_uri"])
@@ -128,7 +128,6 @@ def test_handover_without_enough_disk_space_fails_before_the_datachecks(
     assert "Datachecks passed" not in site.messages(token)
 
 
-@pytest.mark.slow
 def test_a_retry_never_skips_datachecks_that_have_not_passed(site: Site) -> None:
     token = site.client.submit_handover(site.spec(genes=0))
     site.reaches(token, State.FAILED)
@@ -149,7 +148,6 @@ def test_a_retry_never_skips_datachecks_that_have_not_passed(site: Site) -> None
     assert site.request("GET", f"/jobs/stop/{token}").json()["status"] is False
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("genes", "state", "checks"), [(3, State.SUCCEEDED, 1), (0, State.FAILED, 1), (4, State.SUCCEEDED, 2)]
 )
@@ -174,7 +172,6 @@ def test_retrying_a_rolled_back_handover_copies_the_database_again(
     assert site.messages(token).count("Datachecks passed") == checks
 
 
-@pytest.mark.slow
 def test_a_cancelled_handover_is_kept_and_can_be_restarted(site: Site, lockd_client: LockdClient) -> None:
     with lockd_client.lock(site.target().resource):
         token = site.client.submit_handover(site.spec())
@@ -194,7 +191,6 @@ def test_a_cancelled_handover_is_kept_and_can_be_restarted(site: Site, lockd_cli
     assert site.messages(token).count("Datachecks passed") == 2
 
 
-@pytest.mark.slow
 def test_handover_id_can_be_reused_only_for_the_same_handover(site: Site) -> None:
     spec = {**site.spec(), "token": "friday"}
     for target in ("", f"sqlite:///{site.folder}/staging/", site.target().uri):
@@ -203,7 +199,6 @@ def test_handover_id_can_be_reused_only_for_the_same_handover(site: Site) -> Non
         site.client.submit_handover({**spec, "tgt_uri": site.target("other").uri})
 
 
-@pytest.mark.slow
 def test_handover_request_field_of_the_wrong_type_is_refused_and_reported(site: Site) -> None:
     values: list[object] = [0, False, [], {}, 7]
     for value in values:
@@ -215,7 +210,6 @@ def test_handover_request_field_of_the_wrong_type_is_refused_and_reported(site: 
     assert site.client.list_handovers() == []
 
 
-@pytest.mark.slow
 def test_dry_run_of_the_client_passes_on_the_fields_that_a_submission_uses(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -19,6 +19,8 @@ from tests.gateway.openapi import references
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import Service, serving
 
+pytestmark = pytest.mark.slow
+
 SECRET = "s3cret"
 
 
@@ -68,7 +70,6 @@ def test_handover_submit_is_idempotent_for_the_same_id_and_content(tmp_path: Pat
     run(go())
 
 
-@pytest.mark.slow
 def test_handover_update_stream_sends_each_report_once_and_ends_when_the_handover_is_deleted(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
@@ -88,7 +89,6 @@ def test_handover_update_stream_sends_each_report_once_and_ends_when_the_handove
     run(go())
 
 
-@pytest.mark.slow
 def test_oversized_handover_report_list_is_truncated_by_get_and_split_by_the_watch_rpc(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -110,7 +110,6 @@ def test_oversized_handover_report_list_is_truncated_by_get_and_split_by_the_wat
     run(go())
 
 
-@pytest.mark.slow
 def test_handover_updates_are_streamed_over_http_as_server_sent_events(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
@@ -129,7 +128,6 @@ def _deletes_it(service: Service, token: str, line: str) -> bool:
     return True
 
 
-@pytest.mark.slow
 def test_handover_list_pages_are_complete_and_do_not_overlap(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:

@@ -12,6 +12,8 @@ from lockd.workflows.jobs import Level
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import Service, serving
 
+pytestmark = pytest.mark.slow
+
 DETAILS = {
     "id",
     "message",
@@ -114,7 +116,6 @@ def test_handover_list_filters_by_ensembl_release_and_is_sorted_newest_first(tmp
         ({"src_uri": "sqlite:////nowhere/x_core_100_1.db"}, "does not exist"),
     ],
 )
-@pytest.mark.slow_but_first
 def test_rejected_handover_request_gets_status_400_with_the_reason_and_is_reported(
     tmp_path: Path, change: dict[str, str | None], said: str
 ) -> None:

@@ -13,6 +13,8 @@ from lockd_client.celery import SingleScheduler, UniqueTask
 from tests.client.frameworks.celery_in_process.broker import break_publishing, make_unreachable, refuse_records
 from tests.client.signal_flags import restarts_system_calls
 
+pytestmark = pytest.mark.slow
+
 MONTH = 30 * 24 * 60  # in minutes
 
 
@@ -72,7 +74,6 @@ def test_standby_celery_beat_that_started_later_does_not_resend_a_task_after_tak
     assert len(list(other.runs(f"{two.app.conf.lockd_prefix}beat/"))) == 1
 
 
-@pytest.mark.slow
 def test_standby_celery_beat_sends_a_task_that_fell_due_while_the_active_one_was_dead(beats, server):
     one, two = beats.start(0), beats.start(10)
     assert beats.sent(59, one, two) == [0, 0]
@@ -82,7 +83,6 @@ def test_standby_celery_beat_sends_a_task_that_fell_due_while_the_active_one_was
     assert beats.sent(61, two, one) == [1, 0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ahead", [180, MONTH])
 def test_celery_beat_keeps_its_schedule_after_a_beat_whose_clock_was_ahead(beats, server, other, ahead):
     wrong = beats.start(ahead)
@@ -94,14 +94,12 @@ def test_celery_beat_keeps_its_schedule_after_a_beat_whose_clock_was_ahead(beats
     assert len(list(other.runs(f"{sound.app.conf.lockd_prefix}beat/"))) == 1
 
 
-@pytest.mark.slow
 def test_celery_beat_goes_on_after_its_own_clock_is_set_back(beats):
     beat = beats.start(MONTH)
     assert (beats.sent(MONTH, beat), beats.sent(MONTH + 60, beat)) == ([0], [1])
     assert [beats.sent(minute, beat) for minute in (60, 119, 120, 180)] == [[0], [0], [1], [1]]
 
 
-@pytest.mark.slow
 def test_restarting_celery_beat_without_its_schedule_file_does_not_delay_a_task(beats, runs):
     for minute in (0, 40, 65, 100, 125):
         beat = beats.start(minute)
@@ -110,7 +108,6 @@ def test_restarting_celery_beat_without_its_schedule_file_does_not_delay_a_task(
     assert runs == [65, 125]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("what", ["lockd", "broker"])
 def test_celery_beat_sends_an_overdue_task_once_after_an_outage(beats, broker, monkeypatch, what):
     beat = beats.start(0)
@@ -121,7 +118,6 @@ def test_celery_beat_sends_an_overdue_task_once_after_an_outage(beats, broker, m
     assert [beats.sent(minute, beat) for minute in (121, 122, 180)] == [[1], [0], [1]]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["crash", "Ctrl-C"])
 def test_task_runs_once_if_celery_beat_exits_right_after_publishing_it(beats, broker, runs, request, how):
     def die(**_):
@@ -139,7 +135,6 @@ def test_task_runs_once_if_celery_beat_exits_right_after_publishing_it(beats, br
     assert (beats.sent(61, two), beats.sent(121, two), runs) == ([1 if how == "crash" else 0], [1], [60, 121])
 
 
-@pytest.mark.slow
 @pytest.mark.linux
 def test_celery_beat_does_not_make_sigterm_interrupt_system_calls(beats, request):
     handler = signal.signal(signal.SIGTERM, lambda *_: None)
@@ -149,7 +144,6 @@ def test_celery_beat_does_not_make_sigterm_interrupt_system_calls(beats, request
     assert restarts_system_calls(signal.SIGTERM)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("error", [Unsupported, LimitReached])
 def test_standby_celery_beat_keeps_the_schedule_if_the_cluster_refuses_run_records(beats, monkeypatch, error):
     refuse_records(monkeypatch, error)

@@ -17,6 +17,8 @@ from lockd_client import Lock, Unavailable
 from lockd_client.celery import LockedTask, UniqueTask
 from tests.support.tiers import mostly_slow
 
+pytestmark = pytest.mark.slow
+
 HANDLERS = ("on_success", "after_return", "on_failure", "on_retry")
 SIGNALS = ("task_success", "task_postrun")
 AFTER_SUCCESS = ("store_result", "on_success", "task_success", "after_return", "task_postrun", "process_cleanup")
@@ -106,7 +108,6 @@ def cases():
                 yield kind, step, error
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(("kind", "step", "error"), mostly_slow(cases(), quick_every=7))
 def test_redelivered_locked_task_completes_whatever_a_plain_task_completes(broker, monkeypatch, kind, step, error):
     steps, state = Experiment(broker, Task, monkeypatch).run(kind, step, error)
@@ -117,7 +118,6 @@ def test_redelivered_locked_task_completes_whatever_a_plain_task_completes(broke
         assert Experiment(broker, base, monkeypatch).run(kind, step, error) == (steps, state)
 
 
-@pytest.mark.slow
 def test_failures_to_store_a_result_do_not_count_towards_run_attempts(broker, monkeypatch):
     experiment = Experiment(broker, LockedTask, monkeypatch)
     result = experiment.send("task")

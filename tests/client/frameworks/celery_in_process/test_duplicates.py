@@ -18,6 +18,8 @@ from lockd_client.celery import UniqueTask, _background, _revocations, _waiting
 from tests.client.frameworks.celery_in_process.broker import refuse_records
 from tests.support.eventually import eventually
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def runs():
@@ -36,7 +38,6 @@ def test_different_tasks_with_one_unique_name_both_run(broker):
     assert [result.result for result in results] == ["a", "b"]
 
 
-@pytest.mark.slow
 def test_dropped_duplicate_task_is_logged_as_info_or_as_a_warning_if_the_task_queued_itself(broker, caplog):
     caplog.set_level(logging.INFO, "lockd_client.celery")
     job = broker.task(UniqueTask)(lambda self: self.apply_async(countdown=1).id)
@@ -48,7 +49,6 @@ def test_dropped_duplicate_task_is_logged_as_info_or_as_a_warning_if_the_task_qu
         assert first.id in each.getMessage()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("end", ["revoked here", "revoked elsewhere", "expired", "unknown task", "invalid"])
 def test_unique_task_can_be_queued_again_after_its_message_is_revoked_expired_or_rejected(broker, job, runs, end):
     first = job.apply_async(expires=datetime.now(UTC) - timedelta(seconds=1) if end == "expired" else None)
@@ -64,7 +64,6 @@ def test_unique_task_can_be_queued_again_after_its_message_is_revoked_expired_or
     assert (broker.deliver_all(), runs) == (["SUCCESS"], [None])
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("where", ["before_start", "run"])
 @pytest.mark.parametrize("error", [KeyError, Ignore, Reject])
 def test_unique_task_that_raises_leaves_nothing_locked(broker, other, where, error):
@@ -77,7 +76,6 @@ def test_unique_task_that_raises_leaves_nothing_locked(broker, other, where, err
     assert list(other.list()) == []
 
 
-@pytest.mark.slow
 def test_unique_task_can_be_queued_again_after_a_celery_queue_purge(broker, job, runs, server):
     for number in range(3):
         job.delay(number)
@@ -88,7 +86,6 @@ def test_unique_task_can_be_queued_again_after_a_celery_queue_purge(broker, job,
     assert all(result.successful() for result in results)
 
 
-@pytest.mark.slow
 def test_lost_unique_task_message_is_resent_at_once_although_other_messages_have_refilled_its_queue(broker, job, runs):
     for _ in range(3):
         job.delay("lost")
@@ -110,7 +107,6 @@ def test_lost_unique_task_message_is_resent_if_its_route_names_no_queue(broker, 
 
 @pytest.mark.parametrize("records", ["kept", "turned off", "unsupported"])
 @pytest.mark.parametrize("is_lost", [False, True])
-@pytest.mark.slow
 def test_unique_task_runs_once_however_many_stand_ins_were_sent(broker, job, runs, monkeypatch, records, is_lost):
     if records == "unsupported":
         refuse_records(monkeypatch, Unsupported)
@@ -135,7 +131,6 @@ def test_unique_task_sends_no_stand_in_if_resend_if_unsure_is_off(broker):
     broker.deliver(message)
 
 
-@pytest.mark.slow
 def test_stand_in_that_arrives_while_its_task_runs_is_dropped_instead_of_postponed(broker):
     stand_ins = list[object]()
     job = broker.task(UniqueTask)(lambda self: broker.deliver_in_thread(*stand_ins).state)
@@ -147,7 +142,6 @@ def test_stand_in_that_arrives_while_its_task_runs_is_dropped_instead_of_postpon
     assert (first.result, broker.take()) == ("PENDING", [])
 
 
-@pytest.mark.slow
 def test_stand_in_does_not_run_after_its_call_has_expired_and_covers_no_later_call(broker, job, runs):
     job.delay()
     broker.take()
@@ -176,7 +170,6 @@ def test_worker_drops_stand_ins_for_a_waiting_message_until_it_reconnects(broker
     broker.deliver(message)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("witness", ["revoking process", "worker"])
 def test_unique_task_that_another_process_revoked_can_be_queued_again(broker, job, runs, monkeypatch, witness):
     first = job.delay()
@@ -194,7 +187,6 @@ def test_unique_task_that_another_process_revoked_can_be_queued_again(broker, jo
     assert runs == [None]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("by", ["id", "stamp"])
 def test_worker_drops_revoked_requests_in_batches_and_frees_their_markers(broker, job, other, monkeypatch, by):
     monkeypatch.setattr(_revocations, "BATCH", 2)
@@ -220,7 +212,6 @@ def test_worker_drops_revoked_requests_in_batches_and_frees_their_markers(broker
     broker.deliver(messages[-1])
 
 
-@pytest.mark.slow
 def test_unique_task_with_stamps_is_resent_because_they_may_have_been_revoked(broker, job):
     job.apply_async(stamped_headers=["batch"], batch="7")
     job.delay()
@@ -228,7 +219,6 @@ def test_unique_task_with_stamps_is_resent_because_they_may_have_been_revoked(br
     assert broker.deliver_all() == ["SUCCESS"] * 2
 
 
-@pytest.mark.slow
 def test_import_changes_nothing_in_celery_and_a_unique_task_affects_only_its_application():
     program = """
 from celery import Celery, signals
@@ -254,7 +244,6 @@ assert (late.control.mailbox.namespace, state()[:2]) == ("changed", before[:2])
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.slow
 def test_unique_task_is_not_deduplicated_against_a_prefetched_message_with_a_callback(broker, job, runs):
     first = job.apply_async(link=job.si("callback"))
     (message,) = broker.take()
@@ -265,7 +254,6 @@ def test_unique_task_is_not_deduplicated_against_a_prefetched_message_with_a_cal
     assert runs == [None, None, "callback"]
 
 
-@pytest.mark.slow
 def test_unique_task_retried_with_new_arguments_is_deduplicated_by_the_new_arguments(broker):
     job = broker.task(UniqueTask)(lambda self, page: page if page == 2 else self.retry(args=(2,)))
     first = job.delay(1)
@@ -274,7 +262,6 @@ def test_unique_task_retried_with_new_arguments_is_deduplicated_by_the_new_argum
     assert broker.deliver_all() + broker.deliver_all() == ["SUCCESS", "RETRY", "SUCCESS"]
 
 
-@pytest.mark.slow
 def test_only_the_first_unique_task_call_waits_for_lockd_during_an_outage(broker, job, monkeypatch):
     waited = []
 
@@ -291,7 +278,6 @@ def test_only_the_first_unique_task_call_waits_for_lockd_during_an_outage(broker
     assert set(broker.deliver_all()) == {"SUCCESS"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("earlier", "later", "count"),
     [

@@ -35,7 +35,7 @@ WAYS = {
 }
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 def test_task_is_locked_and_runs_once_however_its_override_reaches_the_body(broker, other, way):
     class Branching(UniqueTask):
@@ -73,7 +73,7 @@ def test_call_method_that_is_replaced_after_binding_is_locked(broker):
     assert (broker.deliver_all(), result.result) == (["SUCCESS"], True)
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["helper", "base class", "Celery's class"])
 def test_task_whose_lock_name_needs_the_overrides_context_is_postponed_despite_autoretry_and_except(broker, other, way):
     class ForTenant(LockedTask):

@@ -9,6 +9,8 @@ from celery import Task
 
 from lockd_client.celery import LockedTask, UniqueTask
 
+pytestmark = pytest.mark.slow
+
 
 class InContext(Task):  # type: ignore[misc]  # Celery has no types
     def __call__(self, *args, **kwargs):
@@ -55,7 +57,6 @@ class NamesGrandparent(Derived):
     "base",
     [NamesTaskFirst, SkipsAncestors, NamesGrandparent, Derived, MixinFirst, MixinLast, Conditional, "annotation"],
 )
-@pytest.mark.slow_but_first
 def test_celery_task_that_overrides_the_call_method_still_takes_its_lock(broker, other, base):
     if base == "annotation":
         base, broker.app.conf.task_annotations = UniqueTask, {"job": {"__call__": InContext.__call__}}
@@ -102,7 +103,6 @@ class Order:
         ({(1, 2): 3j}, {(1, 2): 3j}, {(1, 2): 4j}),
     ],
 )
-@pytest.mark.slow_but_first
 def test_unique_task_with_pickled_arguments_is_deduplicated_and_keeps_them_when_postponed(
     broker, other, value, equal, different
 ):

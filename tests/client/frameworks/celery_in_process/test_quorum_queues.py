@@ -8,8 +8,9 @@ from kombu.messaging import Producer
 
 from lockd_client.celery import LockedTask, UniqueTask
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow_but_first
+
 @pytest.mark.parametrize("how", ["postponed", "retried"])
 @pytest.mark.parametrize("key", ["celery", "prices", "prices.import"])
 def test_delayed_message_keeps_its_routing_key_and_loses_the_brokers_headers(broker, other, monkeypatch, key, how):
@@ -37,7 +38,6 @@ def test_delayed_message_keeps_its_routing_key_and_loses_the_brokers_headers(bro
             message.delivery_info.update(exchange="celery_delayed_delivery", routing_key=one_second + key)
 
 
-@pytest.mark.slow
 def test_duplicate_call_without_a_countdown_needs_no_delay_queue(broker):
     runs = []
     job = broker.task(UniqueTask)(lambda self: runs.append(1))

@@ -14,7 +14,7 @@ from lockd_client.celery import LockedTask, UniqueTask
 from tests.client.frameworks.celery_in_process.broker import break_publishing, make_unreachable, refuse_records
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("base", [LockedTask, UniqueTask])
 @pytest.mark.parametrize("end", ["SUCCESS", "FAILURE", "RETRY"])
 def test_redelivery_of_a_handled_celery_message_neither_runs_the_task_nor_stores_a_result(
@@ -92,6 +92,7 @@ def test_celery_task_that_requeues_its_message_runs_again_on_redelivery(broker, 
     assert [broker.deliver(message).successful() for _ in range(3)] == [False, False, True]
 
 
+@pytest.mark.slow
 def test_chain_continues_if_the_worker_dies_before_it_has_queued_the_next_task(broker, monkeypatch):
     job = broker.task(LockedTask)(lambda self, number: number + 1)
     last = chain(job.s(0), job.s(), app=broker.app).delay()
@@ -116,7 +117,7 @@ def test_celery_chord_counts_a_redelivered_message_once(broker):
     assert (broker.deliver_all(), result.result) == (["SUCCESS"], [1, 1])
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("sender", ["apply_async", "send_task on Redis", "send_task on RabbitMQ"])
 def test_unique_celery_task_runs_again_when_submitted_with_the_id_of_a_finished_task(broker, sender):
     runs = []
@@ -139,6 +140,7 @@ def test_unique_task_supports_celery_task_replace(broker):
     assert result.result == "end"
 
 
+@pytest.mark.slow
 def test_celery_broadcast_task_runs_once_on_each_worker(broker):
     hosts = []
     job = broker.task(LockedTask)(lambda self: hosts.append(self.request.hostname))
@@ -190,6 +192,7 @@ def test_run_once_does_not_skip_the_retry_of_a_failed_celery_task(broker, other,
         other.unlock(holder.token)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_run", [True, False])
 def test_expired_celery_task_is_marked_revoked_only_if_it_has_not_run(broker, monkeypatch, has_run):
     job, stored, acknowledge = broker.task(UniqueTask)(lambda self: None), [], MagicMock()

@@ -24,6 +24,7 @@ from tests.support.cluster import running
 # ---- LockedTask
 
 
+@pytest.mark.slow
 def test_a_task_is_postponed_without_using_up_its_retries(broker: Broker, other: LockdClient) -> None:
     @broker.task(LockedTask, lock_name="prices/{supplier}/{year}", max_retries=0)
     def job(self: Any, supplier: str, year: int = 2000) -> object:
@@ -68,6 +69,7 @@ def test_a_task_is_postponed_while_lockd_is_unreachable(broker: Broker, monkeypa
     assert broker.deliver_all() == ["SUCCESS"]
 
 
+@pytest.mark.slow
 def test_celery_message_that_cannot_be_postponed_is_requeued(
     broker: Broker, other: LockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -169,6 +171,7 @@ def test_unique_task_succeeds_even_if_its_deduplication_lock_has_expired_or_was_
     assert [broker.deliver(message).result for message in (expired, valid, valid)] == [1, 1, 1]
 
 
+@pytest.mark.slow
 def test_unique_task_waits_for_a_running_duplicate_even_with_free_semaphore_slots(
     broker: Broker, other: LockdClient
 ) -> None:
@@ -187,7 +190,7 @@ def test_last_task_of_a_celery_chain_runs_even_if_a_duplicate_is_queued(broker: 
     assert last.result == 2
 
 
-@pytest.mark.slow_but_first
+@pytest.mark.slow
 @pytest.mark.parametrize("state", [LockState, TicketState])
 @pytest.mark.parametrize("error", [Unavailable, SoftTimeLimitExceeded])
 def test_celery_task_is_retried_if_acquiring_its_lock_fails_with_an_outage_or_a_time_limit(
@@ -214,6 +217,7 @@ def test_expired_unique_task_message_leaves_nothing_locked(broker: Broker) -> No
     assert broker.deliver_all() == ["REVOKED"]
 
 
+@pytest.mark.slow
 def test_task_deduplication_is_skipped_in_a_celery_group_or_while_lockd_is_unreachable(
     broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -250,6 +254,7 @@ def test_worker_with_another_access_token_takes_over_a_unique_tasks_lock(
 # ---- extras
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("extra", ["celery", "django"])
 def test_import_error_for_a_missing_package_extra_shows_the_pip_install_command(extra: str) -> None:
     program = f"import sys; sys.modules[{extra!r}] = None; import lockd_client.{extra}"
@@ -257,6 +262,7 @@ def test_import_error_for_a_missing_package_extra_shows_the_pip_install_command(
     assert f"-m pip install '{extra}>=" in done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_name", [True, False], ids=["current message", "message without the name"])
 def test_celery_message_with_the_fencing_token_of_an_unrelated_lock_does_not_take_it_over(
     broker: Broker, other: LockdClient, has_name
