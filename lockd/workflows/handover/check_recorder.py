@@ -3,12 +3,15 @@
 from collections import deque
 
 import structlog
-from sqlalchemy import ColumnElement, Text, cast, select, update
+from sqlalchemy import ColumnElement, Connection, Text, cast, select, update
 
-from lockd.workflows.handover.required_checks import FIELD, OwnChecks
+from lockd.workflows.databases.fingerprint import listed
+from lockd.workflows.handover.required_checks import FIELD, OwnChecks, replaced_checks
 from lockd.workflows.handover.workflow import KIND
 from lockd.workflows.jobs import Jobs, marks, tables
 from lockd.workflows.jobs.rows import HAS_ENDED, decoded
+from lockd.workflows.jobs.store import add_report
+from lockd.workflows.jobs.values import Level
 
 BATCH = 100  # jobs per transaction
 
@@ -51,12 +54,22 @@ class CheckRecorder:
         for start in range(0, len(numbers), BATCH):
             with self._database.writing() as connection:
                 for number in numbers[start : start + BATCH]:
-                    is_job = _jobs.c.number == number
-                    if spec := _updated_spec(own, connection.scalar(select(_SPEC).where(is_job).with_for_update())):
-                        # After a lost connection, the job's worker would take an increase of 1 for its own write.
-                        connection.execute(update(_jobs).where(is_job).values(spec=spec, revision=_jobs.c.revision + 2))
+                    _update_job(connection, number, own)
         if numbers:
             log.info("handovers now require this service's datachecks", handovers=len(numbers), datachecks=own.origin)
+
+
+def _update_job(connection: Connection, number: int, own: OwnChecks) -> None:
+    is_job = _jobs.c.number == number
+    stored = connection.scalar(select(_SPEC).where(is_job).with_for_update())
+    spec = _updated_spec(own, stored)
+    if spec is None:
+        return
+    # After a lost connection, the job's worker would take an increase of 1 for its own write.
+    connection.execute(update(_jobs).where(is_job).values(spec=spec, revision=_jobs.c.revision + 2))
+    if names := replaced_checks(decoded(stored, dict) or {}, spec):
+        message = f"Datachecks changed or removed by the service that uses {own.origin}: {listed(names)}"
+        add_report(connection, number, Level.WARN, message)
 
 
 def _updated_spec(own: OwnChecks, stored: str | None) -> dict[str, object] | None:

@@ -84,7 +84,7 @@ def obstacle(settings: Settings, own: OwnChecks, spec: Mapping[str, Any]) -> str
     name = _name_in(spec)
     if name is None or spec.get(FIELD) is None:
         return ""
-    required = spec[FIELD] if isinstance(spec[FIELD], dict) else {}
+    required = _record_in(spec)
     origin = required.get("origin")
     if (origin and not own.origin) or (origin == _SERVICE) != (own.origin == _SERVICE):
         names = f" ({listed(required['names'])})" if required.get("names") else ""
@@ -121,9 +121,28 @@ def enforcing(settings: Settings, run: Run) -> Iterator[OwnChecks]:
     try:
         yield own
     except Failed:
-        enforce(settings, own, run)
+        _confirm(settings, own, run)
         raise
+    _confirm(settings, own, run)
+
+
+def replaced_checks(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
+    """Returns the names of the checks that an update of a spec changes or removes."""
+    old, new = _record_in(before), _record_in(after)
+    named = zip(old.get("names", ()), old.get("hashes", ()), strict=False)
+    return [name for name, each in named if each not in new.get("hashes", ())]
+
+
+def _confirm(settings: Settings, own: OwnChecks, run: Run) -> None:
+    """Raises Stopped unless the checks that have run are still the required ones."""
+    if not settings.is_worker:  # The record can be seconds behind the file, which may have been only half written.
+        enforce(settings, OwnChecks.read(settings), run)
     enforce(settings, own, run)
+
+
+def _record_in(spec: Mapping[str, Any]) -> Mapping[str, Any]:
+    record = spec.get(FIELD)
+    return record if isinstance(record, dict) else {}
 
 
 def _differences(own: OwnChecks, name: DatabaseName, required: Mapping[str, Any]) -> set[str]:

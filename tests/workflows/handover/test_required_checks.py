@@ -13,6 +13,7 @@ from lockd.workflows.handover import CheckRecorder, Settings, build_workflow, ch
 from lockd.workflows.handover.required_checks import FIELD, OwnChecks
 from lockd.workflows.handover.workflow import KIND, place_of
 from lockd.workflows.jobs import Backlog, Jobs, State, WorkerPool
+from lockd.workflows.jobs.values import Level
 from lockd.workflows.settings import CommonSettings
 from tests.workflows.handover import samples
 from tests.workflows.handover.samples import CORE
@@ -176,20 +177,36 @@ def test_outdated_worker_leaves_a_handover_whose_datachecks_must_be_repeated(ser
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_noticed", [True, False])
 @pytest.mark.parametrize(("old", "new", "state"), CHANGES[:2])
-def test_verdict_is_discarded_if_the_datachecks_change_while_they_run(start, monkeypatch, old, new, state):
+def test_verdict_is_discarded_if_the_datachecks_change_while_they_run(start, monkeypatch, old, new, state, is_noticed):
     web = start("web", old)
     web.submit()
     find_problems = datachecks.problems
 
     def change_the_file(*arguments):
         web.write(new)
-        web.workflow.reload()
+        if is_noticed:
+            web.workflow.reload()
         return find_problems(*arguments)
 
     monkeypatch.setattr(datachecks, "problems", change_the_file)
     assert web.work().state is State.QUEUED
     assert web.work().state is state
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("checks", "count"),
+    [([ALWAYS], 1), ([ALWAYS, LAX], 1), ([STRICT, ALWAYS], 0), ([ALWAYS, STRICT, {**LAX, "name": "New"}], 0)],
+    ids=["removed", "changed", "reordered", "added"],
+)
+def test_handover_gets_a_warning_if_a_service_changes_or_removes_one_of_its_datachecks(service, start, checks, count):
+    start("web", [ALWAYS, STRICT]).submit()
+    second = start("second", checks)
+    second.search()
+    warnings = [report.message for report in service.jobs.reports(KIND, "job") if report.level is Level.WARN]
+    assert warnings == [f"Datachecks changed or removed by the service that uses {second.file}: Genes"] * count
 
 
 @pytest.mark.slow
