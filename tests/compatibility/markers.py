@@ -8,7 +8,10 @@ import pytest
 from tests.compatibility.released import NEWEST
 
 
+def release_case(commit: str, *values: object) -> Any:
+    """Returns a case for `parametrize`, which is marked as `long` unless the commit is the newest release."""
+    return pytest.param(commit, *values, marks=() if commit == NEWEST else pytest.mark.long("runs an older release"))
+
+
 def long_unless_newest(commits: Iterable[str]) -> list[Any]:
-    """Returns the commits as cases for `parametrize`, and marks all but the newest release as `long`."""
-    older = pytest.mark.long("runs an older release")
-    return [pytest.param(commit, marks=() if commit == NEWEST else older) for commit in commits]
+    return [release_case(commit) for commit in commits]

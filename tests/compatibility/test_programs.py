@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.markers import long_unless_newest
+from tests.compatibility.markers import long_unless_newest, release_case
 from tests.compatibility.released import as_released, distinct_releases
 from tests.compatibility.running import KINDS, environment, node, program_of, run
 from tests.support.cluster import running
@@ -22,7 +22,7 @@ def distinct_programs() -> list[tuple[str, str]]:
     return list(programs.values())
 
 
-@pytest.mark.parametrize(("commit", "kind"), distinct_programs())
+@pytest.mark.parametrize(("commit", "kind"), [release_case(*each) for each in distinct_programs()])
 def test_programs_written_for_an_earlier_release_run_with_the_current_client_and_server(
     commit: str, kind: str, tmp_path: Path
 ):

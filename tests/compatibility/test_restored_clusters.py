@@ -21,6 +21,7 @@ def lockd(cluster: Cluster, *arguments: str) -> str:
     return result.stdout
 
 
+@pytest.mark.long("runs an older release")
 @pytest.mark.external
 @pytest.mark.parametrize(("release", "has_tried"), [("f99b3903", False), ("a9a92fbf", True)])
 def test_cluster_that_a_release_restored_grows_to_five_nodes_after_the_upgrade(

@@ -66,6 +66,6 @@ def test_grpcurl_calls_of_the_guide_print_what_it_shows(reader: Reader) -> None:
     assert clock.sub("", reader.run(script)) == clock.sub("", shown)
 
 
-@pytest.mark.slow
+@pytest.mark.long("follows a whole guide")
 def test_first_event_and_first_handover_of_the_guides_each_dump_the_genes(reader: Reader) -> None:
     hand_over(reader)

@@ -77,6 +77,7 @@ def environment(tmp_path, wheels) -> Environment:
     return Environment(tmp_path / "environment", wheels)
 
 
+@pytest.mark.long("builds and installs wheels")
 @pytest.mark.external
 def test_lockd_package_installs_and_uninstalls_its_bundled_client(environment):
     environment.install("lockd")
@@ -85,6 +86,7 @@ def test_lockd_package_installs_and_uninstalls_its_bundled_client(environment):
     assert [path.name for path in environment.packages.iterdir()] == ["others.pth"]
 
 
+@pytest.mark.long("builds and installs wheels")
 @pytest.mark.external
 @pytest.mark.parametrize(
     ("first", "second", "gone"), [("lockd", "lockd-client", "lockd"), ("lockd-client", "lockd", "lockd-client")]
@@ -101,6 +103,7 @@ def test_both_packages_install_in_any_order_and_uninstall_independently(environm
         assert environment.client(CLIENT_ALONE) == environment.client(THROUGH_LOCKD) == BUNDLED
 
 
+@pytest.mark.long("builds and installs wheels")
 @pytest.mark.external
 def test_lockd_uses_its_bundled_client_if_another_client_version_is_also_installed(environment):
     environment.install("older", "lockd")
@@ -113,6 +116,7 @@ def test_lockd_uses_its_bundled_client_if_another_client_version_is_also_install
     assert said in done.stderr
 
 
+@pytest.mark.long("builds and installs wheels")
 @pytest.mark.external
 def test_bundled_client_is_found_after_pip_install_target(environment):
     """`pip install --target` creates such a folder."""

@@ -101,7 +101,7 @@ def test_cluster_script_stops_all_nodes_on_a_signal(script, number):
     assert "All nodes have stopped." in script.output()
 
 
-@pytest.mark.slow
+@pytest.mark.long("sends thousands of signals")
 def test_cluster_script_stops_all_nodes_on_a_burst_of_signals(script):
     """A signal to make's process group arrives twice, because make also forwards it."""
     script.start()

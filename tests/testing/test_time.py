@@ -31,7 +31,7 @@ def test_lock_with_the_shortest_ttl_survives_a_long_advance_of_the_manual_clock(
     assert states == []
 
 
-@pytest.mark.slow
+@pytest.mark.long("simulates hours of renewals")
 def test_lock_with_a_short_ttl_keeps_being_renewed_while_the_fake_clock_advances_by_hours(lockd_server, lockd_client):
     lock = lockd_client.lock("a", ttl=30)
     lock.acquire()

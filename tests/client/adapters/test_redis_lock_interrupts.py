@@ -28,6 +28,7 @@ def handled() -> Iterator[list[int]]:
         yield came
 
 
+@pytest.mark.long("interrupts every line")
 @each_timeout
 def test_interrupt_at_any_line_leaks_no_lock_or_waiter(handled: list[int], timeout: float | None) -> None:
     with FakeNode() as node, LockdClient(port=node.port) as client:

@@ -24,7 +24,7 @@ for packages in venv/lib/python*/site-packages; do echo "{others}" >"$packages/o
 """
 
 
-@pytest.mark.long("follows the whole tutorial")
+@pytest.mark.long("follows a whole guide")
 @pytest.mark.external
 def test_tutorial_commands_produce_the_documented_output(tmp_path: Path) -> None:
     python3 = tmp_path / "bin" / "python3"

@@ -9,6 +9,8 @@ from playwright.sync_api import expect
 
 from tests.gateway.console.browsing import ODD_NAMES, PHONE, check, nodes, row
 
+pytestmark = pytest.mark.long("browses many pages")
+
 DAY_MS = 86_400_000
 MARKUP = ODD_NAMES[0]
 

@@ -12,6 +12,8 @@ from tests.gateway.console.browsing import ODD_NAMES, PHONE, Nodes, check, fits,
 from tests.support.night import CULPRIT, CULPRIT_LOCK, DELAYED, HOUR_MS, Night
 from tests.support.recording import HUNG, write_troubled_night
 
+pytestmark = pytest.mark.long("browses many pages")
+
 
 def details(page: Page) -> Locator:
     return page.get_by_role("region", name="Details")

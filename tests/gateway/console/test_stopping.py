@@ -11,7 +11,7 @@ from playwright.sync_api import Browser, Page, Route, expect
 from lockd_client import LockdClient
 from tests.gateway.console.browsing import PHONE, Nodes, check, looking, row
 
-pytestmark = pytest.mark.usefixtures("client")  # It releases what a test leaves.
+pytestmark = [pytest.mark.long("browses many pages"), pytest.mark.usefixtures("client")]
 
 CLIENT = base64.b64encode(b"w" * 16).decode()
 SEQUENCES = count(1)

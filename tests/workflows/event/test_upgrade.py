@@ -24,7 +24,7 @@ from tests.workflows.event.hives import Hive
 from tests.workflows.event.progress import define, has_ended, is_now, says
 from tests.workflows.event.worker import working
 
-pytestmark = pytest.mark.external
+pytestmark = [pytest.mark.long("runs an older release"), pytest.mark.external]
 
 RELEASE = "44382b68"
 EVENTS = (

@@ -193,6 +193,7 @@ def undisturbed(
     return result
 
 
+@pytest.mark.long("runs a share of a long suite")
 @pytest.mark.parametrize(("place", "how", "way", "old_jobs"), CASES[::STRIDE])
 def test_trying_again_has_the_effect_of_one_clean_handover(release, undisturbed, place, how, way, old_jobs):
     failed = release.start("bulk")

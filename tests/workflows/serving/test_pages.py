@@ -18,6 +18,8 @@ from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa:
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import CONSOLE, Service, started
 
+pytestmark = pytest.mark.long("browses many pages")
+
 
 @pytest.fixture(scope="module")
 def chromium() -> Iterator[Browser]:
