@@ -129,6 +129,7 @@ def test_unlocking_an_unknown_lock_raises_value_error_and_changes_nothing(locker
     assert locker.get_locks() == [other, again]
 
 
+@pytest.mark.usefixtures("locker")  # It removes the client and the resource afterwards.
 def test_ensembl_lock_has_no_ttl_and_stays_held_after_its_resource_locker_closes(url: str, client: LockdClient) -> None:
     with ResourceLocker(url) as locker:
         lock = locker.lock(ANN, DB, "write")
