@@ -43,6 +43,8 @@ QUICK = -m 'not (slow or external)'
 
 .PHONY: test test-slow test-all coverage lint format integration
 test coverage: export HYPOTHESIS_PROFILE ?= $(if $(CI),untimed,quick)
+# The quick tests wait less, and each process takes about ten seconds to collect them.
+test: JOBS = 4
 test: $(STAMP)  ## run the quick tests, which need only Python: make test ARGS='tests/raft -x'
 	@$(BIN)/python $(PYTEST) $(QUICK) $(ARGS)
 
