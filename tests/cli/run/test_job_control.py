@@ -59,6 +59,12 @@ def is_stopped(process: psutil.Process) -> bool:
     return False
 
 
+def is_idle(terminal: Terminal) -> bool:
+    """Returns whether all of a shell's descendants are asleep. Children come first, because they wake their parents."""
+    descendants = psutil.Process(terminal.pid).children(recursive=True)
+    return all(each.status() == psutil.STATUS_SLEEPING for each in reversed(descendants))
+
+
 @contextmanager
 def in_background_then_foreground(node: FakeNode, run: str, end: Path) -> Iterator[Terminal]:
     with shell(node) as terminal:
@@ -158,6 +164,8 @@ def test_ctrl_z_stops_the_whole_pipeline_when_the_command_has_the_terminal(node:
         eventually(lambda: node.holds)
         terminal.type("hello\n")
         terminal.sees("got hello")
+        # Two helpers report that the command wants the terminal, and the SIGCONT for the second would cancel Ctrl-Z.
+        eventually(lambda: is_idle(terminal))
         terminal.type(CTRL_Z)
         terminal.sees("Stopped")
         terminal.type("fg\n")
