@@ -1,5 +1,14 @@
 /** The base class of the client's errors. `reason`, such as PERMISSION_DENIED, is empty if no node gave one. */
 export class LockdError extends Error {
+  /**
+   * Makes `instanceof` recognise a LockLost that JavaScript has wrapped because its `await using` block also threw.
+   * The lock cannot tell whether its signal has ended the block, so it must report the loss in either case.
+   */
+  static [Symbol.hasInstance](value) {
+    const isWrappedLoss = value?.name === 'SuppressedError' && value.error instanceof LockLost
+    return super[Symbol.hasInstance](isWrappedLoss ? value.error : value)
+  }
+
   constructor(message, reason = '') {
     super(message)
     this.name = new.target.name

@@ -23,6 +23,7 @@ export class Lock {
   #forget
   #lost = new AbortController()
   #isOver = false
+  #wasEndSeen = false // whether `held` or `check` has told the program that the lock is not held
   #released
 
   constructor(calls, name, ttl, { token, cluster, slots, sent, until }, forget) {
@@ -48,8 +49,8 @@ export class Lock {
   }
 
   get held() {
-    this.#checkDeadline()
-    return !this.#isOver
+    this.#wasEndSeen = !this.#isHeld()
+    return !this.#wasEndSeen
   }
 
   /** Throws LockLost unless the lock is held. */
@@ -62,9 +63,13 @@ export class Lock {
     return (this.#released ??= this.#unlock())
   }
 
-  /** Ends an `await using` block. If the block has called `release`, that call has reported the result. */
+  /**
+   * Ends an `await using` block. It does not repeat what `release`, `held` or `check` has reported, because JavaScript
+   * would wrap the block's own error in a SuppressedError. A lock that the program abandoned lasts for its lease.
+   */
   [Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')]() {
-    return this.#released ? Promise.resolve() : this.release()
+    const isAbandonedWithinLease = this.#isOver && now() < this.#until
+    return this.#released || this.#wasEndSeen || isAbandonedWithinLease ? Promise.resolve() : this.release()
   }
 
   /** Stops renewing the lock and reports it as lost. It expires with its lease. */
@@ -101,6 +106,11 @@ export class Lock {
     this.#forget()
   }
 
+  #isHeld() {
+    this.#checkDeadline()
+    return !this.#isOver
+  }
+
   #checkDeadline() {
     if (now() >= this.#until) this.abandon()
   }
@@ -112,7 +122,7 @@ export class Lock {
   }
 
   #tend() {
-    if (!this.held) return
+    if (!this.#isHeld()) return
     if (now() >= this.#renewAt) {
       this.#renewAt = Infinity // until this renewal has ended
       this.#renew()
@@ -125,12 +135,12 @@ export class Lock {
     try {
       const options = { timeout: this.#until - now(), cluster: this.#cluster }
       const { sent, until } = await extend(this.#calls, this.token, this.#ttl, options)
-      if (!until) this.abandon()
-      if (this.held) this.#until = Math.max(this.#until, until)
+      if (!until) this.#until = 0
+      if (this.#isHeld()) this.#until = Math.max(this.#until, until)
       this.#renewAt = sent + this.#ttl / 3
     } catch {
       this.#renewAt = now() + (jitter() * this.#ttl) / 10 // If no renewal succeeds, the deadline reports the loss.
     }
-    if (this.held) this.#sleep()
+    if (this.#isHeld()) this.#sleep()
   }
 }

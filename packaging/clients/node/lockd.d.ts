@@ -68,7 +68,10 @@ export declare class Lock {
   release(): Promise<void>
   /** Stops renewing the lock and reports it as lost. It expires with its lease. */
   abandon(): void
-  /** Calls `release` at the end of an `await using` block, unless the block has done so. */
+  /**
+   * Releases the lock at the end of an `await using` block. Rejects with LockLost if it has expired or was broken,
+   * unless `held`, `check` or `release` has already reported that.
+   */
   [Symbol.asyncDispose](): Promise<void>
 }
 

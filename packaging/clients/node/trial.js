@@ -46,6 +46,9 @@ const commands = {
     locks[name].release().catch(() => {})
     return commands.close()
   },
+  standby(name) {
+    client.lock(name).then(() => 'started', nameOf).then(console.log)
+  },
   message: () => lastError.message,
   slots: (name) => locks[name].slots.join(' '),
   spin(name) {
@@ -60,10 +63,11 @@ const commands = {
     const lock = await client.lock(name, { ttl: 3600 })
     try {
       await ways[way](lock)
-    } catch {
-      // Only an error from the end of the block is of interest.
+    } catch (error) {
+      if (error !== PLANNED) throw error.cause ?? error // Node's APIs wrap a signal's reason in an AbortError.
+    } finally {
+      await lock[Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')]()
     }
-    await lock[Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')]()
     return 'left'
   },
   async many(prefix, count) {

@@ -1,0 +1,113 @@
+"""Tests what only the Node client has: `await using`, and the README's recipe for exiting."""
+
+import socket
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.packaging.clients import programs
+from tests.packaging.clients.nodes import NOWHERE, FakeNode
+from tests.support.eventually import TIMEOUT_S
+
+pytestmark = pytest.mark.needs("other languages")
+
+PRELUDE = """
+import { once } from 'node:events'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { LockdClient, LockdError, LockLost } from 'lockd-client'
+
+// Older releases of Node lack the syntax, so this does what the language specifies.
+async function emulatedUsing(lock, work) {
+  const errors = []
+  await work(lock).catch((error) => errors.push(error))
+  await lock[Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')]().catch((error) => errors.push(error))
+  const [suppressed, error] = errors
+  if (error) throw Object.assign(new Error(), { name: 'SuppressedError', error, suppressed })
+  if (suppressed) throw suppressed
+}
+const hasSyntax = parseInt(process.versions.node) >= 24
+const using = hasSyntax ? eval('async (held, work) => { await using lock = held; await work(lock) }') : emulatedUsing
+"""
+
+BLOCK = """
+const client = new LockdClient({ endpoints: [process.argv[1]], timeout: 60 })
+const lock = await client.lock('job', { ttl: Number(process.argv[2]) })
+const signal = lock.lost
+const loss = signal.aborted || once(signal, 'abort')
+await using(lock, async () => { BODY }).then(
+  () => console.log('no error'),
+  (error) => console.log(error instanceof LockLost && error instanceof LockdError ? `caught ${error.name}` : error),
+)
+await client.close()
+"""
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Returns a directory in which the client is installed."""
+    folder = tmp_path_factory.mktemp("node")
+    try:
+        programs.node(folder, NOWHERE)
+    except programs.Missing as missing:
+        pytest.skip(f"{missing} is not installed")
+    return folder
+
+
+@pytest.fixture
+def fake() -> Iterator[FakeNode]:
+    with FakeNode() as node:
+        yield node
+
+
+def run(project: Path, code: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+    command = ["node", "--input-type=module", "--eval", PRELUDE + code, *arguments]
+    return subprocess.run(command, cwd=project, stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_S)
+
+
+@pytest.mark.parametrize(
+    ("step", "outcome"),
+    [
+        ("", "caught LockLost"),
+        ("lock.check()", "caught LockLost"),
+        ("if (!lock.held) return", "no error"),
+        ("signal.throwIfAborted()", "caught SuppressedError"),
+    ],
+)
+def test_await_using_reports_a_loss_unless_the_block_has_checked_for_it(
+    project: Path, fake: FakeNode, step: str, outcome: str
+) -> None:
+    fake.lease_remaining_ms = 3_600_000  # Only the renewal can reveal the loss.
+    fake.after.append(lambda _: fake.lose(fake.holds["job"].token))
+    done = run(project, BLOCK.replace("BODY", f"await loss; {step}"), fake.endpoint, "0.1")
+    assert done.stdout.strip() == outcome
+
+
+@pytest.mark.parametrize(
+    ("body", "ttl", "outcome"),
+    [("client.close()", "3600", "no error"), ("client.close(); await sleep(500)", "0.5", "caught LockLost")],
+)
+def test_await_using_fails_after_closing_the_client_only_if_the_block_outlasts_the_lease(
+    project: Path, fake: FakeNode, body: str, ttl: str, outcome: str
+) -> None:
+    assert run(project, BLOCK.replace("BODY", body), fake.endpoint, ttl).stdout.strip() == outcome
+
+
+def exit_recipe(options: str, work: str) -> str:
+    """Returns a program that follows the README's recipe for exiting."""
+    before, after = programs.code_blocks("node")[1].split("// All the work goes here, including every `await using`.")
+    return f"const client = new LockdClient({{ endpoints: [process.argv[1]], {options} }})\n{before}{work}{after}"
+
+
+def test_readme_recipe_lets_a_program_exit_during_a_tls_handshake(project: Path) -> None:
+    code = exit_recipe("tls: {}, timeout: 0.2", "await client.lock('job').catch(() => (process.exitCode = 3))")
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        assert run(project, code, f"127.0.0.1:{frozen.getsockname()[1]}").returncode == 3
+
+
+def test_readme_recipe_releases_the_lock_before_the_program_exits(project: Path, fake: FakeNode) -> None:
+    has_syntax = run(project, "console.log(hasSyntax)").stdout.strip() == "true"
+    work = "await using lock = await client.lock('job')" if has_syntax else "await client.withLock('job', {}, () => {})"
+    assert run(project, exit_recipe("timeout: 60", work), fake.endpoint).returncode == 0
+    assert not fake.holds
