@@ -38,9 +38,10 @@ type Config struct {
 
 // Client is safe for use by many goroutines.
 type Client struct {
-	calls *calls
-	close context.CancelFunc
-	owner string // the default owner
+	calls   *calls
+	close   context.CancelFunc
+	owner   string // the default owner
+	pending *pending
 }
 
 // Open returns a client, which connects on its first call.
@@ -66,7 +67,7 @@ func Open(config Config) (*Client, error) {
 	if c.open = open; config.Token != "" {
 		c.open = metadata.AppendToOutgoingContext(open, "authorization", "Bearer "+strings.TrimSpace(config.Token))
 	}
-	return &Client{c, cancel, defaultOwner()}, nil
+	return &Client{c, cancel, defaultOwner(), &pending{ids: map[*lockdpb.RequestId]bool{}}}, nil
 }
 
 func (config Config) transport() (grpc.DialOption, error) {
@@ -92,6 +93,7 @@ func (config Config) transport() (grpc.DialOption, error) {
 // Close waits up to the timeout for releases that are under way, and then ends all calls and renewals. Locks that are
 // still held are reported as lost, and expire with their leases.
 func (c *Client) Close() {
+	c.pending.close(c.undo) // A release may pass its lock to one of these requests.
 	c.calls.releases.await()
 	c.close()
 }
@@ -210,6 +212,9 @@ func (c *Client) acquire(ctx context.Context, w *wait, name string, options Opti
 	if err != nil {
 		return nil, err
 	}
+	if !c.pending.add(id) {
+		return nil, fmt.Errorf("%w (the client is closed)", ErrUnavailable)
+	}
 	result, err := c.calls.do(ctx, w, c.calls.timeout, anyCluster, func(attempt uint32) *lockdpb.Operation {
 		numbered, _ := options.request(name, waitMs) // The stream may still be encoding the previous attempt.
 		numbered.Request, numbered.Attempt = id, attempt
@@ -217,6 +222,10 @@ func (c *Client) acquire(ctx context.Context, w *wait, name string, options Opti
 	})
 	if errors.Is(err, ErrUnknown) {
 		c.undo(id)
+	}
+	if !c.pending.claim(id) {
+		result = reply{}
+		err = fmt.Errorf("%w (the client is closed)", ErrUnknown)
 	}
 	switch answer := result.GetLock(); {
 	case w.needsNewRequest(err), answer.GetOutcome() == lockdpb.Outcome_LOST, err != nil && ctx.Err() != nil:

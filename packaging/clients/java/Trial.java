@@ -87,6 +87,9 @@ public final class Trial {
                 return "released";
             case "shutdown":
                 return shutDown(locks.get(words[1]));
+            case "standby":
+                new Thread(() -> System.out.println(standBy(words[1]))).start();
+                return null;
             case "message":
                 return lastMessage;
             case "slots":
@@ -111,6 +114,15 @@ public final class Trial {
                 return "interrupted";
             default:
                 throw new AssertionError(words[0]);
+        }
+    }
+
+    private static String standBy(String name) {
+        try {
+            client.lock(name, HOUR);
+            return "started";
+        } catch (LockdException error) {
+            return NAMES.get(error.getClass());
         }
     }
 

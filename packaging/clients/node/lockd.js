@@ -20,6 +20,7 @@ const MAX_TEXT = 8192 // Nodes usually have lower limits for each field.
 export class LockdClient {
   #calls
   #locks = new Set()
+  #pending = new Set() // the ids of the lock requests that have no response yet
   #owner = `${userName()}@${hostname()}:${process.pid}`
   #isClosed = false
 
@@ -81,6 +82,7 @@ export class LockdClient {
   close() {
     this.#isClosed = true
     for (const lock of this.#locks) lock.abandon()
+    for (const request of this.#pending) this.#undo(request) // A release may pass its lock to one of them.
     return this.#calls.close()
   }
 
@@ -89,7 +91,7 @@ export class LockdClient {
     const request = await this.#calls.request({ wait, signal })
     const left = wait.left()
     const message = { ...fields, request, wait_ms: left === Infinity ? -1 : Math.round(1000 * left) }
-    const { answer, sent, cluster } = await this.#calls.call('lock', message, { wait, signal }).catch((error) => {
+    const { answer, sent, cluster } = await this.#sendLock(message, { wait, signal }).catch((error) => {
       if (error instanceof OutcomeUnknown) this.#undo(request)
       throw error
     })
@@ -111,6 +113,16 @@ export class LockdClient {
     }
     if (now() >= lease.until || signal?.aborted || this.#isClosed) return this.#undo(request)
     return { token: answer.token, cluster, slots: (answer.granted ?? []).flatMap((want) => want.held_slots), ...lease }
+  }
+
+  /** Sends a lock request. If the client begins to close meanwhile, `close` cancels it and its response is void. */
+  async #sendLock(message, options) {
+    if (this.#isClosed) throw new Unavailable('the client is closed')
+    this.#pending.add(message.request)
+    return this.#calls.call('lock', message, options).finally(() => {
+      this.#pending.delete(message.request)
+      if (this.#isClosed) throw new OutcomeUnknown('the client is closed')
+    })
   }
 
   /** Cancels the request in the background. If that fails, any lock that it acquired expires with its lease. */

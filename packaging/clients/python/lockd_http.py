@@ -187,7 +187,7 @@ class Client:
         """Makes one lock request. Raises LockLost if it ended without a usable grant, so that a new one is needed."""
         name = call.body["name"]
         try:
-            response = self._transport.send(call)
+            response = self._transport.send_lock(call)
             if response["outcome"] == "GRANTED":
                 return Hold(self._transport, call, response, on_lost)
         except BaseException as error:  # This includes KeyboardInterrupt.
@@ -368,7 +368,7 @@ class Hold:
         return until, max(until - 2 * self._ttl / 3, call.sent + self._ttl / 3)
 
 
-@dataclass
+@dataclass(eq=False)
 class _Call:
     """A request, and what is known about its attempts so far."""
 
@@ -446,6 +446,9 @@ class _Transport:
         self._outage = ""  # While all nodes are failing, this has their errors.
         self._tried_at = -math.inf
         self._releases: set[_Release] = set()
+        self._is_closing = False
+        # These lock requests have no response yet. Whoever removes one decides whether it is used or cancelled.
+        self._pending: dict[_Call, int] = {}  # The values are process IDs.
 
     def send(self, call: _Call, timeout: float | None = None) -> dict[str, Any]:
         """Retries a call until it gets a response. A wait outlasts an outage, unless no node has ever worked."""
@@ -477,6 +480,19 @@ class _Transport:
             self._outage = "; ".join(errors.values())
             rounds += 1
 
+    def send_lock(self, call: _Call) -> dict[str, Any]:
+        """Sends a lock request. If the client begins to close meanwhile, it is cancelled and its response is void."""
+        if self._is_closing:
+            raise Unavailable("the client is closed")
+        try:
+            self._pending[call] = os.getpid()
+            response = self.send(call)
+        finally:
+            is_usable = not self._is_closing and self._pending.pop(call, None)
+        if not is_usable:
+            raise OutcomeUnknown("the client is closed")
+        return response
+
     def cancel(self, call: _Call) -> None:
         """Undoes a lock request in the background. If that fails, any lock that it acquired expires with its lease."""
         release = _Release(_CANCEL_LINGER)
@@ -503,8 +519,12 @@ class _Transport:
             self._releases.discard(release)
 
     def close(self) -> None:
-        """Waits for the releases that have begun so far, and then ends all calls."""
+        """Cancels the lock requests, waits for the releases that have begun so far, and then ends all calls."""
+        self._is_closing = True
         try:
+            for call in self._pending.copy():  # A release may pass its lock to one of them.
+                if self._pending.pop(call, None) == os.getpid() and "request" in call.body:
+                    self.cancel(call)
             for release in self._releases.copy():
                 # A forked child cannot wait for its parent, nor a signal handler for the thread that it interrupted.
                 can_end = release.pid == os.getpid() and release.thread != threading.get_ident()

@@ -63,6 +63,16 @@ class Trial:
         self.spin(name)
         return self.close()
 
+    def standby(self, name: str) -> None:
+        def acquire() -> None:
+            try:
+                self._client.acquire(name)
+                say("started")
+            except LockdError as error:
+                say(type(error).__name__)
+
+        threading.Thread(target=acquire, daemon=True).start()
+
     def message(self) -> str:
         return self.last_error
 

@@ -47,6 +47,16 @@ class Trial
     close
   end
 
+  def standby(name)
+    Thread.new do
+      @client.lock(name)
+      print "started\n"
+    rescue Lockd::Error => e
+      print "#{e.class.name.delete_prefix('Lockd::')}\n"
+    end
+    nil
+  end
+
   def slots(name) = @locks[name].slots.join(' ')
 
   def spin(name)

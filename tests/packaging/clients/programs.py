@@ -8,6 +8,7 @@ error is printed by its name, or as `Refused REASON`. The program also prints `l
     lock NAME TTL WAIT [SLOTS TAKE]        Prints `held TOKEN`. WAIT is a number of seconds, or `for-ever`.
     release NAME                           Prints `released`.
     shutdown NAME                          Starts a release, closes the client meanwhile, and prints `closed`.
+    standby NAME                           Waits for the lock in the background, and prints `started` if it is granted.
     message                                Prints the message of the last error.
     slots NAME                             Prints the numbers of the slots that are held.
     spin NAME                              Checks the lock in a busy loop until it is lost.

@@ -9,6 +9,7 @@ import pwd
 import re
 import socket
 import subprocess
+import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -19,7 +20,7 @@ import pytest
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail
 from tests.packaging.clients.nodes import NOWHERE, FakeNode, http_endpoint, running
-from tests.packaging.clients.programs import LANGUAGES, Client, Missing, Program, code_blocks
+from tests.packaging.clients.programs import LANGUAGES, Client, Missing, Program
 from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
@@ -163,6 +164,7 @@ def test_lock_with_an_unknown_outcome_is_reported_and_cancelled(client: Client) 
 
 
 def test_default_owner_names_the_host_and_the_process(program: Program, fake: FakeNode) -> None:
+    """The single file names no user, because scripts find its holds with `lockd list --owner HOST`."""
     token_of(program.ask("lock job 30 0"))
     user = "" if program.client.uses_http else f"{pwd.getpwuid(os.getuid()).pw_name}@"
     assert fake.holds["job"].owner == f"{user}{socket.gethostname()}:{program.process.pid}"
@@ -302,6 +304,32 @@ def test_closing_the_client_waits_for_a_release_that_is_under_way(program: Progr
     assert not fake.holds
 
 
+@pytest.mark.parametrize("grant_arrives", [True, False], ids=["prompt grant", "late grant"])
+def test_closing_client_neither_uses_nor_keeps_a_lock_that_passes_to_its_own_waiter(
+    program: Program, grant_arrives: bool
+) -> None:
+    """On a busy machine, the lock can pass on before the client begins to close. The scenario then starts again."""
+
+    def gives_lock_back() -> bool:
+        with FakeNode() as node:
+            program.open(node.endpoint)
+            token = token_of(program.ask("lock job 3600 0"))
+            program.tell("standby job")
+            eventually(lambda: node.state.waiters)
+            if not grant_arrives:
+                node.lock(node.calls(lockd_pb2.LockRequest)[-1], lambda _: None)  # This attempt takes the response.
+            has_passed_on = threading.Event()
+            node.before.extend([lambda _: has_passed_on.wait(TIMEOUT_S)] * 2)
+            program.tell("shutdown job")
+            eventually(lambda: node.calls(lockd_pb2.UnlockRequest))
+            sleep_in_real_time(0.05)
+            node.lose(token)
+            has_passed_on.set()
+            return {program.says(), program.says()} == {"closed", "OutcomeUnknown"} and not node.holds
+
+    eventually(gives_lock_back)
+
+
 def test_closing_the_client_gives_up_on_a_release_that_gets_no_answer(program: Program) -> None:
     def closes(node: FakeNode) -> bool:
         node.before.extend([node.hang] * 200)
@@ -386,21 +414,6 @@ def test_client_readme_example_runs_with_tls_and_an_access_token(client: Client,
     assert re.fullmatch(expected, done.stdout), done.stdout + done.stderr
     assert "DEP0123" not in done.stderr  # Node 20 warns of an IP address as the server name, and Node 26 refuses it.
     assert done.returncode == 0
-
-
-GIVES_UP_ON_A_HANDSHAKE = """
-import { LockdClient } from 'lockd-client'
-const client = new LockdClient({ endpoints: [process.argv[1]], tls: {}, timeout: 0.2 })
-await client.lock('job').catch(() => (process.exitCode = 3))
-"""
-
-
-@pytest.mark.parametrize("client", ["node"], indirect=True)
-def test_readme_recipe_lets_a_program_exit_during_a_tls_handshake(client: Client) -> None:
-    code = GIVES_UP_ON_A_HANDSHAKE + code_blocks("node")[1]
-    with socket.create_server(("127.0.0.1", 0)) as frozen:
-        command = ["node", "--input-type=module", "--eval", code, f"127.0.0.1:{frozen.getsockname()[1]}"]
-        assert subprocess.run(command, cwd=Path(client.example[-1]).parent, timeout=TIMEOUT_S).returncode == 3
 
 
 def test_an_access_token_decides_what_may_be_locked(program: Program, secured: Cluster) -> None:

@@ -129,6 +129,23 @@ def test_forked_children_inherit_neither_holds_nor_request_ids(cluster: Cluster,
     run(code, *cluster.endpoints())
 
 
+def test_closing_the_client_in_a_forked_child_does_not_cancel_the_wait_of_its_parent(cluster: Cluster) -> None:
+    code = """
+        import time
+        from concurrent.futures import ThreadPoolExecutor
+        with ThreadPoolExecutor() as pool, client.lock("awaited"):
+            waiting = pool.submit(client.acquire, "awaited")
+            while not any(call.may_have_run for call in client._transport._pending.copy()):
+                time.sleep(0.01)
+            if os.fork() == 0:
+                client.close()
+                os._exit(0)
+            assert os.wait()[1] == 0
+        waiting.result().release()
+    """
+    run(code, *cluster.endpoints())
+
+
 @pytest.mark.parametrize("python", [PYTHON38, sys.executable], ids=["oldest", "current"])
 def test_threads_that_share_a_lock_object_have_their_own_holds(cluster: Cluster, python: str) -> None:
     code = """

@@ -76,6 +76,15 @@ func run(verb, name string, rest []string) (string, error) {
 		}
 		client.Close()
 		return "closed", nil
+	case "standby":
+		go func(client *lockd.Client) {
+			if _, err := client.Lock(background, name, lockd.Options{}); err != nil {
+				fmt.Println(nameOf(err))
+			} else {
+				fmt.Println("started")
+			}
+		}(client)
+		return "", nil
 	case "message":
 		return lastError.Error(), nil
 	case "slots":

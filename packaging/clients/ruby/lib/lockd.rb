@@ -25,6 +25,8 @@ module Lockd
 
       @calls = Calls.new(endpoints, token, ca_file ? trusting(ca_file) : credentials, timeout)
       @locks = Set.new
+      @pending = {}.compare_by_identity # the ids of the lock requests that have no response yet, and their threads
+      @is_closing = false
       @guard = Mutex.new
     end
 
@@ -53,6 +55,11 @@ module Lockd
     # Waits up to the timeout for releases that are under way, and then ends all calls and renewals. Locks that are
     # still held are reported as lost, and expire with their leases.
     def close
+      @guard.synchronize do
+        @is_closing = true
+        # A release may pass its lock to one of these requests. In a forked child, the parent's threads are not alive.
+        @pending.each { |request, thread| undo(request) if thread.alive? }
+      end
       @calls.close
       @guard.synchronize { @locks.to_a }.each(&:held?)
       nil
@@ -116,7 +123,7 @@ module Lockd
     # Returns the lock, or nil if the request was withdrawn or its lease has already expired, so that a new one is
     # needed. Unless the outcome is certain, the request is cancelled, for example if the thread is interrupted.
     def ask(message, ttl, wait)
-      answer, sent, cluster = @calls.call(:lock, message, wait: wait)
+      answer, sent, cluster = send_lock(message, wait)
       is_settled = !answer.acquired
       return explain(message.name, answer) unless answer.acquired
 
@@ -132,6 +139,25 @@ module Lockd
       raise unless e.is_a?(Refused) && wait.needs_new_request?(e.reason)
     ensure
       undo(message.request) unless is_settled
+    end
+
+    # Sends a lock request. If the client begins to close meanwhile, `close` cancels it and its response is void.
+    def send_lock(message, wait)
+      request = message.request
+      @guard.synchronize do
+        raise Unavailable, 'the client is closed' if @is_closing
+
+        @pending[request] = Thread.current
+      end
+      response = @calls.call(:lock, message, wait: wait)
+      @guard.synchronize do
+        raise OutcomeUnknown, 'the client is closed' if @is_closing
+
+        @pending.delete(request)
+      end
+      response
+    ensure
+      @guard.synchronize { @pending.delete(request) }
     end
 
     # Raises the error for a request that was not granted, unless a new request may succeed.

@@ -48,6 +48,9 @@ public final class LockdClient implements AutoCloseable {
     final Calls calls;
 
     private final String owner = Owner.ofThisProcess();
+    /** The lock requests that have no response yet. Whoever removes one decides whether it is used or cancelled. */
+    private final Set<RequestId> pending = ConcurrentHashMap.newKeySet();
+    private volatile boolean isClosing;
 
     /** Collects the settings of a client. */
     public static final class Builder {
@@ -136,6 +139,16 @@ public final class LockdClient implements AutoCloseable {
      */
     @Override
     public void close() {
+        isClosing = true;
+        try {
+            for (RequestId request : pending) { // A release may pass its lock to one of them.
+                if (pending.remove(request)) {
+                    undo(request);
+                }
+            }
+        } catch (OutOfMemoryError noThread) {
+            // Any lock that the requests acquire expires with its lease.
+        }
         releases.await();
         calls.close();
         locks.forEach(Lock::isHeld);
@@ -166,7 +179,7 @@ public final class LockdClient implements AutoCloseable {
         String name = message.getName();
         Calls.Answer answer;
         try {
-            answer = calls.call(Operation.newBuilder().setLock(message), wait, calls.timeout);
+            answer = sendLock(message, wait);
         } catch (LockdException.OutcomeUnknown unknown) {
             undo(message.getRequest());
             throw unknown;
@@ -198,6 +211,22 @@ public final class LockdClient implements AutoCloseable {
         } finally {
             if (!isHeld) {
                 undo(message.getRequest());
+            }
+        }
+    }
+
+    /** Sends a lock request. If the client begins to close meanwhile, close() cancels it and its response is void. */
+    private Calls.Answer sendLock(LockRequest message, Wait wait) throws LockdException {
+        pending.add(message.getRequest());
+        if (isClosing) {
+            pending.remove(message.getRequest());
+            throw new LockdException.Unavailable("the client is closed");
+        }
+        try {
+            return calls.call(Operation.newBuilder().setLock(message), wait, calls.timeout);
+        } finally {
+            if (isClosing || !pending.remove(message.getRequest())) {
+                throw new LockdException.OutcomeUnknown("the client is closed");
             }
         }
     }
