@@ -23,7 +23,7 @@ export class Lock {
   #forget
   #lost = new AbortController()
   #isOver = false
-  #wasEndSeen = false // whether `held` or `check` has told the program that the lock is not held
+  #hasCheckThrown = false
   #released
 
   constructor(calls, name, ttl, { token, cluster, slots, sent, until }, forget) {
@@ -49,13 +49,15 @@ export class Lock {
   }
 
   get held() {
-    this.#wasEndSeen = !this.#isHeld()
-    return !this.#wasEndSeen
+    this.#checkDeadline()
+    return !this.#isOver
   }
 
   /** Throws LockLost unless the lock is held. */
   check() {
-    if (!this.held) throw new LockLost(`${this.name} is not held any more`)
+    if (this.held) return
+    this.#hasCheckThrown = true
+    throw new LockLost(`${this.name} is not held any more`)
   }
 
   /** Releases the lock. Rejects with LockLost if it had already been lost. Further calls have the same result. */
@@ -64,12 +66,12 @@ export class Lock {
   }
 
   /**
-   * Ends an `await using` block. It does not repeat what `release`, `held` or `check` has reported, because JavaScript
+   * Ends an `await using` block. It does not repeat what `release` or `check` has thrown, because JavaScript
    * would wrap the block's own error in a SuppressedError. A lock that the program abandoned lasts for its lease.
    */
   [Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')]() {
     const isAbandonedWithinLease = this.#isOver && now() < this.#until
-    return this.#released || this.#wasEndSeen || isAbandonedWithinLease ? Promise.resolve() : this.release()
+    return this.#released || this.#hasCheckThrown || isAbandonedWithinLease ? Promise.resolve() : this.release()
   }
 
   /** Stops renewing the lock and reports it as lost. It expires with its lease. */
@@ -106,11 +108,6 @@ export class Lock {
     this.#forget()
   }
 
-  #isHeld() {
-    this.#checkDeadline()
-    return !this.#isOver
-  }
-
   #checkDeadline() {
     if (now() >= this.#until) this.abandon()
   }
@@ -122,7 +119,7 @@ export class Lock {
   }
 
   #tend() {
-    if (!this.#isHeld()) return
+    if (!this.held) return
     if (now() >= this.#renewAt) {
       this.#renewAt = Infinity // until this renewal has ended
       this.#renew()
@@ -136,11 +133,11 @@ export class Lock {
       const options = { timeout: this.#until - now(), cluster: this.#cluster }
       const { sent, until } = await extend(this.#calls, this.token, this.#ttl, options)
       if (!until) this.#until = 0
-      if (this.#isHeld()) this.#until = Math.max(this.#until, until)
+      if (this.held) this.#until = Math.max(this.#until, until)
       this.#renewAt = sent + this.#ttl / 3
     } catch {
       this.#renewAt = now() + (jitter() * this.#ttl) / 10 // If no renewal succeeds, the deadline reports the loss.
     }
-    if (this.#isHeld()) this.#sleep()
+    if (this.held) this.#sleep()
   }
 }

@@ -71,11 +71,11 @@ def run(project: Path, code: str, *arguments: str) -> subprocess.CompletedProces
     [
         ("", "caught LockLost"),
         ("lock.check()", "caught LockLost"),
-        ("if (!lock.held) return", "no error"),
+        ("if (!lock.held) return", "caught LockLost"),
         ("signal.throwIfAborted()", "caught SuppressedError"),
     ],
 )
-def test_await_using_reports_a_loss_unless_the_block_has_checked_for_it(
+def test_await_using_reports_a_loss_however_the_block_ends(
     project: Path, fake: FakeNode, step: str, outcome: str
 ) -> None:
     fake.lease_remaining_ms = 3_600_000  # Only the renewal can reveal the loss.
