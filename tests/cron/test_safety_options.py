@@ -20,7 +20,7 @@ def test_options_of_a_job_decide_when_its_lock_passes_on(hosts, lockd_server, lo
     scheduler = hosts.start()
     hosts.reach()
     try:
-        for awaited in ("delayed: failed", "closed: finished", "open | lockd: To release the lock"):
+        for awaited in ("delayed: failed", "closed: finished", "open | lockd: If the job is stuck"):
             scheduler.wait_for(awaited)
         assert not lockd_client.is_locked("closed")
         assert lockd_client.run_record("closed", KEY).expires_in > 99 * 86400

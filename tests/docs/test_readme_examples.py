@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from structlog.testing import capture_logs
 
 from lockd.testing import InProcessLockd
 from lockd_client import AsyncLockdClient, LockdClient
@@ -66,7 +67,8 @@ def test_migration_guide_doctests_pass(here: None) -> None:
 def test_first_sessions_of_the_guide_print_what_it_shows(lockd_server: InProcessLockd) -> None:
     text = "".join(sessions(GUIDE)).replace("time.sleep", "advance")
     test = doctest.DocTestParser().get_doctest(text, {"advance": lockd_server.advance}, GUIDE.name, str(GUIDE), 0)
-    results = doctest.DocTestRunner(verbose=False).run(test, clear_globs=False)
+    with capture_logs():  # doctest would take the log of the node, which is in this process, for an example's output.
+        results = doctest.DocTestRunner(verbose=False).run(test, clear_globs=False)
     test.globs["client"].close()
     assert results.failed == 0
 
