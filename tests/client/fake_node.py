@@ -15,7 +15,7 @@ from tests.client.fake_state import Reply, State, Waiter, key_of
 from tests.client.guard import Guard, token_of
 from tests.support.ports import free_port
 
-Step = Callable[[Any], None]
+Step = Callable[[Any], object]
 """What happens to one call, given its context: raises (through context.abort) or returns."""
 
 
