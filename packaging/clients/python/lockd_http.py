@@ -488,7 +488,7 @@ class _Transport:
             self._pending[call] = os.getpid()
             response = self.send(call)
         finally:
-            is_usable = not self._is_closing and self._pending.pop(call, None)
+            is_usable = not self._is_closing and self._pending.pop(call, False)
         if not is_usable:
             raise OutcomeUnknown("the client is closed")
         return response
