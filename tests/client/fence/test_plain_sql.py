@@ -64,7 +64,6 @@ Check = Callable[[Connection, str, int], None]
 @pytest.fixture(scope="module")
 def mysql_server() -> ModuleType:
     """Returns the module that starts MySQL. Unlike the fence, it needs SQLAlchemy 2."""
-    pytest.importorskip("sqlalchemy", minversion="2")
     return importlib.import_module("tests.workflows.mysql_server")
 
 
