@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import structlog
-from sqlalchemy import Connection, delete, insert, inspect, select, text
+from sqlalchemy import Connection, delete, insert, select, text
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import connected, tables
@@ -88,7 +88,8 @@ def read(database: Address, default_species: str, *, with_details: bool) -> tupl
 def _base_counts(connection: Connection, table_names: Sequence[str]) -> dict[object, int]:
     """Returns the length of the top-level sequences by species ID, if the database has the columns for that."""
     for table, needed in _SEQUENCE_COLUMNS.items():
-        if table not in table_names or needed - {column["name"] for column in inspect(connection).get_columns(table)}:
+        # SQLAlchemy's inspector would quote names for the server's sql_mode, which this session has replaced.
+        if table not in table_names or needed - set(connection.execute(text(f"SELECT * FROM {table} LIMIT 0")).keys()):
             return {}
     return {id: int(count or 0) for id, count in connection.execute(_BASE_COUNTS)}
 

@@ -141,7 +141,8 @@ def test_copy_that_was_renamed_to_replace_a_database_is_the_next_predecessor(his
     assert history.hand_over(release) == ["new_genebuild"]
 
 
-def test_genome_is_measured_on_a_server_that_limits_joins(mariadb, new_name):
+@pytest.mark.parametrize("setting", ["max_join_size = 150", "sql_mode = 'ANSI'"])
+def test_genome_is_measured_whatever_the_servers_defaults(mariadb, new_name, setting):
     script = """
         CREATE TABLE meta AS SELECT 1 meta_id, 1 species_id, 'species.production_name' meta_key, 'oat' meta_value;
         CREATE TABLE coord_system AS SELECT 1 coord_system_id, 1 species_id;
@@ -151,10 +152,11 @@ def test_genome_is_measured_on_a_server_that_limits_joins(mariadb, new_name):
     """
     database = create(mariadb.with_name(new_name()), script)
     with open_session(mariadb) as execute:
-        execute("SET GLOBAL max_join_size = 150")
+        execute("SET @mode = @@GLOBAL.sql_mode")
+        execute(f"SET GLOBAL {setting}")
         try:
             details = genomes.read(database, "", with_details=True)[0]["oat"].details
         finally:
-            execute("SET GLOBAL max_join_size = DEFAULT, GLOBAL sql_big_selects = 1")
+            execute("SET GLOBAL max_join_size = DEFAULT, GLOBAL sql_big_selects = 1, GLOBAL sql_mode = @mode")
     assert details is not None
     assert details.base_count == 1000
