@@ -23,7 +23,6 @@ export class Lock {
   #forget
   #lost = new AbortController()
   #isOver = false
-  #hasCheckThrown = false
   #released
 
   constructor(calls, name, ttl, { token, cluster, slots, sent, until }, forget) {
@@ -55,9 +54,7 @@ export class Lock {
 
   /** Throws LockLost unless the lock is held. */
   check() {
-    if (this.held) return
-    this.#hasCheckThrown = true
-    throw new LockLost(`${this.name} is not held any more`)
+    if (!this.held) throw new LockLost(`${this.name} is not held any more`)
   }
 
   /** Releases the lock. Rejects with LockLost if it had already been lost. Further calls have the same result. */
@@ -66,12 +63,12 @@ export class Lock {
   }
 
   /**
-   * Ends an `await using` block. It does not repeat what `release` or `check` has thrown, because JavaScript
-   * would wrap the block's own error in a SuppressedError. A lock that the program abandoned lasts for its lease.
+   * Ends an `await using` block, unless the block has called `release` itself. A lock that the program abandoned
+   * lasts for its lease.
    */
   [Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')]() {
     const isAbandonedWithinLease = this.#isOver && now() < this.#until
-    return this.#released || this.#hasCheckThrown || isAbandonedWithinLease ? Promise.resolve() : this.release()
+    return this.#released || isAbandonedWithinLease ? Promise.resolve() : this.release()
   }
 
   /** Stops renewing the lock and reports it as lost. It expires with its lease. */

@@ -70,7 +70,7 @@ export declare class Lock {
   abandon(): void
   /**
    * Releases the lock at the end of an `await using` block. Rejects with LockLost if it has expired or was broken,
-   * unless `check` or `release` has already done so.
+   * unless `release` has already done so.
    */
   [Symbol.asyncDispose](): Promise<void>
 }

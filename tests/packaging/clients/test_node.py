@@ -70,7 +70,8 @@ def run(project: Path, code: str, *arguments: str) -> subprocess.CompletedProces
     ("step", "outcome"),
     [
         ("", "caught LockLost"),
-        ("lock.check()", "caught LockLost"),
+        ("lock.check()", "caught SuppressedError"),
+        ("await Promise.allSettled([1, 2].map(async () => lock.check()))", "caught LockLost"),
         ("if (!lock.held) return", "caught LockLost"),
         ("signal.throwIfAborted()", "caught SuppressedError"),
     ],
