@@ -170,6 +170,14 @@ def test_former_holder_is_rejected_and_an_equal_or_higher_token_is_accepted(engi
             commit(engine, second, 1, other)
 
 
+@pytest.mark.parametrize("database", MYSQL_SERVERS, indirect=True)
+def test_stale_token_is_rejected_by_a_column_that_is_wider_than_bigint(engine):
+    execute(engine, "ALTER TABLE lockd_fence MODIFY token DECIMAL(20) NOT NULL")
+    commit(engine, plain_sql, 7)
+    with pytest.raises(DBAPIError, match=STALE_ERROR):
+        commit(engine, plain_sql, 6)
+
+
 @in_every_mode
 @pytest.mark.parametrize("stale", ["orders", "stock"])
 def test_transaction_that_checks_two_locks_at_once_fails_if_either_token_is_stale(engine, sql_mode, stale):
