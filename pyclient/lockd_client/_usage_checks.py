@@ -152,7 +152,7 @@ def refusing_options(method: Callable[P, T]) -> Callable[P, T]:
     """Decorates `Lock()`, so that a TTL or another option is answered with the methods that accept it."""
 
     def call(*arguments: P.args, **keywords: P.kwargs) -> T:
-        if len(arguments[1:]) + len(keywords) > 1:
+        if len(arguments) + len(keywords) > len(("self", "name")):
             raise TypeError(
                 "Lock() takes only a name, and its lock never expires: use lock(name, ttl=...) as a context manager, "
                 "which waits and renews the lock, or try_lock(name, ttl=...), which does neither"

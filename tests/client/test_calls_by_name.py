@@ -47,3 +47,7 @@ async def test_asyncio_client_lists_names_and_explains_the_same_mistakes(lockd_c
         with pytest.raises(InvalidArgument, match=r"Unlock\(name\)"):
             await client.unlock("a")
         assert await client.List() == ["a"]
+
+
+def test_lock_accepts_all_its_arguments_as_keywords(lockd_client: LockdClient) -> None:
+    assert LockdClient.Lock(self=lockd_client, name="report")
