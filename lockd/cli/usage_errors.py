@@ -14,7 +14,6 @@ _COMMAND_SYNONYMS = {
     "free": "unlock",
     "ls": "list",
     "ps": "list",
-    "locks": "list",
     "show": "info",
     "get": "info",
     "who": "info",

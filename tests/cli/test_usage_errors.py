@@ -17,7 +17,6 @@ from tests.cli.command import run
         (("locked", "x"), "lockd info x"),
         (("is-unlocked", "x"), "lockd info x"),
         (("is-free", "x"), "lockd info x"),
-        (("locks",), "lockd list"),
         (("certs", "nod", "--id", "3"), "lockd certs node --id 3"),
         (("version",), "lockd --version"),
         (("lock", "x", "--wiat", "3"), "lockd lock x --wait 3"),
