@@ -3,9 +3,8 @@
 import time
 from collections.abc import Collection, Iterator
 from contextlib import suppress
-from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Text, cast, select
+from sqlalchemy import ColumnElement, Text, cast, select
 
 from lockd.workflows.databases import announcements
 from lockd.workflows.databases.interruption import interrupting
@@ -56,7 +55,8 @@ def record_order(settings: Settings, jobs: Jobs) -> None:
                 found += _marks_of(settings, jobs.get(KIND, id))
         with jobs.database.writing() as connection:
             for job, key, mark in found:
-                if _locked_spec(connection, job):  # Another process may be starting too.
+                row = select(tables.jobs.c.spec).where(tables.jobs.c.number == job.number)
+                if connection.scalar(row.with_for_update()):  # Another process may be starting too.
                     marks.put(connection, job, key, mark)
 
 
@@ -66,11 +66,6 @@ def _marks_of(settings: Settings, job: Job) -> Iterator[tuple[Job, str, Mark]]:
     for copy, target in ((memory.copy, plan.target), (memory.dispatch, plan.dispatch)):
         if target and copy.phase is Phase.FINISHED:
             yield job, copy.name, order.Copied.between(plan.source, target).as_mark(target)
-
-
-def _locked_spec(connection: Connection, job: Job) -> dict[str, Any] | None:
-    """Locks a job's row, and returns its present spec, or None if the job is gone."""
-    return connection.scalar(select(tables.jobs.c.spec).where(tables.jobs.c.number == job.number).with_for_update())
 
 
 def _contains(column: str, json_text: str) -> ColumnElement[bool]:
