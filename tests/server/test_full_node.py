@@ -113,6 +113,18 @@ async def test_stream_may_wait_beside_idle_clients_until_only_the_spare_room_is_
             assert (await last.result()).error.reason == "NODE_FULL"
 
 
+@pytest.mark.parametrize("limit", ["connections_max", "streams_max"])
+async def test_waiters_that_fill_a_node_leave_the_whole_reserve_to_holders(
+    limit: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(long_calls, "SPARE_CONNECTIONS", 1)
+    monkeypatch.setattr("lockd.server.services.stream.SPARE_STREAMS", 1)
+    async with running(**{limit: LIMIT}) as node:  # type: ignore[arg-type]  # both are limits
+        await node.lock("db")
+        async with crowd(node), node.stream(pb.Operation(id=1, lock=WAIT)) as newcomer:
+            assert (await newcomer.result()).error.reason == "NODE_FULL"
+
+
 async def test_waiters_leave_a_stream_for_a_holder_with_the_same_identity() -> None:
     """One caller may have 128 of 144 streams, so its share runs out before the node does."""
     async with running(streams_max=144) as node, AsyncExitStack() as stack:
