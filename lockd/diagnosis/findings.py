@@ -187,7 +187,8 @@ def _connection_advice(error: str) -> str:
     if "certificate has expired" in error:
         return (
             "Renew the node's certificate (lockd certs node --cluster cluster.yml --id ID --renew), or replace the CA "
-            "if that has expired: see docs/operations/security.md#renewing."
+            "if that has expired: see docs/operations/security.md#renewing. If both are valid, pass the current CA "
+            "certificate with --cacert."
         )
     if "this client's certificate" in error:
         return (
