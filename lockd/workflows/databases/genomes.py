@@ -89,7 +89,8 @@ def _base_counts(connection: Connection, table_names: Sequence[str]) -> dict[obj
     """Returns the length of the top-level sequences by species ID, if the database has the columns for that."""
     for table, needed in _SEQUENCE_COLUMNS.items():
         # SQLAlchemy's inspector would quote names for the server's sql_mode, which this session has replaced.
-        if table not in table_names or needed - set(connection.execute(text(f"SELECT * FROM {table} LIMIT 0")).keys()):
+        no_rows = select(text("*")).select_from(text(table)).limit(0)
+        if table not in table_names or needed - set(connection.execute(no_rows).keys()):
             return {}
     return {id: int(count or 0) for id, count in connection.execute(_BASE_COUNTS)}
 
