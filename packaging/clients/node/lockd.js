@@ -23,6 +23,7 @@ export class LockdClient {
   #pending = new Set() // the ids of the lock requests that have no response yet
   #owner = `${userName()}@${hostname()}:${process.pid}`
   #isClosed = false
+  #closing
 
   /** Creates a client. lockd.d.ts describes the options. */
   constructor({ endpoints = ['127.0.0.1:2080'], token, caFile, tls, timeout = 10 } = {}) {
@@ -44,7 +45,8 @@ export class LockdClient {
     for (let tries = 1; ; tries++) {
       signal?.throwIfAborted()
       if (this.#isClosed) throw new Unavailable('the client is closed')
-      const granted = await this.#acquire(fields, ttl, waiting, signal).catch((error) => {
+      const granted = await this.#acquire(fields, ttl, waiting, signal).catch(async (error) => {
+        await this.#closing // The caller of `close` continues first, because it may want to exit.
         signal?.throwIfAborted()
         if (!waiting.needsNewRequest(error)) throw error
       })
@@ -83,7 +85,8 @@ export class LockdClient {
     this.#isClosed = true
     for (const lock of this.#locks) lock.abandon()
     for (const request of this.#pending) this.#undo(request) // A release may pass its lock to one of them.
-    return this.#calls.close()
+    this.#closing = this.#calls.close()
+    return this.#closing
   }
 
   /** Resolves to the grant and its deadline, or to undefined if it has already expired. */

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from lockd_client.proto import lockd_pb2
 from tests.packaging.clients import programs
 from tests.packaging.clients.nodes import NOWHERE, FakeNode
 from tests.support.eventually import TIMEOUT_S
@@ -93,6 +94,24 @@ def test_await_using_fails_after_closing_the_client_only_if_the_block_outlasts_t
     project: Path, fake: FakeNode, body: str, ttl: str, outcome: str
 ) -> None:
     assert run(project, BLOCK.replace("BODY", body), fake.endpoint, ttl).stdout.strip() == outcome
+
+
+def test_standby_can_close_its_client_and_exit_before_its_wait_fails(project: Path, fake: FakeNode) -> None:
+    code = """
+        const client = new LockdClient({ endpoints: [process.argv[1]], timeout: 60 })
+        await client.lock('job')
+        const standby = client.lock('job')
+        await client.lock('later') // The standby's request has been sent by now.
+        client.close().then(() => process.exit(0))
+        await standby
+    """
+
+    def end_wait_when_cancelled(_context: object) -> None:
+        if fake.calls(lockd_pb2.CancelRequest):
+            fake.time_out()
+
+    fake.before.extend([end_wait_when_cancelled] * 4)
+    assert run(project, code, fake.endpoint).returncode == 0
 
 
 def exit_recipe(options: str, work: str) -> str:
