@@ -106,8 +106,7 @@ export class Calls {
           const sent = now()
           if (cluster && !stream.clusters.includes(cluster)) return { answer: { outcome: 'NOT_HELD' }, sent }
           const operation = { [kind]: kind === 'lock' ? { ...message, attempt: ++attempt } : message }
-          const inQueue = Math.min(requested, wait.left(timeout)) // After an outage, the cluster ends a wait late.
-          const result = await stream.exchange(operation, { patience, end, wait: inQueue, signal, onQueued })
+          const result = await stream.exchange(operation, { patience, end, wait: requested, signal, onQueued })
           return { answer: result[kind], sent, cluster: stream.clusters[0] }
         } catch (failure) {
           if (!(failure instanceof Failure)) throw failure

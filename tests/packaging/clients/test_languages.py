@@ -257,6 +257,22 @@ def test_limited_wait_ends_although_the_cluster_keeps_it_queued(program: Program
     with_short_timeout(program, ends)
 
 
+def test_limited_wait_that_the_cluster_ends_late_after_an_outage_is_a_timeout(program: Program) -> None:
+    """Over HTTP, no node says that the request is queued, so the single file cannot tell why it has no response."""
+
+    def times_out(node: FakeNode) -> bool:
+        if not join_queue(program, node, "4"):
+            return False
+        lose_leader(node)
+        sleep_in_real_time(2.5)
+        node.leader_id = 1
+        sleep_in_real_time(3.5)
+        node.time_out()
+        return program.says() == ("OutcomeUnknown" if program.client.uses_http else "LockTimeout")
+
+    with_short_timeout(program, times_out)
+
+
 @pytest.mark.parametrize("wait", ["3600", "for-ever"])
 def test_wait_at_a_wrong_address_fails_after_the_timeout(program: Program, wait: str) -> None:
     program.open(NOWHERE, timeout=0.1)

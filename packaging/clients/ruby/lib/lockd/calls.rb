@@ -55,8 +55,7 @@ module Lockd
 
         message = message.dup.tap { |copy| copy.attempt = attempt += 1 } if kind == :lock
         sent = Lockd.now
-        in_queue = [requested, wait.left(timeout)].min # After an outage, the cluster ends a wait late.
-        result = stream.exchange(V1::Operation.new(kind => message), patience, last, in_queue) do
+        result = stream.exchange(V1::Operation.new(kind => message), patience, last, requested) do
           was_queued = true
           wait.on_queued
         end

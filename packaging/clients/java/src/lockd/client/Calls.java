@@ -103,9 +103,7 @@ final class Calls {
                     operation.getLockBuilder().setAttempt(operation.getLock().getAttempt() + 1);
                 }
                 long sent = Clock.now();
-                // After an outage, the cluster ends a wait late.
-                long inQueue = Math.min(requested, wait.left(timeout));
-                Result result = current.exchange(operation, patience, end, inQueue, () -> {
+                Result result = current.exchange(operation, patience, end, requested, () -> {
                     wasQueued.set(true);
                     wait.onQueued();
                 });
