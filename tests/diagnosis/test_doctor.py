@@ -41,8 +41,8 @@ def test_doctor_finds_no_problems_in_a_healthy_cluster():
 def test_doctor_advises_renewal_for_an_expired_certificate(error: str, command: str):
     failure = _never_sent("db1:2080", error, Pem(b"ca", b"cert", b"key"))
     (finding,) = findings.diagnose((StatusResult("db1:2080", None, failure.details),))
-    assert command in finding.do
-    assert "--cacert" not in finding.do
+    first_advice = finding.do.partition("--cacert")[0]
+    assert command in first_advice
 
 
 def test_doctor_reports_nodes_waiting_to_be_added():

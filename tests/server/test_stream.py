@@ -357,7 +357,7 @@ def test_message_with_many_operations_yields_to_the_event_loop():
         limits, policy = Limits(), AccessPolicy(None, State)
         grpc_calls = LongCalls(10, is_http=False)
         clock_ms = 0
-        replica = SimpleNamespace(calls=SimpleNamespace(new_call=None), has_slow_disk=False, leader=1)
+        replica = SimpleNamespace(calls=SimpleNamespace(new_call=None), has_slow_disk=False, leader=1, state=State())
 
         @property
         def caller_limits(self) -> "Roomy":
