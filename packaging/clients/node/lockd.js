@@ -44,7 +44,6 @@ export class LockdClient {
     const waiting = new Wait(wait)
     for (let tries = 1; ; tries++) {
       signal?.throwIfAborted()
-      if (this.#isClosed) throw new Unavailable('the client is closed')
       const granted = await this.#acquire(fields, ttl, waiting, signal).catch(async (error) => {
         await this.#closing // The caller of `close` continues first, because it may want to exit.
         signal?.throwIfAborted()
@@ -91,6 +90,7 @@ export class LockdClient {
 
   /** Resolves to the grant and its deadline, or to undefined if it has already expired. */
   async #acquire(fields, ttl, wait, signal) {
+    if (this.#isClosed) throw new Unavailable('the client is closed')
     const request = await this.#calls.request({ wait, signal })
     const left = wait.left()
     const message = { ...fields, request, wait_ms: left === Infinity ? -1 : Math.round(1000 * left) }

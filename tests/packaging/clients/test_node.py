@@ -96,14 +96,14 @@ def test_await_using_fails_after_closing_the_client_only_if_the_block_outlasts_t
     assert run(project, BLOCK.replace("BODY", body), fake.endpoint, ttl).stdout.strip() == outcome
 
 
-def test_standby_can_close_its_client_and_exit_before_its_wait_fails(project: Path, fake: FakeNode) -> None:
+@pytest.mark.parametrize("step", ["await standby", "await client.lock('another')"])
+def test_program_can_close_its_client_and_exit_before_its_waits_fail(project: Path, fake: FakeNode, step: str) -> None:
     code = """
         const client = new LockdClient({ endpoints: [process.argv[1]], timeout: 60 })
         await client.lock('job')
         const standby = client.lock('job')
         await client.lock('later') // The standby's request has been sent by now.
         client.close().then(() => process.exit(0))
-        await standby
     """
 
     def end_wait_when_cancelled(_context: object) -> None:
@@ -111,7 +111,7 @@ def test_standby_can_close_its_client_and_exit_before_its_wait_fails(project: Pa
             fake.time_out()
 
     fake.before.extend([end_wait_when_cancelled] * 4)
-    assert run(project, code, fake.endpoint).returncode == 0
+    assert run(project, code + step, fake.endpoint).returncode == 0
 
 
 def exit_recipe(options: str, work: str) -> str:
