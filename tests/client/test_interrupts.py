@@ -258,8 +258,12 @@ def without_gc() -> Iterator[None]:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("without_gc")
+@pytest.mark.filterwarnings("ignore:.*_Rendezvous.__del__:pytest.PytestUnraisableExceptionWarning")
 def test_client_closes_after_its_watch_was_interrupted_at_any_line_of_grpc(handled: list[int]) -> None:
-    """Closing a channel hangs if gRPC was interrupted between starting a call and starting the thread that polls it."""
+    """Closing a channel hangs if gRPC was interrupted between starting a call and starting the thread that polls it.
+
+    The call's finalizer runs in whichever thread drops it last. Python discards an interrupt there, with a warning.
+    """
     with FakeNode() as node:
         node.state.events.append(lockd_pb2.Event(revision=1, kind=lockd_pb2.EVENT_GRANTED))
         for line in itertools.count(1):
