@@ -15,7 +15,7 @@ TESTS = """\
 import pytest
 
 @pytest.fixture
-def postgresql(): pass
+def zookeeper(): pass
 
 def test_quick(): pass
 
@@ -31,7 +31,7 @@ def test_long(): pass
 @pytest.mark.needs("Fortran")
 def test_program(): pass
 
-def test_fixture(postgresql): pass
+def test_fixture(zookeeper): pass
 
 @pytest.mark.parametrize("servers", ["mariadb", "mariadb-mysql8"])
 def test_copy(servers): pass
@@ -54,7 +54,7 @@ def test_gate_leaves_out_only_marked_tests_and_prints_their_reasons(tmp_path):
     done = run(tmp_path, TESTS, "-p", "tests.support.gate")
     assert passed(done) == ["test_quick", "test_slow", "test_external", "test_copy[mariadb]"]
     assert "4 tests are left to .ci/run --all" in done.stdout
-    for reason in ("long: takes a year", "needs: Fortran", "needs: MySQL", "needs: PostgreSQL"):
+    for reason in ("long: takes a year", "needs: Fortran", "needs: MySQL", "needs: ZooKeeper"):
         assert f" 1 {reason}\n" in done.stdout
 
 

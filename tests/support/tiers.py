@@ -24,7 +24,7 @@ FIXTURE_MARKERS = {
     "mysql57": pytest.mark.needs("MySQL"),
     "mysql8": pytest.mark.needs("MySQL"),
     "one_redis": pytest.mark.needs("Redis"),
-    "postgresql": pytest.mark.needs("PostgreSQL"),
+    "postgresql": pytest.mark.external,
     "redis": pytest.mark.needs("Redis"),
     "zookeeper": pytest.mark.needs("ZooKeeper"),
 }

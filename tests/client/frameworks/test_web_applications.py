@@ -19,7 +19,7 @@ from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 from tests.support.servers import serving
 
-pytestmark = [pytest.mark.needs("PostgreSQL"), pytest.mark.slow]
+pytestmark = [pytest.mark.external, pytest.mark.slow]
 
 REQUESTS = 2000 if IS_FULL_SIZE else 72
 WORKERS = 4 if IS_FULL_SIZE else 2
