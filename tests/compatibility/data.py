@@ -4,6 +4,7 @@
 """
 
 import json
+import lzma
 import subprocess
 import sys
 import tarfile
@@ -27,20 +28,29 @@ KINDS = {"one-node": 1, "three-nodes": 3}
 COMPACT_ENTRIES = 100  # This is the lowest value that a cluster file allows.
 
 
+def read_listing(file: Path) -> dict[str, Any]:
+    """Returns a listing of stored state. Listings are compressed to keep them out of diffs and searches."""
+    found: dict[str, Any] = json.loads(lzma.decompress(file.read_bytes()))
+    return found
+
+
+def write_listing(file: Path, found: dict[str, Any]) -> None:
+    file.write_bytes(lzma.compress(json.dumps(found, indent=1, ensure_ascii=False, sort_keys=True).encode()))
+
+
 class Kept:
     """The recorded data directories of one release and one kind of cluster."""
 
     def __init__(self, commit: str, kind: str) -> None:
         self.size = KINDS[kind]
         self.archive = RELEASES / commit / f"{kind}.tar.xz"
-        self.list = RELEASES / commit / f"{kind}.json"
+        self.list = RELEASES / commit / f"{kind}.json.xz"
 
     def found(self) -> dict[str, Any]:
         """Returns what the released nodes reported: the result of `fill()`, plus `state`, `deadlines` and
         `highest_token`. Later releases add each node's `history`, and the Celery message `queued_task`.
         """
-        content: dict[str, Any] = json.loads(self.list.read_text())
-        return content
+        return read_listing(self.list)
 
     def unpack(self, cluster: Cluster) -> None:
         """Unpacks the recording into the data directories of a cluster that has not been started."""
@@ -92,7 +102,7 @@ def make(commit: str, kind: str, code: Path, folder: Path) -> None:
         with tarfile.open(kept.archive, "w:xz", preset=9) as tar:
             for node in cluster.nodes.values():
                 tar.add(node.data, node.data.name, filter=anonymous)
-    kept.list.write_text(json.dumps(found, indent=1, ensure_ascii=False, sort_keys=True) + "\n")
+    write_listing(kept.list, found)
 
 
 def make_backup(commit: str, code: Path, folder: Path) -> None:
@@ -106,7 +116,7 @@ def make_backup(commit: str, code: Path, folder: Path) -> None:
             found |= {"state": everything(wire, (DELAYED, FREE)), "deadlines": deadlines(wire)}
         backup = ["backup", str(BACKUPS / f"{commit}.backup"), "--cluster", str(cluster.file)]
         subprocess.run([*under, sys.executable, "-m", "lockd", *backup], env=cluster.environment(), check=True)
-    (BACKUPS / f"{commit}.json").write_text(json.dumps(found, indent=1, ensure_ascii=False, sort_keys=True) + "\n")
+    write_listing(BACKUPS / f"{commit}.json.xz", found)
 
 
 def histories(cluster: Cluster) -> dict[str, Any]:

@@ -1,7 +1,6 @@
-"""Records the interfaces that a release offers to programs, scripts and configuration files, and finds what breaks
-them.
+"""Records what a release offers to programs, scripts and configuration files, and finds what breaks it.
 
-Each kind of interface has a file in the release's folder, and a function that yields a sentence for each break.
+Each kind of interface has a recording in releases/, and a function that yields a sentence for each break.
 """
 
 import json
@@ -13,16 +12,17 @@ from pathlib import Path
 from typing import Any
 
 from tests.compatibility import command_line, distributions, protocols, python_api, settings
-from tests.compatibility.released import RELEASES, ROOT, as_released
+from tests.compatibility.released import NEWEST, RELEASES, ROOT, as_released
 from tests.compatibility.running import program_of
 
 CORRECTIONS = Path(__file__).with_name("corrections.txt")
 
+COMMANDS = RELEASES / "commands.json"
+"""This file describes the newest release's command line, which includes that of every earlier one."""
+
 
 def _printed(script: str, under: Sequence[str], *arguments: str) -> str:
-    """Runs one of the scripts in this folder under a wrapper that selects the code to describe, and returns its
-    output.
-    """
+    """Returns the output of a script in this folder. The wrapper `under` selects the code that it describes."""
     command = [*under, sys.executable, str(Path(__file__).with_name(script)), *arguments]
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
 
@@ -32,7 +32,8 @@ def keep(commit: str, code: Path) -> None:
     folder, under = RELEASES / commit, as_released(code)
     protocols.image(code, folder / "protocols.binpb.gz")
     (folder / "python.txt").write_text(_printed("surface.py", under))
-    (folder / "commands.json").write_text(_printed("command_line.py", under))
+    if commit == NEWEST:
+        COMMANDS.write_text(_printed("command_line.py", under))
     (folder / "distributions.json").write_text(json.dumps(distributions.described(code), indent=1) + "\n")
     (folder / "settings.json").write_text(_printed("settings.py", under, str(files_of(commit))))
 
@@ -59,8 +60,8 @@ def _protocols(commit: str) -> Iterator[str]:
     return protocols.broken(RELEASES / commit / "protocols.binpb.gz", ROOT / "lockd" / "proto")
 
 
-def _commands(commit: str) -> Iterator[str]:
-    released = _json(commit, "commands.json")
+def _commands(_commit: str) -> Iterator[str]:
+    released = json.loads(COMMANDS.read_text())
     return command_line.broken(released, command_line.described(released))
 
 

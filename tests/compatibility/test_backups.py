@@ -1,13 +1,12 @@
 """Today's nodes restore everything in a backup that an earlier release made."""
 
-import json
 from pathlib import Path
 
 import pytest
 
 from tests.cli.command import run
 from tests.compatibility import rich
-from tests.compatibility.data import BACKUPS, cluster_for, wire_to
+from tests.compatibility.data import BACKUPS, cluster_for, read_listing, wire_to
 from tests.compatibility.data_checks import (
     failures_stay_final,
     holds_stay_in_use,
@@ -28,7 +27,7 @@ KIND = "three-nodes"
 @pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(each.stem for each in BACKUPS.glob("*.backup")))
 def test_backup_from_a_release_is_restored_completely(name: str, tmp_path: Path):
-    backup, found = BACKUPS / f"{name}.backup", json.loads((BACKUPS / f"{name}.json").read_text())
+    backup, found = BACKUPS / f"{name}.backup", read_listing(BACKUPS / f"{name}.json.xz")
     with cluster_for(KIND, tmp_path) as cluster:
         where = ("--cluster", str(cluster.file), "--id", "1", "--data-dir", str(cluster.nodes[1].data))
         made = run(None, "restore", str(backup), *where, "--grace", "0")

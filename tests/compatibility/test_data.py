@@ -1,6 +1,5 @@
 """Today's nodes find everything in the data directories that a release left."""
 
-import json
 from pathlib import Path
 from typing import Any
 
@@ -10,7 +9,7 @@ import pytest
 from lockd.machine import transaction
 from lockd_client.proto import lockd_pb2 as pb
 from tests.compatibility import rich, rules
-from tests.compatibility.data import BACKUPS, KINDS, Kept, cluster_for, histories, wire_to
+from tests.compatibility.data import BACKUPS, KINDS, Kept, cluster_for, histories, read_listing, wire_to
 from tests.compatibility.data_checks import (
     failures_stay_final,
     holds_stay_in_use,
@@ -84,7 +83,7 @@ def test_replaying_the_raft_log_of_an_earlier_release_gives_the_same_state_chang
 
 def test_recordings_of_the_newest_release_contain_every_optional_kind_of_state():
     """The checks skip the state that a recording lacks, so they would pass if it had been left out by mistake."""
-    backup = json.loads((BACKUPS / f"{NEWEST}.json").read_text())
+    backup = read_listing(BACKUPS / f"{NEWEST}.json.xz")
     for found in (backup, *(Kept(NEWEST, kind).found() for kind in KINDS)):
         assert found.keys() >= {"modes", "in_use", "runs", "stops", "schedules", "failures"}
         assert all(found["state"][listing] for listing in ("sizes", "quotas", "runs", "jobs"))

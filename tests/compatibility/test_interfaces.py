@@ -13,12 +13,13 @@ from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from lockd.cli import main
 from tests.compatibility import command_line, distributions, protocols, python_api, settings
 from tests.compatibility.interfaces import INTERFACES, compare
-from tests.compatibility.released import RELEASES, ROOT, SUPERSEDED, distinct_releases, releases
+from tests.compatibility.released import NEWEST, RELEASES, ROOT, SUPERSEDED, distinct_releases, releases
+
+RECORDED = [(commit, kind) for commit in releases() for kind in INTERFACES if kind != "commands" or commit == NEWEST]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("interface", INTERFACES)
-@pytest.mark.parametrize("commit", releases())
+@pytest.mark.parametrize(("commit", "interface"), RECORDED)
 def test_public_interfaces_are_backward_compatible_with_earlier_releases(commit: str, interface: str):
     broken, idle = compare(commit, interface)
     told = "\n".join(f"  {each}" for each in broken)
