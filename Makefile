@@ -1,4 +1,5 @@
-# `make help` shows the targets of everyday work, which are marked with ##. CONTRIBUTING.md describes the others.
+# `make help` shows the targets of everyday work, which are marked with ##.
+# CONTRIBUTING.md and docs/internals/ describe the others.
 # Tests run in JOBS parallel processes. They often wait, so it takes five to keep two cores busy.
 # JOBS=0 runs them in pytest's own process, which --pdb needs.
 
@@ -25,7 +26,7 @@ BIN := $(VENV)/bin
 .PHONY: help
 help:
 	@awk -F ':.*## ' '/^## / { print "\n" substr($$0, 4) } /^[a-z-]+:.*## / { printf "  make %-13s%s\n", $$1, $$2 }' Makefile
-	@printf '\nARGS passes options on, and PYTHON=python3.12 chooses an interpreter. CONTRIBUTING.md has the other targets.\n'
+	@printf '\nARGS passes options on, and PYTHON=python3.12 chooses an interpreter.\nCONTRIBUTING.md and docs/internals/ have the other targets.\n'
 
 ## Try lockd
 

@@ -30,7 +30,7 @@ RESENT_MAX, REDIRECTED_MAX = 64, 512
 A leader that is slow to answer has usually queued the commands, and thousands of copies would only slow it further.
 """
 
-NODE_LEASE_S = NODE_LEASE_MS / 10_000
+NODE_RENEWAL_S = NODE_LEASE_MS / 1000 / 10
 """A node whose calls are waiting for locks renews its lease this often. If the node hangs, its clients have the rest
 of the lease to notice that and resume their waits elsewhere.
 """
@@ -438,7 +438,7 @@ class PendingCalls:
     def _open_node(self) -> None:
         """Submits an OpenNode if one is due and none is pending. It precedes the commands that are sent with it."""
         now = self.clock.monotonic()
-        if self._opening is None and now - self._opened_at >= NODE_LEASE_S:
+        if self._opening is None and now - self._opened_at >= NODE_RENEWAL_S:
             self._opened_at = now
             self._opening = self.new_call()
             self.submit(OpenNode(call=self._opening), self._on_node_opened, None)

@@ -13,7 +13,7 @@ import grpc
 import pytest
 
 from lockd.machine.constants import NODE_LEASE_MS
-from lockd.raft.pending_calls import NODE_LEASE_S
+from lockd.raft.pending_calls import NODE_RENEWAL_S
 from lockd_client._config.settings import Settings
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.leases import Lease
@@ -600,7 +600,7 @@ def test_lock_waiter_fails_over_from_an_unresponsive_node_before_the_cluster_deq
     for client, waiter in map(waiting_client, range(45)):
         silent = client.node
         client.response_s[silent] = SILENT
-        client.run(NODE_LEASE_MS / 1000 - NODE_LEASE_S - 0.5)
+        client.run(NODE_LEASE_MS / 1000 - NODE_RENEWAL_S - 0.5)
         assert waiter.is_parked
         assert client.node != silent
 

@@ -106,13 +106,6 @@ class Night:
             end = pb.BROKEN if luck < 0.001 else pb.EXPIRED if luck < 0.004 else pb.RELEASED
             yield Request(name, owner, reason, asked_ms, granted_ms, free_ms, end)
 
-    def number_owners(self) -> None:
-        """Gives each routine request an owner label of its own, as when every job is a new process."""
-        self.requests = [
-            request if request.name == CULPRIT_LOCK else request._replace(owner=f"{request.owner}-{index}")
-            for index, request in enumerate(self.requests)
-        ]
-
     def share(self, fraction: float) -> None:
         """Makes this fraction of the routine requests shared. They still take turns, as exclusive ones do."""
         self.requests = [
