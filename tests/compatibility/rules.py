@@ -90,11 +90,12 @@ def write(file: Path) -> None:
 
 def _a_run(seed: int) -> Sequence[tuple[c.Entry, int]]:
     """Returns the random entries, with their terms, that the release's own tests feed to the machine and its model."""
-    from tests.machine import comparison
+    from tests.machine import comparison, test_model
 
     entries: list[tuple[c.Entry, int]] = []
-    has_keys = seed % 3 == 0 and hasattr(comparison, "ComparisonWithRuns")
-    kind: Any = comparison.ComparisonWithRuns if has_keys else comparison.Comparison
+    # Releases define this class in different modules, or not at all.
+    with_runs = getattr(test_model, "ComparisonWithRuns", comparison.Comparison)
+    kind: Any = with_runs if seed % 3 == 0 else comparison.Comparison
 
     class Noted(kind):  # type: ignore[misc]  # The base class depends on the release.
         def apply(self, entry, append_term):

@@ -7,15 +7,14 @@ from hypothesis import HealthCheck, Phase, event, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from tests.machine.comparison import (
-    Comparison,
+from tests.machine.comparison import Comparison, small_bounds
+from tests.machine.comparison_variants import (
     ComparisonWithClaims,
     ComparisonWithFailures,
     ComparisonWithLapses,
     ComparisonWithRuns,
     ComparisonWithSchedules,
     ComparisonWithStops,
-    small_bounds,
 )
 from tests.support.tiers import mostly_slow
 
@@ -29,6 +28,9 @@ STEPS = (
 )
 """Each step appears here in proportion to how often a long run takes it."""
 
+KINDS = (ComparisonWithRuns, Comparison, ComparisonWithStops, Comparison, ComparisonWithSchedules)
+SEEDS = [pytest.param(seed, marks=() if seed < len(KINDS) else pytest.mark.slow) for seed in range(LONG_RUNS)]
+
 
 @pytest.fixture(autouse=True)
 def bounds():
@@ -36,12 +38,11 @@ def bounds():
         yield
 
 
-@pytest.mark.parametrize("seed", mostly_slow(range(LONG_RUNS), quick_every=5))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_state_machine_matches_the_reference_model_on_long_random_histories(seed):
-    """Long runs reach the states that take many steps to arise."""
+    """Long runs reach the states that take many steps to arise. `make test` runs each kind of comparison."""
     chance = random.Random(seed)
-    kinds = (ComparisonWithRuns, Comparison, ComparisonWithStops, Comparison, ComparisonWithSchedules)
-    comparison = kinds[seed % len(kinds)](chance.choice)
+    comparison = KINDS[seed % len(KINDS)](chance.choice)
     comparison.begin()
     for _ in range(STEPS_EACH):
         getattr(comparison, chance.choice(STEPS))()
