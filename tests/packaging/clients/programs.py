@@ -21,11 +21,13 @@ error is printed by its name, or as `Refused REASON`. The program also prints `l
     exhaust                                In Java only, lets the client start no more threads, and prints `exhausted`.
 """
 
+import fcntl
 import os
 import queue
 import re
 import shutil
 import subprocess
+import sys
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -40,6 +42,8 @@ CLIENTS = ROOT / "packaging" / "clients"
 GO_PACKAGES = Path("/usr/share/gocode")  # Debian installs Go libraries here.
 MAVEN_REPOSITORY = Path("/usr/share/maven-repo")
 PYTHON38 = os.environ.get("PYTHON38") or str(ROOT / ".python38" / "bin" / "python")  # See `make python38`.
+OLDEST_PYTHON = shutil.which(PYTHON38) or sys.executable
+"""The single-file client runs on Python 3.8 if that is installed, as it is by `.ci/run --all`."""
 QUICK = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")  # These options save CPU time in a short-lived JVM.
 ENDED = "(the program has ended)"
 
@@ -86,9 +90,11 @@ def node(into: Path, endpoint: str) -> Client:
     """The example imports the packed archive, so it fails if package.json leaves out a file."""
     folder = CLIENTS / "node"
     _need(shutil.which("node") and shutil.which("npm"), "Node and npm")
-    if not (folder / "node_modules" / "@grpc").exists():
-        _run("npm", "ci", "--no-audit", "--no-fund", folder=folder)
-    archive = _run("npm", "pack", "--offline", folder, folder=into).split()[-1]
+    with (folder / "package.json").open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Both commands write to the folder, which parallel test processes share.
+        if not (folder / "node_modules" / "@grpc").exists():
+            _run("npm", "ci", "--no-audit", "--no-fund", folder=folder)
+        archive = _run("npm", "pack", "--offline", folder, folder=into).split()[-1]
     installed = into / "node_modules" / "lockd-client"
     installed.mkdir(parents=True)
     _run("tar", "--extract", "--strip-components=1", "--file", into / archive, folder=installed)
@@ -154,13 +160,14 @@ def java(into: Path, endpoint: str) -> Client:
 
 
 def python(into: Path, endpoint: str) -> Client:
-    """The programs run on Python 3.8 beside a copy of the client, without any installed packages."""
-    _need(shutil.which(PYTHON38), "Python 3.8 (make python38)")
-    assert _run(PYTHON38, "--version", folder=into).startswith("Python 3.8.")
+    """The programs run beside a copy of the client, without any installed packages."""
+    if shutil.which(PYTHON38):
+        assert _run(PYTHON38, "--version", folder=into).startswith("Python 3.8.")
     for file in (CLIENTS / "python").glob("*.py"):
         shutil.copy(file, into)
     _write_example("python", into / "example.py", http_endpoint(endpoint))
-    trial, sample, example = ([PYTHON38, "-ES", str(into / f"{name}.py")] for name in ("trial", "sample", "example"))
+    python = [OLDEST_PYTHON, "-ES"]
+    trial, sample, example = ([*python, str(into / f"{name}.py")] for name in ("trial", "sample", "example"))
     ways_out = ("return", "raise", "exit", "interrupt")
     return Client(trial, sample, example, ways_out, uses_http=True, blocks=("block", "using"))
 

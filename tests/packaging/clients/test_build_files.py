@@ -62,7 +62,7 @@ def test_the_clients_have_the_version_of_lockd() -> None:
     assert f"lockd:lockd-client:{lockd.__version__}`" in (CLIENTS / "java" / "README.md").read_text()
 
 
-@pytest.mark.needs("other languages")
+@pytest.mark.external
 @pytest.mark.skipif(not shutil.which("node"), reason="Node is not installed")
 def test_node_package_is_prepared_without_a_posix_shell(tmp_path: Path) -> None:
     """On Windows, npm runs scripts with cmd.exe."""

@@ -25,7 +25,7 @@ from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
 
-pytestmark = pytest.mark.needs("other languages")
+pytestmark = pytest.mark.external
 
 LOST_ANSWER = Fail(grpc.StatusCode.UNAVAILABLE)
 NO_LEADER = Fail(grpc.StatusCode.UNAVAILABLE, "NO_LEADER")

@@ -12,7 +12,7 @@ from tests.packaging.clients import programs
 from tests.packaging.clients.nodes import NOWHERE, FakeNode
 from tests.support.eventually import TIMEOUT_S
 
-pytestmark = pytest.mark.needs("other languages")
+pytestmark = pytest.mark.external
 
 PRELUDE = """
 import { once } from 'node:events'

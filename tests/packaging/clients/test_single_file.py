@@ -1,7 +1,6 @@
-"""Tests what the conformance scenarios leave out of the single-file Python client. Its code runs on Python 3.8."""
+"""Tests what the conformance scenarios leave out of the single-file Python client."""
 
 import os
-import shutil
 import subprocess
 import sys
 import textwrap
@@ -15,14 +14,11 @@ import pytest
 from lockd_client.distributed_lock.by_lockd import LockdServer
 from lockd_client.proto import lockd_pb2
 from tests.packaging.clients.nodes import FakeNode, http_endpoint, running
-from tests.packaging.clients.programs import CLIENTS, PYTHON38, code_blocks
+from tests.packaging.clients.programs import CLIENTS, OLDEST_PYTHON, code_blocks
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 
-pytestmark = [
-    pytest.mark.needs("Python 3.8"),
-    pytest.mark.skipif(not shutil.which(PYTHON38), reason="Python 3.8 (make python38) is not installed"),
-]
+pytestmark = pytest.mark.slow
 
 PRELUDE = """
 import os, unittest, lockd_http
@@ -40,7 +36,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @contextmanager
-def background(code: str, *endpoints: str, python: str = PYTHON38) -> Iterator[None]:
+def background(code: str, *endpoints: str, python: str = OLDEST_PYTHON) -> Iterator[None]:
     """Runs the code during the block, and then waits for it to succeed."""
     env = os.environ | {"LOCKD_HTTP_ENDPOINTS": ",".join(map(http_endpoint, endpoints))}
     command = [python, "-B", "-c", PRELUDE + textwrap.dedent(code)]
@@ -52,7 +48,7 @@ def background(code: str, *endpoints: str, python: str = PYTHON38) -> Iterator[N
             process.kill()
 
 
-def run(code: str, *endpoints: str, python: str = PYTHON38) -> None:
+def run(code: str, *endpoints: str, python: str = OLDEST_PYTHON) -> None:
     with background(code, *endpoints, python=python):
         pass
 
@@ -146,7 +142,7 @@ def test_closing_the_client_in_a_forked_child_does_not_cancel_the_wait_of_its_pa
     run(code, *cluster.endpoints())
 
 
-@pytest.mark.parametrize("python", [PYTHON38, sys.executable], ids=["oldest", "current"])
+@pytest.mark.parametrize("python", [OLDEST_PYTHON, sys.executable], ids=["oldest", "current"])
 def test_threads_that_share_a_lock_object_have_their_own_holds(cluster: Cluster, python: str) -> None:
     code = """
         import threading
