@@ -58,6 +58,10 @@ class BadBackup(Exception):
     """A file is not a valid backup. The message is worded to follow the file's name, as in "is truncated"."""
 
 
+class RecordsDiffer(Exception):
+    """A node's store does not contain as many records as its memory."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupHeader:
     """Describes a backup in the second line of its file. Later releases may add fields."""
@@ -135,7 +139,10 @@ def _records(view: View, machine: int) -> Iterator[tuple[bytes, bytes]]:
 
 
 def encode_backup(header: BackupHeader, view: View) -> Iterator[tuple[bytes, int]]:
-    """Yields a backup file in chunks, each with the number of records so far. It blocks, and leaves the view open."""
+    """Yields a backup file in chunks, each with the number of records so far. It blocks, and leaves the view open.
+
+    If the view does not have the header's number of records, it raises RecordsDiffer instead of yielding the last line.
+    """
     done = 0
 
     def passing() -> Iterator[tuple[bytes, bytes]]:
@@ -150,6 +157,8 @@ def encode_backup(header: BackupHeader, view: View) -> Iterator[tuple[bytes, int
     for chunk in chunks(passing()):
         digest.update(chunk)
         yield chunk, done
+    if max(done, 1) != header.records:  # The scalars always count, but are stored only after the first entry.
+        raise RecordsDiffer(f"it has {done} records on disk and {header.records} in memory")
     yield _END + digest.hexdigest().encode() + b"\n", done
 
 

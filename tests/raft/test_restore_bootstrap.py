@@ -307,7 +307,8 @@ def test_restored_cluster_adds_nodes_and_replaces_a_lost_disk(backup: bytes, siz
 
 def backup_of_state(state: State) -> bytes:
     view = MemoryStore(dict(seed_records(state, MemoryStore(), index=7, quiet_ms=0))).view()
-    return b"".join(part for part, _ in encode_backup(HEAD, view))
+    header = replace(HEAD, **asyncio.run(header_fields(state.scalars, state.rows())))
+    return b"".join(part for part, _ in encode_backup(header, view))
 
 
 def counters(state: State) -> tuple[int, int, int]:

@@ -8,7 +8,7 @@ from typing import TypeVar, cast
 
 from lockd.access import audit
 from lockd.access.authorization import AccessPolicy
-from lockd.backup.format import BackupHeader, encode_backup, header_fields
+from lockd.backup.format import BackupHeader, RecordsDiffer, encode_backup, header_fields
 from lockd.raft.api import ReplicaAdmin
 from lockd.raft.errors import RaftError
 from lockd.raft.safeguards.state_check import StateCheck
@@ -19,7 +19,7 @@ from lockd.serving.limits.slots import FairSlots
 from lockd_client.proto import lockd_pb2 as pb
 
 BACKUPS_MAX = 2
-"""A node runs at most this many backups at once. While one runs, deleted data keeps its space on disk."""
+"""A node runs at most this many backups at once. Each can keep a copy of the store on disk while it runs."""
 
 CATCH_UP_S = 3.0
 """Before a backup, the node waits this long to catch up with the leader."""
@@ -98,6 +98,12 @@ class BackupService:
                 await self._finish_check(check, head, send)
             self._require_trust()
             await send(_response(*part, head))
+        except RecordsDiffer as error:
+            message = (
+                f"node {replica.me} gives no backup, because {error}. "
+                "Do not restart it yet: see docs/runbooks.md#a-nodes-disk-differs-from-its-memory"
+            )
+            raise Refused(Reason.INTERNAL, message) from error
         finally:
             snapshot.view.close()
 
