@@ -168,15 +168,15 @@ class _Copy:
         if self._is_old and (theirs := self._theirs.gaps) and revision >= theirs[0].end:
             # An older release's head says at which revision its sampled rows end, but not at what time.
             theirs[0] = theirs[0]._replace(until_ms=min(theirs[0].until_ms, stored.ended_ms))
-        if any(gap.first <= revision < gap.end for gap in self._gaps) and self._view.get(key) is None:
+        if any(gap.first <= revision < gap.end for gap in self._gaps) and self._view.find(key) is None:
             wants = wants_of(name, stored)
             time_key, listed = time_record(wants, stored.token, revision, stored.ended_ms)
-            others = (self._view.get(time_key) or b"")[8:]  # An older release lists all rows of an entry together.
+            others = (self._view.find(time_key) or b"")[8:]  # An older release lists all rows of an entry together.
             self._records |= {key: data, time_key: listed + others, **pointers(wants, revision)}
 
     def _add_dropped(self, key: bytes, data: bytes) -> None:
         if periods := [period for period in decode_periods(data) if self._touches_gap(*period)]:
-            ours = self._view.get(key)
+            ours = self._view.find(key)
             self._records[key] = encode(merged(periods + (decode_periods(ours) if ours else [])))
 
     def _add_total(self, key: bytes, theirs: Block) -> Generator[None, None, None]:
@@ -217,6 +217,6 @@ class _Copy:
         if theirs.attempts > known and self._touches_gap(theirs.began_ms, theirs.ended_ms):
             theirs.attempts, theirs.size = theirs.attempts - known, 0
             theirs.ended_ms = min(theirs.ended_ms, self._gaps[-1].until_ms)
-            if same := self._view.get(theirs.key):
+            if same := self._view.find(theirs.key):
                 theirs.attempts += decode_row(same).attempts
             self._refusals.append(theirs)

@@ -227,7 +227,7 @@ class _DroppedRows(_Removal):
                 self.dropped_ms[part] = max(self.dropped_ms[part], row.ended_ms)
         for (part, hour), new in periods.items():
             key = number_key(part_key(DROPPED, part), hour)
-            before = self._written.get(key) or self._view.get(key)
+            before = self._written.get(key) or self._view.find(key)
             self.records[key] = self._written[key] = encode(merged(new + (decode_periods(before) if before else [])))
 
 

@@ -72,6 +72,8 @@ class History:
         self._rows = RowWriter()
         self._last_outage_ms = 0
         self._writing: Changes = {}
+        self.pruned_numbers: dict[object, set[bytes]] = {}
+        """For each open view, the keys that have been deleted from WAITS and REFUSED since it was made."""
         self.has_unsorted = any(store.scan(TIMES))
         """Whether sorting.py has work to do."""
         self.restarts = 0
@@ -128,6 +130,9 @@ class History:
 
     def put(self, records: Changes) -> None:
         """Adds a background job's changes to the next write, which will also have the summary."""
+        numbers = [key for key, data in records.items() if data is None and key.startswith((WAITS, REFUSED))]
+        for pruned in self.pruned_numbers.values():
+            pruned.update(numbers)
         self.filing.records.update(records)
         self.needs_write = True
 

@@ -61,7 +61,7 @@ def _sort_obvious(view: HistoryView) -> jobs.Steps:
             spans_outage = bisect_right(outage_times, row.began_ms) < bisect_right(outage_times, row.ended_ms)
             if not (row.is_notable_alone or spans_outage):
                 rest.append(row)
-            elif view.get(row.key) is None:
+            elif view.find(row.key) is None:
                 notable.append(row)
                 names += len(row.wants)
             yield None

@@ -16,7 +16,10 @@ class HistoryView:
 
     def __init__(self, history: History) -> None:
         self.head = history.head
+        self._history = history
         self._view = history.store.view()
+        self._pruned_numbers: set[bytes] = set()
+        history.pruned_numbers[self] = self._pruned_numbers
         self._unwritten = history.unwritten
         self.summary = history.summary.copy()
         self.last_unseen_token, self.waited_since = history.last_unseen_token, dict(history.waited_since)
@@ -36,17 +39,28 @@ class HistoryView:
         return _overlay(changed, stored) if changed else stored
 
     def get(self, key: bytes) -> bytes | None:
+        """Returns a record that is expected to exist. Use find() for others, because a miss can be slow."""
         return self._unwritten[key] if key in self._unwritten else self._view.get(key)
+
+    def find(self, key: bytes) -> bytes | None:
+        """Returns a record that is often missing, which only the current store can tell quickly.
+
+        A record that has been deleted since the view was made thus counts as missing, except in WAITS and REFUSED.
+        """
+        # The store is asked before the set, because a key joins the set before it leaves the store.
+        may_exist = key in self._unwritten or self._history.store.get(key) is not None or key in self._pruned_numbers
+        return self.get(key) if may_exist else None
 
     def number(self, table: bytes, token: int, default: int = 0) -> int:
         """Returns the number that WAITS or REFUSED has for a fencing token."""
-        data = self.get(number_key(table, token))
+        data = self.find(number_key(table, token))
         return decode_number(data) if data else default
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
+        del self._history.pruned_numbers[self]
         self._view.close()
 
 

@@ -19,6 +19,8 @@ log. So if `wal` has found one, the database is first opened once without the op
 After a failed write, the store refuses all further writes. After a short write, LevelDB's idea of where a block ends no
 longer matches the file, and anything that it appended next would be unreadable.
 
+Never open one of LevelDB's snapshots, because that can bring a deleted record back (docs/adr/0005).
+
 The current format is 2. In every format, the first two bytes of the identity record are the format number. Each value
 is followed by a 4-byte CRC-32C of the key and the value. Sizes are in bytes:
 
@@ -34,7 +36,7 @@ import os
 import struct
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import chain, repeat
 from pathlib import Path
@@ -83,10 +85,12 @@ Offload = Callable[[Callable[[], object]], Awaitable[object]]
 
 
 class _Cursor(Protocol):
-    """Describes plyvel's raw iterator, whose type plyvel does not export."""
+    """Describes plyvel's raw iterator, whose type plyvel does not export.
+
+    It checks LevelDB's status, whereas the ordinary iterator mistakes an unreadable block for the end of the data.
+    """
 
     def seek(self, target: bytes) -> None: ...
-    def seek_to_first(self) -> None: ...
     def valid(self) -> bool: ...
     def item(self) -> tuple[bytes, bytes]: ...
     def next(self) -> None: ...
@@ -98,14 +102,6 @@ class _Batch(Protocol):
     def put(self, key: bytes, value: bytes) -> None: ...
     def delete(self, key: bytes) -> None: ...
     def write(self) -> None: ...
-
-
-class Source(Protocol):
-    """Describes the methods that plyvel's database and its snapshots have in common."""
-
-    def get(self, key: bytes, *, verify_checksums: bool = False) -> bytes | None: ...
-    def raw_iterator(self, *, verify_checksums: bool = False, fill_cache: bool = True) -> _Cursor: ...
-    def close(self) -> None: ...
 
 
 class AckFile:
@@ -175,7 +171,7 @@ class LevelStore(Store):
         self._offload = offload
         self._failure: StoreError | None = None
         self._writing = threading.Lock()
-        self._reader = _Reader(path)
+        self._readers = _Readers(path)
 
     def begin_format(self, identity: bytes, before: Mapping[bytes, bytes]) -> None:
         """Writes the identity record, and rewrites the records of an earlier format, in one batch. Only open_store()
@@ -185,15 +181,18 @@ class LevelStore(Store):
         self._commit(records, self._build_batch(records))
 
     def get(self, key: bytes) -> bytes | None:
-        return self._reader.get(lambda: self._db, key)
+        check_prefix(key)
+        with self._readers:
+            stored = self._db.get(key, verify_checksums=True)
+        return None if stored is None else verify_checksum(self._path, key, stored)
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        return self._reader.scan(lambda: self._db, prefix, start)
+        return self.view().scan(prefix, start)
 
     async def write(self, batch: Mapping[bytes, bytes | None]) -> None:
         if batch and min(batch) < FIRST_KEY:
             raise bad_key(min(batch))
-        self._reader.refuse_if_closed()
+        self._readers.refuse_if_closed()
         if not batch:
             return
         if self._offload is None or len(batch) < OFFLOAD_RECORDS:
@@ -202,14 +201,13 @@ class LevelStore(Store):
             await self._offload(partial(self._commit, dict(batch), self._build_batch(batch)))
 
     def view(self) -> View:
-        with self._reader.lock:
-            self._reader.refuse_if_closed()
-            return _LevelView(self._reader, self._db.snapshot())
+        with self._readers:
+            return _LevelView(self._path, self._readers, self._db.raw_iterator(verify_checksums=True))
 
     def close(self) -> None:
-        with self._writing, self._reader.lock:
-            if not self._reader.closed:
-                self._reader.closed = True
+        with self._writing:
+            if not self._readers.closed:
+                self._readers.close()
                 self._db.close()
                 self._ack_file.release()
 
@@ -229,7 +227,7 @@ class LevelStore(Store):
 
     def _commit(self, operations: Mapping[bytes, bytes | None], leveldb_batch: _Batch) -> None:
         with self._writing:
-            self._reader.refuse_if_closed()
+            self._readers.refuse_if_closed()
             if self._failure is not None:
                 raise self._failure
             number = self._newest + 1
@@ -252,70 +250,80 @@ class LevelStore(Store):
 
 
 class _LevelView(View):
-    def __init__(self, reader: "_Reader", snapshot: Source) -> None:
-        self._reader = reader
-        self._snapshot: Source | None = snapshot
+    """Reads through one LevelDB iterator, which sees no later writes and keeps its table files on disk."""
+
+    def __init__(self, path: Path, readers: "_Readers", cursor: _Cursor) -> None:
+        self._path = path
+        self._readers = readers
+        self._cursor: _Cursor | None = cursor
+        self._moving = threading.Lock()
 
     def get(self, key: bytes) -> bytes | None:
-        return self._reader.get(lambda: self._snapshot, key)
+        check_prefix(key)
+        with self._readers, self._moving:
+            stored = _find(self._opened(), key)
+        return None if stored is None else verify_checksum(self._path, key, stored)
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        return self._reader.scan(lambda: self._snapshot, prefix, start)
+        check_prefix(prefix)
+        with self._readers:
+            self._opened()
+        return chain.from_iterable(self._batches(prefix, max(prefix, start, FIRST_KEY)))
 
     def close(self) -> None:
-        with self._reader.lock:
-            snapshot, self._snapshot = self._snapshot, None
-            if snapshot is not None:
-                snapshot.close()
+        """Drops the iterator. If another thread is reading it, plyvel frees it when that read ends."""
+        with suppress(StoreClosed), self._readers:
+            self._cursor = None
+
+    def _batches(self, prefix: bytes, start: bytes | None) -> Iterator[list[tuple[bytes, bytes]]]:
+        """Yields the records in growing batches, because many callers want only the first record."""
+        counts = chain((1, 8), repeat(_RECORDS_PER_READ))
+        while start is not None:
+            with self._readers, self._moving:
+                records, start = _read(self._opened(), prefix, start, next(counts))
+            yield from _verified(self._path, records)
+
+    def _opened(self) -> _Cursor:
+        cursor = self._cursor
+        if cursor is None:
+            raise StoreClosed
+        return cursor
 
 
-class _Reader:
-    """Reads a few records at a time under a lock, so that LevelDB is never closed during a read.
+class _Readers:
+    """Counts the reads in progress, because plyvel would close LevelDB in the middle of one.
 
-    plyvel would not wait.
+    Use it as a context manager around each read, whose errors it translates. Reads do not wait for each other, so a
+    slow one in a thread cannot block the event loop.
     """
 
     def __init__(self, path: Path) -> None:
-        self.lock = threading.Lock()
         self.closed = False
         self._path = path
+        self._count = 0
+        self._lock = threading.Lock()
+        self._ended = threading.Condition(self._lock)
 
-    def get(self, source: Callable[[], Source | None], key: bytes) -> bytes | None:
-        check_prefix(key)
-        with self.lock, translate_errors(self._path):
-            stored = self._opened(source).get(key, verify_checksums=True)
-        return None if stored is None else verify_checksum(self._path, key, stored)
+    def __enter__(self) -> None:
+        with self._lock:
+            self.refuse_if_closed()
+            self._count += 1
 
-    def scan(self, source: Callable[[], Source | None], prefix: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
-        check_prefix(prefix)
-        with self.lock, translate_errors(self._path):
-            cursor = self._opened(source).raw_iterator(verify_checksums=True)
-            cursor.seek(max(prefix, start) or FIRST_KEY)
-        return chain.from_iterable(self._batches(cursor, prefix))
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        with self._lock:
+            self._count -= 1
+            if self.closed:
+                self._ended.notify()
+        if isinstance(error, plyvel.Error):
+            raise _translate(self._path, error) from error
 
-    def _opened(self, source: Callable[[], Source | None]) -> Source:
-        """Returns the database or snapshot to read from. `source` returns None once it is closed."""
-        self.refuse_if_closed()
-        opened = source()
-        if opened is None:
-            raise StoreClosed
-        return opened
-
-    def _batches(self, cursor: _Cursor, prefix: bytes) -> Iterator[list[tuple[bytes, bytes]]]:
-        """Yields the records in growing batches, because many callers want only the first record."""
-        for count in chain((1, 8), repeat(_RECORDS_PER_READ)):
-            with self.lock:
-                self.refuse_if_closed()
-                with translate_errors(self._path):
-                    records = _read(cursor, prefix, count)
-            yield from _verified(self._path, records)
-            if len(records) < count:
-                return
+    def close(self) -> None:
+        """Refuses new reads, and waits for those in progress."""
+        with self._lock:
+            self.closed = True
+            self._ended.wait_for(lambda: self._count == 0)
 
     def refuse_if_closed(self) -> None:
-        """Raises StoreClosed if the store is closed. A caller that goes on to use LevelDB must hold a lock that close()
-        takes.
-        """
         if self.closed:
             raise StoreClosed
 
@@ -376,26 +384,32 @@ def _verified(path: Path, records: list[tuple[bytes, bytes]]) -> Iterator[list[t
         yield from ([(key, verify_checksum(path, key, stored))] for key, stored in records)
 
 
-def all_records(db: Source) -> Iterator[tuple[bytes, bytes]]:
+def all_records(db: plyvel.DB) -> Iterator[tuple[bytes, bytes]]:
     cursor = db.raw_iterator(verify_checksums=True, fill_cache=False)
     cursor.seek_to_first()
-    while records := _read(cursor, b"", _RECORDS_PER_READ):
-        yield from records
+    while cursor.valid():  # This never seeks, which could skip table files that are out of order.
+        yield cursor.item()
+        cursor.next()
 
 
-def _read(cursor: _Cursor, prefix: bytes, count: int) -> list[tuple[bytes, bytes]]:
-    """Returns up to `count` more records that have the prefix.
+def _find(cursor: _Cursor, key: bytes) -> bytes | None:
+    cursor.seek(key)
+    if not cursor.valid():
+        return None
+    found, stored = cursor.item()
+    return stored if found == key else None
 
-    This uses the raw iterator, which checks LevelDB's status. plyvel's ordinary iterator mistakes an unreadable block
-    for the end of the data.
-    """
+
+def _read(cursor: _Cursor, prefix: bytes, start: bytes, count: int) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
+    """Returns up to `count` records with the prefix, from the key `start` on, and the next such key if there is one."""
     records: list[tuple[bytes, bytes]] = []
-    for _ in range(count):
-        if not cursor.valid() or not (record := cursor.item())[0].startswith(prefix):
-            break
+    cursor.seek(start)
+    while cursor.valid() and (record := cursor.item())[0].startswith(prefix):
+        if len(records) == count:
+            return records, record[0]
         records.append(record)
         cursor.next()
-    return records
+    return records, None
 
 
 @contextmanager

@@ -15,7 +15,6 @@ from lockd.persistence.leveldb import (
     AckFile,
     LevelStore,
     Offload,
-    Source,
     all_records,
     is_valid_summary,
     open_database,
@@ -93,7 +92,7 @@ def _check_current_file(path: Path, acknowledged: int) -> None:
         raise StoreCorrupt(path, f"LevelDB's files are missing, but {acknowledged} batches were acknowledged")
 
 
-def _examine(path: Path, db: Source, node_id: int) -> tuple[int, int]:
+def _examine(path: Path, db: leveldb.plyvel.DB, node_id: int) -> tuple[int, int]:
     """Verifies every record, and returns the format and the newest batch number. Both are 0 for a new database."""
     records = _ascending(path, all_records(db))
     first = next(records, None)

@@ -14,14 +14,14 @@ FIRST_KEY = b"\x01"
 
 
 class View(ABC):
-    """A read-only snapshot of a store, which later writes do not affect."""
+    """A read-only view of a store, which later writes do not affect."""
 
     @abstractmethod
     def get(self, key: bytes) -> bytes | None:
         """Returns the value of a key, or None. It is thread-safe, and raises the same errors as scan().
 
-        Do not use scan() to look up one key. To find the next record, a scan steps over all those that were deleted, or
-        written after the view was made, and there may be millions.
+        This can be slow if the key is missing. Like a scan, it then steps over all deleted records up to the next one
+        that exists, and there may be millions.
         """
 
     @abstractmethod
@@ -35,7 +35,7 @@ class View(ABC):
 
     @abstractmethod
     def close(self) -> None:
-        """Releases the view. It is safe to call this twice, or after the store has been closed."""
+        """Releases the view without waiting for its readers. It is safe to call twice, or on a closed store."""
 
 
 class Store(ABC):
@@ -43,7 +43,7 @@ class Store(ABC):
 
     @abstractmethod
     def get(self, key: bytes) -> bytes | None:
-        """Works like View.get(), on the store as it is at this call."""
+        """Works like View.get(), on the store as it is at this call. It is also fast if the key is missing."""
 
     @abstractmethod
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
@@ -63,7 +63,7 @@ class Store(ABC):
 
     @abstractmethod
     def view(self) -> View:
-        """Returns a snapshot of the store as it is now. It may use extra disk space until it is closed."""
+        """Returns a view of the store as it is now. Until it is closed, it can keep a copy of the store on disk."""
 
     @abstractmethod
     def close(self) -> None:

@@ -143,7 +143,7 @@ SUITES = [
         setting="FRAMEWORKS_FULL_SIZE=1",
         needs=("process-pools",),
     ),
-    Suite("fuzz", "Every port and the storage withstand bad input.", 52, ("tests.suites.fuzz.run",), "--seed"),
+    Suite("fuzz", "Every port and the storage withstand bad input.", 62, ("tests.suites.fuzz.run",), "--seed"),
     Suite(
         "handover-crashes",
         "Handovers finish once while their processes are killed 100 times.",

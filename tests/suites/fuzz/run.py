@@ -14,10 +14,13 @@ These count as findings:
 - more than 200 log lines from libraries;
 - memory growth above 48 MiB after warm-up, or for `connections`, total use above 1 GiB;
 - a node that crashes, does not stop cleanly, or restarts with acknowledged writes missing or altered;
-- a node that rejects damaged data but accepts it on the next start.
+- a node that rejects damaged data but accepts it on the next start;
+- a store whose records differ from those of a dictionary with the same writes.
 """
 
 import argparse
+import asyncio
+import itertools
 import json
 import random
 import shutil
@@ -30,6 +33,8 @@ from typing import Any
 
 import structlog
 
+from lockd.persistence.errors import StoreError
+from tests.persistence.model import compare_with_dictionary
 from tests.suites.fuzz import connections, disk, peers, resp, rpc
 from tests.suites.fuzz.watching import GROWTH_MAX, Findings, Memory, Sentinel, Target, check_end
 from tests.suites.redis_clients.nodes import running_with_redis
@@ -102,6 +107,24 @@ def run_disk(findings: Findings, seconds: float, folder: Path, steps: list[dict[
     return disk.fuzz(folder, findings, seconds, steps)
 
 
+def run_store(findings: Findings, seconds: float, folder: Path, steps: list[dict[str, Any]] | None = None) -> str:
+    """Compares new stores with a dictionary, each with a seed of its own."""
+    seeds = [step["seed"] for step in steps] if steps else itertools.count(findings.seed)
+    deadline = time.monotonic() + seconds
+    stores = 0
+    for seed in seeds:
+        stores += 1
+        try:
+            asyncio.run(compare_with_dictionary(folder / str(seed), seed, rounds=50))
+        except (AssertionError, StoreError) as error:
+            findings.add(str(error), {"seed": seed})
+        else:
+            shutil.rmtree(folder / str(seed))
+        if time.monotonic() >= deadline:
+            break
+    return f"{stores} stores"
+
+
 def run_peers(findings: Findings, seconds: float, folder: Path, steps: list[dict[str, object]] | None = None) -> str:
     with running(folder, 3, settings={"limits": LIMITS, "peer_secret": peers.SECRET}) as cluster:
         cluster.stop(peers.LIAR)
@@ -161,6 +184,7 @@ SURFACES: dict[str, Callable[..., str]] = {
     "redis": run_redis,
     "peers": run_peers,
     "disk": run_disk,
+    "store": run_store,
     "connections": run_connections,
 }
 
