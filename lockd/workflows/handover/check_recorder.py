@@ -75,5 +75,5 @@ def _update_job(connection: Connection, number: int, own: OwnChecks) -> None:
 def _updated_spec(own: OwnChecks, stored: str | None) -> dict[str, object] | None:
     """Returns a stored spec with these datachecks, or None if it needs no change, is damaged or is gone."""
     spec = decoded(stored, dict) or {}
-    updated = {**spec, **own.changes_to(spec)}
+    updated = own.applied_to(spec)
     return updated if updated != spec else None

@@ -3,6 +3,8 @@
 The service records their hashes in the handover's spec, and check_recorder.py keeps that record current. A process
 whose checks for the database differ from it leaves the handover in the queue. Paths play no part, and any URL counts as
 the datacheck service, because machines may reach it under different names.
+
+lockd cannot tell whether a check was removed on purpose, so a handover that has lost one fails until it is retried.
 """
 
 from collections.abc import Iterator, Mapping
@@ -20,6 +22,7 @@ from lockd.workflows.steps import Failed, Run, Stopped
 FIELD = "required_checks"
 """The field of a spec for the result of OwnChecks.describe(). Releases up to 0.11 did not store it."""
 
+_REMOVED = "removed_checks"  # the field for the names of the checks that have left the record since the last retry
 _SERVICE = "the datacheck service"
 _HASHED = ("groups", "no_rows", "value", "equals", "at_least", "at_most", "command")
 
@@ -74,6 +77,19 @@ class OwnChecks:
             return {}
         return {FIELD: self.describe(name)}
 
+    def changes_for_retry(self, spec: Mapping[str, Any]) -> dict[str, Any]:
+        """Returns the fields with which a spec requires these checks, and forgets those that were removed."""
+        return self.changes_to(spec) | {_REMOVED: []}
+
+    def applied_to(self, spec: Mapping[str, Any]) -> dict[str, Any]:
+        """Returns a copy of a spec that requires these checks, and lists the earlier ones that are not among them."""
+        updated = {**spec, **self.changes_to(spec)}
+        once_required = {*_check_names(spec), *spec.get(_REMOVED, ())}
+        removed = sorted(once_required - _check_names(updated))
+        if removed or _REMOVED in spec:
+            updated[_REMOVED] = removed
+        return updated
+
 
 def obstacle(settings: Settings, own: OwnChecks, spec: Mapping[str, Any]) -> str:
     """Returns why this process cannot run a handover's datachecks, or "" if it can."""
@@ -106,11 +122,17 @@ def can_wait(settings: Settings, own: OwnChecks) -> bool:
 
 
 def enforce(settings: Settings, own: OwnChecks, run: Run) -> None:
-    """Raises Stopped or Failed unless these are the datachecks that a handover requires at this moment."""
-    if reason := obstacle(settings, own, run.stored_spec()):
+    """Raises Stopped or Failed unless these are the datachecks that a handover requires, and it has lost none."""
+    spec = run.stored_spec()
+    if reason := obstacle(settings, own, spec):
         if can_wait(settings, own):
             raise Stopped("this process does not have the datachecks that the service has recorded")
         raise Failed(f"{reason}. Restore that setting and retry the handover, or submit the database again")
+    if removed := spec.get(_REMOVED):
+        raise Failed(
+            f"it required datachecks that the service no longer has for this database: {listed(removed)}. "
+            "Restore them unless they were removed or renamed on purpose, and then retry the handover"
+        )
 
 
 @contextmanager
@@ -143,6 +165,12 @@ def _confirm(settings: Settings, own: OwnChecks, run: Run) -> None:
 def _record_in(spec: Mapping[str, Any]) -> Mapping[str, Any]:
     record = spec.get(FIELD)
     return record if isinstance(record, dict) else {}
+
+
+def _check_names(spec: Mapping[str, Any]) -> set[str]:
+    """Returns the names of the checks in a spec's record. The datacheck service counts as one check."""
+    record = _record_in(spec)
+    return {_SERVICE} if record.get("origin") == _SERVICE else set(record.get("names", ()))
 
 
 def _differences(own: OwnChecks, name: DatabaseName, required: Mapping[str, Any]) -> set[str]:

@@ -119,7 +119,7 @@ class HandoverService:
         prefixes = self._callers.prefixes(caller)
         rewind = partial(handover.rewind, recheck=message.recheck, prefixes=prefixes, request_id=message.request_id)
         await self._api.run(partial(handover.check_order, self._api.jobs, job))
-        checks = await self._api.run(lambda: OwnChecks.read(self._settings).changes_to(job.spec))
+        checks = await self._api.run(lambda: OwnChecks.read(self._settings).changes_for_retry(job.spec))
         retry = partial(self._api.jobs.retry, KIND, job.id, by=caller.identity, rewind=rewind, spec_changes=checks)
         job = await self._api.run(retry)
         log.info("handover retried", handover=job.id, identity=caller.identity, peer=caller.peer)

@@ -32,7 +32,7 @@ def restart() -> None:
 
 def retry(service: Service, token: str) -> None:
     """Queues a handover again, without the service's early refusal."""
-    checks = OwnChecks.read(service.settings).changes_to(service.job(token).spec)
+    checks = OwnChecks.read(service.settings).changes_for_retry(service.job(token).spec)
     service.jobs.retry(KIND, token, rewind=rewind, spec_changes=checks)
 
 

@@ -28,11 +28,13 @@ ALWAYS = {"name": "Always", "expects": "nothing", "value": "SELECT 1", "at_least
 CHANGES = [
     pytest.param([STRICT], [LAX], State.SUCCEEDED, id="laxer"),
     pytest.param([LAX], [STRICT], State.FAILED, id="stricter"),
-    pytest.param([ALWAYS, STRICT], [ALWAYS], State.SUCCEEDED, id="shorter"),
-    pytest.param([OTHER, STRICT], [OTHER], State.SUCCEEDED, id="none left"),
     pytest.param([OTHER], [OTHER, STRICT], State.FAILED, id="longer"),
     pytest.param([{**LAX, "seconds": 0.000001}], [LAX], State.SUCCEEDED, id="timeout"),
     pytest.param([LAX], [{**LAX, "at_least": 1.0}], State.SUCCEEDED, id="equal but for its hash"),
+]
+REMOVALS = [
+    pytest.param([ALWAYS, STRICT], [ALWAYS], State.SUCCEEDED, id="shorter"),
+    pytest.param([OTHER, STRICT], [OTHER], State.SUCCEEDED, id="none left"),
 ]
 
 
@@ -116,7 +118,7 @@ def test_handover_uses_a_new_file_once_the_service_and_the_worker_have_it(start,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("old", "new", "state"), CHANGES)
+@pytest.mark.parametrize(("old", "new", "state"), CHANGES + REMOVALS)
 def test_outdated_worker_neither_passes_nor_fails_an_affected_handover(start, old, new, state):
     start("web", new).submit()
     assert start("outdated-worker", old).work().state is State.QUEUED
@@ -207,6 +209,64 @@ def test_handover_gets_a_warning_if_a_service_changes_or_removes_one_of_its_data
     second.search()
     warnings = [report.message for report in service.jobs.reports(KIND, "job") if report.level is Level.WARN]
     assert warnings == [f"Datachecks changed or removed by the service that uses {second.file}: Genes"] * count
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "checks",
+    [[ALWAYS], [OTHER], [ALWAYS, {**LAX, "name": "New"}], [ALWAYS, {**LAX, "groups": ["variation"]}]],
+    ids=["removed", "none left", "renamed", "moved to another group"],
+)
+def test_handover_that_has_lost_a_datacheck_fails_until_it_is_retried(service, start, checks):
+    web = start("web", [ALWAYS, LAX])
+    web.submit()
+    web.write(checks)
+    job = web.work()
+    assert job.state is State.FAILED
+    assert "Genes. Restore them" in job.message
+    assert not databases.exists(service.target)
+    service.settings = web.settings
+    retry(service, "job")
+    assert web.work().state is State.SUCCEEDED
+
+
+@pytest.mark.slow
+def test_worker_fails_a_handover_and_names_each_datacheck_that_other_services_have_removed(start):
+    start("web", [ALWAYS, LAX]).submit()
+    start("second", [ALWAYS])
+    start("third", [OTHER])
+    job = start("worker", [OTHER]).work()
+    assert job.state is State.FAILED
+    assert "for this database: Always; Genes." in job.message
+
+
+@pytest.mark.slow
+def test_handover_fails_if_a_file_has_replaced_the_datacheck_service(service, start):
+    service.submit(service.source(3), "job")
+    with_url = replace(service.settings, datachecks="http://127.0.0.1:1")
+    CheckRecorder(service.jobs).record(OwnChecks.read(with_url))
+    assert "for this database: the datacheck service." in start("second", [LAX]).work().message
+
+
+@pytest.mark.slow
+def test_handover_succeeds_if_its_datacheck_is_back_before_it_runs(start):
+    web = start("web", [ALWAYS, STRICT, OTHER])
+    web.submit()
+    web.write([ALWAYS])
+    web.search()
+    web.write([ALWAYS, LAX])
+    assert web.work().state is State.SUCCEEDED
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("checks", [[ALWAYS], []], ids=["shorter", "invalid"])
+def test_handover_that_has_passed_its_datachecks_succeeds_although_their_file_changes(service, start, checks):
+    web = start("web", [ALWAYS, LAX])
+    web.submit()
+    service.settings = web.settings
+    work(service, "job", "copy", restart)
+    web.write(checks)
+    assert web.work().state is State.SUCCEEDED
 
 
 @pytest.mark.slow
