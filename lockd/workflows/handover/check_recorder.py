@@ -9,6 +9,7 @@ from lockd.workflows.databases.fingerprint import listed
 from lockd.workflows.handover.required_checks import FIELD, OwnChecks, replaced_checks
 from lockd.workflows.handover.workflow import KIND
 from lockd.workflows.jobs import Jobs, marks, tables
+from lockd.workflows.jobs.context import storable
 from lockd.workflows.jobs.rows import HAS_ENDED, decoded
 from lockd.workflows.jobs.store import add_report
 from lockd.workflows.jobs.values import Level
@@ -29,6 +30,8 @@ class CheckRecorder:
     """
 
     def __init__(self, jobs: Jobs) -> None:
+        self.problem = ""
+        """The reason why the file of datachecks could not be read last time, or an empty string if it could."""
         self._database = jobs.database
         self._recorded: OwnChecks | None = None
         self._submitted: deque[int] = deque()  # The file may have changed during the submission of these jobs.
@@ -36,6 +39,7 @@ class CheckRecorder:
 
     def record(self, own: OwnChecks) -> None:
         """Requires these datachecks, unless their file cannot be read. Raises DatabaseDown."""
+        self.problem = storable(own.error)
         if own.error:
             return
         if own != self._recorded:

@@ -72,6 +72,8 @@ class _Components(NamedTuple):
     jobs: Jobs
     workflow: Workflow
     make: ServiceFactory
+    problem: Callable[[], str] = lambda: ""
+    """Returns why the service's own files keep its jobs waiting, or an empty string if they do not."""
 
 
 def serve(kind: Kind, config: Path | None, options: Mapping[str, Any], data_dir: Path | None) -> int:
@@ -174,8 +176,9 @@ def _build(kind: Kind, values: Mapping[str, Any], folder: Path, *, is_worker: bo
         jobs = Jobs(Database(common.jobs_uri))
         _warn(handover.record_unsent_events(own, jobs))
         handover.record_order(own, jobs)
-        record_checks = None if is_worker else handover.CheckRecorder(jobs).record
-        return _Components(common, jobs, handover.build_workflow(own, record_checks), handover_service(own))
+        recorder = handover.CheckRecorder(jobs)
+        workflow = handover.build_workflow(own, None if is_worker else recorder.record)
+        return _Components(common, jobs, workflow, handover_service(own), lambda: recorder.problem)
     lookups = event.Settings.of(values)
     _warn(lookups.warnings)
     _warn(secret_warnings(lookups.lookups, os.environ))
@@ -237,7 +240,11 @@ async def _serve(
     workers = workers_of_service(components.jobs, components.workflow, components.common, reports)
     api = JobApi(components.jobs)
     callers = TokenAuth(components.common.lockd) if listen.requires_tokens else NoAuth()
-    health = ServiceHealth(kind, components.jobs, lambda: workers.problem, CallMetrics(), api.health_thread, callers)
+
+    def problem() -> str:
+        return components.problem() or workers.problem
+
+    health = ServiceHealth(kind, components.jobs, problem, CallMetrics(), api.health_thread, callers)
     health.lockd_console = components.common.console_url()
 
     def reject(given: Mapping[str, Any], reason: str) -> None:

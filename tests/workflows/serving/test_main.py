@@ -128,6 +128,31 @@ def test_second_service_on_the_default_data_directory_is_refused_until_the_first
 
 
 @pytest.mark.slow
+def test_service_is_stuck_but_ready_while_its_datachecks_cannot_be_read(tmp_path: Path) -> None:
+    port = free_port(beside=1)
+    valid = "- {name: Always, expects: nothing, value: SELECT 1, at_least: 1}"
+    file = tmp_path / "checks.yml"
+    file.write_text(valid)
+    environment = {"HOME": str(tmp_path), "LOCKD_ENDPOINTS": f"127.0.0.1:{free_port()}", "DC_URI": str(file)}
+    service = Program(tmp_path, "service", ["handover", "serve", "--listen", f"127.0.0.1:{port}"], environment)
+    with ExitStack() as stack:
+        service.start()
+        stack.callback(service.kill)
+        http = httpx.Client(base_url=f"http://127.0.0.1:{port + 1}", timeout=TIMEOUT_S, trust_env=False)
+        stack.enter_context(http)
+        eventually(lambda: '"serving"' in service.log.read_text())
+
+        file.write_text(valid.replace("at_least", "atleast"))
+        eventually(lambda: "atleast is not a field" in http.get("/v1/status").text)
+        assert "lockd_workflow_stuck 1.0" in http.get("/metrics").text
+        assert http.get("/livez").is_success
+        assert http.get("/readyz").is_success
+
+        file.write_text(valid)
+        eventually(lambda: "lockd_workflow_stuck 0.0" in http.get("/metrics").text)
+
+
+@pytest.mark.slow
 def test_successor_starts_while_a_service_is_still_stopping(tmp_path: Path) -> None:
     environment = {"HOME": str(tmp_path), "LOCKD_ENDPOINTS": f"127.0.0.1:{free_port()}"}
 
