@@ -62,6 +62,12 @@ def listening(url: str) -> Iterator[Callable[[], tuple[str, dict[str, Any]]]]:
             yield get
 
 
+def test_report_omits_the_records_of_datachecks() -> None:
+    spec = {**SPEC, "required_checks": [], "removed_checks": ["Genes"]}
+    report = for_amqp(kind="handover", id="", spec=spec, progress=(0, 3), level=Level.INFO, message="", host="web")
+    assert report["params"].keys() == SPEC.keys()
+
+
 @pytest.mark.needs("RabbitMQ")
 def test_rabbitmq_report_has_the_fields_that_consumers_read(database: Database, broker: RabbitMQ) -> None:
     reports = Reports(database, CommonSettings(jobs_uri="", report_server=broker.url))
