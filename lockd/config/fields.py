@@ -24,6 +24,8 @@ class Reader:
         for key in content:
             if key not in known:
                 near = difflib.get_close_matches(str(key), list(known), n=1)
+                if str(key).endswith(tuple(known)):  # A guess like grpc_port resembles every kind of port.
+                    near = []
                 hint = f"did you mean {near[0]}?" if near else f"the valid fields are {', '.join(known)}"
                 raise self.error(str(key) if name == "the file" else f"{name}.{key}", f"is not a valid field; {hint}")
         return content
