@@ -1,5 +1,6 @@
 """Checks that test processes which run side by side never get the same port."""
 
+import os
 import socket
 import subprocess
 import sys
@@ -48,3 +49,14 @@ def test_port_of_a_stopped_fake_node_goes_to_no_other_server():
     with FakeNode() as node:
         assert node.port in PORTS  # The system does not assign these to servers that ask for any port.
     assert "is in use or reserved" in take_in_another_process(node.port).stderr
+
+
+@pytest.mark.external
+@pytest.mark.linux
+def test_port_allocator_passes_over_a_reservation_file_that_it_may_not_open(tmp_path):
+    (tmp_path / f"lockd-test-ports-{os.getuid()}").touch(mode=0)
+    without_privileges = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"] if os.geteuid() == 0 else []
+    port = free_port()
+    command = [*without_privileges, sys.executable, "-c", TAKE, str(port)]
+    done = subprocess.run(command, cwd=ROOT, env=os.environ | {"TMPDIR": str(tmp_path)}, capture_output=True, text=True)
+    assert done.stdout == f"{port}\n", done.stderr

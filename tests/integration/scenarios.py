@@ -14,7 +14,7 @@ from lockd_client import CycleLink, DeadlockError, LockdClient
 from tests.integration.checks import held_through, milliseconds, tokens_of
 from tests.integration.leases import leases_end_in_time, leases_outlive_their_leader
 from tests.integration.repeats import a_lost_answer_is_asked_for_again, a_withdrawn_call_frees_nothing_of_another
-from tests.suites.faults.network import run_isolated
+from tests.suites.faults.network import missing_requirements, run_isolated
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import TIMEOUT_S, eventually
 
@@ -219,6 +219,15 @@ def the_leader_stands_still(folder: Path) -> str:
         cluster.wait_until_healthy()
         assert cluster.leader() in others
         return f"another leader after {milliseconds(took_over_after)}; the old one, awake again, refused what it lost"
+
+
+def missing_for(scenario: Scenario) -> list[str]:
+    """Returns what the user must do before this machine can run a scenario."""
+    if scenario in (crashes_under_load, waiters_keep_their_places):
+        return missing_requirements(drops_packets=False)
+    if scenario in (holders_lose_their_locks, calls_are_linearizable):
+        return missing_requirements(drops_packets=True)
+    return []
 
 
 SCENARIOS: dict[str, Scenario] = {

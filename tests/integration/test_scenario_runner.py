@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from tests.integration.scenarios import SCENARIOS
+from tests.suites.faults import network
 from tests.support.cluster import ROOT
 
 PROGRAM = ROOT / "scripts" / "integration"
@@ -60,6 +61,48 @@ def test_integration_script_runs_only_the_scenarios_named_on_the_command_line(pr
     monkeypatch.setattr(sys, "argv", ["integration", "good"])
     assert program.main() == 0
     assert len(capsys.readouterr().out.splitlines()) == 2
+
+
+@pytest.fixture
+def programs(program, monkeypatch, tmp_path):
+    """Returns a folder of stand-ins for the system's programs, and makes every scenario pass without running."""
+    for name in network.PROGRAMS:
+        (tmp_path / name).write_text("#!/bin/sh\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setattr(network, "SEARCH_PATH", str(tmp_path))
+    monkeypatch.setattr(program, "passes", lambda name, folder: True)
+    monkeypatch.setattr(sys, "argv", ["integration"])
+    monkeypatch.delenv("CI", raising=False)
+    return tmp_path
+
+
+@pytest.mark.external
+@pytest.mark.linux
+@pytest.mark.parametrize(("ci", "names", "code"), [("", [], 0), ("true", [], 1), ("", [*SCENARIOS], 1)])
+def test_integration_script_without_nftables_leaves_out_only_the_scenarios_that_drop_packets(
+    program, programs, monkeypatch, capsys, ci, names, code
+):
+    (programs / "nft").unlink()
+    monkeypatch.setenv("CI", ci)
+    monkeypatch.setattr(sys, "argv", ["integration", *names])
+    assert program.main() == code
+    total, note = capsys.readouterr().out.splitlines()
+    assert total.startswith(f"{len(SCENARIOS) - 2} of {len(SCENARIOS) - 2} scenarios passed")
+    assert note == "Left out holders-lose-their-locks, calls-are-linearizable. To run everything, install nftables."
+
+
+@pytest.mark.external
+@pytest.mark.linux
+@pytest.mark.parametrize(
+    ("refused", "count", "remedy"), [("unshare", 4, "allow user namespaces"), ("nft", 2, "use a kernel with nftables")]
+)
+def test_integration_script_reports_what_the_kernel_refuses(program, programs, capsys, refused, count, remedy):
+    (programs / "setpriv").write_text(f'#!/bin/sh\ncase "$*" in *{refused}*) echo refused >&2; exit 1; esac\n')
+    assert program.main() == 0
+    total, note = capsys.readouterr().out.splitlines()
+    assert total.startswith(f"{len(SCENARIOS) - count} of")
+    assert note.count(remedy) == 1
+    assert note.endswith("(refused).")
 
 
 def run(*arguments: str) -> subprocess.CompletedProcess[str]:

@@ -49,8 +49,9 @@ def free_port(*, beside: int = 0, among: Sequence[int] = PORTS) -> int:
 def _reserve(port: int) -> bool:
     if port in _reserved:
         return False
+    file = _reservations()
     try:
-        fcntl.lockf(_reservations(), fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
+        fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
     except (BlockingIOError, PermissionError):  # POSIX allows either error for a lock that another process holds.
         return False
     _reserved.add(port)
@@ -59,8 +60,20 @@ def _reserve(port: int) -> bool:
 
 @functools.cache
 def _reservations() -> int:
-    """Opens the shared file. It is never closed, because that would release all the locks of this process."""
-    return os.open(Path(tempfile.gettempdir(), f"lockd-test-ports-{os.getuid()}"), os.O_RDWR | os.O_CREAT, 0o600)
+    """Opens the shared file. It is never closed, because that would release all the locks of this process.
+
+    In a user namespace every user has the id 0, so the first names may belong to other users.
+    """
+    path = Path(tempfile.gettempdir(), f"lockd-test-ports-{os.getuid()}")
+    number = 0
+    while True:
+        try:
+            return os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        except PermissionError:
+            if not path.exists():
+                raise
+        number += 1
+        path = path.with_suffix(f".{number}")
 
 
 def unreachable_proxy() -> dict[str, str]:

@@ -19,7 +19,13 @@ from typing import NamedTuple
 from tests.support.cluster import ROOT
 from tests.support.eventually import TIMEOUT_S
 
-PROGRAMS = {"ip": "iproute2", "nft": "nftables", "nsenter": "util-linux", "setpriv": "util-linux"}
+PROGRAMS = {
+    "ip": "iproute2",
+    "nft": "nftables",
+    "nsenter": "util-linux",
+    "setpriv": "util-linux",
+    "unshare": "util-linux",
+}
 """The Debian package of each program that is needed."""
 
 SEARCH_PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
@@ -35,10 +41,35 @@ def missing_packages() -> list[str]:
     return sorted({package for program, package in PROGRAMS.items() if not shutil.which(program, path=SEARCH_PATH)})
 
 
+def missing_requirements(*, drops_packets: bool) -> list[str]:
+    """Returns what the user must do before a `Network` works on this machine. Only dropping packets needs nftables."""
+    if sys.platform != "linux":
+        return ["use Linux"]
+    packages = [package for package in missing_packages() if drops_packets or package != "nftables"]
+    steps = [f"install {package}" for package in packages]
+    if "util-linux" not in packages and (error := _error_of("true")):
+        steps.append(f"allow user namespaces, or run as root outside a container ({error})")
+    if drops_packets and not steps and (error := _error_of("nft", "add", "table", "bridge", "faults")):
+        steps.append(f"use a kernel with nftables for bridges ({error})")
+    return steps
+
+
+def _error_of(*program: str) -> str:
+    """Runs a program in new namespaces, and returns the first line of its error, or nothing if it succeeds."""
+    done = _run_in_namespaces(program, capture=True)
+    if done.returncode == 0:
+        return ""
+    return done.stderr.partition("\n")[0] or f"exit code {done.returncode}"
+
+
 def run_isolated(module: str, arguments: Sequence[str], *, capture: bool = False) -> subprocess.CompletedProcess[str]:
     """Runs a Python module in new namespaces. All their processes are killed when it ends, or when this one does."""
+    return _run_in_namespaces([sys.executable, "-m", module, *arguments], capture=capture)
+
+
+def _run_in_namespaces(program: Sequence[str], *, capture: bool) -> subprocess.CompletedProcess[str]:
     namespaces = [*OWN_NETWORK, "--pid", "--fork", "--kill-child", "--mount-proc"]
-    command = ["setpriv", "--pdeathsig", "KILL", *namespaces, *INIT, sys.executable, "-m", module, *arguments]
+    command = ["setpriv", "--pdeathsig", "KILL", *namespaces, *INIT, *program]
     environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
     output = subprocess.PIPE if capture else None
     return subprocess.run(

@@ -67,10 +67,12 @@ def main(preset: str | None, seed: int | None, is_listing: bool, isolated: bool,
         raise click.UsageError("name a preset or a --fault; see --list")
     chosen = {name: value for name, value in options.items() if value not in (None, ())}
     plan = replace(PRESETS[preset] if preset else Plan([]), **chosen)
-    missing = missing_packages() + (["libfaketime"] if "clock-jump" in plan.fault_names and not Clock.library() else [])
-    if missing:
-        raise click.ClickException(f"some programs are missing: apt-get install {' '.join(missing)}")
     if not isolated:
+        missing = missing_packages()
+        if "clock-jump" in plan.fault_names and not Clock.library():
+            missing.append("libfaketime")
+        if missing:
+            raise click.ClickException(f"some programs are missing: apt-get install {' '.join(missing)}")
         sys.exit(run_isolated("tests.suites.faults.run", [*sys.argv[1:], "--isolated"]).returncode)
 
     seed = Random().randrange(10_000) if seed is None else seed
