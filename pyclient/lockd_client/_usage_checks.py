@@ -2,7 +2,7 @@
 
 import inspect
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial, wraps
 from types import FunctionType, MethodType
 from typing import ParamSpec, TypeVar, cast
@@ -146,24 +146,6 @@ def explaining_keywords(method: Callable[P, T]) -> Callable[P, T]:
             raise
 
     return call
-
-
-def refusing_options(method: Callable[P, T]) -> Callable[P, T]:
-    """Decorates `Lock()`, so that a TTL or another option is answered with the methods that accept it."""
-
-    def call(*arguments: P.args, **keywords: P.kwargs) -> T:
-        if len(arguments) + len(keywords) > len(("self", "name")):
-            raise TypeError(
-                "Lock() takes only a name, and its lock never expires: use lock(name, ttl=...) as a context manager, "
-                "which waits and renews the lock, or try_lock(name, ttl=...), which does neither"
-            )
-        return method(*arguments, **keywords)
-
-    async def call_and_await(*arguments: P.args, **keywords: P.kwargs) -> object:
-        return await cast("Awaitable[object]", call(*arguments, **keywords))
-
-    wrapper = cast("Callable[P, T]", call_and_await) if is_coroutine_function(method) else call
-    return wraps(method)(wrapper)
 
 
 def check_not_a_name(token: object) -> None:

@@ -15,6 +15,7 @@ from lockd_client._api.aio_queries import _Queries
 from lockd_client._api.aio_runs import _Runs
 from lockd_client._api.copies import _Picklable, portable_arguments
 from lockd_client._api.issued_tokens import IssuedTokens
+from lockd_client._api.named_holds import NamedHolds
 from lockd_client._api.options import (
     ElectionOptions,
 )
@@ -32,10 +33,10 @@ from lockd_client._holds.lock_items import checked_slots, checked_tree, lock_ite
 from lockd_client._holds.lock_spec import LockSpec, checked_ticket
 from lockd_client._holds.lock_state import checked_progress
 from lockd_client._holds.session_state import ManagedSessions, cancel_waits
-from lockd_client._rpc import asks, calls, methods
+from lockd_client._rpc import asks, calls
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._runtime.agents import TaskAgents, independent_label
-from lockd_client._usage_checks import check_not_a_name, explaining_keywords, refusing_options
+from lockd_client._usage_checks import check_not_a_name, explaining_keywords
 from lockd_client.clock import now
 from lockd_client.errors import Compacted, InvalidArgument
 from lockd_client.values import (
@@ -133,6 +134,7 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
         self._agents = TaskAgents()
         self._sessions = ManagedSessions(self._transport)
         self._issued = IssuedTokens()
+        self._named_holds = NamedHolds()
         self._running_calls = RunningCalls()
         # Copies of the client share that object, so it lasts as long as any of them.
         weakref.finalize(self._running_calls, self._transport.disconnect_when_idle).atexit = False
@@ -153,27 +155,32 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
 
     # ---- locks by name: the Go lockd's three calls, and List
 
-    @refusing_options
-    async def Lock(self, name: str) -> bool:
-        """Try once to acquire a lock without a TTL, as the Go lockd does, and return whether it was acquired.
+    async def Lock(self, name: str, ttl: float | timedelta | None = None) -> bool:
+        """Try once to acquire a lock, and return whether it was acquired. Prefer `lock()`, which waits and renews.
 
-        The lock is held until someone calls `Unlock()`. The call has no request id, so it raises `OutcomeUnknown`
-        instead of retrying if it may have taken effect. Prefer `lock()` in new code.
+        All tasks that share a client count as one holder here: any of them can release the lock with `Unlock()`, even
+        one whose own hold has expired.
 
         Args:
             name: The name of the lock.
+            ttl: How many seconds the lock lasts. Nothing renews it. With None or 0, it is held until someone calls
+                `Unlock()`, and both calls raise `OutcomeUnknown` instead of retrying if they may have taken effect.
         """
-        return await self._transport.ask(calls.by_name(methods.LOCK_BY_NAME, name))
+        return await self._transport.run(self._named_holds.lock(name, ttl))
 
     async def Unlock(self, name: str) -> bool:
         """Release a lock that was acquired with `Lock()`, and return whether it was released.
 
-        Locks that were acquired in any other way are not released. Like `Lock()`, the call has no request id.
+        If this client's last successful `Lock()` of the name had a TTL, only that hold is released, and the call is
+        safe to repeat after an error. No other client or forked child can release that hold by name.
+
+        Otherwise this releases any client's `Lock()` without a TTL. A client that uses TTLs may refuse that with a
+        warning once it has locked over 10,000 names, because it forgets which of them had a TTL.
 
         Args:
             name: The name of the lock.
         """
-        return await self._transport.ask(calls.by_name(methods.UNLOCK_BY_NAME, name))
+        return await self._transport.run(self._named_holds.unlock(name))
 
     async def IsLocked(self, name: str) -> bool:
         """Return whether anyone holds the lock, as the Go lockd does.

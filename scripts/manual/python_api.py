@@ -207,6 +207,8 @@ def _linked(blocks: Sequence[str], targets: Mapping[str, str]) -> str:
 
     def link(found: re.Match[str]) -> str:
         name = (found[1] or "").removesuffix("()")
+        if found[1] == "Lock()":  # The client's method has the same name as the class.
+            name = "LockdClient.Lock"
         return f"[{found[0]}]({targets[name]})" if name[:1].isupper() and name in targets else found[0]
 
     text = re.sub(r"\]\(#(.+?)\)", lambda found: f"]({targets[found[1]]})", "\n\n".join(blocks))

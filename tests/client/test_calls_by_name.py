@@ -1,4 +1,4 @@
-"""Tests `List()`, and the errors for mixing up the calls that take a name with those that take a TTL or a token."""
+"""Tests `List()`, and the errors for mixing up the calls that take a name with those that take a token."""
 
 import inspect
 from typing import Any
@@ -6,8 +6,6 @@ from typing import Any
 import pytest
 
 from lockd_client import AsyncLockdClient, InvalidArgument, LockdClient
-
-USE_LOCK = r"Lock\(\) takes only a name.* lock\(name, ttl=\.\.\.\).* try_lock\(name, ttl=\.\.\.\)"
 
 
 def test_list_names_each_held_lock_once_and_in_order(lockd_client: LockdClient) -> None:
@@ -21,15 +19,6 @@ def test_list_names_each_held_lock_once_and_in_order(lockd_client: LockdClient) 
     assert lockd_client.List() == ["db/", "plain", "shared"]
 
 
-@pytest.mark.parametrize(("arguments", "keywords"), [((), {"ttl": 3}), ((3,), {}), ((), {"wait": 3})])
-def test_lock_by_name_with_an_option_names_the_calls_that_have_options(
-    lockd_client: LockdClient, arguments: tuple[Any, ...], keywords: dict[str, Any]
-) -> None:
-    with pytest.raises(TypeError, match=USE_LOCK):
-        lockd_client.Lock("a", *arguments, **keywords)
-    assert lockd_client.Lock(name="a")
-
-
 def test_unlock_with_a_name_names_the_call_that_takes_one(lockd_client: Any) -> None:
     assert lockd_client.Lock("a")
     with pytest.raises(InvalidArgument, match=r"token must be an int, not str: .* Unlock\(name\)"):
@@ -37,12 +26,10 @@ def test_unlock_with_a_name_names_the_call_that_takes_one(lockd_client: Any) -> 
     assert lockd_client.Unlock("a")
 
 
-async def test_asyncio_client_lists_names_and_explains_the_same_mistakes(lockd_client: LockdClient) -> None:
+async def test_asyncio_client_lists_names_and_explains_the_same_mistake(lockd_client: LockdClient) -> None:
     client: Any = AsyncLockdClient(endpoints=lockd_client.endpoints)
     async with client:
         assert inspect.iscoroutinefunction(client.Lock)
-        with pytest.raises(TypeError, match=USE_LOCK):
-            await client.Lock("a", ttl=3)
         assert await client.Lock("a")
         with pytest.raises(InvalidArgument, match=r"Unlock\(name\)"):
             await client.unlock("a")

@@ -424,3 +424,15 @@ def test_releasing_a_lock_of_a_replaced_cluster_does_not_release_another_holders
         second.release()
     assert client.try_lock("x", ttl=0).outcome is Outcome.HELD_BY_OTHER
     assert (new.calls(pb.UnlockRequest), client.cluster_id) == ([], B)
+
+
+def test_unlock_by_name_does_not_release_the_same_token_in_a_new_cluster(stack: ExitStack):
+    old = stack.enter_context(FakeNode(cluster_id=A))
+    client = stack.enter_context(LockdClient(endpoints=[old.endpoint], timeout=TIMEOUT_S))
+    assert client.Lock("a", ttl=600)
+    old.stop()
+    new = stack.enter_context(FakeNode(port=old.port, cluster_id=B))
+    other = stack.enter_context(LockdClient(endpoints=[new.endpoint], timeout=TIMEOUT_S))
+    assert other.Lock("a", ttl=600)
+    assert not client.Unlock("a")
+    assert other.Unlock("a")

@@ -38,6 +38,33 @@ def test_parent_and_child_can_both_use_a_client_after_a_fork(node: FakeNode) -> 
     assert len(owners) == 2
 
 
+def test_forked_child_cannot_unlock_by_name_what_its_parent_locked_with_a_ttl(node: FakeNode) -> None:
+    out = run(
+        """
+        import os, threading
+        from lockd_client import LockdClient
+        from lockd_client._api import named_holds
+        client = LockdClient()
+        assert client.Lock("parent", ttl=600)
+        assert client.Lock("no TTL")
+        thread = threading.Thread(target=named_holds._mutex.acquire)  # It stands for a thread inside Lock().
+        thread.start()
+        thread.join()
+        child = os.fork()
+        if child == 0:
+            assert not client.Unlock("parent")
+            assert client.Unlock("no TTL")
+            assert client.Lock("child", ttl=600)
+            assert client.Unlock("child")
+            os._exit(0)
+        assert os.waitpid(child, 0)[1] == 0
+        print(client.Unlock("parent"))
+        """,
+        node,
+    )
+    assert out == "True\n"
+
+
 IN_THE_MIDDLE = """
     import os, threading
     from lockd_client import LockdClient, LockdError

@@ -21,7 +21,7 @@ _prefixes: list[str] = []  # Threads that race to choose one all use the first.
 process.after_fork(_prefixes.clear)
 
 
-def _prefix() -> str:
+def process_label() -> str:
     """Returns the part of a label that identifies this process. It is chosen at first use, not at import."""
     process.notice_fork()
     if not _prefixes:
@@ -31,7 +31,7 @@ def _prefix() -> str:
 
 def independent_label() -> str:
     """Returns a new label, for a hold that belongs to no thread or task."""
-    return f"{_prefix()}/independent-{next(_numbers)}"
+    return f"{process_label()}/independent-{next(_numbers)}"
 
 
 class ThreadAgents:
@@ -79,7 +79,7 @@ class _ThreadAgent:
         self._label = ""
 
     def current_label(self) -> str:
-        prefix = _prefix()
+        prefix = process_label()
         if self._has_new_job() or not self._label.startswith(prefix):
             self._label = f"{prefix}/thread-{next(_numbers)}"
         return self._label
@@ -146,4 +146,4 @@ class TaskAgents:
         task = asyncio.current_task()
         if task is not None and task not in self._numbers:
             self._numbers[task] = next(_numbers)
-        return f"{_prefix()}/task-{self._no_task if task is None else self._numbers[task]}"
+        return f"{process_label()}/task-{self._no_task if task is None else self._numbers[task]}"

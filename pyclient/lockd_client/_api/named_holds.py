@@ -1,0 +1,106 @@
+"""Implements `Lock()` and `Unlock()`, which identify a hold by the name of its lock.
+
+A hold with a TTL is released by its token. Any other is released with the Go lockd's call, which frees whoever holds
+the name without a TTL. That could be the next holder, so the call is never made for a hold that may have had a TTL.
+"""
+
+import logging
+import math
+from dataclasses import dataclass, field
+from datetime import timedelta
+
+from lockd_client._arguments import seconds
+from lockd_client._holds.lock_calls import try_lock_flow
+from lockd_client._holds.lock_spec import LockSpec
+from lockd_client._rpc import calls, methods
+from lockd_client._runtime import greenlets, process
+from lockd_client._runtime.agents import independent_label, process_label
+from lockd_client.clock import now
+
+NAMES_KEPT = 10_000
+"""A client forgets no name until it knows more than this many."""
+
+_mutex = greenlets.threads().RLock()
+
+
+def _replace_mutex() -> None:
+    global _mutex
+    _mutex = greenlets.threads().RLock()
+
+
+process.after_fork(_replace_mutex)  # Another thread may have held it at the fork.
+
+
+@dataclass(slots=True)
+class _Hold:
+    token: int = 0  # A hold without a TTL has none.
+    sent: float = 0.0
+    ends_ms: float = math.inf  # This is on the cluster clock, which stops during an outage.
+    received: float = field(default_factory=now)
+    process: str = field(default_factory=process_label)
+
+
+class NamedHolds:
+    """Remembers a client's last successful `Lock()` of each name, even after the hold has ended."""
+
+    def __init__(self) -> None:
+        self._holds: dict[str, _Hold] = {}
+        self._limit = NAMES_KEPT
+        self._clock_ms = 0
+        self._has_forgotten_tokens = False
+
+    def lock(self, name: str, ttl: float | timedelta | None) -> calls.Flow[bool]:
+        if ttl is None or seconds(ttl, "ttl") == 0:
+            acquired: bool = yield calls.by_name(methods.LOCK_BY_NAME, name)
+            if acquired:
+                self._remember(name, _Hold(), math.inf)
+            return acquired
+        answer = yield from try_lock_flow(LockSpec(names=((name, False),), ttl=ttl), independent_label(), None)
+        if answer.acquired:
+            self._clock_ms = answer.clock_ms
+            hold = _Hold(answer.token, answer.sent, answer.clock_ms + 1000 * answer.lease_remaining)
+            self._remember(name, hold, answer.deadline)
+        return answer.acquired
+
+    def unlock(self, name: str) -> calls.Flow[bool]:
+        by_name = calls.by_name(methods.UNLOCK_BY_NAME, name)  # This also checks the type of the name.
+        hold = self._holds.get(name)
+        if hold is None and self._has_forgotten_tokens:
+            logging.getLogger("lockd_client").warning(
+                "Unlock(%r) released nothing, because this client may have held that lock with a TTL that has run out. "
+                "To release someone else's lock, use a client that never passes a TTL to Lock().",
+                name,
+            )
+            return False
+        if hold is None or not hold.token:
+            answer = yield by_name
+        elif hold.process == process_label():
+            answer = yield calls.unlock(hold.token, name=name).issued_at(hold.sent)
+        else:
+            return False  # After a fork, the parent keeps its locks.
+        if hold is not None:
+            hold.ends_ms = -math.inf
+        return bool(answer)
+
+    def _remember(self, name: str, hold: _Hold, deadline: float) -> None:
+        with _mutex:
+            previous = self._holds.get(name)
+            if previous is not None and previous.received > deadline:
+                return  # This grant expired while its thread was stalled, and another thread has locked the name since.
+            self._holds[name] = hold
+            if len(self._holds) > self._limit:
+                self._prune()
+
+    def _prune(self) -> None:
+        """Forgets the holds that have ended, and the oldest without a TTL, which other clients may have released."""
+        kept = {}
+        for name, hold in self._holds.items():
+            if hold.ends_ms >= self._clock_ms:
+                kept[name] = hold
+            elif hold.token:
+                self._has_forgotten_tokens = True
+        without_ttl = sorted((name for name in kept if not kept[name].token), key=lambda name: kept[name].received)
+        for name in without_ttl[:-NAMES_KEPT]:
+            del kept[name]
+        self._holds = kept
+        self._limit = 2 * len(kept) + NAMES_KEPT
