@@ -154,7 +154,7 @@ def test_charts_name_their_averages_and_leave_unknown_steps_blank(page: Page) ->
     page.route("**/v1/activity?*", with_unknown_end)
     page.goto("/ui/")
     captions = page.locator("figcaption small")
-    expect(captions).to_have_text(["per 1 min, ≥ 7 in total", "unknown", "peak of at least 1, drawn as averages"])
+    expect(captions).to_have_text(["per 1 min, ≥ 7 in total", "unknown", "average; peak 1 or more"])
     is_blank_on_the_right = """canvas => {
         const {data} = canvas.getContext("2d").getImageData(0.75 * canvas.width, 0, 1, canvas.height);
         return data.every((red, at) => at % 4 || data[at + 2] - red < 60);  // Only the series is blue.

@@ -20,7 +20,7 @@ const TOTALS = {
 };
 const AVERAGES = {
   one: (value, step, bound) => `${bound}${AVERAGE.format(value)} on average over ${step}`,
-  all: (values) => (values.some(Boolean) ? `peak of at least ${count(peak(values))}, drawn as averages` : "none"),
+  all: (values) => (values.some(Boolean) ? `average; peak ${count(peak(values))} or more` : "none"),
 };
 
 /** Returns a whole number that a count must have reached, given its averages, of which one is above zero. */
