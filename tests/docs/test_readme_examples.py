@@ -76,10 +76,11 @@ def test_first_sessions_of_the_guide_print_what_it_shows(lockd_server: InProcess
 def test_readme_example_runs_and_releases_its_lock(here: None, capsys: pytest.CaptureFixture[str]) -> None:
     (text,) = re.findall(r"^python - <<'EOF'\n(.*?)^EOF$", README.read_text(), re.MULTILINE | re.DOTALL)
     assert re.findall(r"^(?:from|import) (\w+)", text, re.MULTILINE) == ["lockd_client"]  # needs the client alone
-    exec(text, {})
-    with LockdClient() as client:
+    given: dict[str, Any] = {}
+    exec(text, given)
+    with given["client"] as client:
         assert not client.is_locked("report")
-    assert re.fullmatch(r"working with fencing token [1-9]\d*\n", capsys.readouterr().out)
+    assert re.fullmatch(r"True\nTrue\n\['report'\]\nTrue\nworking with fencing token \d+\n", capsys.readouterr().out)
 
 
 def test_client_example_of_blocking_work_returns_the_functions_result(here: None) -> None:
