@@ -1,7 +1,7 @@
 """Tracks how late a transport runs its timers, so that a busy client does not blame the nodes for its own delays."""
 
 import math
-from collections.abc import Collection
+from collections.abc import Iterable
 
 from lockd_client._engine.operation import Operation
 from lockd_client._rpc.retry import ATTEMPT_S
@@ -30,15 +30,13 @@ class LoopLag:
             self._seconds, self._noted = max(seconds, self._recent(time)), time
         self.is_lagging = self._seconds > 0 and self._recent(time) >= LAG_MIN_S
 
-    def grace(self, operations: Collection[Operation], time: float) -> float:
+    def grace(self, operations: Iterable[Operation], time: float) -> float:
         """Returns the extra time that nodes get because this process is too busy to read their responses promptly.
 
         Reconnecting would make it busier still, until all its clients did nothing else. Deadlines are not extended.
         """
         if (lag := self._recent(time)) < LAG_MIN_S:
             return 0.0
-        if any(each.deadline - time <= ATTEMPT_S for each in operations):
-            return 0.0  # That call needs the rest of its time to try another node.
         timeouts = (each.deadline - time if each.call.is_scheduled else each.timeout for each in operations)
         timeout = min(timeouts, default=math.inf)
         grace = min(LAG_FACTOR * lag, GRACE_SHARE * (timeout - ATTEMPT_S))
