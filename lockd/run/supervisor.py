@@ -286,6 +286,7 @@ class Supervisor:
             f"lockd: {self.what} exited and left {processes} running. {self.names()} is held until {until}; {how}.",
             (
                 f"lockd: If the job is stuck, stop it with `{break_line}`, and give future runs a --time-limit. "
+                "A job that is stopped in either way may run again. "
                 "Use --close only if background processes may safely run without the lock."
             ),
         ]

@@ -15,6 +15,7 @@ the command is stopped, and tracked once the work has been told to stop.
 """
 
 import contextlib
+import errno
 import math
 import os
 import signal
@@ -554,7 +555,8 @@ def _run_child(command: list[str], read_fd: int, error_fd: int, parent: int, mas
     except FileNotFoundError as error:
         _exit(f"{escaped(command[0])}: not found", NOT_FOUND, error, error_fd)
     except OSError as error:
-        _exit(f"{escaped(command[0])}: {error.strerror or error}", CANNOT_RUN, error, error_fd)
+        advice = ". If it is a script, it must begin with a #! line" if error.errno == errno.ENOEXEC else ""
+        _exit(f"{escaped(command[0])}: {error.strerror or error}{advice}", CANNOT_RUN, error, error_fd)
     except BaseException as error:  # noqa: BLE001  # The parent's code must never run in the child.
         _exit(escaped(repr(error)), CANNOT_RUN, error, error_fd)
 

@@ -57,6 +57,7 @@ def test_lock_is_held_until_the_last_background_process_exits(node: FakeNode, en
         assert said.startswith("lockd: sh exited and left ")
         assert "a is held until " in said
         assert said.index("`lockd break a --token ") < said.index("--time-limit") < said.index("--close")
+        assert "may run again" in said
         assert str(rest(process)[0].pid) in said
         assert renews_from_now_on(node)
         assert "a" in node.holds

@@ -81,7 +81,8 @@ def test_invalid_executable_exits_126_and_releases_the_lock(node: FakeNode, tmp_
     program.write_bytes(b"\x7fELF nonsense")
     program.chmod(0o755)
     code, _, stderr = ended(node, "a", "--", str(program))
-    assert (code, stderr) == (126, f"lockd: {program}: Exec format error\n")
+    assert code == 126
+    assert stderr == f"lockd: {program}: Exec format error. If it is a script, it must begin with a #! line\n"
     assert not node.holds
 
 
