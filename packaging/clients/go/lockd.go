@@ -22,7 +22,8 @@ import (
 
 const (
 	undoWithin = 5 * time.Minute
-	undoLinger = time.Second // A cancellation may delay Close for this long.
+	undoLinger = time.Second            // A cancellation may delay Close for this long.
+	timeToExit = 100 * time.Millisecond // Lock requests fail this long after Close, whose caller may want to exit.
 	maxSlots   = 4096
 	maxText    = 8192 // Nodes usually have lower limits for each field.
 )
@@ -42,6 +43,9 @@ type Client struct {
 	close   context.CancelFunc
 	owner   string // the default owner
 	pending *pending
+
+	mayFail       <-chan struct{} // closed once the caller of Close has had time to exit
+	allowFailures context.CancelFunc
 }
 
 // Open returns a client, which connects on its first call.
@@ -67,7 +71,9 @@ func Open(config Config) (*Client, error) {
 	if c.open = open; config.Token != "" {
 		c.open = metadata.AppendToOutgoingContext(open, "authorization", "Bearer "+strings.TrimSpace(config.Token))
 	}
-	return &Client{c, cancel, defaultOwner(), &pending{ids: map[*lockdpb.RequestId]bool{}}}, nil
+	requests := &pending{ids: map[*lockdpb.RequestId]bool{}}
+	exiting, allowFailures := context.WithCancel(context.Background())
+	return &Client{c, cancel, defaultOwner(), requests, exiting.Done(), allowFailures}, nil
 }
 
 func (config Config) transport() (grpc.DialOption, error) {
@@ -91,11 +97,22 @@ func (config Config) transport() (grpc.DialOption, error) {
 }
 
 // Close waits up to the timeout for releases that are under way, and then ends all calls and renewals. Locks that are
-// still held are reported as lost, and expire with their leases.
+// still held are reported as lost, and expire with their leases. Waiting requests fail shortly after Close returns.
 func (c *Client) Close() {
 	c.pending.close(c.undo) // A release may pass its lock to one of these requests.
 	c.calls.releases.await()
 	c.close()
+	time.AfterFunc(timeToExit, c.allowFailures)
+}
+
+// awaitClose delays the failure of a lock request while the client is closing, unless ctx is done.
+func (c *Client) awaitClose(ctx context.Context) {
+	if c.pending.hasClosed() {
+		select {
+		case <-c.mayFail:
+		case <-ctx.Done():
+		}
+	}
 }
 
 // Options configures one lock. Setting Slots or Take makes it a semaphore.
@@ -196,7 +213,12 @@ func (c *Client) Do(ctx context.Context, name string, options Options, work func
 
 // acquire returns neither a lock nor an error if the request was withdrawn or its lease has already expired. The
 // caller can then send a new request.
-func (c *Client) acquire(ctx context.Context, w *wait, name string, options Options) (*Lock, error) {
+func (c *Client) acquire(ctx context.Context, w *wait, name string, options Options) (_ *Lock, err error) {
+	defer func() {
+		if err != nil {
+			c.awaitClose(ctx)
+		}
+	}()
 	if options.Owner == "" {
 		options.Owner = c.owner
 	}

@@ -32,6 +32,13 @@ func (p *pending) claim(id *lockdpb.RequestId) bool {
 	return !p.isClosed
 }
 
+// hasClosed reports whether close has been called.
+func (p *pending) hasClosed() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.isClosed
+}
+
 // close cancels all requests, and refuses new ones.
 func (p *pending) close(cancel func(*lockdpb.RequestId)) {
 	p.mu.Lock()

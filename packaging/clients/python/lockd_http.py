@@ -49,6 +49,7 @@ _MAX_SLEEP = 1.0  # Timers may stop while the machine sleeps, so deadlines are c
 _CANCEL_WITHIN = 300.0
 _CANCEL_LINGER = 1.0  # A cancellation may delay close() for this long.
 _CLOSE_POLL = 0.005
+_TIME_TO_EXIT = 0.1  # Lock requests fail this long after close(), whose caller may want to exit.
 _NOT_AFTER_MS = 240_000  # A new request id is accepted for this long.
 _TRIES = 3  # A request that does not wait gets this many tries if it is withdrawn or granted too late to use.
 _MAX_SLOTS = 4096
@@ -175,11 +176,14 @@ class Client:
             except LockLost as error:
                 if tries >= _TRIES and _now() >= wait_until:
                     raise LockTimeout(f"{name} was not granted in {tries} tries: {error}") from None
+            except LockdError:
+                self._transport.await_close()
+                raise
 
     def close(self) -> None:
         """Waits up to the timeout for releases that are under way, and then ends all waits and renewals.
 
-        Locks that are still held count as lost, and expire with their leases.
+        Locks that are still held count as lost, and expire with their leases. Waits fail shortly after this returns.
         """
         self._transport.close()
 
@@ -447,6 +451,7 @@ class _Transport:
         self._tried_at = -math.inf
         self._releases: set[_Release] = set()
         self._is_closing = False
+        self._fail_after = -math.inf
         # These lock requests have no response yet. Whoever removes one decides whether it is used or cancelled.
         self._pending: dict[_Call, int] = {}  # The values are process IDs.
 
@@ -520,6 +525,8 @@ class _Transport:
 
     def close(self) -> None:
         """Cancels the lock requests, waits for the releases that have begun so far, and then ends all calls."""
+        # The delay has a limit, because a forked child or a signal handler would never see this method end.
+        self._fail_after = _now() + self.timeout + _CANCEL_LINGER
         self._is_closing = True
         try:
             for call in self._pending.copy():  # A release may pass its lock to one of them.
@@ -532,6 +539,12 @@ class _Transport:
                     time.sleep(_CLOSE_POLL)
         finally:
             self.closed = True
+            self._fail_after = _now() + _TIME_TO_EXIT
+
+    def await_close(self) -> None:
+        """Delays the failure of a lock request until the caller of `close`, if any, has had time to exit."""
+        while _now() < self._fail_after:
+            time.sleep(_TIME_TO_EXIT)
 
     def _back_off(self, rounds: int, left: Callable[[], float]) -> None:
         """Pauses before a round of attempts. In an outage, all calls share the pause, so that only one tries."""

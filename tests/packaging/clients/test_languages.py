@@ -346,6 +346,21 @@ def test_closing_client_neither_uses_nor_keeps_a_lock_that_passes_to_its_own_wai
     eventually(gives_lock_back)
 
 
+def test_cancelled_wait_fails_only_after_the_client_has_closed(program: Program, fake: FakeNode) -> None:
+    """Closing takes a second, because the cancellation hangs. Clients with threads then allow 0.1 s for the exit."""
+    fake.lock(lockd_pb2.LockRequest(name="job", request=lockd_pb2.RequestId(id=b"another")), lambda _: None)
+    program.tell("standby job")
+    eventually(lambda: fake.state.waiters)
+    fake.before.extend([fake.hang] * 200)
+    began = time.monotonic()
+    program.tell("close")
+    eventually(lambda: fake.calls(lockd_pb2.CancelRequest) or program.has_answered())
+    fake.time_out()
+    delays = {program.says(): time.monotonic() - began for _ in range(2)}
+    assert set(delays) == {"closed", "OutcomeUnknown"}
+    assert delays["OutcomeUnknown"] > (0.95 if "node" in program.client.trial else 1.05)
+
+
 def test_closing_the_client_gives_up_on_a_release_that_gets_no_answer(program: Program) -> None:
     def closes(node: FakeNode) -> bool:
         node.before.extend([node.hang] * 200)

@@ -7,7 +7,7 @@ import pytest
 
 from tests.packaging.clients.nodes import FakeNode
 from tests.packaging.clients.programs import CLIENTS, code_blocks
-from tests.support.eventually import TIMEOUT_S
+from tests.support.eventually import TIMEOUT_S, eventually
 
 pytestmark = [
     pytest.mark.external,
@@ -59,6 +59,37 @@ def test_readme_recipe_for_forks_keeps_the_output_and_exit_status_of_each_child(
     assert done.stdout == "output 0\n3\n1\n", done.stderr
     assert "planned" in done.stderr
     assert done.returncode == 0
+
+
+CLOSES_IN_A_CHILD = """
+require 'lockd'
+
+client = Lockd::Client.new(endpoints: [ARGV[0]], timeout: 60)
+at_exit { client.close }
+first = client.lock('job', ttl: 3600)
+standby = Thread.new { client.lock('job') { puts 'held' } }
+$stdin.read
+GRPC::ActiveCall::Operation.prepend(Module.new do
+  define_method(:cancel) { Process.pid == parent ? super() : puts('the child cancelled the call') }
+end)
+Process.wait(fork { nil })
+first.release
+standby.join
+"""
+
+
+def test_closing_the_client_in_a_forked_child_does_not_cancel_the_stream_of_its_parent() -> None:
+    code = code_blocks("ruby")[1] + CLOSES_IN_A_CHILD
+    with FakeNode() as node:
+        command = ["ruby", "-I", str(CLIENTS / "ruby" / "lib"), "-e", code, node.endpoint]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+            try:
+                eventually(lambda: node.state.waiters)
+                output, _ = process.communicate(timeout=TIMEOUT_S)
+            finally:
+                process.kill()
+    assert output == "held\n"
+    assert process.returncode == 0
 
 
 AT_THE_THREAD_LIMIT = """

@@ -13,6 +13,7 @@ module Lockd
     TRIES = 3 # A request that does not wait gets this many tries if it is withdrawn or granted too late to use.
     UNDO_WITHIN = 300 # seconds
     UNDO_LINGER = 1 # A cancellation may delay `close` for this many seconds.
+    TIME_TO_EXIT = 0.1 # Lock requests fail this many seconds after `close`, whose caller may want to exit.
     MAX_SLOTS = 4096
     MAX_TEXT = 8192 # Nodes usually have lower limits for each field.
 
@@ -27,6 +28,7 @@ module Lockd
       @locks = Set.new
       @pending = {}.compare_by_identity # the ids of the lock requests that have no response yet, and their threads
       @is_closing = false
+      @fail_after = -Float::INFINITY # Failed lock requests wait until this time before they raise their errors.
       @guard = Mutex.new
     end
 
@@ -53,8 +55,9 @@ module Lockd
     end
 
     # Waits up to the timeout for releases that are under way, and then ends all calls and renewals. Locks that are
-    # still held are reported as lost, and expire with their leases.
+    # still held are reported as lost, and expire with their leases. Waiting requests fail shortly after this returns.
     def close
+      @fail_after = Lockd.now + @calls.timeout + UNDO_LINGER # A child that is forked now never sees this method end.
       @guard.synchronize do
         @is_closing = true
         # A release may pass its lock to one of these requests. In a forked child, the parent's threads are not alive.
@@ -63,6 +66,8 @@ module Lockd
       @calls.close
       @guard.synchronize { @locks.to_a }.each(&:held?)
       nil
+    ensure
+      @fail_after = Lockd.now + TIME_TO_EXIT
     end
 
     # Returns a new request id, which makes a request take effect only once, however often it is sent.
@@ -118,6 +123,9 @@ module Lockd
 
         raise LockLost, "#{message.name}: #{tries} requests were withdrawn, or expired before the response arrived"
       end
+    rescue Error
+      sleep(TIME_TO_EXIT) while Lockd.now < @fail_after
+      raise
     end
 
     # Returns the lock, or nil if the request was withdrawn or its lease has already expired, so that a new one is

@@ -59,6 +59,7 @@ module Lockd
       @address = address
       @own_cluster = own_cluster
       @opened = Lockd.now
+      @pid = Process.pid
       @guard = Mutex.new
       @outbox = Queue.new
       @pending = {}
@@ -121,7 +122,7 @@ module Lockd
         @cause = cause
         @ended_at = Lockd.now
         @outbox.close
-        @call.cancel
+        @call.cancel if Process.pid == @pid # A forked child shares its parent's connection.
         @ready.broadcast
         @pending.each_value { |pending| pending.changed.signal }
       end

@@ -34,6 +34,8 @@ public final class LockdClient implements AutoCloseable {
     private static final int TRIES = 3;
     private static final long UNDO_WITHIN = 300_000;
     private static final long UNDO_LINGER = 1000; // A cancellation may delay close() for this long.
+    /** Lock requests fail this long after close(), whose caller may want to exit. */
+    private static final long TIME_TO_EXIT = 100;
     private static final int MAX_SLOTS = 4096;
     private static final int MAX_TEXT = 8192; // Nodes have a lower limit for names.
     private static final Duration DEFAULT_TIMEOUT = Duration.ofSeconds(10);
@@ -51,6 +53,8 @@ public final class LockdClient implements AutoCloseable {
     /** The lock requests that have no response yet. Whoever removes one decides whether it is used or cancelled. */
     private final Set<RequestId> pending = ConcurrentHashMap.newKeySet();
     private volatile boolean isClosing;
+    /** Failed lock requests wait until this time before they throw their exceptions. */
+    private volatile long failAfter = Long.MIN_VALUE;
 
     /** Collects the settings of a client. */
     public static final class Builder {
@@ -135,10 +139,11 @@ public final class LockdClient implements AutoCloseable {
 
     /**
      * Waits up to the timeout for releases that are under way, and then ends all calls and renewals. Locks that are
-     * still held are reported as lost, and expire with their leases.
+     * still held are reported as lost, and expire with their leases. Waits fail shortly after this returns.
      */
     @Override
     public void close() {
+        failAfter = Clock.now() + calls.timeout + UNDO_LINGER; // Closing takes no longer than this.
         isClosing = true;
         try {
             for (RequestId request : pending) { // A release may pass its lock to one of them.
@@ -152,6 +157,18 @@ public final class LockdClient implements AutoCloseable {
         releases.await();
         calls.close();
         locks.forEach(Lock::isHeld);
+        failAfter = Clock.now() + TIME_TO_EXIT;
+    }
+
+    /** Delays the failure of a lock request until the caller of close(), if any, has had time to exit. */
+    private void awaitClose() {
+        try {
+            while (Clock.now() < failAfter) {
+                Thread.sleep(TIME_TO_EXIT);
+            }
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt();
+        }
     }
 
     private Lock acquire(LockRequest.Builder message, Duration ttl, Duration limit) throws LockdException {
@@ -163,10 +180,15 @@ public final class LockdClient implements AutoCloseable {
         boolean isEndless = limit.compareTo(FOREVER) >= 0;
         Wait wait = new Wait(isEndless ? Wait.FOREVER : limit.toMillis());
         for (int tries = 1; ; tries++) {
-            message.setRequest(calls.request(wait));
-            Lock lock = ask(message.setWaitMs(isEndless ? -1 : wait.left()).build(), wait);
-            if (lock != null) {
-                return lock;
+            try {
+                message.setRequest(calls.request(wait));
+                Lock lock = ask(message.setWaitMs(isEndless ? -1 : wait.left()).build(), wait);
+                if (lock != null) {
+                    return lock;
+                }
+            } catch (LockdException failed) {
+                awaitClose();
+                throw failed;
             }
             if (tries >= TRIES && wait.left() == 0) {
                 throw new LockdException.Lost(message.getName());
