@@ -434,5 +434,6 @@ def test_unlock_by_name_does_not_release_the_same_token_in_a_new_cluster(stack: 
     new = stack.enter_context(FakeNode(port=old.port, cluster_id=B))
     other = stack.enter_context(LockdClient(endpoints=[new.endpoint], timeout=TIMEOUT_S))
     assert other.Lock("a", ttl=600)
+    assert client.IsLocked("a")  # The client has now switched clusters.
     assert not client.Unlock("a")
     assert other.Unlock("a")
