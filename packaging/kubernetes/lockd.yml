@@ -88,7 +88,9 @@ spec:
           # Probes that restart a node must not use /readyz, which fails throughout the grace period of a restore.
           startupProbe: {httpGet: {path: /livez, port: http, scheme: HTTPS}, periodSeconds: 2, failureThreshold: 150}
           livenessProbe: {httpGet: {path: /livez, port: http, scheme: HTTPS}, periodSeconds: 10, timeoutSeconds: 5}
-          readinessProbe: {httpGet: {path: /readyz, port: http, scheme: HTTPS}, periodSeconds: 5}
+          # A new pod has a new address, but DNS caches can give its peers the old one for 30 s. The delay keeps the
+          # next pod from being evicted during that time. Raise it if your DNS caches answers for longer.
+          readinessProbe: {httpGet: {path: /readyz, port: http, scheme: HTTPS}, periodSeconds: 5, initialDelaySeconds: 35}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
