@@ -30,16 +30,20 @@ class NewFile(NamedTuple):
 def read_private(path: Path, *, may_be_public: bool = False) -> tuple[bytes, tuple[str, ...]]:
     """Returns a file's content, with a warning if its group has access to it.
 
+    There is no warning if root owns the file and its group may only read it, which is how Kubernetes mounts a secret.
+
     Raises NotPrivate if every user may read or write it, and OSError if it cannot be read. With `may_be_public`, a file
     that every user may only read causes a warning instead.
     """
     with path.open("rb") as file:
-        mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
+        status = os.fstat(file.fileno())
+        mode = stat.S_IMODE(status.st_mode)
         if may_be_public and mode & _OTHERS == stat.S_IROTH:
             return file.read(), (f"{path} is readable by all users (mode {mode:04o})",)
         if mode & _OTHERS:
             raise NotPrivate(f"{path} is accessible to all users (mode {mode:04o}); {permission_hint(path)}")
-        warnings = (f"{path} is accessible to its group (mode {mode:04o})",) if mode & _GROUP else ()
+        unwanted = stat.S_IWGRP if status.st_uid == 0 else _GROUP
+        warnings = (f"{path} is accessible to its group (mode {mode:04o})",) if mode & unwanted else ()
         return file.read(), warnings
 
 

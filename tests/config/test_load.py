@@ -1,9 +1,11 @@
 """Tests how the flags, the environment and the machine select a node's ID, addresses, data directory and secret."""
 
+import os
 import socket
 import stat
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -189,9 +191,23 @@ def test_invalid_peer_secret_file_is_refused(tmp_path: Path, text: str, mode: in
         load(with_secret(tmp_path, text, mode), HOME)
 
 
-def test_group_readable_secret_file_causes_a_warning(tmp_path: Path) -> None:
-    (warning,) = load(with_secret(tmp_path, "0123456789abcdef", 0o640), HOME).warnings
-    assert "is accessible to its group (mode 0640)" in warning
+def pretend_owner(monkeypatch: pytest.MonkeyPatch, uid: int) -> None:
+    """Makes every secret file appear to belong to this user, since only root could really change its owner."""
+    stand_in = SimpleNamespace(fstat=lambda fd: SimpleNamespace(st_mode=os.fstat(fd).st_mode, st_uid=uid))
+    monkeypatch.setattr("lockd.private_files.os", stand_in)
+
+
+@pytest.mark.parametrize(("uid", "mode"), [(1000, 0o640), (1000, 0o440), (1000, 0o620), (0, 0o660), (0, 0o620)])
+def test_secret_file_that_its_group_can_access_causes_a_warning(tmp_path, monkeypatch, uid, mode):
+    pretend_owner(monkeypatch, uid)
+    (warning,) = load(with_secret(tmp_path, "0123456789abcdef", mode), HOME).warnings
+    assert f"is accessible to its group (mode {mode:04o})" in warning
+
+
+@pytest.mark.parametrize("mode", [0o440, 0o640])
+def test_root_owned_secret_file_that_its_group_can_only_read_causes_no_warning(tmp_path, monkeypatch, mode):
+    pretend_owner(monkeypatch, 0)
+    assert load(with_secret(tmp_path, "0123456789abcdef", mode), HOME).warnings == ()
 
 
 def test_an_insecure_cluster_warns_of_a_secret_file_that_all_users_can_read(tmp_path: Path) -> None:

@@ -309,10 +309,10 @@ def test_token_file_is_hashed_and_warns_if_group_readable(tmp_path: Path) -> Non
     assert config.auth.tokens[0].sha256 == hashlib.sha256(SECRET.encode()).digest()
     assert config.warnings == ()
     assert SECRET not in repr(config)
-    (tmp_path / "token").chmod(0o640)
+    (tmp_path / "token").chmod(0o660)
     (warning,) = loaded(tmp_path, TOKEN).warnings
     assert warning.startswith("auth.tokens[0].file: ")
-    assert warning.endswith("token is accessible to its group (mode 0640)")
+    assert warning.endswith("token is accessible to its group (mode 0660)")
 
 
 @pytest.mark.parametrize(

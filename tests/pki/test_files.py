@@ -131,12 +131,12 @@ def test_expiring_certificate_causes_a_warning(files: Files) -> None:
     assert warning.endswith("lockd certs node --cluster 'my nodes.yml' --id 1 --renew")
 
 
-def test_group_readable_key_causes_a_warning(files: Files) -> None:
+def test_group_writable_key_causes_a_warning(files: Files) -> None:
     lasting = forge.authority(days=(-1, 100))
-    files.of(lasting, forge.node(lasting, days=(-1, 40))).paths[2].chmod(0o640)
+    files.of(lasting, forge.node(lasting, days=(-1, 40))).paths[2].chmod(0o660)
     (warning,) = files.read().warnings
     assert warning.startswith("tls.key: ")
-    assert warning.endswith("node.key is accessible to its group (mode 0640)")
+    assert warning.endswith("node.key is accessible to its group (mode 0660)")
 
 
 # ---- what will not
