@@ -17,7 +17,7 @@ from lockd.workflows.databases.heartbeat import Heartbeat
 from lockd.workflows.databases.mysql import rows as mysql_rows
 from lockd.workflows.databases.mysql.connection import open_session
 from lockd.workflows.databases.mysql.tools import querying
-from lockd.workflows.databases.preflight import CopyOptions
+from lockd.workflows.databases.preflight import CopyOptions, check_copy
 from lockd.workflows.databases.sqlite import copy as sqlite_copy
 from lockd.workflows.databases.swap import plan_mysql_copy
 from lockd.workflows.steps import Failed, Stopped, TryAgain
@@ -108,6 +108,27 @@ def test_database_copy_keeps_invalid_dates_and_the_history_of_system_versioned_t
     ):
         assert rows(target, query) == rows(source, query)
         assert len(rows(target, query)) == count
+
+
+@pytest.mark.parametrize("newer", ["source", "target"])
+def test_versioned_table_with_current_rows_is_refused_if_the_servers_mark_them_differently(
+    mariadb, target, new_name, monkeypatch, newer
+):
+    def is_newer(execute):
+        """Pretends that one side is MariaDB 11.5. Only the connection to the source has selected a database."""
+        return newer == ("source" if execute("SELECT DATABASE()")[0][0] else "target")
+
+    script = """
+        CREATE TABLE plain (id INT); INSERT INTO plain VALUES (1);
+        CREATE TABLE gene (id INT) WITH SYSTEM VERSIONING; INSERT INTO gene VALUES (1);
+        CREATE TABLE emptied (id INT) WITH SYSTEM VERSIONING; INSERT INTO emptied VALUES (1); DELETE FROM emptied;
+    """
+    source = create(mariadb.with_name(new_name()), script)
+    monkeypatch.setattr("lockd.workflows.databases.mysql.preflight._has_timestamps_after_2038", is_newer)
+    (problem,) = check_copy(source, target).problems
+    assert "table gene would lose its current rows" in problem
+    with pytest.raises(Failed, match="table gene would lose its current rows"):
+        copy(source, target, TOKEN)
 
 
 def test_global_server_settings_do_not_affect_a_copy(mariadb: Address, source: Address, target: Address) -> None:

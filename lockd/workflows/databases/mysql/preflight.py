@@ -97,6 +97,8 @@ def inspect(source: Address, target: Address, scratch: Address, definer: str, ne
                 warnings.append(f"These name {source.name}, and will use it instead of {target.name}: {listed(tied)}")
         warnings += _privileges_to_run(grants, target, adoption.objects)
         problems += _incoming_foreign_keys(execute, target)
+        if not problems:  # Otherwise the user may be unable to read the tables.
+            problems += _versioning_problems(execute, source, schema)
     if adoption.changes:
         warnings.append(f"On the target, {listed(adoption.changes)}")
     if former.changes:
@@ -132,6 +134,29 @@ def _not_copyable(table: Table) -> str:
     if any(column.generated == "period" and column.type != "timestamp" for column in table.columns):
         return "its history refers to transaction ids of the source server"
     return ""
+
+
+def _versioning_problems(on_target: Execute, source: Address, schema: Schema) -> Iterator[str]:
+    """Finds the system-versioned tables whose current rows would not be current on the target.
+
+    A row is current if it ends at the server's highest timestamp, which MariaDB 11.5 moved from 2038 to 2106.
+    """
+    versioned = [table.name for table in schema.tables.values() if table.is_versioned]
+    if not versioned or not version_of(on_target).is_mariadb:
+        return
+    with copy_session(source) as on_source:
+        if _has_timestamps_after_2038(on_source) == _has_timestamps_after_2038(on_target):
+            return
+        for name in versioned:
+            if on_source(f"SELECT 1 FROM {quoted(name)} LIMIT 1"):  # noqa: S608 - a quoted name
+                yield (
+                    f"the system-versioned table {name} would lose its current rows, because MariaDB 11.5 changed how"
+                    " they are marked: use a target with the source's version, or drop the table's versioning"
+                )
+
+
+def _has_timestamps_after_2038(execute: Execute) -> bool:
+    return first_column(execute, "SELECT FROM_UNIXTIME(1 << 31) IS NOT NULL") == ["1"]
 
 
 def _label_problems(source: Address, schema: Schema) -> Iterator[str]:
