@@ -70,6 +70,10 @@ class Proxy:
         """Delays all data by at least this long in each direction."""
         self._delay_s = seconds
 
+    def redirect(self, to_port: int) -> None:
+        """Forwards new connections to another port, and leaves the existing ones alone, as a changed DNS name does."""
+        self._to = (self._to[0], to_port)
+
     def silence(self) -> None:
         """Drops all further data on the existing connections without closing them. New connections still work.
 

@@ -7,20 +7,25 @@ get the lock one after another, and each would keep it for IDLE_S.
 
 import codecs
 import sqlite3
+import time
+from collections.abc import Callable
 from contextlib import closing
 from typing import Any
 
 from pymysql.converters import escape_string
 from sqlalchemy import Connection, Engine, event, text
+from sqlalchemy.exc import DisconnectionError
 from sqlalchemy.pool import ConnectionPoolEntry
 
 IDLE_S = 20
 LOCK_WAIT_S = 10
+RECONNECT_S = 2  # how often a process tries a new connection while the server is read-only
 APPLICATION_NAME = "lockd-jobs"  # identifies the sessions of services and workers in PostgreSQL
 
 _ENCODING = "lockd_encoding"  # the key in Connection.info for the encoding of a PostgreSQL database
 _TIMEOUTS = "lockd_timeouts"  # the key in Connection.info for the timeouts of each PostgreSQL transaction
 _PACKET_MAX = "lockd_packet_max"  # the key in Connection.info for MySQL's max_allowed_packet
+_OPENED = "lockd_opened"  # the key in Connection.info for the time of its first use
 
 
 class TooLarge(ValueError):
@@ -35,9 +40,11 @@ def configure(engine: Engine) -> None:
     elif engine.name == "postgresql":
         event.listen(engine, "connect", _prepare_postgresql)
         event.listen(engine, "begin", _begin_postgresql)
+        _follow_primary(engine, _is_read_only_postgresql)
     else:
         event.listen(engine, "connect", _prepare_mysql, insert=True)  # This runs before SQLAlchemy reads sql_mode.
         event.listen(engine, "before_cursor_execute", _check_packet_size)
+        _follow_primary(engine, _is_read_only_mysql)
 
 
 def end_silent_sessions(engine: Engine) -> None:
@@ -68,6 +75,42 @@ def codec_of(connection: Connection) -> str:
 def counts_bytes(connection: Connection) -> bool:
     """Returns whether the database has no encoding, so that the length of a column is measured in bytes."""
     return connection.info.get(_ENCODING) == "SQL_ASCII"
+
+
+def _follow_primary(engine: Engine, is_read_only: Callable[[Any], bool]) -> None:
+    """Makes the pool replace connections to a read-only server, since only new ones follow a switchover.
+
+    This cannot wait for a failed write, because an idle worker only reads. Once any connection has reached the new
+    primary, the older ones are replaced before their next use, so that a process always reads its own writes.
+    """
+    last_writable = 0.0
+    last_reconnect = 0.0
+
+    @event.listens_for(engine, "checkout")
+    def check(connection: Any, entry: ConnectionPoolEntry, _proxy: object) -> None:
+        nonlocal last_writable, last_reconnect
+        now = time.monotonic()
+        if not is_read_only(connection):
+            last_writable = time.monotonic()
+        elif _OPENED in entry.info and (entry.info[_OPENED] < last_writable or now - last_reconnect >= RECONNECT_S):
+            last_reconnect = now
+            raise DisconnectionError("the server is read-only")
+        entry.info.setdefault(_OPENED, now)
+
+
+def _is_read_only_postgresql(connection: Any) -> bool:
+    connection.autocommit = True  # A transaction that began here would have no timeouts.
+    with closing(connection.cursor()) as cursor:
+        cursor.execute("SHOW transaction_read_only")
+        (value,) = cursor.fetchone()
+    connection.autocommit = False
+    return bool(value == "on")
+
+
+def _is_read_only_mysql(connection: Any) -> bool:
+    with closing(connection.cursor()) as cursor:
+        cursor.execute("SELECT @@read_only, @@innodb_read_only")
+        return any(value not in (0, "OFF") for value in cursor.fetchone())
 
 
 def _prepare_sqlite(connection: sqlite3.Connection, _entry: ConnectionPoolEntry) -> None:
