@@ -1,5 +1,6 @@
 """Tests which node `lockd backup` reads from, where it writes, and what `lockd restore` accepts as input."""
 
+import errno
 import gzip
 import io
 import json
@@ -10,6 +11,7 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -24,6 +26,7 @@ from tests.cli.command import NOWHERE, Process, run
 from tests.client.fake_node import Fail
 from tests.support.eventually import TIMEOUT_S
 from tests.support.examples import blocks
+from tests.support.syncs import Sync, record_syncs, sync_of
 
 
 @pytest.fixture
@@ -312,3 +315,38 @@ def test_large_invalid_backup_is_rejected_without_loading_it_into_memory(start: 
 
 def test_unknown_fields_in_a_backup_header_are_ignored():
     assert read(b"".join(with_head(from_a_later_version=[1]))).header.locks == 11
+
+
+# ---- power failures
+
+
+def test_backup_is_synced_in_full_before_its_rename_and_its_folder_afterwards(node: Node, file: Path, monkeypatch):
+    steps = record_syncs(monkeypatch, file.parent)
+    assert backup([node], file).exit_code == 0
+    assert steps == [sync_of(file), "rename", sync_of(file.parent)]
+
+
+def test_backup_to_a_file_descriptor_is_synced_in_full(node: Node, file: Path, monkeypatch):
+    steps = record_syncs(monkeypatch, file.parent)
+    with file.open("wb") as output:
+        assert backup([node], f"/dev/fd/{output.fileno()}").exit_code == 0
+    assert steps == [sync_of(file)]
+
+
+@pytest.mark.parametrize("to_descriptor", [False, True])
+def test_backup_fails_if_it_cannot_be_synced(node: Node, file: Path, monkeypatch, to_descriptor: bool):
+    monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
+    with file.open("ab") as output:
+        result = backup([node], f"/dev/fd/{output.fileno()}" if to_descriptor else file)
+    assert result.exit_code == os.EX_IOERR
+    assert "cannot be written: Input/output error" in result.stderr
+
+
+@pytest.mark.slow
+def test_restore_syncs_the_data_directory_once_the_store_is_in_place(tmp_path: Path, monkeypatch):
+    steps = record_syncs(monkeypatch, tmp_path)
+    assert restore_from_stdin(SAMPLE, "--data-dir", str(tmp_path)).exit_code == 0
+    last = steps[-1]
+    assert isinstance(last, Sync)
+    assert last.inode == tmp_path.stat().st_ino
+    assert "store" in list(last.content)

@@ -17,6 +17,7 @@ from lockd.persistence.memory import MemoryStore
 from lockd.persistence.open_store import open_store
 from lockd.persistence.store import Store
 from lockd.raft import ports
+from tests.support.syncs import record_syncs, sync_of
 
 Batch = Mapping[bytes, bytes | None]
 MakeStore = Callable[[Path], Store]
@@ -270,3 +271,9 @@ def bookkeeping(path: Path) -> list[bytes]:
     keys = list(db.iterator(prefix=b"\x00", include_value=False))
     db.close()
     return keys
+
+
+def test_directory_of_a_new_store_is_synced_into_its_parent(tmp_path, monkeypatch):
+    steps = record_syncs(monkeypatch, tmp_path)
+    open_store(tmp_path / "store", node_id=1).close()
+    assert sync_of(tmp_path) in steps

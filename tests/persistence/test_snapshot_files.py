@@ -11,6 +11,7 @@ from lockd.persistence.errors import StoreFailed
 from lockd.persistence.memory import MemorySnapshots
 from lockd.persistence.snapshot_files import SnapshotDirectory
 from lockd.raft.ports import SnapshotFiles
+from tests.support.syncs import record_syncs, sync_of
 
 
 @pytest.fixture(params=["directory", "memory"])
@@ -145,3 +146,9 @@ def test_regular_file_is_refused_as_snapshot_directory(tmp_path: Path):
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(StoreFailed):
         SnapshotDirectory(tmp_path / "file")
+
+
+def test_snapshot_is_synced_in_full_before_its_rename_and_its_folder_afterwards(tmp_path: Path, monkeypatch):
+    steps = record_syncs(monkeypatch, tmp_path)
+    SnapshotDirectory(tmp_path).put("snapshot-1", [b"abc", b"def"])
+    assert steps == [sync_of(tmp_path / "snapshot-1"), "rename", sync_of(tmp_path)]

@@ -35,6 +35,21 @@ def test_lease_expires_at_most_half_a_second_late_plus_the_time_without_a_leader
     assert cluster.world.now - sent <= TTL_S + LATE_S + election_s
 
 
+def test_lease_expires_on_time_under_a_new_leader_of_a_cluster_that_is_older_than_the_ttl():
+    cluster = Cluster()
+    first = cluster.leader
+    cluster.run(2 * TTL_S)
+    cluster.do(range(1))
+    first.kill()
+    leader = cluster.leader
+    state = leader.replica.state
+    sent = cluster.world.now
+    leader.propose(lambda call: replace(acquire(call, 1), ttl_ms=1000 * TTL_S))
+    cluster.until(lambda: len(state.holds) == 2)
+    cluster.until(lambda: len(state.holds) == 1)
+    assert TTL_S <= cluster.world.now - sent <= TTL_S + LATE_S
+
+
 def test_caller_waits_for_no_entry_that_only_removes_expired_locks():
     cluster = Cluster()
     leader, count = cluster.leader, 12 * CLEARED_PER_ENTRY

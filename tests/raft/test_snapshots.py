@@ -178,6 +178,18 @@ def test_node_stops_serving_a_snapshot_once_a_newer_one_exists(records):
     asyncio.run(serve())
 
 
+async def test_node_stops_sending_a_snapshot_once_its_state_is_no_longer_trusted(records, monkeypatch):
+    monkeypatch.setattr("lockd.raft.snapshot.CHUNK_BYTES", 10)
+    is_trusted = True
+    snapshots = Snapshots(MemorySnapshots(), offload, may_serve=lambda: is_trusted)
+    await snapshots.create(MemoryStore(records).view(), 12, 1)
+    assert snapshots.newest
+    body = snapshots.stream(snapshots.newest, 0)
+    assert await anext(body)
+    is_trusted = False
+    assert await anext(body, None) is None
+
+
 # -- whole replicas
 
 

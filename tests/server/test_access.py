@@ -7,8 +7,10 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd.config import Auth, DeclaredToken
+from lockd.config import Auth, CertificateGrant, DeclaredToken
 from lockd.serving.caller import Caller
+from lockd.serving.errors import Refused
+from lockd.serving.identity import Certificate
 from lockd_client.proto import lockapi_pb2
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.credentials import ADMIN, AUTH, CI, READER, ask, bearer, create, hashed
@@ -63,6 +65,14 @@ async def test_calls_without_a_valid_token_are_unauthenticated(metadata):
         assert not node.replica.state.holds
 
 
+async def test_node_certificate_is_refused_as_a_client_certificate():
+    auth = Auth(certificates=(CertificateGrant(name="host1", role="admin"),))
+    async with running(auth=auth) as node:
+        assert (await node.authentication.identity([], Certificate("host1"))).name == "host1"
+        with pytest.raises(Refused, match="a node's certificate cannot be used"):
+            await node.authentication.identity([], Certificate("host1", frozenset({"127.0.0.1"})))
+
+
 async def test_calls_outside_role_or_prefixes_are_denied():
     async with running(auth=AUTH) as node:
         assert (await ask(node, CI, "Lock", name="ci/a", wait_ms=0)).acquired
@@ -75,6 +85,29 @@ async def test_calls_outside_role_or_prefixes_are_denied():
         assert [(holder.name, holder.identity) for holder in held.holders] == [("ci/a", "ci")]
         status = await ask(node, READER, "Status")
         assert status.refused == {"PERMISSION_DENIED": 5}
+
+
+async def test_name_that_only_contains_an_allowed_prefix_is_denied():
+    async with running(auth=AUTH) as node:
+        assert await refused(node, CI, "Lock", name="db/ci/a") == "PERMISSION_DENIED"
+
+
+async def test_stale_list_by_fencing_token_hides_locks_outside_the_callers_prefixes():
+    async with running(auth=AUTH) as node:
+        held = await ask(node, ADMIN, "Lock", wants=[pb.Want(name="db/secret"), pb.Want(name="ci/a")])
+        page = await ask(node, CI, "List", token=held.token, consistency=pb.STALE)
+        assert [holder.name for holder in page.holders] == ["ci/a"]
+
+
+async def test_leader_refuses_a_command_whose_access_token_is_revoked_just_after_its_admission(monkeypatch):
+    def admit_and_revoke(_credential, command):
+        node.authority.declare(Auth())
+        return command
+
+    async with running(auth=AUTH) as node:
+        monkeypatch.setattr(node.authority, "authorize", admit_and_revoke)
+        assert await refused(node, CI, "Lock", name="ci/a") == "UNAUTHENTICATED"
+        assert not node.replica.state.holds
 
 
 async def test_status_reports_the_callers_identity_and_prefixes():

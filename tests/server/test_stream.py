@@ -186,6 +186,21 @@ async def test_operation_without_a_leader_fails_after_timeout_ms():
         assert talk.leader_address == ""
 
 
+async def test_leader_answers_no_read_from_its_own_state_unless_it_may_be_stale(monkeypatch):
+    """A leader whose entries are not committed may have been replaced without knowing it."""
+    reads = [
+        is_locked(1, "a"),
+        pb.Operation(id=2, get=pb.GetRequest(name="a")),
+        pb.Operation(id=3, list=pb.ListRequest()),
+        pb.Operation(id=4, check_token=pb.CheckTokenRequest(name="a", token=1)),
+    ]
+    async with running() as node:
+        assert node.replica.is_leader
+        monkeypatch.setattr(type(node.replica.calls), "submit_all", lambda *_: None)
+        async with node.stream(*reads, is_locked(5, "a", consistency=pb.STALE)) as talk:
+            assert (await talk.result()).id == 5
+
+
 @pytest.mark.slow
 async def test_timeout_ms_does_not_limit_a_lock_wait():
     async with running() as node:
