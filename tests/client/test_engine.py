@@ -3,6 +3,7 @@
 import math
 from collections.abc import Sequence
 
+import grpc
 import pytest
 
 from lockd_client import LockdError, OutcomeUnknown, RequestId, Unavailable
@@ -467,6 +468,24 @@ def test_lease_stays_lost_if_its_renewal_response_arrives_after_the_deadline() -
     bench.say(bench.link, lockd_pb2.Result(id=renewal.id, renew=answer))
     assert lease.is_lost
     assert lease.deadline == 129.0
+
+
+def test_session_is_lost_as_soon_as_a_renewal_finds_that_it_has_ended() -> None:
+    bench = Bench()
+    lease = Lease(30, deadline=129.0, sent=100.0, session_id=7)
+    bench.engine.leases.keep(lease)
+    bench.pass_time(10)
+    link = bench.open()
+    (renewal,) = bench.out()
+    bench.refuse(link, renewal, grpc.StatusCode.FAILED_PRECONDITION.value[0], "SESSION_ENDED")
+    assert lease.is_lost
+
+
+def test_later_notice_gives_a_broken_hold_no_more_time_to_stop(bench: Bench) -> None:
+    notice = lockd_pb2.Notice(token=7, stop_ms=10_000)
+    bench.engine.leases.handle_notices([notice], 100.0)
+    bench.engine.leases.handle_notices([notice], 105.0)
+    assert 100 < bench.engine.leases.taken[7].deadline < 110
 
 
 def test_lost_session_is_neither_closed_nor_renewed() -> None:

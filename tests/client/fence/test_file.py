@@ -15,6 +15,7 @@ from lockd_client.fence import DamagedMark, FenceBusy, StaleToken
 from lockd_client.fence.file import FileFence, FileMarks
 from tests.support.cluster import ROOT
 from tests.support.eventually import TIMEOUT_S
+from tests.support.syncs import record_syncs, sync_of
 
 
 @pytest.fixture
@@ -158,6 +159,12 @@ def test_fencing_token_is_synced_to_disk_before_the_protected_file_is_written(pa
         assert mark.exists()
     with FileFence(path).write(7):
         assert len(done) == 2, "an equal token has its mark"
+
+
+def test_fencing_token_is_synced_in_full_before_its_rename_and_its_folder_afterwards(path, mark, monkeypatch):
+    steps = record_syncs(monkeypatch, path.parent)
+    with FileFence(path).write(7):
+        assert steps == [sync_of(mark), "rename", sync_of(path.parent)]
 
 
 # ---- paths

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from wsgiref.util import setup_testing_defaults
 
 import pytest
@@ -39,6 +40,16 @@ def test_file_fence_rejects_an_exclusive_token_below_a_slot_mark_of_an_earlier_r
         FileFence(tmp_path / "a+b").check(8)
     FileFence(tmp_path / "a+b").check(9)
     FileFence(tmp_path / "a").check(1)
+
+
+def test_file_fence_reads_a_slot_mark_that_the_listing_of_its_directory_misses(tmp_path, monkeypatch):
+    """A listing can miss a file that is replaced at the same time."""
+    fence = FileFence(tmp_path / "data")
+    fence.check(7, slot=0)
+    entries = [each for each in tmp_path.iterdir() if each.name != "data.fence-slot-0"]
+    with monkeypatch.context() as patch, pytest.raises(StaleToken):
+        patch.setattr("os.scandir", lambda _: nullcontext(entries))
+        fence.check(5, shared=True)
 
 
 @pytest.mark.parametrize(("slot", "wait"), [(None, None), (0, None), (None, TIMEOUT_S)])

@@ -360,6 +360,16 @@ def test_older_holder_with_an_old_snapshot_fails_if_only_one_holder_has_a_slot(
         assert is_rejection(refused.value)
 
 
+def test_serializable_transaction_fails_after_a_newer_holder_has_used_a_slot_at_read_committed(postgresql, name):
+    """PostgreSQL finds such a conflict by itself only if both transactions are serializable."""
+    successor = engine_of(postgresql, isolation_level="READ COMMITTED")
+    with engine_of(postgresql, isolation_level="SERIALIZABLE").connect() as stale:
+        look(stale)
+        check(successor, name, 7, slot=0)
+        with pytest.raises(DBAPIError, match="could not serialize"):
+            FENCE.check(stale, name, 5)
+
+
 def is_rejection(error: BaseException | None) -> bool:
     return isinstance(error, StaleToken) or "could not serialize" in str(error)
 

@@ -132,6 +132,22 @@ def test_atomic_lock_is_released_after_the_commit_and_before_on_commit_callbacks
     assert (seen, rows()) == ([()], 1)
 
 
+@pytest.mark.parametrize("ending", ["commit", "rollback"])
+def test_atomic_lock_is_still_held_when_the_database_ends_the_transaction(other, monkeypatch, ending):
+    end = getattr(connection, f"_{ending}")
+    was_locked = []
+
+    def end_and_check():
+        end()
+        was_locked.append(other.is_locked("a"))
+
+    monkeypatch.setattr(connections["default"], f"_{ending}", end_and_check)
+    with atomic_lock("a"):
+        insert()
+        transaction.set_rollback(ending == "rollback")
+    assert was_locked == [True]
+
+
 @pytest.mark.parametrize("commits", [True, False])
 def test_django_atomic_lock_is_held_until_the_outer_transaction_ends(server: InProcessLockd, commits: bool) -> None:
     with transaction.atomic():
@@ -293,6 +309,17 @@ def test_transaction_is_rolled_back_if_the_cluster_cannot_confirm_its_lock(monke
 
     monkeypatch.setattr(get_client(), "check_token", fail)
     with pytest.raises(Unavailable), atomic_lock("a"):
+        insert()
+    assert rows() == 0
+
+
+def test_transaction_is_rolled_back_if_its_lease_ends_while_the_cluster_confirms_it(server, monkeypatch):
+    def confirm_too_late(*_):
+        server.lose(lock)
+        return True
+
+    monkeypatch.setattr(get_client(), "check_token", confirm_too_late)
+    with pytest.raises(LockLost), atomic_lock("a") as lock:
         insert()
     assert rows() == 0
 
@@ -491,6 +518,12 @@ def test_django_command_that_lost_its_lock_exits_with_75(server: InProcessLockd)
     assert raised.value.returncode == 75
 
 
+def test_scheduled_django_command_exits_with_75_if_its_success_is_not_recorded(server: InProcessLockd) -> None:
+    with pytest.raises(CommandError) as raised:
+        call_command(command(lambda self: server.lose(self.lock), lock_name="unrecorded", lock_cron="@yearly"))
+    assert raised.value.returncode == 75
+
+
 def test_django_command_with_a_short_minimum_hold_time_returns_only_after_releasing_its_lock(
     server: InProcessLockd,
 ) -> None:
@@ -511,6 +544,19 @@ def test_django_migrate_takes_no_lock_with_the_plan_check_or_no_lock_option(othe
             call_command("migrate", option, "--lock-wait=0", verbosity=0, stdout=io.StringIO())
         with pytest.raises(CommandError, match="is held by"):
             call_command("migrate", "--lock-wait=0")
+
+
+def test_django_migrate_runs_no_statement_after_its_lock_is_lost(server: InProcessLockd, monkeypatch) -> None:
+    def migrate(self, *_, **__):
+        insert()
+        server.lose(self.lock)
+        insert()
+
+    monkeypatch.setattr("django.core.management.commands.migrate.Command.handle", migrate)
+    with pytest.raises(CommandError) as raised:
+        call_command("migrate")
+    assert raised.value.returncode == 75
+    assert rows() == 1
 
 
 def test_django_command_exits_with_69_without_a_cluster(server: InProcessLockd) -> None:

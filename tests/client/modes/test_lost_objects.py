@@ -8,6 +8,7 @@ import pytest
 
 from lockd_client import LockLost
 from lockd_client._async import any_loop
+from lockd_client.fence.web import headers
 from tests.support.eventually import TIMEOUT_S, async_eventually, eventually
 
 FORMS = {
@@ -209,3 +210,11 @@ async def test_worker_thread_can_read_owned_of_a_lost_asyncio_lock_with_a_fixed_
         other.break_hold(lock.token, reason="maintenance")
         await async_eventually(lock.lost.is_set)
         assert not await asyncio.to_thread(lambda: lock.owned)
+
+
+def test_lost_lock_gives_no_fence_header(lockd_client, lockd_server):
+    lock = lockd_client.lock("a")
+    assert lock.acquire()
+    lockd_server.lose(lock)
+    with pytest.raises(LockLost):
+        headers(lock)

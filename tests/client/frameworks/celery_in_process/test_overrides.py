@@ -110,6 +110,18 @@ def test_task_waits_for_the_lock_of_an_argument_that_its_override_has_changed(br
     assert (broker.deliver_all(), result.result) == (["SUCCESS"], [True, way == "helper"])
 
 
+def test_override_that_calls_its_base_class_twice_keeps_both_locks_until_it_returns(broker, other):
+    class Batch(LockedTask):
+        def __call__(self, name):
+            super().__call__(name)
+            super().__call__("b")
+            return [other.is_locked(each) for each in (name, "b")]
+
+    result = broker.task(Batch, lock_name="{name}")(lambda self, name: None).delay("a")
+    assert broker.deliver_all() == ["SUCCESS"]
+    assert result.result == [True, True]
+
+
 def test_task_keeps_its_lock_if_the_override_passes_objects_that_name_no_lock(broker):
     class Loading(LockedTask):
         def __call__(self, order):
