@@ -219,6 +219,14 @@ def test_crash_stops_what_the_command_has_left_behind(run, status, program):
     assert run.grace == 1
 
 
+def test_crash_leaves_the_lock_to_expire_if_processes_may_be_hidden(run):
+    run.child.background = ["worker"]
+    run.child.has_hidden_daemons = True
+    run.at(1, run.child.exit, -SIGSEGV)
+    assert run.execute() == 128 + SIGSEGV
+    assert run.order == ["SIGTERM"]
+
+
 def test_background_work_has_ten_seconds_to_finish_after_a_crash(run):
     run.child.background = ["mail"]
     run.at(1, run.child.exit, -SIGKILL)
@@ -239,6 +247,15 @@ def test_background_work_keeps_the_lock_after_an_ordinary_exit_or_if_it_is_remot
     assert run.events == {"released": 20}
     assert run.said.count(f"job exited and left `{program}`") == 1
     run.child.terminal.take_back.assert_called()
+
+
+def test_background_work_keeps_the_lock_although_a_single_scan_misses_it(run):
+    run.child.background = ["worker"]
+    run.child.tracked = Mock(return_value=[])
+    run.at(1, run.child.exit)
+    run.at(5, run.child.end_background)
+    assert run.execute() == 0
+    assert run.events == {"released": 5}
 
 
 @pytest.mark.parametrize("number", [SIGXCPU, SIGALRM])

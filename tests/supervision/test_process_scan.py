@@ -89,3 +89,11 @@ ctypes.CDLL(None).pthread_exit(None)
     (pid,) = start('exec "$0" -c "$1"', sys.executable, program)
     eventually(lambda: psutil.Process(pid).status() == psutil.STATUS_ZOMBIE)
     assert pid in found()
+
+
+def test_orphan_in_the_session_of_an_awaited_process_is_no_daemon():
+    command = processes.Process(10, "su", "S", parent=2, group=10, session=1)
+    awaited = processes.Process(11, "sh", "S", parent=10, group=11, session=11)
+    orphan = processes.Process(12, "work", "S", parent=2, group=12, session=11)
+    daemon = processes.Process(13, "agent", "S", parent=2, group=13, session=13)
+    assert processes.attached([command, awaited, orphan, daemon], {1}) == [command, awaited, orphan]

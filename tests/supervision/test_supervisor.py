@@ -1,5 +1,6 @@
 """Tests the supervisor of `lockd run` with work that is hard to find or to stop."""
 
+import math
 import os
 import signal
 import subprocess
@@ -10,7 +11,7 @@ import psutil
 import pytest
 
 from lockd.run.supervisor import MARGIN_MAX_S, Supervisor
-from lockd.supervision import watchdog
+from lockd.supervision import runner, watchdog
 from tests.cli.shell import Shell, finish
 from tests.support.eventually import eventually
 from tests.support.processes import has_ended
@@ -106,3 +107,9 @@ def test_deadline_of_the_command_leaves_time_to_find_its_processes_before_the_le
         time_left, grace = child.enforce.call_args.args
         assert time_left() <= remaining - MARGIN_MAX_S
         assert grace == 10.0
+
+
+def test_command_of_a_workflow_job_is_due_to_be_killed_before_its_lease_expires(monkeypatch):
+    monkeypatch.setattr(runner, "clock", lambda: 100.0)
+    job = Mock(_deadline=130.0, _stop_by=math.inf)
+    assert 0 < runner._Runner._time_left(job) < 30
