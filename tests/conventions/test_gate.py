@@ -17,6 +17,12 @@ import pytest
 @pytest.fixture
 def zookeeper(): pass
 
+@pytest.fixture
+def mariadb(): pass
+
+@pytest.fixture
+def mysql8(): pass
+
 def test_quick(): pass
 
 @pytest.mark.slow
@@ -60,6 +66,11 @@ def test_gate_leaves_out_only_marked_tests_and_prints_their_reasons(tmp_path):
 
 def test_quick_tests_include_none_that_the_gate_leaves_out(tmp_path):
     assert passed(run(tmp_path, TESTS, "-m", "not (slow or external)")) == ["test_quick"]
+
+
+def test_parameter_that_only_mentions_a_server_adds_no_marker(tmp_path):
+    tests = TESTS + '@pytest.mark.parametrize("page", ["the-redis-port.md"])\ndef test_links(page): pass\n'
+    assert "test_links[the-redis-port.md]" in passed(run(tmp_path, tests, "-m", "not (slow or external)"))
 
 
 def test_gate_refuses_a_marker_without_a_reason(tmp_path):

@@ -84,6 +84,10 @@ CASES = """
 import pytest
 from tests.support.tiers import is_quick
 
+@pytest.fixture
+def mariadb():
+    pass
+
 @pytest.mark.slow_but_first
 @pytest.mark.parametrize("database", ["mariadb", "sqlite", "other"])
 def test_case(database, request):

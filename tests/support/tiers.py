@@ -28,7 +28,7 @@ FIXTURE_MARKERS = {
     "redis": pytest.mark.needs("Redis"),
     "zookeeper": pytest.mark.needs("ZooKeeper"),
 }
-"""A test gets these markers if it uses the fixture, or if a parameter in its ID has the fixture's name."""
+"""A test gets these markers if it uses the fixture, directly or through one of its parameters."""
 
 BASIC_PROGRAMS = ("python", "lockd", "buf", "sh", "bash", "env", "grep")
 """The prefixes of the programs that a quick test may start. They come with Python's packages or with any Unix."""
@@ -42,10 +42,16 @@ def mostly_slow(cases: Iterable[Any], *, quick_every: int) -> list[Any]:
     return [pytest.param(*row, marks=pytest.mark.slow if index % quick_every else ()) for index, row in enumerate(rows)]
 
 
+def fixtures_in_parameters(item: pytest.Item) -> list[str]:
+    """Returns the servers' fixtures that a test can request and that a parameter names, as in "mariadb-mysql8"."""
+    values = item.callspec.params.values() if hasattr(item, "callspec") else ()
+    names = [name for value in values if isinstance(value, str) for name in value.split("-") if name in FIXTURE_MARKERS]
+    return [name for name in names if item.session._fixturemanager.getfixturedefs(name, item)]
+
+
 def add_implied_markers(item: pytest.Item) -> None:
     """Adds the markers of a test's fixtures, and keeps whatever the gate leaves out of `make test` too."""
-    parameters = item.callspec.id.split("-") if hasattr(item, "callspec") else ()
-    for name in (*getattr(item, "fixturenames", ()), *parameters):
+    for name in (*getattr(item, "fixturenames", ()), *fixtures_in_parameters(item)):
         if name in FIXTURE_MARKERS:
             item.add_marker(FIXTURE_MARKERS[name])
     if item.get_closest_marker("needs"):

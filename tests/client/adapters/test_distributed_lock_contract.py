@@ -62,7 +62,15 @@ def user_of(entry: dict[str, Any], folder: Path) -> User:
     return User({"ISF_DISTRIBUTED_LOCK_CONFIG": str(file)})
 
 
-@pytest.fixture(scope="module", params=["lockd", "redis", "zookeeper", "file"])
+@pytest.fixture(
+    scope="module",
+    params=[
+        "lockd",
+        pytest.param("redis", marks=pytest.mark.needs("Redis")),
+        pytest.param("zookeeper", marks=pytest.mark.needs("ZooKeeper")),
+        "file",
+    ],
+)
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Any]]:
     """Starts each backend in turn, with leases and sessions that outlast any stall."""
     with ExitStack() as stack:

@@ -28,7 +28,7 @@ def handled() -> Iterator[list[int]]:
         yield came
 
 
-@pytest.fixture(params=["redis", "file"])
+@pytest.fixture(params=[pytest.param("redis", marks=pytest.mark.needs("Redis")), "file"])
 def entry(request: pytest.FixtureRequest) -> Iterator[dict[str, Any]]:
     if request.param == "file":
         yield {"type": "file"}

@@ -126,7 +126,7 @@ def test_redis_lock_without_a_configured_ttl_gets_the_default_ttl(one_redis: Pee
         assert 0 < get_locking_client().pttl(lock.name) <= TTL_S * 1000
 
 
-@pytest.mark.parametrize("kind", ["redis", "zookeeper"])
+@pytest.mark.parametrize("kind", [pytest.param("redis", marks=pytest.mark.needs("Redis")), "zookeeper"])
 def test_lock_lost_does_not_mask_an_exception_from_the_block(
     kind: str, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
