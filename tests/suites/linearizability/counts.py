@@ -21,6 +21,7 @@ def count(history: Sequence[Call]) -> dict[str, int]:
         "expiries": len({unlock.token for unlock in unlocks} - released) + outcomes.count("LOST"),
         "withdrawals": outcomes.count("WITHDRAWN"),
         "retried writes": sum(len(call.nodes) > 1 for call in history),
+        "calls on streams": sum(not call.nodes for call in history),
         "IsLocked calls": sum(isinstance(each, IsLocked) for each in operations),
         "List calls": sum(isinstance(each, List) for each in operations),
     }

@@ -71,8 +71,9 @@ class Call:
     answered: float
     operation: Operation
     nodes: tuple[int, ...] = (1,)
-    """The node that each attempt went to. The response came from the last one."""
+    """The node that each attempt went to, of which the last one responded. It is empty for the library's streams."""
 
     def __str__(self) -> str:
         retries = f" (attempt {len(self.nodes)})" if len(self.nodes) > 1 else ""
-        return f"{self.sent:8.3f} to {self.answered:7.3f}  node {self.nodes[-1]}  {self.operation}{retries}"
+        route = f"node {self.nodes[-1]}" if self.nodes else "stream"
+        return f"{self.sent:8.3f} to {self.answered:7.3f}  {route}  {self.operation}{retries}"

@@ -107,12 +107,13 @@ def test_failure_shows_only_the_calls_that_cannot_be_ordered():
 
 
 def test_history_of_reads_alone_is_incomplete():
-    assert missing(in_turn(FREE, List([]))) == ["grants", "refusals", "releases", "expiries", "retried writes"]
+    lacking = ["grants", "refusals", "releases", "expiries", "retried writes", "calls on streams"]
+    assert missing(in_turn(FREE, List([]))) == lacking
 
 
 def test_history_with_every_kind_of_event_is_complete():
     later = in_turn(HELD, REFUSAL, NOT_HELD, NEXT_GRANT, Unlock(2, "RELEASED"), List([]), start=30)
-    assert missing([Call(0, 1, LEASE, (1, 2)), *later]) == []
+    assert missing([Call(0, 1, LEASE, (1, 2)), Call(2, 3, HELD, ()), *later]) == []
 
 
 def test_second_unlock_does_not_count_as_an_expiry():

@@ -11,6 +11,7 @@ from tests.suites.faults.kinds.catalog import FAULTS
 from tests.suites.faults.network import Network
 from tests.suites.linearizability.checker import check
 from tests.suites.linearizability.counts import count, missing
+from tests.suites.linearizability.endings import let_last_leases_expire, read_from_replaced_leader
 from tests.suites.linearizability.workload import TTL_S, Workload, running_workload
 from tests.support.eventually import eventually, sleep_in_real_time
 
@@ -49,10 +50,14 @@ def run_trial(network: Network, folder: Path, seed: int, seconds: float) -> str:
                 FAULTS[name].inject(operator)
                 cluster.wait_until_healthy()
                 workload.wait_for(workload.clients)
+            workload.finish()
+            left = let_last_leases_expire(cluster, workload)
+            read_from_replaced_leader(operator, workload)
     history = workload.history()
     (folder / "history.txt").write_text("".join(f"{call}\n" for call in history))
     (folder / "faults.txt").write_text("".join(f"{began:8.3f}  {name}\n" for began, name in faults))
     check(history)
+    assert not left, f"these holds have not expired under a new leader: {', '.join(map(str, left))}"
     assert not missing(history), f"the run proves nothing, because it had no {' and no '.join(missing(history))}"
     for id, node in cluster.nodes.items():
         assert "Traceback" not in node.log.read_text(), f"node {id} logged a traceback"

@@ -1,4 +1,4 @@
-"""Runs clients that compete for a few locks, and a reader at each node, each in a thread of its own."""
+"""Runs clients that compete for a few locks, and readers of those locks, each in a thread of its own."""
 
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -9,12 +9,15 @@ from random import Random
 from tests.integration.raw import Raw
 from tests.suites.linearizability.client import Client
 from tests.suites.linearizability.history import Call
+from tests.suites.linearizability.library_client import LibraryClient
+from tests.suites.linearizability.stub_client import StubClient
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
 
 NAMES = ("a", "b", "c")
 MODES = ("EXCLUSIVE", "SHARED")
-WRITERS = 5
+STUB_WRITERS = 4
+LIBRARY_WRITERS = 2
 TTL_S = 2.0
 """This is the shortest TTL that a cluster allows by default."""
 SECOND_UNLOCK_CHANCE = 0.1
@@ -24,25 +27,42 @@ QUICK_RECONNECTS = (("grpc.initial_reconnect_backoff_ms", 100), ("grpc.max_recon
 
 
 class Workload:
-    """Controls the clients of one run. Writers move between nodes, but a reader stays with its node."""
+    """Controls the clients of one run. A reader of each kind starts at each node, and the one with stubs stays."""
 
-    def __init__(self, nodes: Mapping[int, Raw], seed: int) -> None:
+    def __init__(self, nodes: Mapping[int, Raw], endpoints: Mapping[int, str], seed: int) -> None:
         self.began = time.monotonic()
+        self._nodes = nodes
+        self._endpoints = endpoints
         self._seed = seed
-        self.writers = [self._client(f"w{number}", nodes) for number in range(1, WRITERS + 1)]
-        self.readers = [self._client(f"r{id}", {id: node}) for id, node in nodes.items()]
+        self.writers = [self._stub_client(f"w{number}", nodes) for number in range(STUB_WRITERS)]
+        self.writers += [self._library_client(f"lw{number}", *endpoints.values()) for number in range(LIBRARY_WRITERS)]
+        self.readers = [self._stub_client(f"r{id}", {id: node}) for id, node in nodes.items()]
+        self.readers += [self._library_client(f"lr{id}", endpoint) for id, endpoint in endpoints.items()]
         self.clients = self.writers + self.readers
+        self.pool = ThreadPoolExecutor(len(self.clients))
         self._futures: list[Future[None]] = []
         self._is_finishing = False
 
-    def _client(self, name: str, nodes: Mapping[int, Raw]) -> Client:
-        return Client(name, nodes, Random(f"{name}/{self._seed}"), self.began)
+    def _stub_client(self, name: str, nodes: Mapping[int, Raw]) -> Client:
+        return StubClient(name, nodes, Random(f"{name}/{self._seed}"), self.began)
 
-    def start(self, pool: ThreadPoolExecutor) -> None:
+    def _library_client(self, name: str, *endpoints: str) -> Client:
+        return LibraryClient(name, endpoints, Random(f"{name}/{self._seed}"), self.began)
+
+    def add_clients_of(self, id: int) -> list[Client]:
+        """Returns a new client of each kind for one node. The caller makes their calls, which join the history."""
+        added = [
+            self._stub_client(f"n{id}", {id: self._nodes[id]}),
+            self._library_client(f"ln{id}", self._endpoints[id]),
+        ]
+        self.clients += added
+        return added
+
+    def start(self) -> None:
         first, *others = self.writers
-        self._futures.append(pool.submit(self._repeat, self._let_lock_expire, first))
-        self._futures += [pool.submit(self._repeat, _lock_and_unlock, writer) for writer in others]
-        self._futures += [pool.submit(self._repeat, _read, reader) for reader in self.readers]
+        self._futures.append(self.pool.submit(self._repeat, self._let_lock_expire, first))
+        self._futures += [self.pool.submit(self._repeat, _lock_and_unlock, writer) for writer in others]
+        self._futures += [self.pool.submit(self._repeat, _read, reader) for reader in self.readers]
 
     def history(self) -> list[Call]:
         """Returns the calls that have been answered so far."""
@@ -68,7 +88,7 @@ class Workload:
 
     def abort(self) -> None:
         for client in self.clients:
-            client.is_aborted = True
+            client.abort()
 
     def _repeat(self, turn: Callable[[Client], None], client: Client) -> None:
         while not self._is_finishing:
@@ -89,7 +109,7 @@ class Workload:
 def _lock_and_unlock(client: Client) -> None:
     """Takes a lock or a set of two, with or without a TTL, and releases it."""
     rng = client.rng
-    names = rng.sample(NAMES, rng.choice([1, 1, 2]))
+    names = rng.sample(NAMES, rng.choice([1, 1, client.largest_set]))
     token = client.lock({name: rng.choice(MODES) for name in names}, rng.choice([0, TTL_S]))
     if not token:
         return
@@ -105,12 +125,11 @@ def _read(client: Client) -> None:
 
 @contextmanager
 def running_workload(cluster: Cluster, seed: int) -> Iterator[Workload]:
-    """Runs the clients during the block. Their history is complete once the block has ended without an error."""
+    """Runs the clients during the block. Their history is complete only after `Workload.finish()`."""
     with ExitStack() as stack:
         nodes = {id: stack.enter_context(Raw(node.endpoint, *QUICK_RECONNECTS)) for id, node in cluster.nodes.items()}
-        workload = Workload(nodes, seed)
-        pool = stack.enter_context(ThreadPoolExecutor(len(workload.clients)))
+        workload = Workload(nodes, {id: node.endpoint for id, node in cluster.nodes.items()}, seed)
+        stack.enter_context(workload.pool)
         stack.callback(workload.abort)
-        workload.start(pool)
+        workload.start()
         yield workload
-        workload.finish()
