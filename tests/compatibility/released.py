@@ -29,6 +29,7 @@ COMMITS = (
     "44382b68",
     "e25587a5",
     "1d2da5d6",
+    "19d43064",
 )
 """The commits of the recorded releases, oldest first."""
 
