@@ -4,7 +4,7 @@ import heapq
 import itertools
 import random
 from collections import Counter, defaultdict
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from zoneinfo import ZoneInfo
 
@@ -16,6 +16,7 @@ from lockd.machine.commands import Batch, Once
 from lockd.machine.outcomes import Done, Granted, Queued
 from lockd_client._schedules.periods import DAY_S, HOUR_S, Schedule
 from tests.machine.driver import Machine, barrier, lock, request, unlock
+from tests.support.tiers import mostly_long
 
 SKEWS_S = (-60, 0, 60)
 TTL_S = 300
@@ -88,21 +89,28 @@ class Hosts:
 
 
 @pytest.mark.slow
-def test_cron_job_succeeds_once_per_period_despite_clock_skew_failures_and_daylight_saving():
+@pytest.mark.parametrize(
+    ("month", "day", "days"),
+    mostly_long([(2, 25, 20), (10, 22, 20), (1, 1, 365)], in_gate=2),
+    ids=["spring", "autumn", "year"],
+)
+def test_cron_job_succeeds_once_per_period_despite_clock_skew_failures_and_daylight_saving(month, day, days):
     zone = ZoneInfo("America/New_York")
-    first = int(datetime(2026, 1, 1, tzinfo=zone).timestamp())
+    start = datetime(2026, month, day, tzinfo=zone)
+    first = int(start.timestamp())
+    end = int((start + timedelta(days=days)).timestamp())
     hosts = Hosts(zone, first - HOUR_S)
-    for own_time in range(first, first + 365 * DAY_S, HOUR_S // 2):
+    for own_time in range(first, end, HOUR_S // 2):
         for (name, label), skew in itertools.product(due_jobs(datetime.fromtimestamp(own_time, zone)), SKEWS_S):
             hosts.at(own_time - skew, partial(hosts.start_job, name, label, own_time))
     hosts.run()
     assert {name: Counter(runs.values()) for name, runs in hosts.successes.items()} == {
-        "hourly": {1: 24 * 365},
-        "six-hourly": {1: 4 * 365},
-        "midnight": {1: 365},
-        "nightly": {1: 365},
+        "hourly": {1: (end - first) // HOUR_S},
+        "six-hourly": {1: 4 * days},
+        "midnight": {1: days},
+        "nightly": {1: days},
     }
-    assert min(hosts.endings["failure"], hosts.endings["crash"]) > 1000
+    assert min(hosts.endings["failure"], hosts.endings["crash"]) > 2 * days
     assert not hosts.waiting
     assert len(hosts.state.runs) < 40
     assert list(hosts.state.invariants()) == []

@@ -19,13 +19,16 @@ from tests.compatibility.data_checks import (
     stops_go_on,
     tokens_rise,
 )
+from tests.compatibility.markers import long_unless_oldest_or_newest
+from tests.compatibility.released import COMMITS
 from tests.compatibility.wire import everything
 
 KIND = "three-nodes"
+NAMES = sorted((each.stem for each in BACKUPS.glob("*.backup")), key=("0.3", *COMMITS).index)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", sorted(each.stem for each in BACKUPS.glob("*.backup")))
+@pytest.mark.parametrize("name", long_unless_oldest_or_newest(NAMES))
 def test_backup_from_a_release_is_restored_completely(name: str, tmp_path: Path):
     backup, found = BACKUPS / f"{name}.backup", read_listing(BACKUPS / f"{name}.json.xz")
     with cluster_for(KIND, tmp_path) as cluster:

@@ -22,14 +22,17 @@ from tests.compatibility.data_checks import (
     stops_go_on,
     tokens_rise,
 )
+from tests.compatibility.markers import long_unless_oldest_or_newest
 from tests.compatibility.released import NEWEST, RELEASES, stored_releases
 from tests.compatibility.wire import Wire, everything
 
 pytestmark = pytest.mark.slow
 
+SINGLE_NODES = [(commit, "one-node") for commit in stored_releases()]
+CLUSTERS = [(commit, "three-nodes") for commit in stored_releases()]
 
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("commit", stored_releases())
+
+@pytest.mark.parametrize(("commit", "kind"), [*SINGLE_NODES, *long_unless_oldest_or_newest(CLUSTERS)])
 def test_data_directories_from_a_release_open_with_all_their_state(commit: str, kind: str, tmp_path: Path):
     kept = Kept(commit, kind)
     found = kept.found()

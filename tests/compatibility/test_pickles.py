@@ -8,6 +8,7 @@ import pytest
 
 import lockd_client
 from lockd_client import AlreadyDone, LockTimeout
+from tests.compatibility.markers import long_unless_oldest_or_newest
 from tests.compatibility.released import as_released
 from tests.support.eventually import TIMEOUT_S
 
@@ -45,15 +46,18 @@ sys.stdout.buffer.write(pickle.dumps(objects))
 
 @pytest.mark.parametrize(
     ("release", "runs"),
-    [
-        ("c17a54af", 0),
-        ("fbe5396d", 2),
-        ("f99b3903", 3),
-        ("a9a92fbf", 3),
-        ("44382b68", 3),
-        ("e25587a5", 3),
-        ("1d2da5d6", 3),
-    ],
+    long_unless_oldest_or_newest(
+        [
+            ("c17a54af", 0),
+            ("fbe5396d", 2),
+            ("f99b3903", 3),
+            ("a9a92fbf", 3),
+            ("44382b68", 3),
+            ("e25587a5", 3),
+            ("1d2da5d6", 3),
+            ("19d43064", 3),
+        ]
+    ),
 )
 async def test_objects_that_a_release_pickled_can_be_used(lockd_server, code_of, release, runs):
     command = [*as_released(code_of(release)), sys.executable, "-c", PROGRAM, lockd_server.endpoint]

@@ -11,6 +11,7 @@ from lockd.workflows import event
 from lockd.workflows.databases import Address
 from lockd.workflows.jobs import State, WorkerPool
 from lockd.workflows.settings import CommonSettings
+from tests.compatibility.markers import long_unless_newest
 from tests.compatibility.released import NEWEST, as_released, unpack
 from tests.support.eventually import eventually
 from tests.workflows.handover import samples
@@ -52,7 +53,7 @@ for place, step in enumerate(workflow.steps):
 """
 
 
-@pytest.mark.parametrize("commit", ["e25587a5", NEWEST])
+@pytest.mark.parametrize("commit", long_unless_newest(["e25587a5", "1d2da5d6", NEWEST]))
 def test_jobs_that_a_release_left_in_each_step_finish_and_repeat_nothing(
     commit, code_of, lockd_client, tmp_path, monkeypatch
 ):

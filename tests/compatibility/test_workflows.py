@@ -13,6 +13,7 @@ from lockd.workflows.jobs import Database, Jobs, State
 from lockd_client.event import EventClient
 from lockd_client.handover import HandoverClient
 from tests.compatibility import workflows
+from tests.compatibility.markers import long_unless_oldest_or_newest
 from tests.compatibility.released import stored_releases
 from tests.compatibility.workflows import JOB_DATABASES, METADATA, Recorded, Site, rows
 from tests.support.cluster import Cluster
@@ -76,7 +77,7 @@ def test_jobs_and_reports_stored_by_a_release_are_read_completely(commit: str, k
 
 
 @pytest.mark.external
-@pytest.mark.parametrize("commit", COMMITS)
+@pytest.mark.parametrize("commit", long_unless_oldest_or_newest(COMMITS))
 def test_upgraded_workflow_services_complete_unfinished_jobs_and_keep_finished_ones(commit: str, tmp_path: Path):
     smtp_port = free_port()
     with workflows.new_site(tmp_path) as site, Cluster(site.folder, 1) as cluster, Mailbox(smtp_port) as mailbox:

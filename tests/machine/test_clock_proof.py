@@ -12,19 +12,22 @@ from lockd.machine.state import State
 from lockd.raft.leader_term import LeaderTerm
 from tests.machine.driver import Machine, ended, lock
 from tests.machine.schedules import Schedule
+from tests.support.tiers import mostly_long
 
 SCHEDULES = 1_500
 
 
 @pytest.mark.slow
-def test_no_lease_expires_early_in_random_simulations_of_clocks_and_leader_changes():
+@pytest.mark.parametrize("part", mostly_long(range(3)))
+def test_no_lease_expires_early_in_random_simulations_of_clocks_and_leader_changes(part):
     seen: Counter[str] = Counter()
-    for seed in range(SCHEDULES):
+    seeds = range(part, SCHEDULES, 3)
+    for seed in seeds:
         tally = Schedule(seed).run()
         assert tally.early == 0, f"Schedule({seed})"
         assert tally.outran_ms < 1, f"Schedule({seed})"  # c(k) - c(j) <= w(k) - w(j), apart from rounding down
         seen.update(expired=tally.expired, renewed=tally.renewed, epochs=tally.epochs, stale=tally.stale)
-    assert min(seen[what] for what in ("expired", "renewed", "epochs", "stale")) > 3 * SCHEDULES
+    assert min(seen[what] for what in ("expired", "renewed", "epochs", "stale")) > 3 * len(seeds)
 
 
 def test_lease_does_not_expire_exactly_at_its_deadline_because_the_clock_is_rounded_down():

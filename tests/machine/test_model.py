@@ -16,7 +16,7 @@ from tests.machine.comparison_variants import (
     ComparisonWithSchedules,
     ComparisonWithStops,
 )
-from tests.support.tiers import mostly_slow
+from tests.support.tiers import REPETITION, mostly_slow
 
 LONG_RUNS, STEPS_EACH = settings().max_examples // 2, 100
 STEPS = (
@@ -123,4 +123,4 @@ MachineAndModel.TestCase.settings = settings(
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
 )
 # Hypothesis shrinks a failure for at most 300 s.
-TestMachineAndModel = pytest.mark.slow(pytest.mark.timeout(3_000)(MachineAndModel.TestCase))
+TestMachineAndModel = REPETITION(pytest.mark.timeout(3_000)(MachineAndModel.TestCase))

@@ -30,6 +30,8 @@ FIXTURE_MARKERS = {
 }
 """A test gets these markers if it uses the fixture, directly or through one of its parameters."""
 
+REPETITION = pytest.mark.long("repeats a scenario that the gate runs")
+
 BASIC_PROGRAMS = ("python", "lockd", "buf", "sh", "bash", "env", "grep")
 """The prefixes of the programs that a quick test may start. They come with Python's packages or with any Unix."""
 
@@ -40,6 +42,12 @@ def mostly_slow(cases: Iterable[Any], *, quick_every: int) -> list[Any]:
     """Returns cases for `parametrize`, of which `make test` runs one in `quick_every`. The others are marked `slow`."""
     rows = (case if isinstance(case, tuple) else (case,) for case in cases)
     return [pytest.param(*row, marks=pytest.mark.slow if index % quick_every else ()) for index, row in enumerate(rows)]
+
+
+def mostly_long(cases: Iterable[Any], *, in_gate: int = 1) -> list[Any]:
+    """Returns repetitions of one scenario for `parametrize`. All but the first `in_gate` are marked `long`."""
+    rows = (case if isinstance(case, tuple) else (case,) for case in cases)
+    return [pytest.param(*row, marks=() if index < in_gate else REPETITION) for index, row in enumerate(rows)]
 
 
 def fixtures_in_parameters(item: pytest.Item) -> list[str]:

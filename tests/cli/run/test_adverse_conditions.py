@@ -34,6 +34,7 @@ from tests.cli.running import (
 )
 from tests.client.fake_node import Fail, FakeNode
 from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.tiers import REPETITION
 
 pytestmark = pytest.mark.slow
 
@@ -223,7 +224,9 @@ def test_run_terminates_a_command_suspended_by_sigstop_if_its_lock_cannot_be_ren
 
 
 @pytest.mark.linux
-@pytest.mark.parametrize("closed", [(0,), (1,), (2,), (0, 1), (0, 1, 2)])
+@pytest.mark.parametrize(
+    "closed", [(0,), *(pytest.param(each, marks=REPETITION) for each in [(1,), (2,), (0, 1)]), (0, 1, 2)]
+)
 def test_file_descriptors_closed_for_lockd_run_stay_closed_for_its_command(
     node: FakeNode, closed: tuple[int, ...]
 ) -> None:

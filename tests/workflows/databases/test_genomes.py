@@ -9,6 +9,7 @@ import pytest
 from lockd.workflows.databases import Address, announcements, genomes, metadata
 from lockd.workflows.databases.announcements import Announcement
 from lockd.workflows.databases.mysql.connection import open_session
+from tests.support.tiers import mostly_long
 from tests.workflows.databases.rich import create
 from tests.workflows.handover import samples
 
@@ -65,7 +66,7 @@ def expected(staged, release, here, there, genome):
     return ["new_genebuild" if before[0] == genome[0] else "new_assembly"]
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", mostly_long(range(20), in_gate=6))
 def test_events_of_two_releases_and_two_targets_in_any_order_match_a_model(history, seed):
     chance = random.Random(seed)
     staged: dict[tuple[int, str], tuple[str, str]] = {}

@@ -16,6 +16,7 @@ from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.jobs import State
 from tests.support.eventually import eventually
 from tests.support.proxy import Proxy
+from tests.support.tiers import mostly_long
 from tests.workflows.databases.rich import rows
 from tests.workflows.handover import samples
 from tests.workflows.handover.engine import Gate
@@ -179,7 +180,7 @@ def test_late_handover_of_an_earlier_release_leaves_the_newer_database_after_an_
     assert (assembly, 5) in content(service)
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", mostly_long(range(SEEDS), in_gate=2))
 def test_staging_ends_with_the_last_submitted_of_the_handovers_that_succeeded(service, seed):
     """The jobs run in random order, as if no queue held them back."""
     chance = random.Random(seed)

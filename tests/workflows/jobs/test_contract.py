@@ -45,6 +45,7 @@ from lockd.workflows.steps import Run, Step, Workflow
 from tests.support import databases
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.tiers import REPETITION
 from tests.workflows.jobs.empty import create_database
 from tests.workflows.jobs.history import add_finished_jobs
 
@@ -133,8 +134,9 @@ def uris(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
     return uri_of
 
 
-@pytest.fixture(params=CASES)
+@pytest.fixture(params=[pytest.param(case, marks=REPETITION if "+" in case else ()) for case in CASES])
 def case(request: pytest.FixtureRequest) -> str:
+    """Returns a server and a URI scheme. The gate runs the schemes that name a driver in only one test."""
     return str(request.param)
 
 
@@ -153,6 +155,7 @@ def claim_of(jobs: Jobs, id: str, token: int = 1) -> Claim:
     return claim
 
 
+@pytest.mark.parametrize("case", CASES)
 def test_json_keeps_every_text_and_number_and_the_order_of_its_keys(jobs: Jobs) -> None:
     deep = json.loads("[" * MARIADB_DEPTH_MAX + "]" * MARIADB_DEPTH_MAX)
     value = {"texts": {text: text for text in (*TEXTS, "")}, "numbers": NUMBERS, "deep": {"x": deep}, "a": None}
