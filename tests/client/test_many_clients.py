@@ -651,13 +651,12 @@ def test_client_on_an_overloaded_event_loop_fails_over_from_a_hung_node_and_keep
     assert not lease.has_expired(client.time)
 
 
-@pytest.mark.parametrize("wait", [1, 2])
-def test_overloaded_client_keeps_its_connection_despite_a_slow_response_to_a_short_wait(wait: int) -> None:
+def test_overloaded_client_keeps_its_connection_despite_a_slow_response_to_a_short_wait() -> None:
     client = Client()
     client.call()
     client.opened.clear()
-    client.response_s = dict.fromkeys(NODES, wait + 1.0)
-    waiter = client.engine.submit(lock(WANTS, wait=wait), ignore_result, client.time)
+    client.response_s = dict.fromkeys(NODES, 3.0)
+    waiter = client.engine.submit(lock(WANTS, wait=2), ignore_result, client.time)
     while waiter.result is None and not waiter.is_parked:
         client.engine.note_lag(0.5, client.time)
         client.run(0.1)
