@@ -6,6 +6,7 @@ from collections.abc import Callable
 from contextlib import closing
 from io import BytesIO
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -14,8 +15,11 @@ from hypothesis import strategies as st
 from lockd.workflows.databases import Address, copy, fingerprint_of, replace, restore
 from lockd.workflows.databases.fingerprint import CopyDiffers, SourceChanged
 from lockd.workflows.databases.heartbeat import Heartbeat
+from lockd.workflows.databases.mysql import copy as mysql_copy
+from lockd.workflows.databases.mysql import json_values
 from lockd.workflows.databases.mysql import rows as mysql_rows
-from lockd.workflows.databases.mysql.connection import open_session
+from lockd.workflows.databases.mysql.connection import Version, open_session
+from lockd.workflows.databases.mysql.parallel import in_parallel
 from lockd.workflows.databases.mysql.tools import querying
 from lockd.workflows.databases.preflight import CopyOptions, check_copy
 from lockd.workflows.databases.sqlite import copy as sqlite_copy
@@ -258,3 +262,80 @@ def test_sqlite_database_with_virtual_tables_and_custom_collations_can_be_copied
     copy(source, target, TOKEN)
     replace(target, TOKEN)
     assert rows(target, "SELECT * FROM words WHERE words MATCH 'gene'") == [("a gene",)]
+
+
+@pytest.mark.parametrize("change", ["UPDATE gene SET a = 'AB' WHERE id = 1", "ALTER TABLE gene DROP KEY by_a"])
+def test_mysql_copy_fails_if_the_source_changed_after_it_was_fingerprinted(source, target, change):
+    expected = fingerprint_of(source)
+    with open_session(source) as execute:
+        execute(change)
+    with pytest.raises(SourceChanged):
+        copy(source, target, TOKEN, expected=expected)
+    restore(target, TOKEN)
+
+
+@pytest.mark.parametrize(
+    ("in_source", "in_copy", "error"), [("[1.50]", "[1.6]", CopyDiffers), ("[1.6]", "[1.6]", SourceChanged)]
+)
+def test_json_numbers_may_be_respelled_but_must_keep_their_checked_values(
+    target, new_name, monkeypatch, in_source, in_copy, error
+):
+    """A text column stands in for MySQL's JSON type, which MariaDB lacks."""
+    monkeypatch.setattr(json_values, "json_columns", lambda table: table.columns)
+    source = create(target.with_name(new_name()), "CREATE TABLE score (a TEXT); INSERT INTO score VALUES ('[1.50]');")
+    job = plan_mysql_copy(source, target, TOKEN, None, CopyOptions(), Heartbeat())
+    job.fill()
+    with open_session(source) as original, open_session(job.scratch) as copied:
+        copied("UPDATE score SET a = '[1.5]'")
+        job.verify()
+        original("UPDATE score SET a = %s", in_source)
+        copied("UPDATE score SET a = %s", in_copy)
+    with pytest.raises(error):
+        job.verify()
+    restore(target, TOKEN)
+
+
+def test_virtual_column_with_other_values_fails_verification_between_products(target, new_name, monkeypatch):
+    """MariaDB poses as MySQL here, and DATABASE() stands in for an expression that the two evaluate differently."""
+    source = create(target.with_name(new_name()), "CREATE TABLE gene (id INT); INSERT INTO gene VALUES (1);")
+    with open_session(source) as execute:
+        execute("ALTER TABLE gene ADD label VARCHAR(99) AS (CONCAT('é', DATABASE())) VIRTUAL")
+    monkeypatch.setattr(mysql_copy, "version_of", lambda _execute: Version(is_mariadb=False, series=(8, 0)))
+    with pytest.raises(CopyDiffers, match="the virtual column label"):
+        copy(source, target, TOKEN)
+    restore(target, TOKEN)
+
+
+def test_copy_is_not_marked_as_verified_after_its_lock_was_lost(source, target, monkeypatch):
+    """By then, the working database may contain the unfinished copy of the next worker."""
+    check = Mock()
+
+    def lose_lock_during_the_last_comparison(_job):
+        check.side_effect = Stopped
+        return []
+
+    monkeypatch.setattr(mysql_copy.Copy, "_virtual_differences", lose_lock_during_the_last_comparison)
+    with pytest.raises(Stopped):
+        copy(source, target, TOKEN, check=check)
+    with pytest.raises(TryAgain, match="has not been verified"):
+        replace(target, TOKEN)
+    restore(target, TOKEN)
+
+
+def test_no_table_is_copied_after_the_lock_was_lost(source):
+    work = Mock()
+    with pytest.raises(Stopped):
+        in_parallel(source, work, ["gene"], 1, Heartbeat(Mock(side_effect=Stopped)))
+    work.assert_not_called()
+
+
+def test_fingerprint_refuses_a_row_that_is_too_large_for_the_server_to_checksum(source):
+    with open_session(source) as execute:
+        execute("CREATE TABLE dna (a VARBINARY(10000), b VARBINARY(10000))")
+        execute("INSERT INTO dna VALUES (REPEAT('A', 10000), REPEAT('C', 10000))")
+        execute("SET GLOBAL max_allowed_packet = 16384")
+        try:
+            with pytest.raises(Failed, match="table dna has a row too large"):
+                fingerprint_of(source)
+        finally:
+            execute("SET GLOBAL max_allowed_packet = DEFAULT")

@@ -1,6 +1,7 @@
 """Tests that a MariaDB target ends with all its former or all its new objects, wherever its swap breaks off."""
 
 from contextlib import contextmanager
+from unittest.mock import Mock
 
 import pymysql
 import pytest
@@ -147,3 +148,47 @@ def test_target_that_another_database_refers_to_is_not_replaced(mariadb, new_nam
     )
     with pytest.raises(Failed, match="foreign key"):
         databases.copy(source, target, "job")
+
+
+def test_rollback_keeps_a_new_target_that_has_been_filled_since_its_swap_broke_off(mariadb, new_name):
+    target = mariadb.with_name(new_name())
+    create(databases.scratch(target, "job"), "CREATE TABLE copied (id INT)")
+    with intercepting("RENAME TABLE", Stopped), pytest.raises(Stopped):
+        replace(target, "job")
+    with open_session(target) as execute:
+        execute("CREATE TABLE loaded_by_hand (id INT)")
+    restore(target, "job")
+    assert objects(target) == {"loaded_by_hand"}
+
+
+def test_rollback_of_a_resumed_swap_restores_the_triggers_that_the_first_attempt_dropped(target):
+    with intercepting("RENAME TABLE", Stopped), pytest.raises(Stopped):
+        replace(target, "job")
+    replace(target, "job")
+    restore(target, "job")
+    assert objects(target) == FORMER
+
+
+def test_finalizing_an_incomplete_swap_keeps_what_its_rollback_needs(target):
+    with intercepting("RENAME TABLE", Stopped), pytest.raises(Stopped):
+        replace(target, "job")
+    finalize(target, "job")
+    restore(target, "job")
+    assert objects(target) == FORMER
+
+
+def test_swap_that_breaks_off_while_it_reads_the_targets_objects_can_be_rolled_back(target):
+    with intercepting("`old_trigger`", Stopped), pytest.raises(Stopped):
+        replace(target, "job")
+    restore(target, "job")
+    assert objects(target) == FORMER
+
+
+def test_copy_stays_unverified_until_its_objects_are_recorded(target, monkeypatch):
+    copy = databases.scratch(target, "job")
+    swap.mark_unverified(copy)
+    with monkeypatch.context() as patch, pytest.raises(Stopped):
+        patch.setattr(swap, "_note", Mock(side_effect=Stopped))
+        swap.mark_verified(copy, "latin1_swedish_ci", [])
+    with pytest.raises(TryAgain, match="has not been verified"):
+        replace(target, "job")

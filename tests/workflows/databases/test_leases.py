@@ -8,7 +8,9 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace as changed
+from functools import partial
 from typing import cast
+from unittest.mock import MagicMock, patch
 
 import pytest
 
@@ -300,3 +302,27 @@ def test_sqlite_swap_changes_no_file_if_its_lock_is_lost_while_it_waits(action, 
     with pytest.raises(Stopped):
         action(target, TOKEN, check)
     assert (samples.genes(target), sorted(tmp_path.iterdir())) == before
+
+
+def test_kill_switch_is_set_to_fire_before_the_lease_ends(mariadb):
+    lease = 20
+    with ExitStack() as stack:
+        watched = stack.enter_context(closing(connections.raw_connection(mariadb)))
+        stack.enter_context(patch.object(kill_switch, "RENEWAL_INTERVAL_S", 3000))
+        switch = kill_switch.KillSwitch(watched, partial(connections.raw_connection, mariadb), lambda: lease)
+        stack.callback(switch.close)
+        switch._keeper.execute("SELECT @@wait_timeout")
+        assert switch._keeper.fetchone()[0] < lease - 1
+
+
+def test_kill_switch_refuses_a_connection_that_has_reached_another_server(mariadb):
+    elsewhere = MagicMock()
+    elsewhere.cursor().__enter__().fetchone.return_value = (0, None)  # That server does not see the keeper's lock.
+    with pytest.raises(TryAgain, match="different database servers"):
+        kill_switch.KillSwitch(elsewhere, partial(connections.raw_connection, mariadb), lambda: 600).close()
+
+
+def test_kill_switch_refuses_a_lease_that_is_too_short_to_arm_it(mariadb):
+    connect = partial(connections.raw_connection, mariadb)
+    with closing(connect()) as watched, pytest.raises(TryAgain, match="not renewed in time"):
+        kill_switch.KillSwitch(watched, connect, lambda: kill_switch.MARGIN_S).close()

@@ -12,6 +12,8 @@ from sqlalchemy.exc import DBAPIError
 
 from lockd.workflows import databases
 from lockd.workflows.databases import datachecks
+from lockd.workflows.databases.connections import remove_database
+from lockd.workflows.databases.sqlite import swap
 from lockd.workflows.steps import Stopped, TryAgain
 from tests.support.eventually import TIMEOUT_S
 from tests.workflows.handover import samples
@@ -117,3 +119,17 @@ def test_failed_datacheck_command_does_not_show_the_password_that_it_was_given(t
     assert datachecks.problems(database, checks, ["core"], lease_remaining=lambda: TIMEOUT_S) == [
         "Check expects that all is well: ***"
     ]
+
+
+def test_interrupted_rollback_never_makes_an_unfinished_swap_look_complete(target, monkeypatch):
+    with pytest.raises(Stopped):
+        databases.replace(target, "job", Mock(side_effect=[None, Stopped]))
+    swapped_in = []
+
+    def remove_and_look(path):
+        remove_database(path)
+        swapped_in.append(databases.is_swapped_in(target, "job"))
+
+    monkeypatch.setattr(swap, "remove_database", remove_and_look)
+    databases.restore(target, "job")
+    assert set(swapped_in) == {False}

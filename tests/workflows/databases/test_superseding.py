@@ -4,6 +4,7 @@ import pytest
 
 from lockd.workflows.databases import Address, announcements, metadata
 from lockd.workflows.databases.announcements import Announcement
+from tests.workflows.databases.making import make_empty
 from tests.workflows.handover import samples
 
 OLD, NEW = "fungi_collection_core_100_1", "fungi_collection_core_100_2"
@@ -97,3 +98,11 @@ def test_handover_that_reuses_an_id_keeps_the_unsent_events_of_its_predecessor(s
     assert [event.type for event in second.events] == ["new_genome", "new_assembly"]
     assert second.events[0] == first.events[0]
     assert second.events[1].event_id not in {event.event_id for event in first.events}
+
+
+def test_records_in_mariadb_keep_folders_apart_whose_names_differ_only_in_case(mariadb, new_name, tmp_path):
+    store = make_empty(mariadb.with_name(new_name()))
+    old = samples.sqlite(tmp_path / "STAGING" / f"{OLD}.db")
+    new = samples.sqlite(tmp_path / "staging" / f"{NEW}.db")
+    metadata.load(store, old, token="old", release=100)
+    assert metadata.load(store, new, token="new", release=100).supersedes == []

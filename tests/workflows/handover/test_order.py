@@ -13,6 +13,7 @@ import pytest
 from lockd.workflows.databases import Address
 from lockd.workflows.handover import order, record_order
 from lockd.workflows.handover.memory import HandoverMemory
+from lockd.workflows.handover.steps import metadata
 from lockd.workflows.jobs import State
 from tests.support.eventually import eventually
 from tests.support.proxy import Proxy
@@ -229,3 +230,27 @@ def test_staging_ends_with_the_last_submitted_of_the_handovers_that_succeeded(se
             reason = re.search(r"the test says so|the newer handover (\d+)", service.job(token).message)
             assert reason
             assert reason[1] is None or int(reason[1]) > int(token)
+
+
+def test_assembly_that_is_overtaken_while_it_waits_to_be_recorded_is_rolled_back(service, monkeypatch):
+    lock_assemblies = metadata._lock_assemblies
+
+    def lock_after_the_newer_one(run, plan):
+        if run.job_id == "first":
+            work(service, "second")
+        lock_assemblies(run, plan)
+
+    monkeypatch.setattr(metadata, "_lock_assemblies", lock_after_the_newer_one)
+    service.submit(build(service, 1, 3), "first")
+    service.submit(build(service, 2, 5), "second")
+    assert_overtaken(work(service, "first"))
+    assert content(service) == [(2, 5)]
+
+
+def test_late_assembly_does_not_drop_a_newer_one_whose_worker_died_just_after_recording_it(service):
+    service.submit(build(service, 1, 3), "first")
+    service.submit(build(service, 2, 5), "second")
+    work(service, "second", "recorded", restart)
+    assert_overtaken(work(service, "first"))
+    assert work(service, "second").state is State.SUCCEEDED
+    assert content(service) == [(2, 5)]

@@ -168,3 +168,15 @@ def test_cancellation_during_the_submission_waits_for_the_job(service, begin, ki
     assert work(service).state is State.CANCELLED
     assert len(remote.posted) == 1
     assert genes(service.target) == left
+
+
+def test_cancellation_does_not_keep_a_swap_that_another_handover_has_undone(service, begin):
+    remote = begin("metadata", RUNNING)
+    work(service)
+    databases.restore_all(service.target)
+    service.jobs.cancel("handover", "job")
+    remote.states = [COMPLETE]
+    assert work(service).state is State.CANCELLED
+    retry(service, "job")
+    assert work(service).state is State.SUCCEEDED
+    assert genes(service.target) == 3

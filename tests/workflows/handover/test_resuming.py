@@ -16,6 +16,7 @@ from lockd.workflows.handover.locking import IDENTITY_PREFIX
 from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.steps import copy, datachecks
 from lockd.workflows.jobs import State, WrongState
+from lockd.workflows.jobs.locks import JobLocks, LocksLost
 from lockd.workflows.steps import Failed
 from tests.workflows.handover import samples
 from tests.workflows.handover.samples import CORE, genes
@@ -240,3 +241,21 @@ def test_remote_job_starts_afresh_after_a_reset(stored):
     assert (before, remote.was_reset) == (False, True)
     assert not remote.was_requested
     assert remote.server_errors == remote.list_errors == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("action", ["replace", "finalize", "restore", "drop"])
+def test_handover_changes_no_file_if_it_loses_its_locks_just_before_an_action(
+    service, old, source, monkeypatch, action
+):
+    def files():
+        return {path.name: path.read_bytes() for path in (service.folder / "staging").iterdir()}
+
+    def lose_locks():
+        monkeypatch.setattr(JobLocks, "check", Mock(side_effect=LocksLost))
+        return files()
+
+    samples.sqlite(Path(service.target.path), genes=1)
+    before = observe(monkeypatch, databases, action, lose_locks)
+    assert work(service, "job", "swapped" if action == "restore" else "").state is State.QUEUED
+    assert before == [files()]

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, select, text
 
-from lockd.workflows.jobs import DatabaseDown, Jobs, Level, State, Submission, UnknownJob, tables
+from lockd.workflows.jobs import DatabaseDown, Jobs, Level, State, Submission, UnknownJob, claims, store, tables
 from lockd.workflows.jobs.claims import (
     Cancelled,
     Claim,
@@ -131,3 +131,57 @@ def test_job_update_retried_after_a_lost_database_connection_is_applied_once(
     claim.write({"done": ["first", "second"]}, said)
     assert [report.message for report in jobs.reports("handover", "a")] == ["done", "done"]
     assert jobs.get("handover", "a").done == ("first", "second")
+
+
+def test_update_that_follows_a_cancellation_is_not_mistaken_for_a_repetition(jobs, ref):
+    claim = taken(jobs, ref, 1)
+    jobs.cancel("handover", "a")
+    claim.write({"memory": {"undone": True}}, also_cancelled=True)
+    assert jobs.get("handover", "a").memory == {"undone": True}
+
+
+def test_worker_cannot_update_a_job_that_a_retry_has_taken_from_it(jobs, ref):
+    claim = taken(jobs, ref, 5)
+    jobs.retry("handover", "a", has_failed=lambda _job: True)
+    with pytest.raises(ClaimLost):
+        claim.write({"state": State.FAILED})
+
+
+def rows_are_locked(jobs, table):
+    """Returns whether another transaction has locked all rows of a table, without waiting for it."""
+    with jobs.database.writing() as connection:
+        return not connection.execute(text(f"SELECT * FROM {table.name} FOR UPDATE SKIP LOCKED")).all()
+
+
+@pytest.mark.parametrize("address", ["postgresql", "mariadb"], indirect=True)  # SQLite locks the whole database.
+@pytest.mark.parametrize("writer", ["worker", "request"])
+def test_job_stays_locked_between_its_check_and_its_update(jobs, ref, monkeypatch, writer):
+    """Otherwise a writer that pauses there would overwrite a worker that has claimed the job since."""
+    claim = taken(jobs, ref, 5)
+    assert not rows_are_locked(jobs, tables.jobs)
+    locked = []
+    for module in (claims, store):
+        monkeypatch.setattr(module, "update_job", lambda *_, **__: locked.append(rows_are_locked(jobs, tables.jobs)))
+    if writer == "worker":
+        claim.write({"state": State.RUNNING})
+    else:
+        jobs.cancel("handover", "a")
+    assert locked == [True]
+
+
+@pytest.mark.parametrize("address", ["postgresql", "mariadb"], indirect=True)
+def test_submission_excludes_other_submissions_until_it_is_committed(jobs, monkeypatch):
+    """Otherwise a worker could see a newer job, and start it, before an older one of the same queue."""
+    assert not rows_are_locked(jobs, tables.schema)
+    locked = []
+    monkeypatch.setattr(store, "add_report", lambda *_: locked.append(rows_are_locked(jobs, tables.schema)))
+    jobs.submit("handover", Submission({}, warnings=["This is stored just before the commit"]))
+    assert locked == [True]
+
+
+def test_success_is_remembered_after_its_job_is_deleted(local_jobs):
+    """Otherwise submitting the same list again would repeat a finished handover."""
+    job = local_jobs.submit("handover", Submission({}, {"request": "digest"}))
+    taken(local_jobs, JobRef(job.number, job.kind, job.id), 1).write({"state": State.SUCCEEDED})
+    local_jobs.delete("handover", job.id)
+    assert local_jobs.deleted_success("handover", "digest") == job.id

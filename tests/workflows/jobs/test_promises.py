@@ -41,6 +41,13 @@ def test_job_is_interrupted_when_one_of_its_locks_is_broken(job_locks, lockd_cli
         job_locks.release(["target"])
 
 
+def test_job_has_no_lease_left_if_a_lock_is_lost_without_a_time_to_stop(job_locks, lockd_client, lost, monkeypatch):
+    monkeypatch.setattr(Lock, "time_to_stop", lambda _lock: None)
+    lockd_client.break_hold(lockd_client.holders("target")[0].token, reason="test")
+    assert lost.wait(TIMEOUT_S)
+    assert job_locks.lease_remaining() == 0
+
+
 def test_check_finds_a_loss_that_only_the_cluster_knows_of(job_locks, lockd_server, monkeypatch):
     monkeypatch.setattr(locks, "CHECK_INTERVAL_S", -1)
     job_locks.check()

@@ -67,3 +67,14 @@ def test_no_event_api_route_shows_a_job_outside_the_callers_prefixes(
                     assert ("lockd_workflow_jobs" in (await call(service, "GET", "/metrics", name)).text) is has_totals
 
     asyncio.run(go())
+
+
+@pytest.mark.slow
+async def test_event_is_accepted_only_if_the_callers_prefixes_cover_all_its_processes(tmp_path, events):  # noqa: F811
+    event = {"type": "new_assembly", "genome": "mus"}
+    async with running_with_http(auth=Auth(tokens=TOKENS)) as (node, _):
+        callers = TokenAuth(LockdSettings(endpoints=(f"127.0.0.1:{node.port}",)))
+        async with serving(tmp_path, kind="event", make=event_service(events), callers=callers) as service:
+            assert (await call(service, "POST", "/jobs", "ann", json=event)).status_code == 403
+            assert service.jobs.list().jobs == ()
+            assert (await call(service, "POST", "/jobs", "bob", json=event)).status_code == 200
