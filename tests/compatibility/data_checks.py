@@ -2,9 +2,17 @@
 
 from typing import Any
 
+from lockd.backup.format import read
+from lockd_client._operator import backup
 from lockd_client.proto import lockd_pb2 as pb
 from tests.compatibility import rich
 from tests.compatibility.wire import Wire, deadlines
+from tests.support.cluster import Cluster
+
+
+def gives_a_valid_backup(cluster: Cluster, id: int) -> None:
+    with cluster.client(id) as client:
+        assert read(b"".join(part.data for part in backup(client))).state.holds
 
 
 def requests_still_act_once(wire: Wire, found: dict[str, Any]) -> None:

@@ -9,6 +9,7 @@ from tests.compatibility import rich
 from tests.compatibility.data import BACKUPS, cluster_for, read_listing, wire_to
 from tests.compatibility.data_checks import (
     failures_stay_final,
+    gives_a_valid_backup,
     holds_stay_in_use,
     leases_go_on,
     modes_still_work,
@@ -40,6 +41,7 @@ def test_backup_from_a_release_is_restored_completely(name: str, tmp_path: Path)
         for id in cluster.nodes:
             with wire_to(cluster, id) as wire:
                 assert everything(wire, found["state"]["delays"]) == found["state"], f"node {id} has something else"
+        gives_a_valid_backup(cluster, leader)
         with wire_to(cluster, leader) as wire:
             requests_still_act_once(wire, found)
             leases_go_on(wire, found)

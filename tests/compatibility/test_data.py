@@ -12,6 +12,7 @@ from tests.compatibility import rich, rules
 from tests.compatibility.data import BACKUPS, KINDS, Kept, cluster_for, histories, read_listing, wire_to
 from tests.compatibility.data_checks import (
     failures_stay_final,
+    gives_a_valid_backup,
     holds_stay_in_use,
     leases_go_on,
     modes_still_work,
@@ -46,6 +47,7 @@ def test_data_directories_from_a_release_open_with_all_their_state(commit: str, 
         if "history" in found:
             assert any(found["history"].values())
             assert histories(cluster) == found["history"]
+        gives_a_valid_backup(cluster, leader)
         with wire_to(cluster, leader) as wire:
             requests_still_act_once(wire, found)
             leases_go_on(wire, found)
