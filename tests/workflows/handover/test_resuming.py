@@ -259,3 +259,10 @@ def test_handover_changes_no_file_if_it_loses_its_locks_just_before_an_action(
     before = observe(monkeypatch, databases, action, lose_locks)
     assert work(service, "job", "swapped" if action == "restore" else "").state is State.QUEUED
     assert before == [files()]
+
+
+@pytest.mark.slow
+def test_database_is_kept_if_the_records_no_longer_show_it_as_superseded(service, old, source):
+    forget = partial(metadata.forget, service.settings.metadata_store, old)
+    assert work(service, "job", "superseded", forget).state is State.SUCCEEDED
+    assert databases.exists(old)
