@@ -12,7 +12,7 @@ import hashlib
 import io
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -98,11 +98,17 @@ class BackupHeader:
     ttl_max_ms: int = 0
     """The longest TTL that the cluster allowed, or 0 if the release did not record it."""
 
+    def agrees_with(self, records: int) -> bool:
+        """Returns whether a backup with this header should contain this many records."""
+        return self.records in (records, max(records, 1))  # The scalars are stored only after the first entry.
+
 
 @dataclass(frozen=True, slots=True)
 class Backup:
     header: BackupHeader
     state: State
+    records: int
+    """The number of records in the file. Releases up to 0.14 did not compare it with the header."""
 
 
 async def header_fields(scalars: Scalars, rows: Rows) -> dict[str, Any]:
@@ -157,7 +163,7 @@ def encode_backup(header: BackupHeader, view: View) -> Iterator[tuple[bytes, int
     for chunk in chunks(passing()):
         digest.update(chunk)
         yield chunk, done
-    if max(done, 1) != header.records:  # The scalars always count, but are stored only after the first entry.
+    if not header.agrees_with(done):
         raise RecordsDiffer(f"it has {done} records on disk and {header.records} in memory")
     yield _END + digest.hexdigest().encode() + b"\n", done
 
@@ -238,18 +244,21 @@ def read_file(file: IO[bytes], report: Report = lambda _done, _total: None) -> B
             f"comes from a cluster with machine version {header.machine}, and this lockd supports up to {VERSION}: "
             "use a newer lockd"
         )
-    records = _reported(unpack_records(rest[:-_END_BYTES]), header.records, report)
+    done = 0
+
+    def reported() -> Iterator[tuple[bytes, bytes]]:
+        nonlocal done
+        for record in unpack_records(rest[:-_END_BYTES]):
+            done += 1
+            if done % _REPORT_RECORDS == 0 or done == header.records:
+                report(done, header.records)
+            yield record
+
     try:
-        return Backup(header, State.restored(decode_records(records)))
+        state = State.restored(decode_records(reported()))
     except (CodecError, ValueError) as error:
         raise BadBackup(f"is inconsistent: {error}") from error
-
-
-def _reported(records: Iterable[tuple[bytes, bytes]], total: int, report: Report) -> Iterator[tuple[bytes, bytes]]:
-    for done, record in enumerate(records, 1):
-        if done % _REPORT_RECORDS == 0 or done == total:
-            report(done, total)
-        yield record
+    return Backup(header, state, done)
 
 
 def _verify(lines: bytes, rest: IO[bytes]) -> None:

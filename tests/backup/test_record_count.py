@@ -9,6 +9,7 @@ from lockd.machine.apply import VERSION
 from lockd.machine.state import State
 from lockd.persistence.memory import MemoryStore
 from lockd.raft.codec import STATE
+from tests.cli.backups import SAMPLE, with_head
 from tests.cli.command import run
 from tests.support.node import HOST, running
 from tests.support.tiers import mostly_slow
@@ -58,3 +59,14 @@ async def test_node_that_has_applied_no_entry_gives_an_empty_backup():
     header = BackupHeader(lockd="0", taken="", taken_unix_ms=0, node=1, **fields)
     backup = b"".join(part for part, _ in encode_backup(header, MemoryStore().view()))
     assert read(backup).state.scalars == state.scalars
+
+
+def test_old_backup_with_an_extra_record_fails_the_check_and_is_restored_with_a_warning(tmp_path):
+    file = tmp_path / "lockd.backup"
+    file.write_bytes(b"".join(with_head(records=read(SAMPLE).header.records - 1)))
+    checked = run(None, "restore", "--check", str(file))
+    assert checked.exit_code == 65
+    assert "may contain a released lock" in checked.stderr
+    restored = run(None, "restore", str(file), "--data-dir", str(tmp_path / "data"))
+    assert restored.exit_code == 0
+    assert "may contain a released lock" in restored.stderr

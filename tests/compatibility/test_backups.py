@@ -32,6 +32,7 @@ NAMES = sorted((each.stem for each in BACKUPS.glob("*.backup")), key=("0.3", *CO
 @pytest.mark.parametrize("name", long_unless_oldest_or_newest(NAMES))
 def test_backup_from_a_release_is_restored_completely(name: str, tmp_path: Path):
     backup, found = BACKUPS / f"{name}.backup", read_listing(BACKUPS / f"{name}.json.xz")
+    assert run(None, "restore", "--check", str(backup)).exit_code == 0
     with cluster_for(KIND, tmp_path) as cluster:
         where = ("--cluster", str(cluster.file), "--id", "1", "--data-dir", str(cluster.nodes[1].data))
         made = run(None, "restore", str(backup), *where, "--grace", "0")

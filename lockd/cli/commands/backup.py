@@ -171,6 +171,14 @@ def restore_command(
     """
     shown = "standard input" if file == STDIN else escaped(file)
     found = _read(file, shown)
+    if not found.header.agrees_with(found.records):
+        problem = (
+            f"{shown} has {found.records} records, but its node had {found.header.records} in memory, so it may "
+            "contain a released lock: see docs/runbooks.md#a-nodes-disk-differs-from-its-memory"
+        )
+        if check:
+            exits.fail(problem, exits.DATA)
+        print_stderr(f"lockd: warning: {problem}")
     if check:
         parts = {"file": str(Path(file)), **asdict(found.header)}
         click.echo(as_json(parts) if output == "json" else f"{shown} is valid: {_summary(found)}")
