@@ -79,7 +79,9 @@ class OwnChecks:
 
     def changes_for_retry(self, spec: Mapping[str, Any]) -> dict[str, Any]:
         """Returns the fields with which a spec requires these checks, and forgets those that were removed."""
-        return self.changes_to(spec) | {_REMOVED: []}
+        # An unreadable file does not show which checks the retry gives up, so they all have to come back.
+        removed = self.applied_to(spec).get(_REMOVED, []) if self.error else []
+        return self.changes_to(spec) | {_REMOVED: removed}
 
     def applied_to(self, spec: Mapping[str, Any]) -> dict[str, Any]:
         """Returns a copy of a spec that requires these checks, and lists the earlier ones that are not among them."""

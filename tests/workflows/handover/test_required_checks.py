@@ -231,6 +231,20 @@ def test_handover_that_has_lost_a_datacheck_fails_until_it_is_retried(service, s
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("repaired", "state"), [([ALWAYS], State.FAILED), ([ALWAYS, LAX], State.SUCCEEDED)])
+def test_retry_while_the_file_is_unreadable_gives_up_no_datacheck(service, start, repaired, state):
+    web = start("web", [ALWAYS, STRICT])
+    web.submit()
+    assert web.work().state is State.FAILED
+    web.write([])
+    web.search()
+    service.settings = web.settings
+    retry(service, "job")
+    web.write(repaired)
+    assert web.work().state is state
+
+
+@pytest.mark.slow
 def test_worker_fails_a_handover_and_names_each_datacheck_that_other_services_have_removed(start):
     start("web", [ALWAYS, LAX]).submit()
     start("second", [ALWAYS])
