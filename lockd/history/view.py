@@ -43,7 +43,7 @@ class HistoryView:
         return self._unwritten[key] if key in self._unwritten else self._view.get(key)
 
     def find(self, key: bytes) -> bytes | None:
-        """Returns a record that is often missing, which only the current store can tell quickly.
+        """Returns a record, or None. It asks the current store first, and so is fast if the record is missing.
 
         A record that has been deleted since the view was made thus counts as missing, except in WAITS and REFUSED.
         """

@@ -8,7 +8,7 @@ class View(Protocol):
     """A read-only view of a store at one moment."""
 
     def get(self, key: bytes) -> bytes | None:
-        """Returns the value of a key, or None, which can be slow. Any thread may call this."""
+        """Returns the value of a key, or None. Any thread may call this. It can be slow if the key is missing."""
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yields the records whose keys have this prefix, in key order from `start`. Any thread may call this."""
