@@ -23,7 +23,7 @@ class Reader:
             raise self.error(name, f"must be a mapping; its fields are {', '.join(known)}")
         for key in content:
             if key not in known:
-                cutoff = 0.8 if str(key).endswith("port") else 0.6  # A guess like grpc_port resembles every port.
+                cutoff = 0.85 if str(key).endswith("port") else 0.6  # A guess like grpc_port resembles every port.
                 near = difflib.get_close_matches(str(key), list(known), n=1, cutoff=cutoff)
                 hint = f"did you mean {near[0]}?" if near else f"the valid fields are {', '.join(known)}"
                 raise self.error(str(key) if name == "the file" else f"{name}.{key}", f"is not a valid field; {hint}")
