@@ -28,10 +28,14 @@ from pathlib import Path
 
 sys.path.insert(0, "helpers")  # The release's own test helpers drive its engine.
 from lockd.workflows import event
+from lockd.workflows.jobs.claims import JobRef
+from lockd.workflows.jobs.slots import Slots
+from lockd.workflows.jobs.worker import Worker
 from lockd_client import LockdClient
 from tests.workflows.handover import samples
 from tests.workflows.handover.engine import Service
-from tests.workflows.handover.stepwise import PLACES, JobRef, Slots, Worker, fail, restart, take, work
+from tests.workflows.handover.stepwise import PLACES, fail, restart, work
+from tests.workflows.jobs.progress import take
 
 service = Service(Path.cwd(), LockdClient(), **json.loads(sys.argv[1]))
 for place in PLACES:
