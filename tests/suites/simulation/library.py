@@ -51,7 +51,7 @@ def simulated_library(world: World, network: Network) -> Iterator[None]:
         patch.multiple(transport, Engine=seeded_engine, monotonic=source.read),
         patch.object(transport, "_OPEN", transports),  # The clients must not finish their releases when Python exits.
         patch("grpc.aio.insecure_channel", lambda address, **_options: Channel(world, network, address)),
-        patch.multiple(agents, _prefix=lambda: world.current.name, _numbers=itertools.count(1)),
+        patch.multiple(agents, process_label=lambda: world.current.name, _numbers=itertools.count(1)),
         patch.object(calls, "_owner_of", lambda _pid: world.current.name),
         patch.object(transport.AioTransport, "_shutdown_hook", _no_shutdown_hook),  # A simulated loop never ends.
         patch.object(transport.AioTransport, "expect_releases", _do_nothing),
