@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import pickle
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
@@ -115,6 +116,18 @@ async def test_unlock_of_an_expired_lock_never_releases_the_next_holder(ours, ot
     assert await ours.Unlock("a") is False
     assert "Unlock('a') released nothing" in caplog.text
     assert other.Unlock("a")
+
+
+def test_unpickled_client_does_not_release_the_hold_of_another_unpickled_client(lockd_server):
+    """The jobs of a threaded worker each get their own copy, although the copies share a connection."""
+    pickled = pickle.dumps(lockd_server.client())
+    late = pickle.loads(pickled)
+    successor = pickle.loads(pickled)
+    assert late.Lock("a", ttl=2)
+    lockd_server.advance(3)
+    assert successor.Lock("a", ttl=600)
+    assert late.Unlock("a") is False
+    assert successor.Unlock("a") is True
 
 
 async def test_unlock_follows_the_last_lock_when_calls_with_and_without_a_ttl_alternate(ours):

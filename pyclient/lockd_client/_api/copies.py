@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from lockd_client._api import registry
+from lockd_client._api.named_holds import NamedHolds
 from lockd_client._arguments import DEFAULT_TIMEOUT
 from lockd_client._config.settings import ClientArguments, Settings
 from lockd_client._holds.lock_base import shallow_copy
@@ -65,6 +66,7 @@ def _unpickled(cls: type[_Picklable], arguments: dict[str, Any]) -> _Picklable:
     original = _originals.get(key) or _originals.setdefault(key, kind(**arguments))
     copy = object.__new__(cls)
     vars(copy).update(vars(original), _is_copy=True)
+    vars(copy)["_named_holds"] = NamedHolds()  # Otherwise one job's late Unlock() could release another job's lock.
     registry.add(copy)
     return copy
 
