@@ -187,6 +187,19 @@ def test_answer_that_a_stalled_thread_handles_late_does_not_displace_a_newer_hol
     assert lockd_client.Unlock("a")
 
 
+class Unhashable(str):
+    __hash__ = None
+
+
+@pytest.mark.parametrize("ttl", [None, 600])
+@pytest.mark.parametrize("name", [Unhashable("a"), b"a"], ids=["unhashable", "bytes"])
+def test_name_of_another_type_means_the_same_lock_as_the_plain_string(lockd_client, name, ttl):
+    assert lockd_client.Lock(name, ttl)
+    assert lockd_client.Unlock("a")
+    assert lockd_client.Lock("a", ttl)
+    assert lockd_client.Unlock(name)
+
+
 async def test_invalid_ttl_or_name_is_refused_and_locks_nothing(ours):
     for ttl in (-1, 1, "", "30"):
         with pytest.raises(InvalidArgument, match=r"^ttl "):

@@ -8,6 +8,7 @@ import logging
 import math
 from dataclasses import dataclass, field
 from datetime import timedelta
+from typing import cast
 
 from lockd_client._arguments import seconds
 from lockd_client._holds.lock_calls import try_lock_flow
@@ -16,6 +17,7 @@ from lockd_client._rpc import calls, methods
 from lockd_client._runtime import greenlets, process
 from lockd_client._runtime.agents import independent_label, process_label
 from lockd_client.clock import now
+from lockd_client.proto import lockapi_pb2
 
 NAMES_KEPT = 10_000
 """A client forgets no name until it knows more than this many."""
@@ -29,6 +31,11 @@ def _replace_mutex() -> None:
 
 
 process.after_fork(_replace_mutex)  # Another thread may have held it at the fork.
+
+
+def _name_in(call: calls.Call[bool]) -> str:
+    """Returns the lock's name as a plain string, even if the caller passed bytes or a subclass of str."""
+    return cast(lockapi_pb2.LockName, call.message).name
 
 
 @dataclass(slots=True)
@@ -50,8 +57,10 @@ class NamedHolds:
         self._has_forgotten_tokens = False
 
     def lock(self, name: str, ttl: float | timedelta | None) -> calls.Flow[bool]:
+        by_name = calls.by_name(methods.LOCK_BY_NAME, name)
+        name = _name_in(by_name)
         if ttl is None or seconds(ttl, "ttl") == 0:
-            acquired: bool = yield calls.by_name(methods.LOCK_BY_NAME, name)
+            acquired: bool = yield by_name
             if acquired:
                 self._remember(name, _Hold(), math.inf)
             return acquired
@@ -63,7 +72,8 @@ class NamedHolds:
         return answer.acquired
 
     def unlock(self, name: str) -> calls.Flow[bool]:
-        by_name = calls.by_name(methods.UNLOCK_BY_NAME, name)  # This also checks the type of the name.
+        by_name = calls.by_name(methods.UNLOCK_BY_NAME, name)
+        name = _name_in(by_name)
         hold = self._holds.get(name)
         if hold is None and self._has_forgotten_tokens:
             logging.getLogger("lockd_client").warning(
