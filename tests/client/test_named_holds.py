@@ -188,7 +188,10 @@ def test_answer_that_a_stalled_thread_handles_late_does_not_displace_a_newer_hol
 
 
 class Unhashable(str):
-    __hash__ = None
+    """A string that has no hash, because its class defines its own equality."""
+
+    def __eq__(self, other):
+        return str(self) == other
 
 
 @pytest.mark.parametrize("ttl", [None, 600])
