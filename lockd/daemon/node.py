@@ -42,6 +42,7 @@ from lockd.pki.files import Material
 from lockd.pki.names import identifies_node
 from lockd.pki.validity import last_expiry
 from lockd.raft.errors import Fatal, JournalCorrupt, Removed, RolledBack, VotersDropped
+from lockd.raft.journal import LOG
 from lockd.raft.renewal_delay import RenewalDelay
 from lockd.raft.replica import Replica
 from lockd.raft.settings import Preferences, Settings, Timing
@@ -560,6 +561,7 @@ def _storage(config: Config) -> Iterator[tuple[LevelStore, SnapshotDirectory] | 
         Path(config.data_dir) / "store",
         node_id=config.me.id,
         offload=lambda write: asyncio.wrap_future(writer.submit(write)),
+        log_prefix=LOG,
     )
     try:
         yield store, SnapshotDirectory(Path(config.data_dir) / "snapshots")

@@ -50,6 +50,7 @@ except ImportError:  # A fork for platforms that have no plyvel wheels (docs/adr
     import plyvel_next as plyvel
 
 from lockd.persistence.errors import StoreClosed, StoreCorrupt, StoreError, StoreFailed, StoreInUse, translate_os_errors
+from lockd.persistence.reclaimer import Reclaimer
 from lockd.persistence.store import FIRST_KEY, RESERVED, Store, View, bad_key, check_prefix
 
 ACK_FILE_NAME = "ACKNOWLEDGED"
@@ -162,7 +163,9 @@ class AckFile:
 class LevelStore(Store):
     """A Store on LevelDB, created by open_store(). One thread writes at a time, while others may scan views."""
 
-    def __init__(self, path: Path, db: plyvel.DB, ack_file: AckFile, newest: int, offload: Offload | None) -> None:
+    def __init__(
+        self, path: Path, db: plyvel.DB, ack_file: AckFile, newest: int, offload: Offload | None, log_prefix: bytes
+    ) -> None:
         """Takes ownership of `db` and `ack_file`. `newest` is the number of the last batch."""
         self._path = path
         self._db = db
@@ -172,6 +175,7 @@ class LevelStore(Store):
         self._failure: StoreError | None = None
         self._writing = threading.Lock()
         self._readers = _Readers(path)
+        self._reclaimer = Reclaimer(db, log_prefix, self._readers) if log_prefix else None
 
     def begin_format(self, identity: bytes, before: Mapping[bytes, bytes]) -> None:
         """Writes the identity record, and rewrites the records of an earlier format, in one batch. Only open_store()
@@ -238,6 +242,8 @@ class LevelStore(Store):
                 self._failure = error
                 raise
             self._newest = number
+            if self._reclaimer:
+                self._reclaimer.note_write(operations)
 
     def _write_synced(self, number: int, operations: Mapping[bytes, bytes | None], leveldb_batch: _Batch) -> None:
         leveldb_batch.put(_number_key(number), _number_value(number, operations))

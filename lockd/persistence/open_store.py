@@ -34,10 +34,11 @@ _REMEDY_FOR_TRUNCATION = (
 )
 
 
-def open_store(path: Path, *, node_id: int, offload: Offload | None = None) -> LevelStore:
+def open_store(path: Path, *, node_id: int, offload: Offload | None = None, log_prefix: bytes = b"") -> LevelStore:
     """Opens the store in a directory, which is created with mode 0700 if it is missing.
 
-    This blocks while it reads and checks every record. `offload` runs large writes in a thread.
+    This blocks while it reads and checks every record. `offload` runs large writes in a thread. If the store
+    contains a log, pass the prefix of its keys, so that the disk space of its deleted entries is reclaimed.
 
     Raises StoreInUse, StoreCorrupt, StoreTooNew, StoreForeign or StoreFailed. No readable record is changed in any of
     these cases.
@@ -54,7 +55,7 @@ def open_store(path: Path, *, node_id: int, offload: Offload | None = None) -> L
         with translate_errors(path):
             found_format, newest = _examine(path, db, node_id)
         _check_not_truncated(path, newest, acknowledged)
-        store = LevelStore(path, db, ack_file, newest, offload)
+        store = LevelStore(path, db, ack_file, newest, offload, log_prefix)
         if found_format < FORMAT:
             with translate_errors(path):
                 before = {key: value for key, value in all_records(db) if not key.startswith(RESERVED)}

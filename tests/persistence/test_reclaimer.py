@@ -1,0 +1,141 @@
+"""Tests that the store frees the disk space of deleted log entries, without harm to its records or its users."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from unittest.mock import Mock
+
+import pytest
+
+from lockd.daemon.node import _storage
+from lockd.persistence import reclaimer
+from lockd.persistence.open_store import open_store
+from lockd.raft.journal import LOG, _log_key
+from tests.support.eventually import TIMEOUT_S, eventually
+
+STEP_BYTES = 1024 * 1024
+ENTRY = bytes(100_000)
+
+
+class Compactions:
+    """Records the size of each range that a store compacts. A compaction begins only while `may_run` is set."""
+
+    def __init__(self, store):
+        self.sizes = []
+        self.may_run = threading.Event()
+        self.may_run.set()
+        self._db = store._db
+        self._last_size = 0
+        store._reclaimer._db = self
+
+    def approximate_size(self, start, stop):
+        self._last_size = self._db.approximate_size(start, stop)
+        return self._last_size
+
+    def compact_range(self, *, start, stop):
+        self.sizes.append(self._last_size)
+        assert self.may_run.wait(TIMEOUT_S)
+        self._db.compact_range(start=start, stop=stop)
+
+
+@pytest.fixture(autouse=True)
+def small_steps(monkeypatch):
+    monkeypatch.setattr(reclaimer, "RECLAIM_BYTES", STEP_BYTES)
+
+
+@pytest.fixture
+def store(tmp_path):
+    with closing(open_store(tmp_path, node_id=1, log_prefix=LOG)) as store:
+        yield store
+
+
+async def append(store, indices):
+    """Adds entries to the log, and moves them into table files."""
+    await store.write(dict.fromkeys(map(_log_key, indices), ENTRY))
+    store._db.compact_range(start=b"\x00", stop=b"z")
+
+
+async def delete(store, indices):
+    await store.write(dict.fromkeys(map(_log_key, indices)))
+
+
+def finish_reclaiming(store):
+    store._reclaimer._thread.join()
+
+
+def entries_on_disk(store):
+    return store._db.approximate_size(b"\x00", b"z") // len(ENTRY)
+
+
+async def test_node_frees_the_space_of_deleted_entries_and_keeps_all_other_records(tmp_path):
+    others = {b"h/vote": b"1", b"s/lock": b"2"}
+    config = Mock(data_dir=tmp_path, me=Mock(id=1))
+    with _storage(config) as (store, _):
+        await store.write(others)
+        await append(store, range(1, 41))
+        await delete(store, range(1, 38))
+        finish_reclaiming(store)
+        assert entries_on_disk(store) == 3
+        assert dict(store.scan(b"")) == others | dict.fromkeys(map(_log_key, (38, 39, 40)), ENTRY)
+
+
+async def test_space_that_an_earlier_release_left_behind_is_freed_in_small_steps(tmp_path):
+    first = 5_000_000_000
+    with closing(open_store(tmp_path, node_id=1)) as earlier:
+        await append(earlier, range(first, first + 60))
+        await delete(earlier, range(first, first + 60))
+    with closing(open_store(tmp_path, node_id=1, log_prefix=LOG)) as store:
+        compactions = Compactions(store)
+        await store.write(dict.fromkeys(map(_log_key, range(first + 60, first + 72)), ENTRY))
+        await delete(store, range(first + 60, first + 71))
+        finish_reclaiming(store)
+        assert entries_on_disk(store) <= 12
+        assert max(compactions.sizes) <= STEP_BYTES
+
+
+async def test_view_still_reads_the_entries_whose_space_has_been_reclaimed(store):
+    await append(store, range(1, 21))
+    with closing(store.view()) as view:
+        await delete(store, range(1, 21))
+        finish_reclaiming(store)
+        assert list(view.scan(LOG)) == [(_log_key(index), ENTRY) for index in range(1, 21)]
+    assert list(store.scan(LOG)) == []
+
+
+async def test_nothing_is_compacted_until_enough_has_been_written_since_the_last_time(store):
+    await append(store, range(1, 21))
+    await delete(store, range(1, 11))
+    finish_reclaiming(store)
+    compactions = Compactions(store)
+    await append(store, range(21, 26))
+    await delete(store, range(11, 21))
+    finish_reclaiming(store)
+    assert compactions.sizes == []
+
+
+async def test_writes_go_on_during_a_slow_compaction_and_start_no_second_one(store):
+    compactions = Compactions(store)
+    compactions.may_run.clear()
+    await append(store, range(1, 21))
+    await delete(store, range(1, 11))
+    thread = store._reclaimer._thread
+    await append(store, range(21, 41))
+    await delete(store, range(11, 31))
+    compactions.may_run.set()
+    assert store._reclaimer._thread is thread
+
+
+async def test_closing_waits_for_the_current_step_and_skips_the_others(store):
+    compactions = Compactions(store)
+    compactions.may_run.clear()
+    await append(store, range(1, 61))
+    await delete(store, range(1, 61))
+    eventually(lambda: compactions.sizes)
+    with ThreadPoolExecutor(1) as pool:
+        closed = pool.submit(store.close)
+        eventually(lambda: store._readers.closed)
+        was_open = not store._db.closed
+        compactions.may_run.set()
+        closed.result()
+    assert was_open
+    assert len(compactions.sizes) == 1
