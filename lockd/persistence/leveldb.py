@@ -166,7 +166,10 @@ class LevelStore(Store):
     def __init__(
         self, path: Path, db: plyvel.DB, ack_file: AckFile, newest: int, offload: Offload | None, log_prefix: bytes
     ) -> None:
-        """Takes ownership of `db` and `ack_file`. `newest` is the number of the last batch."""
+        """Takes ownership of `db` and `ack_file`. `newest` is the number of the last batch.
+
+        open_store() describes the other arguments.
+        """
         self._path = path
         self._db = db
         self._ack_file = ack_file
@@ -300,7 +303,7 @@ class _Readers:
     """Counts the reads in progress, because plyvel would close LevelDB in the middle of one.
 
     Use it as a context manager around each read, whose errors it translates. Reads do not wait for each other, so a
-    slow one in a thread cannot block the event loop.
+    slow one in a thread cannot block the event loop. A compaction by the Reclaimer counts as a read.
     """
 
     def __init__(self, path: Path) -> None:

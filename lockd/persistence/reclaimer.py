@@ -8,7 +8,7 @@ from typing import Protocol
 from lockd.persistence.errors import StoreClosed
 
 RECLAIM_BYTES = 64 * 1024 * 1024
-"""Space is reclaimed once the store has written this much, and in steps of at most this size."""
+"""Space is reclaimed once the store has written this much, and in steps of about this size."""
 
 _INDEX_BYTES = 8
 
@@ -33,7 +33,7 @@ class Reclaimer:
         self._thread: threading.Thread | None = None
 
     def note_write(self, batch: Mapping[bytes, bytes | None]) -> None:
-        """Counts a batch that has been written, and starts to reclaim space if that is due. It never waits."""
+        """Counts a batch that has been written, and starts to reclaim space if that is due."""
         self._written += sum(map(len, filter(None, batch.values())))
         if self._written < RECLAIM_BYTES or (self._thread is not None and self._thread.is_alive()):
             return
@@ -42,7 +42,8 @@ class Reclaimer:
             last = int.from_bytes(max(deleted).removeprefix(self._prefix))
             self._written = 0
             self._thread = threading.Thread(target=self._reclaim, args=(0, last + 1), name="lockd-reclaimer")
-            self._thread.start()
+            with suppress(RuntimeError):  # The system has no thread to spare, so leave the space for next time.
+                self._thread.start()
 
     def _reclaim(self, first: int, end: int) -> None:
         """Compacts the entries from `first` up to `end` in steps, since a long one would block writes and closing."""

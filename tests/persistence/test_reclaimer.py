@@ -18,24 +18,23 @@ ENTRY = bytes(100_000)
 
 
 class Compactions:
-    """Records the size of each range that a store compacts. A compaction begins only while `may_run` is set."""
+    """Records how many entries each of a store's compactions frees. One can proceed only while `may_run` is set."""
 
     def __init__(self, store):
-        self.sizes = []
+        self.freed = []
+        self.has_begun = threading.Event()
         self.may_run = threading.Event()
         self.may_run.set()
-        self._db = store._db
-        self._last_size = 0
+        self.approximate_size = store._db.approximate_size
+        self._store = store
         store._reclaimer._db = self
 
-    def approximate_size(self, start, stop):
-        self._last_size = self._db.approximate_size(start, stop)
-        return self._last_size
-
     def compact_range(self, *, start, stop):
-        self.sizes.append(self._last_size)
+        self.has_begun.set()
         assert self.may_run.wait(TIMEOUT_S)
-        self._db.compact_range(start=start, stop=stop)
+        before = entries_on_disk(self._store)
+        self._store._db.compact_range(start=start, stop=stop)
+        self.freed.append(before - entries_on_disk(self._store))
 
 
 @pytest.fixture(autouse=True)
@@ -79,18 +78,21 @@ async def test_node_frees_the_space_of_deleted_entries_and_keeps_all_other_recor
         assert dict(store.scan(b"")) == others | dict.fromkeys(map(_log_key, (38, 39, 40)), ENTRY)
 
 
+@pytest.mark.slow
 async def test_space_that_an_earlier_release_left_behind_is_freed_in_small_steps(tmp_path):
-    first = 5_000_000_000
+    """The store is large, because LevelDB may compact 20 MB of table files at once, however small the range is."""
+    old = range(5_000_000_000, 5_000_000_700)
     with closing(open_store(tmp_path, node_id=1)) as earlier:
-        await append(earlier, range(first, first + 60))
-        await delete(earlier, range(first, first + 60))
+        for start in range(0, len(old), 20):
+            await append(earlier, old[start : start + 20])
+        await delete(earlier, old)
     with closing(open_store(tmp_path, node_id=1, log_prefix=LOG)) as store:
         compactions = Compactions(store)
-        await store.write(dict.fromkeys(map(_log_key, range(first + 60, first + 72)), ENTRY))
-        await delete(store, range(first + 60, first + 71))
+        await store.write(dict.fromkeys(map(_log_key, range(old.stop, old.stop + 12)), ENTRY))
+        await delete(store, [old.stop])
         finish_reclaiming(store)
-        assert entries_on_disk(store) <= 12
-        assert max(compactions.sizes) <= STEP_BYTES
+        assert entries_on_disk(store) == 11
+        assert max(compactions.freed) < len(old) / 2
 
 
 async def test_view_still_reads_the_entries_whose_space_has_been_reclaimed(store):
@@ -110,7 +112,7 @@ async def test_nothing_is_compacted_until_enough_has_been_written_since_the_last
     await append(store, range(21, 26))
     await delete(store, range(11, 21))
     finish_reclaiming(store)
-    assert compactions.sizes == []
+    assert compactions.freed == []
 
 
 async def test_writes_go_on_during_a_slow_compaction_and_start_no_second_one(store):
@@ -125,12 +127,19 @@ async def test_writes_go_on_during_a_slow_compaction_and_start_no_second_one(sto
     assert store._reclaimer._thread is thread
 
 
+async def test_write_succeeds_if_no_thread_can_be_started(store, monkeypatch):
+    await append(store, range(1, 21))
+    monkeypatch.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError("can't start new thread")))
+    await delete(store, range(1, 21))
+    assert list(store.scan(LOG)) == []
+
+
 async def test_closing_waits_for_the_current_step_and_skips_the_others(store):
     compactions = Compactions(store)
     compactions.may_run.clear()
     await append(store, range(1, 61))
     await delete(store, range(1, 61))
-    eventually(lambda: compactions.sizes)
+    assert compactions.has_begun.wait(TIMEOUT_S)
     with ThreadPoolExecutor(1) as pool:
         closed = pool.submit(store.close)
         eventually(lambda: store._readers.closed)
@@ -138,4 +147,4 @@ async def test_closing_waits_for_the_current_step_and_skips_the_others(store):
         compactions.may_run.set()
         closed.result()
     assert was_open
-    assert len(compactions.sizes) == 1
+    assert len(compactions.freed) == 1
