@@ -174,7 +174,7 @@ class LockdClient(_Runs, _Queries, _Administration, _Picklable):
         """Release a lock that was acquired with `Lock()`, and return whether it was released.
 
         If this client's last successful `Lock()` of the name had a TTL, only that hold is released, and the call is
-        safe to repeat after an error. No other client or forked child can release that hold by name.
+        safe to repeat after an error. No other client, unpickled copy or forked child can release that hold by name.
 
         Otherwise this releases any client's `Lock()` without a TTL. A client that uses TTLs may refuse that with a
         warning once it has locked over 10,000 names, because it forgets which of them had a TTL.
