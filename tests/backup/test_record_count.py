@@ -39,8 +39,8 @@ async def test_backup_of_a_store_that_differs_from_memory_fails_and_keeps_the_pr
 
         assert (await node.lock("b")).acquired
     assert result.exit_code == 70
-    assert "node 1 gives no backup" in result.stderr
-    assert "docs/runbooks.md#a-nodes-disk-differs-from-its-memory" in result.stderr
+    assert "node 1 gives no backup" in result.output
+    assert "docs/runbooks.md#a-nodes-disk-differs-from-its-memory" in result.output
     assert [each.read_bytes() for each in tmp_path.iterdir()] == [previous]
 
 
@@ -66,7 +66,7 @@ def test_old_backup_with_an_extra_record_fails_the_check_and_is_restored_with_a_
     file.write_bytes(b"".join(with_head(records=read(SAMPLE).header.records - 1)))
     checked = run(None, "restore", "--check", str(file))
     assert checked.exit_code == 65
-    assert "may contain a released lock" in checked.stderr
+    assert "may contain a released lock" in checked.output
     restored = run(None, "restore", str(file), "--data-dir", str(tmp_path / "data"))
     assert restored.exit_code == 0
-    assert "may contain a released lock" in restored.stderr
+    assert "may contain a released lock" in restored.output
