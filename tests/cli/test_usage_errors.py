@@ -30,6 +30,11 @@ from tests.cli.command import run
         (("event", "--service", "db1", "list"), "lockd event list --service db1"),
         (("event", "list", "--endpoint", "db1"), "lockd event list --service db1"),
         (("serve", "cluster.yml", "--id", "1"), "lockd serve --cluster cluster.yml --id 1"),
+        (("list", "--json"), "lockd list -o json"),
+        (("list", "--server", "db1"), "lockd list --endpoint db1"),
+        (("event", "list", "--server", "db1"), "lockd event list --service db1"),
+        (("serve", "--node", "1"), "lockd serve --id 1"),
+        (("serve", "--node-id=1"), "lockd serve --id=1"),
         (("serve", "--config", "cluster.yml"), "lockd serve --cluster cluster.yml"),
         (("handover", "serve", "my file.yml"), "lockd handover serve --config 'my file.yml'"),
     ],
@@ -38,6 +43,10 @@ def test_mistyped_command_gets_a_suggestion(typed: tuple[str, ...], meant: str) 
     refused = run(None, *typed)
     assert (refused.exit_code, refused.stdout) == (64, "")
     assert refused.stderr.splitlines()[1:3] == ["Did you mean this?", f"  {meant}"]
+
+
+def test_run_does_not_suggest_its_close_option_for_json() -> None:
+    assert "-o json" not in run(None, "run", "x", "--json", "--", "true").stderr
 
 
 def test_command_group_does_not_suggest_the_top_level_version_option() -> None:
