@@ -35,5 +35,6 @@ def test_user_name_comes_from_the_password_file_then_the_environment_then_the_us
 
     assert user_name("1000", USER="grace") == "ada"
     assert user_name("2000", USER="grace") == "grace"
+    assert user_name("2000", LOGNAME="grace") == "grace"
     assert user_name("-1", USERNAME="grace") == "grace"
     assert user_name("2000") == "2000"
