@@ -87,7 +87,8 @@ class ResourceLocker:
     def unlock(self, lock: ResourceLock | int) -> None:
         """Release a lock, given as an object or by its id.
 
-        Raises ValueError if the lock does not exist, or LockException if another authenticated identity took it.
+        Raises ValueError if the lock does not exist. Raises LockException if another authenticated identity took it,
+        or if it is a tree lock, such as a freeze, which `get_locks()` lists for every resource beneath it.
         """
         self._run(
             resources.release_lock(lock.resource_lock_id if isinstance(lock, ResourceLock) else _number("lock", lock))

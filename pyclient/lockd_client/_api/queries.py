@@ -50,6 +50,9 @@ class _Queries:
     def holders(self, name: str) -> tuple[Holder, ...]:
         """Return the current holders of the lock.
 
+        A tree lock that covers the name, such as a freeze, is listed under that name too, with its prefix in `tree`.
+        Releasing its token ends the whole tree lock.
+
         Args:
             name: The name of the lock.
         """

@@ -56,7 +56,7 @@ class Marker:
         """Frees the marker if it belongs to the given call, whether that was queued or was running."""
         with self.logging_errors("release"), circuit_breaker(self.client, self.name):
             for holder in self.client.holders(self.name):
-                if holder.metadata.get(TASK_ID) != task_id:
+                if holder.tree or holder.metadata.get(TASK_ID) != task_id:
                     continue
                 if held := self.take_over(holder.token, {}):  # A ticket may belong to another identity.
                     held._release()

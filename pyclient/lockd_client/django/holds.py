@@ -108,7 +108,7 @@ def _announce_upgrade(client: LockdClient, scope: Scope, stack: ExitStack) -> No
             marker = client.lock(name, wait=0, reason="upgrading the lock of a transaction").__enter__()
             stack.callback(_release_marker, marker)
         except LockTimeout:
-            if any(holder.name == name for holder in client.get(name).holders):  # Otherwise a tree lock covers it.
+            if any(not holder.tree for holder in client.get(name).holders):
                 raise DeadlockError(
                     f"Two transactions are waiting for each other to make {scope.name!r} exclusive. "
                     "Retry this transaction, or take the exclusive lock first."

@@ -8,12 +8,10 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from typing import Any
 
-import django
 import pytest
 from asgiref.sync import sync_to_async
 from celery import Celery
 from celery.app.trace import trace_task
-from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import BaseCommand, CommandError, call_command
 from django.db import IntegrityError, connection, connections, transaction
@@ -35,6 +33,7 @@ from lockd_client import (
 from lockd_client.celery import UniqueTask
 from lockd_client.distributed_lock.choice import CHOICE
 from lockd_client.django import LockedCommandMixin, atomic_lock, get_async_client, get_client
+from tests.client.frameworks.django_settings import configure_django
 from tests.support.eventually import eventually
 from tests.support.ports import free_port
 
@@ -43,11 +42,7 @@ COMMAND_LOCK = "django/command/test_django"
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessLockd]:
-    if not settings.configured:
-        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path_factory.mktemp("django") / "db")}
-        databases = {"default": database, "archive": database | {"NAME": database["NAME"] + "2"}}
-        settings.configure(INSTALLED_APPS=["lockd_client.django"], DATABASES=databases, LOGGING_CONFIG=None)
-        django.setup()
+    configure_django(tmp_path_factory)
     with InProcessLockd() as server:
         yield server
 
