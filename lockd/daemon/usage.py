@@ -15,7 +15,8 @@ from lockd.serving.metrics.capacity import Usage
 
 MANIFEST_DIVISOR, MANIFEST_BYTES_MAX = 16, 256 * 1024**2
 """LevelDB's manifest grows until the store is opened again, which takes several times its size in memory. It should
-stay below the memory divided by MANIFEST_DIVISOR, and below MANIFEST_BYTES_MAX to keep the start quick.
+stay below the memory divided by MANIFEST_DIVISOR, and below MANIFEST_BYTES_MAX to keep the start quick. The store
+reopens itself long before that, unless it always has readers.
 """
 
 _RESTART = "and restart the nodes one at a time, the fullest last."  # Its clients need room on the others.

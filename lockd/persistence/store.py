@@ -41,6 +41,9 @@ class View(ABC):
 class Store(ABC):
     """An ordered key-value store. Keys must not be empty or begin with a zero byte."""
 
+    will_reopen = False
+    """Whether the next write will also try to reopen the database, which takes as long as several writes."""
+
     @abstractmethod
     def get(self, key: bytes) -> bytes | None:
         """Works like View.get(), on the store as it is at this call. It is also fast if the key is missing."""
@@ -53,9 +56,8 @@ class Store(ABC):
     async def write(self, batch: Mapping[bytes, bytes | None]) -> None:
         """Applies a batch atomically, and returns once it is on disk. A value of None deletes its key.
 
-        An empty batch writes nothing. Await one write before starting the next, because concurrent writes may happen in
-        either order. For a large batch, the blocking part runs through the store's `offload`, if it has one.
-        Cancelling such a write does not stop it.
+        An empty batch writes nothing. Await one write before starting the next. For a large batch, the blocking part
+        runs through the store's `offload`, if it has one. Cancelling such a write does not stop it.
 
         After ValueError (for an invalid key) or StoreClosed, nothing was written. After StoreFailed or StoreCorrupt,
         the batch may or may not be present at the next open, and the store refuses all later writes.

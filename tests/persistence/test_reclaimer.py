@@ -1,5 +1,6 @@
 """Tests that the store frees the disk space of deleted log entries, without harm to its records or its users."""
 
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -8,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from lockd.daemon.node import _storage
-from lockd.persistence import reclaimer
+from lockd.persistence import leveldb, reclaimer
 from lockd.persistence.open_store import open_store
 from lockd.raft.journal import LOG, _log_key
 from tests.support.eventually import TIMEOUT_S, eventually
@@ -27,7 +28,7 @@ class Compactions:
         self.may_run.set()
         self.approximate_size = store._db.approximate_size
         self._store = store
-        store._reclaimer._db = self
+        store._reclaimer.db = self
 
     def compact_range(self, *, start, stop):
         self.has_begun.set()
@@ -148,3 +149,42 @@ async def test_closing_waits_for_the_current_step_and_skips_the_others(store):
         closed.result()
     assert was_open
     assert len(compactions.freed) == 1
+
+
+async def test_each_table_file_written_during_a_compaction_ends_before_the_previous_one(store):
+    """Otherwise LevelDB would extend the compaction by another round for each new file."""
+    compactions = Compactions(store)
+    compactions.may_run.clear()
+    await append(store, range(1, 21))
+    await delete(store, range(1, 11))
+    for index in range(21, 24):
+        await store.write({_log_key(index): b"", b"s/lock": b""})
+        store._db.compact_range(start=b"\x00", stop=b"\x00")  # This writes a table file, and merges none.
+    tables = store._db.get_property(b"leveldb.sstables")
+    compactions.may_run.set()
+
+    last_keys = {int(file): key for file, key in re.findall(rb" (\d+):\d+\[.* \.\. '(.*)' @", tables)}
+    first, second, third = (last_keys[file].decode("unicode_escape") for file in sorted(last_keys)[-3:])
+    assert first > second > third
+
+
+async def test_store_reopens_only_between_compactions_and_reclaims_space_afterwards(store, monkeypatch):
+    compactions = Compactions(store)
+    compactions.may_run.clear()
+    database = store._db
+    await append(store, range(1, 21))
+    await delete(store, range(1, 11))
+    monkeypatch.setattr(leveldb, "REOPEN_BYTES", 0)
+    monkeypatch.setattr(leveldb, "REOPEN_CHECK_BATCHES", 1)
+    await append(store, range(21, 26))
+    await append(store, range(26, 31))
+    compactions.may_run.set()
+    assert not database.closed
+
+    finish_reclaiming(store)
+    await append(store, range(31, 36))
+    await append(store, range(36, 41))
+    assert database.closed
+    await delete(store, range(11, 38))
+    finish_reclaiming(store)
+    assert entries_on_disk(store) == 3
