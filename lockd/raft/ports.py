@@ -19,6 +19,9 @@ class View(Protocol):
 class Store(Protocol):
     """An ordered key-value store. Keys must not begin with a zero byte."""
 
+    will_reopen: bool
+    """Whether the next write will also try to reopen the database, which takes as long as several writes."""
+
     def get(self, key: bytes) -> bytes | None:
         """Returns the value of a key, or None. Any thread may call this."""
 

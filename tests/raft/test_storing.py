@@ -122,3 +122,17 @@ def test_leader_does_not_decode_its_own_entries(monkeypatch: pytest.MonkeyPatch)
     assert len(decoded) == 2 * len(set(decoded)), "only the two followers read an entry"
     states = [list(member.replica.state.all_records()) for member in cluster.members.values()]
     assert states[0] == states[1] == states[2]
+
+
+def test_leader_keeps_its_role_while_its_store_reopens_slowly():
+    cluster = Cluster(3)
+    cluster.do(range(3))
+    leader = cluster.leader
+    term = leader.replica.journal.term
+    leader.disk.will_reopen = True
+    leader.disk.held = True
+    cluster.acquire(3)
+    cluster.run(1.5 * cluster.settings.timing.election_max)
+    leader.disk.held = False
+    cluster.run(0.5)
+    assert cluster.leader.replica.journal.term == term

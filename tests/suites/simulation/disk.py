@@ -20,6 +20,7 @@ class Disk:
         self.just_lost: dict[bytes, bytes] = {}
         """The records that stopped counting at `forgotten_at`. Answers that depend on them may still be in transit."""
         self.forgotten_at = float("-inf")
+        self.will_reopen = False
         self.slowness = 1.0
         self.deadly = 0.0
         """The probability that the process dies just before or just after a batch is written."""

@@ -22,6 +22,7 @@ from lockd.metrics.writes import WriteMetrics
 from lockd.persistence.memory import MemoryStore
 from lockd.raft.errors import Fatal, LinkError, Removed, VotersDropped
 from lockd.raft.journal import _JOINED, Journal, WriteBatch
+from lockd.raft.safeguards import row_count
 from lockd.raft.settings import Preferences, Settings, Timing
 from lockd.raft.snapshot import LoadedSnapshot
 from lockd.server.api import LoggedRpcs
@@ -192,6 +193,7 @@ class SimNode:
         self.replica.referee, self.replica.is_foreign = self.referee, self.is_foreign
         self.replica.is_truce = self.is_truce
         self.replica.is_tainted, self.replica.was_outvoted = TAINTED in self.disk.records, OUTVOTED in self.disk.records
+        self._check_row_count()
         self.replica.set_preferences(Preferences({self.id: rng.randint(0, self.priority_max)}))
         self._answering: dict[str, asyncio.Task[Any]] = {}
         self.admission = Admission(self.replica, Limits(), AccessPolicy(None, lambda: self.replica.state))
@@ -200,6 +202,13 @@ class SimNode:
         self.replica.events.subscribe(on_notices=self._streams.notices.deliver)
         self.process.start(self._run())
         self.network.node_is_up(self)
+
+    def _check_row_count(self) -> None:
+        """Fails on a false alarm at the start, including one that a single node would only log."""
+        written = row_count.load(self.disk, self.replica.journal.state_index)
+        found = self.replica.state.row_count
+        if written not in (None, found) and not self.replica.is_tainted:
+            raise Violation(f"the sound node {self.id} wrote {written} rows, and has started with {found}")
 
     def _new_streams(self) -> Streams:
         limits, refusals = self.admission.limits, Refusals()

@@ -8,6 +8,7 @@ from lockd.machine import commands as c
 from lockd.machine.state import State
 from lockd.machine.tables import Change, RegistryEntry
 from lockd.raft import codec
+from lockd.raft.safeguards import row_count
 
 if TYPE_CHECKING:
     from tests.suites.simulation.node import SimNode, WatchedReplica
@@ -38,8 +39,10 @@ class Taint:
         self._mark(node)
 
     def damage_store(self, node: "SimNode") -> None:
-        """Edits the stored state of a node that is down."""
+        """Edits the stored state of a node that is down. Half the time, no count of rows gives the damage away."""
         node.disk.land(dict([codec.encode_change(Change("registry", STRAY.id, STRAY))]))
+        if len(node.disk.records) % 2:
+            node.disk.land({row_count.KEY: None})
         self._mark(node)
 
     def _mark(self, node: "SimNode") -> None:

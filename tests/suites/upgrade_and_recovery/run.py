@@ -18,6 +18,7 @@ from pathlib import Path
 
 import click
 
+from lockd.raft.safeguards import row_count
 from tests.compatibility.released import NEWEST, unpack_code
 from tests.integration.checks import held_through
 from tests.suites.faults.trial import Trial
@@ -53,12 +54,18 @@ TRUE_ALERTS: Mapping[object, set[str]] = {
 """These procedures may raise alerts. The others, which include all rolling restarts, must raise none."""
 
 
+def check_row_counts(hosts: Hosts) -> None:
+    """Checks that no node has ever started with another number of rows than it wrote."""
+    assert [line for node in hosts.nodes.values() for line in node.log_events(row_count.MISMATCH)] == []
+
+
 def maintain(
     hosts: Hosts, prometheus: Prometheus, contests: list[Contest], steps: Mapping[str, Callable[[Hosts], None]]
 ) -> None:
     """Runs the steps during which no call may fail, no lock may be lost, and no sound node may diverge."""
 
     def check_health() -> None:
+        check_row_counts(hosts)
         hosts.lockd("backup", str(hosts.folder / "step.backup"))  # It makes the nodes compare their state.
         assert [problem for status in hosts.statuses().values() for problem in status.problems] == []
         for contest in contests:
@@ -93,6 +100,7 @@ def recover(hosts: Hosts, contests: list[Contest], processes: ExitStack) -> None
         assert lock.token > last_token
     for contest in contests:
         contest.check_passed_on()
+    check_row_counts(hosts)
     hosts.lockd("doctor")
     click.echo(f"{time.monotonic() - began:.0f} s")
 
