@@ -46,48 +46,54 @@ def postgresql() -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def pgbouncer(server: str) -> Iterator[str]:
-    """Runs PgBouncer in transaction mode in front of a server from postgresql(), and yields the URL through it."""
+def pgbouncer(server: str, port: int = 0) -> Iterator[str]:
+    """Runs PgBouncer in transaction mode in front of a server from postgresql(), and yields the URL through it.
+
+    With a `port`, it also listens on loopback.
+    """
     program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
     assert program, "PgBouncer is not installed (apt-get install pgbouncer)"
+    number = port or 5432  # It is part of the Unix socket's name.
     with tempfile.TemporaryDirectory(prefix="pgbouncer-") as folder:
         Path(folder, "pgbouncer.ini").write_text(
             f"[databases]\n* = host={make_url(server).query['host']} user=lockd\n"
-            f"[pgbouncer]\nunix_socket_dir = {folder}\nlisten_port = 5432\nauth_type = any\n"
+            f"[pgbouncer]\nunix_socket_dir = {folder}\nlisten_port = {number}\nauth_type = any\n"
+            f"listen_addr = {'127.0.0.1' if port else ''}\n"
             "pool_mode = transaction\nserver_round_robin = 1\n"
         )
-        url = str(make_url(server).update_query_dict({"host": folder}))
+        url = str(make_url(server).set(port=number).update_query_dict({"host": folder}))
         command = [*_not_root(folder), program, f"{folder}/pgbouncer.ini"]
-        with _serving(command, folder, f"{folder}/.s.PGSQL.5432", url, signal.SIGKILL):
+        with _serving(command, folder, f"{folder}/.s.PGSQL.{number}", url, signal.SIGKILL):
             yield url
 
 
 @contextlib.contextmanager
-def mariadb(port: int = 0, *options: str) -> Iterator[str]:
+def mariadb(port: int = 0, *options: str, is_unprivileged: bool = False) -> Iterator[str]:
     """Runs a MariaDB server, and yields the SQLAlchemy URL of an empty database.
 
     With a `port`, the server also listens on loopback, where root has no password either. `options` are passed to the
-    server.
+    server. If it `is_unprivileged`, it does not run as root even if the tests do.
     """
     install, server = shutil.which("mariadb-install-db"), shutil.which("mariadbd", path="/usr/sbin:/usr/bin")
     assert install, "MariaDB is not installed (apt-get install mariadb-server)"
     assert server, "MariaDB is not installed (apt-get install mariadb-server)"
     with tempfile.TemporaryDirectory(prefix="mariadb-") as folder:
-        common = ["--no-defaults", f"--datadir={folder}/data", f"--user={pwd.getpwuid(os.getuid()).pw_name}"]
+        as_user = _not_root(folder) if is_unprivileged else []
+        common = ["--no-defaults", f"--datadir={folder}/data", f"--user={Path(folder).owner()}"]
         common.append(f"--tmpdir={folder}")  # A starting server deletes all temporary tables in it, even another's.
         common += MARIADB_FAST
-        _run([install, *common, "--auth-root-authentication-method=normal", "--skip-test-db"], folder)
-        command = [server, *common, f"--socket={folder}/s", f"--pid-file={folder}/pid"]
+        _run([*as_user, install, *common, "--auth-root-authentication-method=normal", "--skip-test-db"], folder)
+        command = [*as_user, server, *common, f"--socket={folder}/s", f"--pid-file={folder}/pid"]
         command += ["--bind-address=127.0.0.1", f"--port={port}"] if port else ["--skip-networking"]
         # Unless TLS is disabled, PyMySQL loads the system's CA certificates for each connection, which takes 40 ms.
         url = f"mysql+pymysql://root@/?unix_socket={folder}/s&ssl_disabled=true"
         with _serving([*command, *options], folder, f"{folder}/s", url):
-            _execute(url, "CREATE DATABASE guarded")  # It gets the server's default character set.
+            _execute(url, "CREATE DATABASE IF NOT EXISTS guarded")  # It gets the server's default character set.
             yield str(make_url(url).set(database="guarded"))
 
 
 def _not_root(folder: str) -> list[str]:
-    """Returns the command prefix that runs PostgreSQL as `nobody` if the tests run as root, which it refuses to be.
+    """Returns the command prefix that runs a server as `nobody` if the tests run as root, which PostgreSQL refuses.
 
     Popen's `user` would make it call fork(), and so run gRPC's fork handlers, which can crash the child.
     """
