@@ -33,6 +33,8 @@ class Proxy:
 
     def __init__(self, to_port: int, *, port: int = 0, host: str = HOST) -> None:
         self.lost_replies = 0
+        self.before_request: Callable[[bytes], None] = lambda _data: None
+        """A function that is called with a client's data before the proxy forwards it."""
         self._to = (host, to_port)
         self._delay_s = 0.0
         self._is_blocked = self._is_refusing = self._drops_replies = False
@@ -137,6 +139,8 @@ class Proxy:
     def _forward(self, connection: _Connection, source: socket.socket, sink: socket.socket) -> None:
         with suppress(OSError):  # One end has gone.
             while data := source.recv(CHUNK_BYTES):
+                if source is connection.client:
+                    self.before_request(data)
                 if source is connection.server:
                     if connection.loses_reply:
                         break

@@ -3,6 +3,7 @@
 import itertools
 import json
 import random
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -10,6 +11,7 @@ from contextlib import closing, contextmanager, suppress
 from functools import cache, partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import psycopg
 import pytest
@@ -427,3 +429,10 @@ def test_start_finds_the_handovers_that_an_earlier_release_has_left_incomplete(j
     with jobs.database.reading() as connection:
         subject = handover.order.subject_of(Address.parse(str(spec["tgt_uri"])))
         assert [id for id, _ in marks.newer_than(connection, older, subject)] == ["newer"]
+
+
+def test_uri_that_names_an_installed_pg8000_uses_psycopg(postgresql: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "pg8000", Mock())
+    uri = create_database(postgresql, "other_driver").replace("+psycopg", "+pg8000")
+    with closing(Database(uri)) as database, database.reading() as connection:
+        assert connection.dialect.driver == "psycopg"
