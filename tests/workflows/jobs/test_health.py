@@ -12,12 +12,15 @@ from sqlalchemy import select
 from lockd.serving.metrics.calls import CallMetrics
 from lockd.workflows.databases import Address
 from lockd.workflows.jobs import Backlog, Database, DatabaseDown, Jobs, Submission, WorkerPool, tables
+from lockd.workflows.jobs.broker import BrokerNotifier
 from lockd.workflows.jobs.claims import Claim
 from lockd.workflows.serving import health as health_module
 from lockd.workflows.serving.callers import NoAuth
 from lockd.workflows.serving.health import ServiceHealth
 from lockd.workflows.serving.job_api import THREADS, JobApi
-from lockd.workflows.steps import Run
+from lockd.workflows.settings import CommonSettings, LockdSettings
+from lockd.workflows.steps import Run, Workflow
+from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.workflows.jobs.empty import empty_database
 
@@ -135,3 +138,18 @@ def test_pool_recovers_when_the_job_that_could_not_start_is_cancelled(
     eventually(lambda: workers.problem)
     local_jobs.cancel("handover", "a")
     eventually(lambda: not workers.problem)
+
+
+def test_service_with_a_broker_is_stuck_while_lockd_is_down(local_jobs: Jobs, cluster: Cluster) -> None:
+    lockd = LockdSettings(endpoints=tuple(cluster.endpoints()))
+    common = CommonSettings(jobs_uri="", broker_uri="memory://", lockd=lockd)
+    notifier = BrokerNotifier(local_jobs, Workflow("handover", ()), common, prepare_report=lambda _job, report: report)
+    local_jobs.submit("handover", Submission({}))
+
+    try:
+        with cluster.paused(1):
+            notifier.start()
+            eventually(lambda: "lockd does not answer" in notifier.problem)
+        eventually(lambda: not notifier.problem)
+    finally:
+        notifier.stop()

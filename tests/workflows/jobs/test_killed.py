@@ -2,6 +2,7 @@
 
 import os
 import signal
+import threading
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -16,6 +17,7 @@ from lockd.workflows.worker_main import workers_of_service
 from lockd_client import LockdClient
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
+from tests.support.proxy import Proxy
 from tests.workflows.jobs.processes import Program
 from tests.workflows.jobs.program import workflow
 from tests.workflows.rabbitmq import MISSING, RabbitMQ, is_installed
@@ -176,3 +178,31 @@ def test_broker_message_makes_a_worker_start_a_job_before_its_next_poll(
             eventually(partial(has_succeeded, local_jobs, f"{number}"))
     assert announcer.problem == ""
     assert announcer.stop()
+
+
+@pytest.mark.needs("RabbitMQ")
+@pytest.mark.skipif(not is_installed(), reason=MISSING)
+@pytest.mark.parametrize("fault", ["silence", "alarm"])
+def test_celery_worker_requeues_its_job_and_exits_while_rabbitmq_does_not_answer(
+    local_jobs: Jobs, settings: dict[str, Any], client: LockdClient, tmp_path: Path, fault: str
+) -> None:
+    connected = threading.Event()
+
+    def notice_first_event(request: bytes) -> None:
+        if b"worker.online" in request:
+            connected.set()
+
+    limit = "disk_free_limit.absolute = 1000000GB" if fault == "alarm" else ""
+    with RabbitMQ(tmp_path / "rabbitmq", limit) as broker, Proxy(broker.port) as proxy:
+        proxy.before_request = notice_first_event
+        with Program(tmp_path, "worker", settings | {"broker_uri": f"amqp://{proxy.endpoint}//"}) as worker:
+            local_jobs.submit("handover", Submission({"stays": True}, id="a"))
+            eventually(lambda: local_jobs.get("handover", "a").memory)
+            eventually(connected.is_set)
+            if fault == "silence":
+                proxy.drop_replies()
+            assert worker.end(signal.SIGTERM) == 0
+
+    assert "exiting without waiting for RabbitMQ" in worker.log.read_text()
+    assert local_jobs.get("handover", "a").state is State.QUEUED
+    assert not list(client.list())

@@ -17,8 +17,9 @@ from lockd.workflows.jobs.broker import BrokerNotifier
 from lockd.workflows.jobs.claims import Claim, NewReport
 from lockd.workflows.reports import Reports
 from lockd.workflows.reports.formats import for_amqp, for_mail
-from lockd.workflows.settings import CommonSettings
+from lockd.workflows.settings import CommonSettings, LockdSettings
 from lockd.workflows.steps import Workflow
+from lockd_client import LockdClient
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 from tests.workflows.rabbitmq import MISSING, RabbitMQ, is_installed
@@ -150,7 +151,7 @@ def test_job_reports_are_published_to_an_existing_rabbitmq_exchange_of_another_t
 
 @pytest.mark.needs("RabbitMQ")
 def test_announcing_jobs_to_workers_recovers_after_rabbitmq_rejects_a_message(
-    database: Database, broker: RabbitMQ, monkeypatch: pytest.MonkeyPatch
+    database: Database, broker: RabbitMQ, lockd_client: LockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     accepts = threading.Event()
 
@@ -160,7 +161,8 @@ def test_announcing_jobs_to_workers_recovers_after_rabbitmq_rejects_a_message(
 
     monkeypatch.setattr(Celery, "send_task", send_task)
     jobs = Jobs(database)
-    common = CommonSettings(jobs_uri="", broker_uri=broker.url)
+    lockd = LockdSettings(endpoints=tuple(lockd_client.endpoints))
+    common = CommonSettings(jobs_uri="", broker_uri=broker.url, lockd=lockd)
     announcer = BrokerNotifier(jobs, Workflow("handover", ()), common, prepare_report=lambda _job, report: report)
     announcer.start()
     jobs.submit("handover", Submission(SPEC))
