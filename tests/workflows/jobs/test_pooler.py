@@ -26,8 +26,12 @@ def start_and_reconnect(uri):
 
 
 def test_loss_of_the_server_before_any_request_raises_only_database_down(postgresql):
-    def count_request(_request):
+    requests = 0
+
+    def count_request(request):
         nonlocal requests
+        if request.startswith(b"X"):  # Terminate gets no reply, so it may arrive during the next round.
+            return
         requests += 1
         if requests == fatal_request:
             end_sessions(postgresql)
