@@ -1,5 +1,6 @@
 import re
 import tomllib
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -8,10 +9,23 @@ from packaging.requirements import Requirement
 import lockd
 from tests.compatibility.released import NoHistory, releases, unpack
 from tests.conventions.sources import ROOT
+from tests.docs.runbooks.transcripts import CURRENT_BUILD
+
+CHANGELOG = (ROOT / "CHANGELOG.md").read_text()
+LISTED_RELEASES = re.findall(r"^\| ([\d.]+) \| `(\w+)` \|$", CHANGELOG, re.MULTILINE)
 
 
 def project(path: str) -> Any:
     return tomllib.loads((ROOT / path).read_text())["project"]
+
+
+def version_at(commit: str, folder: Path) -> Any:
+    """Returns the version that a commit installs. It skips the test if git lacks that commit."""
+    try:
+        unpack(commit, folder, "pyproject.toml")
+    except NoHistory as error:
+        pytest.skip(str(error))
+    return tomllib.loads((folder / "pyproject.toml").read_text())["project"]["version"]
 
 
 def test_both_distributions_and_the_module_have_one_version():
@@ -31,18 +45,32 @@ def test_lockd_declares_the_dependencies_and_entry_points_of_its_bundled_client(
 
 
 def test_the_changelog_has_a_section_for_this_version():
-    assert f"## [{lockd.__version__}]" in (ROOT / "CHANGELOG.md").read_text()
+    assert f"## [{lockd.__version__}]" in CHANGELOG
+
+
+def test_table_of_releases_starts_with_this_version_or_the_previous_one():
+    """A commit cannot contain its own ID, so this version gets its row only in the commit after its release."""
+    sections = re.findall(r"^## \[([\d.]+)\]", CHANGELOG, re.MULTILINE)
+    version, _ = LISTED_RELEASES[0]
+    assert version in sections[:2]
+
+
+@pytest.mark.external
+@pytest.mark.parametrize(("version", "commit"), LISTED_RELEASES)
+def test_commit_in_the_table_of_releases_installs_its_version(version, commit, tmp_path):
+    assert version_at(commit, tmp_path) == version
+
+
+def test_manual_shows_no_commit_beside_this_version():
+    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
+    assert [page for page in pages if CURRENT_BUILD.search(page.read_text())] == []
 
 
 @pytest.mark.external
 @pytest.mark.parametrize("commit", releases())
 def test_version_differs_from_every_released_version(commit, tmp_path):
     """`pip install -U git+URL` changes nothing where the installed version has the same number."""
-    try:
-        unpack(commit, tmp_path, "pyproject.toml")
-    except NoHistory as error:
-        pytest.skip(str(error))
-    released = tomllib.loads((tmp_path / "pyproject.toml").read_text())["project"]["version"]
+    released = version_at(commit, tmp_path)
     assert lockd.__version__ != released, "raise the version in both pyproject.toml and in lockd/__init__.py"
 
 

@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+import lockd
 from tests.docs.runbooks.machines import OPERATOR, Machines
 from tests.support.eventually import eventually
 
@@ -16,13 +17,16 @@ COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
 READ_ONLY = re.compile(r"\blockd (status|doctor|list|member list|grace --cluster)\b")
 """These commands are repeated until the cluster has settled in the state that the page shows."""
 
+CURRENT_BUILD = re.compile(rf"({re.escape(lockd.__version__)} +(?:\(commit )?)[0-9a-f]{{8}}(-dirty)?\b")
+"""The manual omits the commit after the current version, because the release will have a later one."""
+
 REWRITE_TRIES = 3
 
 CHANGING = {
     r"\s+": " ",
     r"(answer: db\d:2080:) .*? Check": r"\1 REASON Check",  # gRPC has several ways to say that a host is silent.
     r"(lockd: db\d:2080:) .*? cluster": r"\1 REASON cluster",
-    r"\b\d+\.\d+\.\d+ [0-9a-f]{8}(-dirty)?\b": "BUILD",
+    r"\b\d+\.\d+\.\d+ ([0-9a-f]{8}(-dirty)?\b|…)": "BUILD",
     r"\b\d+\.\d+\.\d+\b": "VERSION",
     r"\b[0-9a-f]{16}\b": "CLUSTER",
     r"\b(leader|follower) \d \d+ \d+ ": "ROLE ",
@@ -85,6 +89,7 @@ class Page:
                     f"$ {command}\n{self._path.name} shows:\n{shown}\nThe command printed:\n{printed}\n"
                     "If that is right, run: python -m tests.docs.runbooks.run --rewrite"
                 )
+                printed = CURRENT_BUILD.sub(r"\1…", printed)
             yield f"$ {command}\n{printed}"
 
     def _output(self, command: str, shown: str, host: str) -> str:

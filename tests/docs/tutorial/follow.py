@@ -44,7 +44,7 @@ CHANGING = {
     r"node \d is the leader": "node N is the leader",
     r"\bcluster [0-9a-f]{16}: ": "",
     r"token \d+": "token N",
-    r"^lockd [\d.]+( \(commit \w{8}(-dirty)?\))?$": "lockd VERSION",
+    r"^lockd [\d.]+( \(commit (\w{8}(-dirty)?|…)\))?$": "lockd VERSION",
     r"@web1:\d+": "@web1",
     r" {2,}": "  ",
 }
