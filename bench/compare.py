@@ -95,7 +95,8 @@ def rates(rows: Rows, services: Sequence[Service], tasks: Sequence[int]) -> str:
         lines.append([title, *(with_range(rows[title, count].rates) for count in tasks)])
         if title != etcd:
             ratios = (rows[title, count].ratios_to(rows[etcd, count]) for count in tasks)
-            lines.append(["× etcd", *(with_range(each, digits=2) if each else "" for each in ratios)])
+            label = "× etcd with a client each" if "one client" in title else "× etcd"
+            lines.append([label, *(with_range(each, digits=2) if each else "" for each in ratios)])
     return table(["tasks", *map(str, tasks)], lines)
 
 
