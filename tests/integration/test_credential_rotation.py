@@ -21,7 +21,6 @@ from tests.cli.command import run
 from tests.support.cluster import Cluster, new_secret, running
 from tests.support.eventually import eventually
 from tests.support.load import Load
-from tests.support.tiers import mostly_long
 from tests.support.workloads import mixed
 
 pytestmark = pytest.mark.slow
@@ -151,7 +150,7 @@ class LeftBehind:
         self._channel.close()
 
 
-@pytest.mark.parametrize("client_certificates", mostly_long(["required", "none"]))
+@pytest.mark.parametrize("client_certificates", ["none", "required"])
 def test_no_call_fails_while_certificates_and_cas_are_rotated(tmp_path: Path, client_certificates: str) -> None:
     asks = client_certificates == "required"
     with rotation(tmp_path, client_certificates) as rotating:

@@ -339,3 +339,16 @@ def test_fingerprint_refuses_a_row_that_is_too_large_for_the_server_to_checksum(
                 fingerprint_of(source)
         finally:
             execute("SET GLOBAL max_allowed_packet = DEFAULT")
+
+
+@pytest.mark.parametrize("engine", ["MyISAM", "Aria"])
+def test_copy_of_a_large_table_has_its_indexes_enabled(mariadb, new_name, target, engine):
+    """The indexes are disabled while the rows are loaded, and a fingerprint does not show that."""
+    script = f"CREATE TABLE exon (KEY position (seq)) ENGINE={engine} SELECT seq FROM seq_0_to_{mysql_rows.SMALL_ROWS};"
+    source = create(mariadb.with_name(new_name()), script)
+    copy(source, target, TOKEN)
+    replace(target, TOKEN)
+
+    with open_session(target) as execute:
+        (index,) = execute("SHOW INDEX FROM exon")
+    assert "disabled" not in index
