@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from lockd_client import ClientClosed, SessionLost, State, Unavailable, now
-from lockd_client._holds.session_state import ManagedSessions, SessionState, cancel_waits
+from lockd_client._holds.session_state import MANY_TTLS, ManagedSessions, SessionState, cancel_waits
 from tests.client.holds.steps import NOT_RENEWED, TTL, Steps, describe, grant, opened, play
 
 
@@ -75,6 +75,22 @@ def test_threads_that_open_a_managed_session_at_once_share_the_first_and_close_t
     assert play(sessions.get(TTL)) is first
     driver.pass_time(11)
     assert driver.background == ["CloseSession 2", "KeepAlive 1"]
+
+
+def test_client_warns_once_when_its_reentrant_locks_have_used_many_ttls(driver, caplog):
+    sessions = ManagedSessions(driver)
+    for count in range(1, 2 * MANY_TTLS + 1):
+        play(sessions.get(TTL + count), opened(count))
+        assert caplog.text.count("different TTLs") == (0 if count < MANY_TTLS else 1)
+
+
+def test_replacing_an_expired_session_does_not_count_as_another_ttl(driver, caplog):
+    sessions = ManagedSessions(driver)
+    for count in range(1, MANY_TTLS):
+        play(sessions.get(TTL + count), opened(count))
+    driver.pass_time(2 * TTL)
+    assert play(sessions.get(TTL + 1), opened(MANY_TTLS)).id == MANY_TTLS
+    assert "different TTLs" not in caplog.text
 
 
 @pytest.mark.parametrize(("holds", "elapsed", "is_closed"), [(0, 0, True), (1, 0, False), (0, TTL + 1, False)])
