@@ -146,7 +146,6 @@ class Call:
             auth_context=dict,
             time_remaining=lambda: None,
             set_trailing_metadata=lambda _: None,
-            add_done_callback=self._call_when_sent,
             read=self._read_request,
             write=self._write_response,
         )
@@ -157,9 +156,7 @@ class Call:
             await self._handler.stream_stream(None, self._context)
         else:
             await self._write_response(await self._handler.unary_unary(await self._read_request(), self._context))
-
-    def _call_when_sent(self, callback: Callable[[object], None]) -> None:
-        self._task.add_done_callback(lambda task: asyncio.get_running_loop().call_later(HOP_S, callback, task))
+            await asyncio.sleep(HOP_S)  # As in gRPC, the task ends once the response has been sent.
 
     async def _read_request(self) -> Any:
         return self._handler.request_deserializer(await self._requests.get())

@@ -79,8 +79,9 @@ COLLECTOR_THRESHOLDS = (10_000, 10, 1_000)
 
 A full collection visits every row of the state, which takes about 240 ms for 100,000 locks. By default one runs
 whenever the number of objects has grown by a quarter. Rows are never part of a cycle, so reference counting frees them
-at once. The cycles that calls and connections leave behind are found in the two young generations (up to 100,000
-objects, about 40 ms). With these values, a full collection runs after 100 million net allocations.
+at once. Short-lived cycles are found in the two young generations (up to 100,000 objects, about 40 ms). A full
+collection runs only after 100 million net allocations, so a connection or a call must leave no cycle behind when it
+ends (tests/daemon/test_memory.py).
 """
 
 EXIT_OK, EXIT_DATA, EXIT_UNAVAILABLE, EXIT_SOFTWARE, EXIT_IO, EXIT_CONFIG = 0, 65, 69, 70, 74, 78

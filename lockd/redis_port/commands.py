@@ -34,7 +34,7 @@ from lockd.redis_port.resp import ARGUMENTS_MAX, NO_REPLY, Reply
 from lockd.redis_port.scans import Scans
 from lockd.redis_port.sentinel import Sentinel
 from lockd.redis_port.session import Deferred, Session
-from lockd.serving.errors import LIMIT_PAUSE_S, THROTTLED, Reason, Refused
+from lockd.serving.errors import LIMIT_PAUSE_S, THROTTLED, Reason, Refused, drop_traceback
 from lockd.serving.identity import Authenticator
 from lockd.serving.limits.shared import SharedLimits
 from lockd.serving.metrics.calls import LEFT, NOT_DONE, OK, CallMetrics
@@ -147,13 +147,15 @@ class Commands:
     def failed(self, session: Session, name: bytes, error: Exception) -> Reply:
         """Counts and logs an error, and returns the reply for it. It ends the session if this node is at fault."""
         label = self._labels.get(name, OTHER)
+        if not isinstance(error, RedisError | Refused):
+            log.error("Redis command failed", method=label, exc_info=error)
+            error = Refused(Reason.INTERNAL)
+        drop_traceback(error)
+
         if isinstance(error, RedisError):
             self._calls.count(label, Reason.INVALID_ARGUMENT.name)
             reply = error
         else:
-            if not isinstance(error, Refused):
-                log.error("Redis command failed", method=label, exc_info=error)
-                error = Refused(Reason.INTERNAL)
             self._calls.count(label, error.reason.name)
             self._refusals.record(error, session.peer, session.caller.identity if session.caller else "")
             reply = from_refusal(error)

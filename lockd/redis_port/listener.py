@@ -81,12 +81,11 @@ class RedisListener:
         self._watch_cluster()
 
     def _create_connection(self, release: Callable[[], None]) -> Connection:
-        def on_closed() -> None:
+        def on_closed(connection: Connection) -> None:
             self.connections.discard(connection)
             release()
 
-        connection = Connection(next(self._ids), self.commands, self.connections.add, on_closed)
-        return connection
+        return Connection(next(self._ids), self.commands, self.connections.add, on_closed)
 
     def _check_periodically(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._check_periodically)

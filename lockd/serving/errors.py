@@ -56,3 +56,14 @@ class Refused(Exception):
         """
         super().__init__(message or reason.value)
         self.reason, self.limit = reason, limit
+
+
+def drop_traceback(error: BaseException | None) -> None:
+    """Removes the tracebacks of an error that has been handled, and of the errors that led to it.
+
+    An error that is stored, as in a future, forms a reference cycle with the frames that it has passed through. That
+    would keep its call and its connection in memory until the next full collection, which can be weeks away.
+    """
+    while error is not None:
+        error.__traceback__ = None
+        error = error.__context__

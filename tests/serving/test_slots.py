@@ -55,6 +55,14 @@ def test_anonymous_connection_quota_counts_only_its_own_open_client_sessions():
     assert len(counts._sessions) <= per_caller.CONNECTIONS_MIN + 1
 
 
+def test_closed_sessions_of_a_long_lived_anonymous_connection_are_forgotten():
+    counts = AnonymousUsage()
+    for session in range(3 * per_caller.CONNECTIONS_MIN):
+        counts.opened("a", session, alive={0, session})
+    assert len(counts._sessions["a"]) <= per_caller.CONNECTIONS_MIN + 1
+    assert counts.sessions("a", alive={0}) == 1
+
+
 def test_old_requests_stop_counting_towards_an_unauthenticated_connections_quota(monkeypatch: pytest.MonkeyPatch):
     now = 1000.0
     monkeypatch.setattr(per_caller, "monotonic", lambda: now)

@@ -77,6 +77,9 @@ class FramedConnection(asyncio.Protocol, ABC):
         except LinkError as error:
             self._refuse(error)
 
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._next = lambda _: None  # A bound method would keep this connection in a reference cycle.
+
     def send(self, data: bytes) -> None:
         """Writes a frame to the socket immediately, because the caller may block the event loop on a disk write next.
 

@@ -71,6 +71,7 @@ class InboundConnection(FramedConnection):
         self.end()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        super().connection_lost(exc)
         if isinstance(exc, LinkError) and not self.ended:
             self._log_close(str(exc))
         self.ended = True
@@ -81,6 +82,7 @@ class InboundConnection(FramedConnection):
             self.previous.end()
         if self._serving is not None:
             self._serving.cancel()
+            self._serving = None  # A cancelled task keeps its frames, which refer to this connection.
         self._acceptor.remove(self)
         self.closed.set_result(None)
 

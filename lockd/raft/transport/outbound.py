@@ -133,6 +133,7 @@ class OutboundConnection(FramedConnection):
         self.fail("closed by peer")
 
     def connection_lost(self, exc: Exception | None) -> None:
+        super().connection_lost(exc)
         self.open = False
         self.is_untrusted = self.is_untrusted or isinstance(exc, UntrustedCertificateError)
         self.has_timed_out = isinstance(exc, TimeoutError)

@@ -79,9 +79,10 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._closing = True
-        self._tls = None  # frees it now, because a reference cycle keeps this object alive
+        self._tls = None
         self._pending_writes.clear()
         self._above.connection_lost(self._failure or exc)
+        self._above = asyncio.Protocol()  # This breaks the reference cycle with the upper protocol.
 
     def pause_writing(self) -> None:
         self._above.pause_writing()

@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 from starlette.datastructures import Headers
 from starlette.types import Receive, Scope, Send
 
-from lockd.serving.errors import Reason, Refused
+from lockd.serving.errors import Reason, Refused, drop_traceback
 from lockd.serving.http import messages, problems, requests
 from lockd.serving.http.calls import HttpContext, fields_of_path, query
 from lockd.serving.http.problems import Problem
@@ -62,6 +62,8 @@ class StreamEndpoint:
                 finally:
                     keep_alive.cancel()
                 await events.close()
+            except TimeoutError as error:  # The client has stopped reading.
+                drop_traceback(error)
             except (Refused, Problem) as error:
                 if events.has_started:
                     await events.fail(error)
@@ -106,6 +108,7 @@ class _EventStream:
         """Ends the stream with a `problem` event. It has no ID, so a client that reconnects resumes after the last
         message.
         """
+        drop_traceback(error)
         problem = json.loads(bytes(problems.to_response(error).body))
         await self._write(f"event: problem\ndata: {json.dumps(problem)}\n\n")
         await self.close()
