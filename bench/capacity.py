@@ -8,6 +8,10 @@ frozen    the locks that are kept when three leaders freeze in a row, and the CP
 waiting   the CPU time of waiting clients beside idle ones, and the places that they keep when a node freezes (75 s)
 breaks    how long `lockd break` takes to stop a job beside idle clients, also after failovers (100 s)
 single    the throughput of single gRPC calls, beside etcd (30 s)
+
+One more part runs only if you name it:
+
+endurance  the memory, descriptors and disk use of nodes with mixed traffic and short connections (40 minutes)
 """
 
 import argparse
@@ -27,6 +31,7 @@ import uvloop
 
 from bench import harness
 from bench.compare import rates
+from bench.endurance import endurance
 from bench.etcd import Etcd
 from bench.farm import AWAITED, Farm, Plan, cpu_limit, etcd_holder, lockd_holder, lockd_waiter, running_farm
 from bench.figures import table, with_range
@@ -374,11 +379,14 @@ def single(folder: Path, options: Options) -> str:
 
 
 PARTS = {"idle": idle, "failover": failover, "frozen": frozen, "waiting": waiting, "breaks": breaks, "single": single}
+ALL_PARTS = {**PARTS, "endurance": endurance}
 
 
 def main() -> int:
     parser = harness.parser(__doc__)
-    parser.add_argument("--part", choices=PARTS, action="append", help="may be given more than once; default: all")
+    parser.add_argument(
+        "--part", choices=ALL_PARTS, action="append", help="may be given more than once; default: all but endurance"
+    )
     parser.add_argument(
         "--clients", type=harness.count, help="default: 4000 for failover, 1000 for waiting, otherwise 2000"
     )
@@ -391,16 +399,17 @@ def main() -> int:
     parser.add_argument("--client-cores", type=float, help="limit the CPU of all clients during the failovers")
     parser.add_argument("--ttl", type=harness.count, default=30, help="in seconds; default: 30")
     parser.add_argument("--rounds", type=harness.count, default=3, help="default: 3")
+    parser.add_argument("--minutes", type=harness.seconds, default=40, help="the length of endurance; default: 40")
     options = parser.parse_args()
     if options.ttl < 2:
         parser.error("--ttl must be at least 2")
     parts = options.part or list(PARTS)
-    if set(parts) - {"failover", "frozen", "waiting", "breaks"}:
+    if set(parts) & {"idle", "single"}:
         harness.require("etcd")
     for part in parts:
         print(f"{part}:")
         with harness.workspace(options.folder) as folder:
-            print(PARTS[part](folder, options), flush=True)
+            print(ALL_PARTS[part](folder, options), flush=True)
     return 0
 
 
