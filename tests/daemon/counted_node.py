@@ -8,7 +8,7 @@ from collections import Counter
 
 import h11
 import structlog
-from grpc._cython import cygrpc
+from grpc._cython import cygrpc  # type: ignore[attr-defined]  # the stubs leave it out
 
 from lockd.access.admission import Pending
 from lockd.cli import main

@@ -54,6 +54,10 @@ class FrameDecoder:
         self._missing = end - len(data)
 
 
+def ignore_frame(frame: bytes) -> None:
+    """Stands in as the handler of a connection without a socket, where a bound method would leave a reference cycle."""
+
+
 class FramedConnection(asyncio.Protocol, ABC):
     """The base class of connections that send and receive frames."""
 
@@ -78,7 +82,7 @@ class FramedConnection(asyncio.Protocol, ABC):
             self._refuse(error)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._next = lambda _: None  # A bound method would keep this connection in a reference cycle.
+        self._next = ignore_frame
 
     def send(self, data: bytes) -> None:
         """Writes a frame to the socket immediately, because the caller may block the event loop on a disk write next.

@@ -11,7 +11,7 @@ from typing import Any, cast
 
 from lockd.raft.errors import LinkError
 from lockd.raft.transport.context import Address, LinkContext, LinkLimits, describe, report_failure, tune
-from lockd.raft.transport.frames import FramedConnection, Outbound, framed
+from lockd.raft.transport.frames import FramedConnection, Outbound, framed, ignore_frame
 from lockd.raft.transport.handshake import RAFT, RAFT_NEXT, SECRET_REMOVED, DiallerHandshake, DuplicateError
 from lockd.raft.transport.tls import Security, UntrustedCertificateError
 from lockd.raft.transport.tls_stream import TlsStream, mark_authenticated, require_certificate_of
@@ -32,13 +32,16 @@ async def dial(context: LinkContext, addresses: list[Address]) -> socket.socket:
     Raises ConnectionRefusedError only if every address refused the connection, and another OSError otherwise.
     """
     failed: list[OSError] = []
-    for numeric, port in addresses:
-        try:
-            async with asyncio.timeout(context.limits.handshake_s / len(addresses)):
-                return await _dial_numeric(numeric, port)
-        except OSError as error:
-            failed.append(error)
-    raise next((error for error in failed if not isinstance(error, ConnectionRefusedError)), failed[0])
+    try:
+        for numeric, port in addresses:
+            try:
+                async with asyncio.timeout(context.limits.handshake_s / len(addresses)):
+                    return await _dial_numeric(numeric, port)
+            except OSError as error:
+                failed.append(error)
+        raise next((error for error in failed if not isinstance(error, ConnectionRefusedError)), failed[0])
+    finally:
+        failed.clear()  # The errors' tracebacks would form a reference cycle with this frame.
 
 
 async def _dial_numeric(host: str, port: int) -> socket.socket:
@@ -93,7 +96,7 @@ class OutboundConnection(FramedConnection):
     """Handles one outgoing Raft connection. After the Welcome, the peer may only send a request to reconnect."""
 
     def __init__(self, context: LinkContext, peer: int, purpose: str = RAFT) -> None:
-        super().__init__(context.limits, self._on_challenge)
+        super().__init__(context.limits, ignore_frame)
         self._context, self._peer = context, peer
         self._handshake = DiallerHandshake(
             me=context.me,
@@ -128,6 +131,7 @@ class OutboundConnection(FramedConnection):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        self._next = self._on_challenge
 
     def eof_received(self) -> None:
         self.fail("closed by peer")
@@ -277,6 +281,7 @@ class Dialler:
                 lived_s = loop.time() - began
                 self._context.timeouts[self._peer].note_loss(lived_s, has_timed_out=last.has_timed_out)
                 pause_s = self._backoff.after_loss(lived_s)
+                del connection, last  # They would stay in memory for as long as the peer is away.
             await asyncio.sleep(pause_s)
 
     async def _connect(self, purpose: str = RAFT) -> OutboundConnection:
