@@ -297,7 +297,7 @@ def _revoked_calls(visitor: Visitor) -> None:
             _expect(events, b"data:")
             with _long_calls(visitor, contest, secret) as (wait, stream, watch):
                 access.RevokeToken(pb.RevokeTokenRequest(token_id=token_id))
-                assert wait.exception()
+                assert wait.exception() or wait.result().outcome == pb.CANCELLED  # The leader may cancel it first.
                 for call in stream, watch:
                     with suppress(grpc.RpcError):
                         list(call)
