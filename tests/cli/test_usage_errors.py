@@ -45,8 +45,15 @@ def test_mistyped_command_gets_a_suggestion(typed: tuple[str, ...], meant: str) 
     assert refused.stderr.splitlines()[1:3] == ["Did you mean this?", f"  {meant}"]
 
 
-def test_run_does_not_suggest_its_close_option_for_json() -> None:
-    assert "-o json" not in run(None, "run", "x", "--json", "--", "true").stderr
+def test_command_without_json_output_suggests_no_other_option_for_json() -> None:
+    assert "Did you mean" not in run(None, "run", "x", "--json", "--", "true").stderr
+
+
+@pytest.mark.parametrize("typed", ["member remove --node 2", "lock --name x", "list --prefix db/"])
+def test_argument_that_is_typed_as_an_option_gets_an_example(typed: str) -> None:
+    refused = run(None, *typed.split())
+    assert refused.exit_code == 64
+    assert refused.stderr.splitlines()[1] == "For example:"
 
 
 def test_command_group_does_not_suggest_the_top_level_version_option() -> None:
