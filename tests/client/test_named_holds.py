@@ -9,9 +9,11 @@ from datetime import timedelta
 import grpc
 import pytest
 
-from lockd_client import AsyncLockdClient, CallFailed, InvalidArgument, LockdClient
+from lockd_client import AsyncLockdClient, CallFailed, InvalidArgument, LockdClient, OutcomeUnknown
 from lockd_client._api import named_holds
 from tests.client.fake_node import Fail, FakeNode
+from tests.client.modes.faults import Faults
+from tests.support.eventually import async_eventually
 
 KEPT = 3
 
@@ -210,3 +212,22 @@ async def test_invalid_ttl_or_name_is_refused_and_locks_nothing(ours):
     with pytest.raises(InvalidArgument, match="name must be a str"):
         await ours.Unlock(["a"])
     assert await ours.List() == []
+
+
+async def test_cancelled_lock_with_a_ttl_leaves_the_lock_free(lockd_server, other):
+    client = lockd_server.async_client()
+    faults = Faults(client)
+    faults.withholding.add("lock")
+    locking = asyncio.create_task(client.Lock("a", ttl=3600))
+    await async_eventually(lambda: faults.responses("lock"))
+    locking.cancel()
+    await async_eventually(lambda: not other.is_locked("a"))
+
+
+async def test_lock_with_a_ttl_whose_outcome_is_unknown_leaves_the_lock_free(ours, other):
+    faults = Faults(ours.client)
+    faults.failing.add("lock")
+    with pytest.raises(OutcomeUnknown):
+        await ours.Lock("a", ttl=3600)
+    assert faults.responses("lock")[0].acquired
+    await async_eventually(lambda: not other.is_locked("a"))
