@@ -24,6 +24,7 @@ from unittest.mock import MagicMock, patch
 
 import grpc
 
+from bench.fork_support import without_fork_support
 from bench.virtual_time import VirtualLoop
 from lockd.config import Compaction, Config, Limits, NodeAddress, Timing
 from lockd.daemon.node import Node
@@ -321,6 +322,7 @@ async def count(shape: Shape) -> dict[str, dict[str, float]]:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lockd-bench-")))
         cluster = Cluster(stack, folder, shape.nodes)
+        stack.enter_context(without_fork_support())
         stack.enter_context(patch.object(grpc.aio, "insecure_channel", partial(Channel, cluster)))
         stack.enter_context(patch.object(grpc, "insecure_channel", MagicMock()))
         leader = await cluster.leader()

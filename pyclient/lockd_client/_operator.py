@@ -33,7 +33,7 @@ def backup(client: LockdClient, endpoint: str = "", timeout: float | None = None
         with transport.channel_to(target) as (pooled, version, metadata):
             call = None
             try:
-                with defer_signals:  # A channel can never be closed if the start of a call was interrupted.
+                with transport.inside_grpc():  # A channel can never be closed if the start of a call was interrupted.
                     call = pooled.channel.unary_stream(
                         methods.BACKUP.path,
                         request_serializer=methods.BACKUP.request.SerializeToString,
@@ -53,7 +53,7 @@ def backup(client: LockdClient, endpoint: str = "", timeout: float | None = None
                 failure = channels.closed(target)
             finally:
                 if call is not None:
-                    with defer_signals:
+                    with transport.inside_grpc(is_brief=True):
                         call.cancel()
             failure = transport.classify(pooled, version, failure)
         if has_begun:

@@ -26,6 +26,7 @@ def test_limit_on_concurrent_connection_attempts_applies_per_endpoint():
 
 
 @pytest.mark.anyio
+@pytest.mark.usefixtures("on_grpc_aio")
 async def test_many_async_clients_on_an_overloaded_event_loop_all_manage_to_connect(monkeypatch):
     monkeypatch.setattr(Engine, "is_lagging", True)
     monkeypatch.setattr(Engine, "note_lag", lambda *_: None)

@@ -45,6 +45,7 @@ def test_grpc_works_in_a_child_forked_right_after_the_last_client_was_freed(node
     assert run(script, node).strip() == "7"
 
 
+@pytest.mark.usefixtures("on_grpc_aio")
 def test_grpc_aio_has_a_recognizable_polling_thread_until_its_objects_are_collected(node: FakeNode) -> None:
     script = """
         import asyncio, gc

@@ -64,6 +64,7 @@ def test_failed_grpc_calls_are_freed_after_the_client_closes(uncollected: None) 
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("on_grpc_aio")
 def test_an_asyncio_stream_that_was_closed_is_freed(uncollected: None) -> None:
     """Its connection stays open for as long as the call object exists."""
 
@@ -89,7 +90,7 @@ def test_asyncio_watch_that_has_ended_is_freed(uncollected: None, is_cancelled: 
     """Otherwise its connection stays open until the node closes it as idle, which gRPC reports on stderr."""
 
     def watches() -> set[int]:
-        return {id(each) for each in gc.get_objects() if issubclass(type(each), grpc.aio.UnaryStreamCall)}
+        return {id(each) for each in gc.get_objects() if issubclass(type(each), (grpc.aio.UnaryStreamCall, grpc.Call))}
 
     async def follow(client: AsyncLockdClient, has_event: asyncio.Event) -> None:
         async for _ in client.watch(from_revision=1):
@@ -98,8 +99,9 @@ def test_asyncio_watch_that_has_ended_is_freed(uncollected: None, is_cancelled: 
                 return
 
     async def main() -> None:
-        before, has_event = watches(), asyncio.Event()
         async with AsyncLockdClient(port=node.port) as client:
+            await client.status()
+            before, has_event = watches(), asyncio.Event()
             task = asyncio.create_task(follow(client, has_event))
             await has_event.wait()
             task.cancel()

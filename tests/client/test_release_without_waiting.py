@@ -52,6 +52,7 @@ async def test_block_with_the_option_ends_before_the_node_responds(node, async_c
     assert not await async_client.is_locked("a")
 
 
+@pytest.mark.usefixtures("on_grpc_aio")
 async def test_release_shares_a_message_with_the_next_request(node, async_client):
     for _ in range(3):
         async with async_client.lock("a", wait=0, wait_for_release=False):

@@ -149,9 +149,11 @@ def test_asyncio_client_rotates_credentials_without_a_failed_call(
             node.break_streams(UNAUTHENTICATED, "UNAUTHENTICATED", TOKEN)
             replace(authority.ca, authority.ca.read_bytes() * 2)
             await seen(lambda: len(set(node.peers_of_streams)) == 2)
-            connections = client._transport._connections
-            assert connections is not None
-            await seen(lambda: not connections.channels._retired)
+            threads, connections = client._transport.threads, client._transport._connections
+            if connections is not None:
+                await seen(lambda: not connections.channels._retired)
+            else:
+                await seen(lambda: threads is not None and not threads._channels._retired)
             before = done
             await seen(lambda: done > before + 20)
             node.break_streams(reason="RECONNECT")

@@ -1,5 +1,7 @@
 """Stops grpc.aio before a fork if no event loop needs it, so that the child can use gRPC.
 
+The client uses grpc.aio only if gRPC's fork support is off.
+
 grpc.aio has a polling thread, which runs until its last channel and call are freed. That thread is always inside gRPC,
 so gRPC skips its own fork handlers, and the child crashes or hangs in its first call (tested with grpcio 1.86.1).
 """
@@ -44,8 +46,9 @@ class _Forks:
     def in_child(self) -> None:
         if self._was_polling:
             forks.disable_grpc(
-                "This process was forked while an event loop was using gRPC, so gRPC does not work here. Fork after "
-                "asyncio.run() has returned, or use multiprocessing's 'spawn' or 'forkserver' start method."
+                "This process was forked while an event loop was using gRPC without fork support, so gRPC does not "
+                "work here. Set GRPC_ENABLE_FORK_SUPPORT=1, or use multiprocessing's 'spawn' or 'forkserver' start "
+                "method."
             )
         elif self._was_polling is None and self._idle_channel is not None:
             forks.disable_grpc(

@@ -14,7 +14,12 @@ _tasks: set[asyncio.Task[None]] = set()
 """The running watches. An event loop keeps only weak references to its tasks."""
 
 
-def start_watch(transport: AioTransport, watch: NameWatch) -> None:
+def schedule_watch(transport: AioTransport, watch: NameWatch) -> None:
+    """Schedules the start of a watch, on threads if possible because the loop may block. The engine must be locked."""
+    (transport.threads or transport).schedule_callback(partial(_start_watch, transport, watch))
+
+
+def _start_watch(transport: AioTransport, watch: NameWatch) -> None:
     """Starts a watch. The transport calls this on its event loop, unless it has moved to threads."""
     with transport.locked_engine() as engine:
         threads = transport.threads
@@ -37,7 +42,7 @@ def _cancel(task: asyncio.Task[None]) -> None:
 def _move_to_thread(transport: AioTransport, watch: NameWatch, task: asyncio.Task[None]) -> None:
     """Follows the engine to threads, because the task's loop may be blocked or may never run again."""
     _cancel(task)
-    start_watch(transport, watch)
+    _start_watch(transport, watch)
 
 
 def _ended(transport: AioTransport, watch: NameWatch, move: Callable[[], None], task: asyncio.Task[None]) -> None:

@@ -15,6 +15,8 @@ from lockd_client._rpc.credentials import Credentials, Pem
 from lockd_client._rpc.retry import RECONNECT, Failure
 from lockd_client.clock import now
 
+HAS_FORK_SUPPORT = hasattr(os, "fork") and os.environ["GRPC_ENABLE_FORK_SUPPORT"].lower() not in ("0", "false", "no")
+"""Whether gRPC prepares for forks, so that a child can use it."""
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
 RESOLVE_AGAIN_S = 1.0
 """The minimum time between two DNS lookups of an unreachable node."""

@@ -10,7 +10,6 @@ from lockd_client._holds.wanted import POLL_S, NameWatch, WatchStopped
 from lockd_client._rpc import calls, channels, methods
 from lockd_client._rpc.channels import grpc
 from lockd_client._rpc.retry import MISMATCH, Failure
-from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
 from lockd_client.errors import ClientClosed, Compacted, LockdError
@@ -31,7 +30,7 @@ def stream_events(transport: Transport, cursor: WatchCursor, _client: object = N
         with transport.channel_to(endpoint) as (pooled, version, metadata):
             call = None
             try:
-                with defer_signals:  # A channel can never be closed if the start of a call was interrupted.
+                with transport.inside_grpc():  # A channel can never be closed if the start of a call was interrupted.
                     call = pooled.channel.unary_stream(
                         methods.WATCH.path,
                         request_serializer=methods.WATCH.request.SerializeToString,
@@ -49,7 +48,7 @@ def stream_events(transport: Transport, cursor: WatchCursor, _client: object = N
                 failure = channels.closed(endpoint)
             finally:
                 if call is not None:
-                    with defer_signals:
+                    with transport.inside_grpc(is_brief=True):
                         call.cancel()
                 del call  # Python 3.10 keeps a closed generator's frame in a cycle. See channels.failure_of().
             failure = transport.classify(pooled, version, failure)

@@ -240,6 +240,7 @@ def test_minimum_hold_is_not_released_early_if_the_timers_fail(client, other):
 @pytest.mark.anyio
 async def test_holder_is_told_if_the_timer_that_renews_its_lock_fails(lockd_server, monkeypatch):
     monkeypatch.setattr(asyncio.get_running_loop(), "call_exception_handler", lambda _: None)
+    monkeypatch.setattr(threading, "excepthook", lambda _: None)
     client, called = lockd_server.async_client(), asyncio.Event()
     lock = client.lock("a")
     lock.on_lost(called.set)

@@ -50,6 +50,7 @@ def simulated_library(world: World, network: Network) -> Iterator[None]:
         patch.multiple(clock, _CLOCK=source, _unix_offset=UNIX_START),
         patch.multiple(transport, Engine=seeded_engine, monotonic=source.read),
         patch.object(transport, "_OPEN", transports),  # The clients must not finish their releases when Python exits.
+        patch("lockd_client._rpc.channels.HAS_FORK_SUPPORT", False),  # Only grpc.aio runs without threads.
         patch("grpc.aio.insecure_channel", lambda address, **_options: Channel(world, network, address)),
         patch.multiple(agents, process_label=lambda: world.current.name, _numbers=itertools.count(1)),
         patch.object(calls, "_owner_of", lambda _pid: world.current.name),
