@@ -36,6 +36,7 @@ from bench.services import (
     Redis,
     Service,
     lockd_services,
+    other_transports,
 )
 from bench.shares import leaders_shares
 from tests.suites.redis_clients.nodes import running_with_redis
@@ -172,7 +173,7 @@ async def blocking(services: Sequence[Service], plan: Plan) -> str:
 
 async def not_waiting(cluster: Cluster, etcd: Etcd, plan: Plan) -> str:
     """Returns the tables of throughput with and without waiting for each release, for asyncio and for one thread."""
-    tasks = [*(Lockd(cluster, is_shared=False, waits=waits) for waits in (True, False)), EtcdService(etcd)]
+    tasks = [*(Lockd(cluster, is_shared=False, waits=waits, forks=False) for waits in (True, False)), EtcdService(etcd)]
     threads = [*(BlockingLockd(cluster, waits=waits) for waits in (True, False)), BlockingEtcd(etcd)]
     tables = []
     for services, counts in ((tasks, NOWAIT_TASKS), (threads, (1,))):
@@ -198,7 +199,9 @@ def measured(folder: Path, parts: Sequence[str], plan: Plan, checkout: Path | No
             each, shared, threads = lockd_services(cluster)
             services, beside = [each, shared, EtcdService(etcd), redis], replace(plan, checkout=other)
             if "own" in parts:
-                yield from uvloop.run(own(services, beside)).items()
+                each_on_threads, shared_on_loop = other_transports(cluster)
+                all_ways = [each, each_on_threads, shared_on_loop, *services[1:]]
+                yield from uvloop.run(own(all_ways, beside)).items()
             if "one" in parts:
                 yield "one", uvloop.run(one(services, beside))
             if "blocking" in parts:

@@ -39,7 +39,7 @@ slices. Such a shape has only one round in each pass.
 """
 
 SERVICES = {
-    "each": "lockd, a client each",
+    "each": "lockd, a client each, fork support off",
     "shared": "lockd, one client for all tasks",
     "threads": "lockd, blocking clients",
     "single": "lockd, single calls",
@@ -122,8 +122,7 @@ class Shape:
 
 def default_shapes() -> Iterator[Shape]:
     for part, service, tasks in product(("own", "tls"), ("each", "shared"), TASKS):
-        if (service, tasks) != ("shared", 1):  # That is the same as a client each.
-            yield Shape(part, service, tasks, own_names)
+        yield Shape(part, service, tasks, own_names)
     for service, tasks in product(("each", "shared"), CONTENDERS):
         yield Shape("one", service, tasks, one_name)
     yield Shape("blocking", "threads", 1, own_names)

@@ -5,7 +5,7 @@ import os
 import subprocess
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from contextlib import ExitStack, asynccontextmanager, closing, nullcontext, suppress
 from itertools import cycle, islice
 from pathlib import Path
 from types import TracebackType
@@ -16,6 +16,7 @@ import redis.asyncio
 from redis.asyncio.lock import Lock as RedisLock
 
 from bench.etcd import BlockingEtcdClient, Etcd, EtcdClient
+from bench.fork_support import without_fork_support
 from lockd_client import AsyncLockdClient, LockdClient, LockLost
 from lockd_client.aio_locks import AsyncLock, AsyncSession
 from lockd_client.proto import lockd_pb2, lockd_pb2_grpc
@@ -27,6 +28,7 @@ from tests.support.ports import free_port, is_free
 TTL_S = 60.0
 CALL_S = 30.0
 NOT_WAITING = ", not waiting"
+WITHOUT_FORKS = ", fork support off"
 BATCH_SIZE = 32  # This many clients are opened or closed at a time.
 
 
@@ -87,12 +89,15 @@ class Lockd(Service):
     """A lockd cluster as a benchmarked service.
 
     With `is_shared` all tasks share one client; otherwise each has its own. `waits` is their `wait_for_release`.
+    Without `forks`, the clients of `lockers()` use grpc.aio instead of threads.
     """
 
-    def __init__(self, cluster: Cluster, *, is_shared: bool, waits: bool = True) -> None:
+    def __init__(self, cluster: Cluster, *, is_shared: bool, waits: bool = True, forks: bool = True) -> None:
         self.title = "lockd, one client for all tasks" if is_shared else "lockd, a client each"
+        self.title += "" if forks else WITHOUT_FORKS
         self.title += "" if waits else NOT_WAITING
         self._cluster, self._is_shared, self._waits = cluster, is_shared, waits
+        self._transport = nullcontext if forks else without_fork_support
 
     def client(self, leader: int | None = None) -> AsyncLockdClient:
         """Returns a client that connects to the leader first, which it would otherwise move to by itself."""
@@ -105,7 +110,8 @@ class Lockd(Service):
     async def lockers(self, count: int) -> AsyncIterator[list[LockdLocker]]:
         leader = self._cluster.wait_for_leader()
         clients = [self.client(leader) for _ in range(1 if self._is_shared else count)]
-        sessions = await in_batches([client.open_session(TTL_S) for client in clients])
+        with self._transport():
+            sessions = await in_batches([client.open_session(TTL_S) for client in clients])
         own = list(zip(clients, sessions, strict=True))
         yield [LockdLocker(*own[number % len(own)], waits=self._waits) for number in range(count)]
         await in_batches([session.close() for session in sessions])
@@ -167,7 +173,12 @@ class BlockingLockd(Service):
 
 def lockd_services(cluster: Cluster) -> tuple[Service, Service, Service]:
     """Returns a cluster as three services: with an asyncio client for each task, a shared one, and blocking ones."""
-    return Lockd(cluster, is_shared=False), Lockd(cluster, is_shared=True), BlockingLockd(cluster)
+    return Lockd(cluster, is_shared=False, forks=False), Lockd(cluster, is_shared=True), BlockingLockd(cluster)
+
+
+def other_transports(cluster: Cluster) -> tuple[Service, Service]:
+    """Returns the first two of `lockd_services()` with the opposite setting of fork support."""
+    return Lockd(cluster, is_shared=False), Lockd(cluster, is_shared=True, forks=False)
 
 
 class SingleCallLocker:
