@@ -4,9 +4,7 @@ import asyncio
 import inspect
 import math
 import threading
-from collections import defaultdict
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any, Literal, TypeVar
 
@@ -43,20 +41,9 @@ def resolve(future: asyncio.Future[None]) -> bool:
     return True
 
 
-def resolve_all(futures: list[asyncio.Future[None]]) -> None:
-    """Wakes the tasks that await these futures, in order and from any thread. Each loop is woken only once."""
-    by_loop = defaultdict[asyncio.AbstractEventLoop, list[asyncio.Future[None]]](list)
-    for future in futures:
-        by_loop[future.get_loop()].append(future)
-    for loop, its_futures in by_loop.items():
-        with suppress(RuntimeError):  # The loop is closed.
-            loop.call_soon_threadsafe(_set, *its_futures)
-
-
-def _set(*futures: asyncio.Future[None]) -> None:
-    for future in futures:
-        if not future.done():
-            future.set_result(None)
+def _set(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
 
 
 async def in_thread(function: Callable[[], T]) -> T:
