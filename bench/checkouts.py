@@ -22,7 +22,7 @@ from bench import harness, loops
 from bench.delays import with_slow_syncs
 from bench.gaps import FAULTS, gap_of_lockd
 from bench.loops import NameOf, Window
-from bench.services import CALL_S, LockdRedisPort, LockdSingleCalls, Service, lockd_services, other_transports
+from bench.services import CALL_S, LockdRedisPort, LockdSingleCalls, Service, lockd_services
 from bench.slices import Slices, in_slices
 from tests.suites.redis_clients.nodes import RedisCluster, running_with_redis
 from tests.support.cluster import Cluster, running
@@ -79,7 +79,7 @@ class _Requests:
     """Serves the requests of the measuring process. The clients' event loop keeps running between them."""
 
     def __init__(self, cluster: Cluster) -> None:
-        services = list[Service]([*lockd_services(cluster), *other_transports(cluster), LockdSingleCalls(cluster)])
+        services = list[Service]([*lockd_services(cluster), LockdSingleCalls(cluster)])
         if isinstance(cluster, RedisCluster):
             services += [LockdRedisPort(cluster, only_leader=only_leader) for only_leader in (True, False)]
         self._cluster, self._services = cluster, {service.title: service for service in services}

@@ -4,9 +4,10 @@ It starts three lockd nodes, three etcd nodes and one Redis server on loopback. 
 respond. Tasks in this process lock and unlock as fast as they can. The services are measured in short alternating
 rounds, so background load affects them equally: ratios are comparable between runs, but rates are not.
 
-The parts are own (uncontended locks), tls (the same with TLS), redis (the same through lockd's Redis port), one (a
-contended lock), blocking (the blocking client), nowait (releases that do not wait), kills (failover), leader (a CPU
-profile) and million (1,000,000 locks). By default, all but the last run, in about ten minutes.
+The parts are own (uncontended locks), forks (the same with and without fork support), tls (with TLS), redis (through
+lockd's Redis port), one (a contended lock), blocking (the blocking client), nowait (releases that do not wait), kills
+(failover), leader (a CPU profile) and million (1,000,000 locks). By default, all but the last run, in about ten
+minutes.
 
 With --checkout, another checkout's nodes and client take part in the rounds of own, tls, one and blocking. The ratios
 to it are printed, and not written into the pages.
@@ -36,7 +37,6 @@ from bench.services import (
     Redis,
     Service,
     lockd_services,
-    other_transports,
 )
 from bench.shares import leaders_shares
 from tests.suites.redis_clients.nodes import running_with_redis
@@ -45,11 +45,11 @@ from tests.support.json_process import JsonProcess
 
 MANUAL = ROOT / "docs" / "performance.md"
 DETAILS = ROOT / "bench" / "README.md"
-IN_THE_MANUAL = ("own", "kills")
-PARTS = ("own", "tls", "redis", "one", "blocking", "nowait", "kills", "leader", "million")
+IN_THE_MANUAL = ("own", "forks", "kills")
+PARTS = ("own", "forks", "tls", "redis", "one", "blocking", "nowait", "kills", "leader", "million")
 TASKS = (1, 16, 64, 256)
 REDIS_TASKS = (1, 64, 256)
-NOWAIT_TASKS = (1, 64)
+NOWAIT_TASKS = FORK_TASKS = (1, 64)
 CONTENDERS = (2, 64, 256)
 LOCKS, SESSIONS = 1_000_000, 10_000
 SHARES_S = 4.0
@@ -133,6 +133,18 @@ async def own(services: Sequence[Service], plan: Plan) -> dict[str, str]:
     return {"own": speed, "cpu": cpu_times(rows, services, tasks)}
 
 
+async def fork_support(cluster: Cluster, plan: Plan) -> str:
+    """Returns a table of throughput with the defaults, without gRPC's fork support, and their ratio."""
+    lines = []
+    for is_shared in (False, True):
+        both = [Lockd(cluster, is_shared=is_shared, forks=forks) for forks in (True, False)]
+        rows, tasks = await plan.rows(both, FORK_TASKS, own_names)
+        lines += [[each.title, *(with_range(rows[each.title, count].rates) for count in tasks)] for each in both]
+        ratios = (rows[both[0].title, count].ratios_to(rows[both[1].title, count]) for count in tasks)
+        lines.append(["ratio", *(with_range(each, digits=2) if each else "" for each in ratios)])
+    return table(["tasks", *map(str, tasks)], lines)
+
+
 async def only_rates(services: Sequence[Service], plan: Plan) -> str:
     rows, tasks = await plan.rows(services, TASKS, own_names)
     return rates(rows, services, tasks)
@@ -189,7 +201,7 @@ def million(folder: Path) -> str:
 
 def measured(folder: Path, parts: Sequence[str], plan: Plan, checkout: Path | None) -> Iterator[tuple[str, str]]:
     """Runs the benchmarks, and yields the name and the tables of each part."""
-    if not {"own", "one", "blocking", "nowait", "kills"}.isdisjoint(parts):
+    if not {"own", "forks", "one", "blocking", "nowait", "kills"}.isdisjoint(parts):
         with (
             running(folder / "lockd") as cluster,
             Etcd(folder / "etcd") as etcd,
@@ -199,9 +211,9 @@ def measured(folder: Path, parts: Sequence[str], plan: Plan, checkout: Path | No
             each, shared, threads = lockd_services(cluster)
             services, beside = [each, shared, EtcdService(etcd), redis], replace(plan, checkout=other)
             if "own" in parts:
-                each_on_threads, shared_on_loop = other_transports(cluster)
-                all_ways = [each, each_on_threads, shared_on_loop, *services[1:]]
-                yield from uvloop.run(own(all_ways, beside)).items()
+                yield from uvloop.run(own(services, beside)).items()
+            if "forks" in parts:
+                yield "forks", uvloop.run(fork_support(cluster, plan))
             if "one" in parts:
                 yield "one", uvloop.run(one(services, beside))
             if "blocking" in parts:

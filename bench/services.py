@@ -176,11 +176,6 @@ def lockd_services(cluster: Cluster) -> tuple[Service, Service, Service]:
     return Lockd(cluster, is_shared=False, forks=False), Lockd(cluster, is_shared=True), BlockingLockd(cluster)
 
 
-def other_transports(cluster: Cluster) -> tuple[Service, Service]:
-    """Returns the first two of `lockd_services()` with the opposite setting of fork support."""
-    return Lockd(cluster, is_shared=False), Lockd(cluster, is_shared=True, forks=False)
-
-
 class SingleCallLocker:
     """Takes locks with one unary gRPC call for each request, on a connection of its own."""
 
