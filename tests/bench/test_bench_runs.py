@@ -116,7 +116,7 @@ def test_reports_benchmark_prints_a_row_for_each_query(tmp_path):
 def test_comparison_benchmark_updates_the_result_tables_in_a_markdown_file(tmp_path):
     page, state = tmp_path / "page.md", tmp_path / "state"
     state.mkdir()
-    parts = ("own", "one", "blocking", "nowait", "kills", "tls", "redis", "leader")
+    parts = ("own", "forks", "one", "blocking", "nowait", "kills", "tls", "redis", "leader")
     blocks = (*parts, "cpu")
     page.write_text("\n".join(f"<!-- bench/compare.py --part {block} -->\nold\n<!-- end -->" for block in blocks))
     few = ("--rounds", "1", "--seconds", "0.1", "--kills", "1", "--tasks-max", "4")
