@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any
 from lockd_client._rpc import calls, channels
 from lockd_client._runtime import greenlets, process
 from lockd_client._runtime.signals import defer_signals, end_fork_hook
+from lockd_client._sync.grpc_shutdown import OpenChannels
 from lockd_client.clock import now
 from lockd_client.errors import ForkError
 
@@ -78,7 +79,7 @@ class Forkable(ABC):
     def locked_engine(self) -> AbstractContextManager["Engine"]: ...
 
     @abstractmethod
-    def close_channels(self) -> None: ...
+    def break_off_calls(self) -> None: ...
 
     @abstractmethod
     def reset_after_fork(self) -> None:
@@ -152,6 +153,7 @@ class _Forks:
     def __init__(self) -> None:
         self.members: weakref.WeakSet[Forkable] = weakref.WeakSet()
         self.unused: weakref.WeakSet[Forkable] = weakref.WeakSet()  # clients without a channel yet
+        self.open_channels = OpenChannels()
         self._one = greenlets.threads().Lock()  # allows one fork at a time
         self.registering = greenlets.threads().RLock()
         self._frozen: list[Forkable] = []
@@ -177,6 +179,7 @@ class _Forks:
         left = _countdown(STREAM_END_S)
         for member in self._frozen:
             member.freeze(left())
+        self.open_channels.wait_for_shutdown()
 
     def _all(self) -> list[Forkable]:
         with self.registering:
@@ -201,6 +204,7 @@ class _Forks:
                 disable_grpc(_WITHOUT_HOOKS)
             elif not channels.HAS_FORK_SUPPORT:
                 disable_grpc(_WITHOUT_SUPPORT)
+        self.open_channels = OpenChannels()
         self._one = greenlets.threads().Lock()
         self.registering = greenlets.threads().RLock()
         self._frozen = []
@@ -222,7 +226,11 @@ def _catch_up(members: list[Forkable]) -> None:
 
 
 def _quiesce(members: list[Forkable]) -> None:
-    """Gets all threads out of gRPC. The clients share each time limit, so that many take little longer than one."""
+    """Gets all threads out of gRPC. The clients share each time limit, so that many take little longer than one.
+
+    A watch that no thread is reading stays open, although gRPC then delays the fork by up to a second. If it were
+    closed, the nodes might discard its next events before the program reads again.
+    """
     for member in members:
         member.pause()
     left = _countdown(FORK_S)
@@ -233,7 +241,7 @@ def _quiesce(members: list[Forkable]) -> None:
     busy = [member for member in members if not member.wait_until_idle(left())]
     for member in busy:
         member.was_interrupted = True
-        member.close_channels()
+        member.break_off_calls()
     left = _countdown(DISCONNECT_WAIT_S)
     for member in busy:
         member.wait_until_idle(left())
@@ -283,15 +291,21 @@ def join(member: Forkable, channel: object) -> None:
     with _FORKS.registering:
         _FORKS.members.add(member)
         _FORKS.unused.discard(member)
+    _FORKS.open_channels.add(channel)
     register_hooks(channel)
+
+
+def close_channel(channel: object) -> None:
+    """Closes a channel that was passed to `join()`."""
+    _FORKS.open_channels.close(channel)
 
 
 def register_hooks(channel: object) -> None:
     """Makes every later fork quiesce the clients first.
 
     Call this after creating a channel. gRPC has by then registered its own fork handler, which stops its threads, and
-    the handler that was registered last runs first. The first channel is kept forever, open or closed: when the last
-    channel is freed, gRPC shuts down in a background thread, and a child forked during that would hang.
+    the handler that was registered last runs first. The first channel is never freed, because that too could shut gRPC
+    down (see `grpc_shutdown.py`).
     """
     with _FORKS.registering:
         if not _kept and hasattr(os, "register_at_fork"):
