@@ -35,3 +35,8 @@ def test_comparison_ignores_times_and_the_leader_but_not_the_number_of_nodes() -
     shown = "3 of 3 nodes are up for 2m05s; node 1 is the leader\n"
     assert matches(shown, "3 of 3 nodes are up for 1.5s;\n  node 2 is the leader\n")
     assert not matches(shown, "2 of 3 nodes are up for 2m05s; node 1 is the leader\n")
+
+
+def test_ellipsis_after_a_version_stands_for_a_commit_only_on_the_same_line() -> None:
+    assert matches("db1  1.2.3 …  ready\n", "db1  1.2.3 0123abcd  ready\n")
+    assert matches("from lockd 1.2.3\n…\n", "from lockd 1.2.3\nNext steps:\n")

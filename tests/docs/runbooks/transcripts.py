@@ -23,10 +23,10 @@ CURRENT_BUILD = re.compile(rf"({re.escape(lockd.__version__)} +(?:\(commit )?)[0
 REWRITE_TRIES = 3
 
 CHANGING = {
+    r"\b\d+\.\d+\.\d+ +([0-9a-f]{8}(-dirty)?\b|…)": "BUILD",  # This comes first, while lines are still separate.
     r"\s+": " ",
     r"(answer: db\d:2080:) .*? Check": r"\1 REASON Check",  # gRPC has several ways to say that a host is silent.
     r"(lockd: db\d:2080:) .*? cluster": r"\1 REASON cluster",
-    r"\b\d+\.\d+\.\d+ ([0-9a-f]{8}(-dirty)?\b|…)": "BUILD",
     r"\b\d+\.\d+\.\d+\b": "VERSION",
     r"\b[0-9a-f]{16}\b": "CLUSTER",
     r"\b(leader|follower) \d \d+ \d+ ": "ROLE ",
