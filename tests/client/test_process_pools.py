@@ -12,7 +12,7 @@ from lockd_client._sync import forks
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.client.programs import run
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.proxy import Proxy
 
 pytestmark = pytest.mark.usefixtures("on_threads")
@@ -149,6 +149,35 @@ def test_thread_enters_grpc_during_a_fork_only_to_cancel_a_call(node: FakeNode, 
         eventually(lambda: entered.done() or transport._changed._waiters)
         transport.resume()
         assert entered.result() is is_brief
+
+
+def test_watch_is_read_until_a_fork_has_chosen_the_calls_to_break_off(node: FakeNode) -> None:
+    """A watch whose reader was paused would stay open, and gRPC would delay each fork by a second."""
+    with LockdClient(node.endpoint) as client, ThreadPoolExecutor(1) as pool:
+        transport = client._transport
+        responses = transport.responses(iter(["event"]))
+
+        transport.pause()
+        read = pool.submit(next, responses)
+        eventually(lambda: read.done() or transport._changed._waiters)
+        was_read = read.done()
+        transport.resume()
+        assert was_read
+
+
+def test_watch_is_not_read_once_a_fork_has_quiesced_its_client(node: FakeNode) -> None:
+    """The child would inherit the locks that gRPC takes for a read."""
+    with LockdClient(node.endpoint) as client, ThreadPoolExecutor(1) as pool:
+        transport = client._transport
+        responses = transport.responses(iter(["event"]))
+
+        forks._quiesce([transport])
+        read = pool.submit(next, responses)
+        eventually(lambda: read.done() or transport._changed._waiters)
+        was_read = read.done()
+        transport.resume()
+        assert not was_read
+        assert read.result(TIMEOUT_S) == "event"
 
 
 @pytest.mark.slow

@@ -69,6 +69,7 @@ class Forkable(ABC):
     _changed: Any
     _unary: dict[int, Any]
     _busy: int
+    _may_read: bool
     was_used: bool
     """Whether a gRPC call has been made since the last fork."""
     was_interrupted = False
@@ -131,6 +132,16 @@ class Forkable(ABC):
         with self._mutex:
             return not self._unary and bool(self._changed.wait_for(lambda: self._busy == 0, seconds))
 
+    def pause_reads(self, seconds: float) -> bool:
+        """Calls `wait_until_idle()`, and then makes new reads from open calls wait until the fork is over.
+
+        If reads were paused earlier, a watch that is between two of them would look unread, and so stay open.
+        """
+        with self._mutex:
+            is_idle = self.wait_until_idle(seconds)
+            self._may_read = False
+            return is_idle
+
     def freeze(self, timeout: float) -> None:
         """Locks the transport until `thaw()`. It waits up to `timeout` seconds for a thread that is ending a watch."""
         self._mutex.acquire()
@@ -144,6 +155,7 @@ class Forkable(ABC):
         """Sends the calls that have waited for the fork."""
         with self.locked_engine() as engine:
             engine.resume(now())
+            self._may_read = True
             self._changed.notify_all()
 
 
@@ -238,7 +250,7 @@ def _quiesce(members: list[Forkable]) -> None:
         member.drain(left())
 
     left = _countdown(STREAM_END_S)
-    busy = [member for member in members if not member.wait_until_idle(left())]
+    busy = [member for member in members if not member.pause_reads(left())]
     for member in busy:
         member.was_interrupted = True
         member.break_off_calls()
