@@ -166,7 +166,7 @@ def test_watch_is_read_until_a_fork_has_chosen_the_calls_to_break_off(node: Fake
 
 
 def test_watch_is_not_read_once_a_fork_has_quiesced_its_client(node: FakeNode) -> None:
-    """The child would inherit the locks that gRPC takes for a read."""
+    """If the watch were read, the child could inherit the locks that gRPC takes for a read."""
     with LockdClient(node.endpoint) as client, ThreadPoolExecutor(1) as pool:
         transport = client._transport
         responses = transport.responses(iter(["event"]))

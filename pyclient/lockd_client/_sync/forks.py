@@ -70,6 +70,7 @@ class Forkable(ABC):
     _unary: dict[int, Any]
     _busy: int
     _may_read: bool
+    """Whether a thread may read from an open call. A fork forbids that later than it forbids new calls."""
     was_used: bool
     """Whether a gRPC call has been made since the last fork."""
     was_interrupted = False
@@ -133,9 +134,10 @@ class Forkable(ABC):
             return not self._unary and bool(self._changed.wait_for(lambda: self._busy == 0, seconds))
 
     def pause_reads(self, seconds: float) -> bool:
-        """Calls `wait_until_idle()`, and then makes new reads from open calls wait until the fork is over.
+        """Waits up to `seconds` for all threads to leave gRPC, and then pauses reads until the fork is over.
 
-        If reads were paused earlier, a watch that is between two of them would look unread, and so stay open.
+        Returns whether the threads have left. Pausing before the wait would make a watch that is between two reads look
+        unread, so it would stay open.
         """
         with self._mutex:
             is_idle = self.wait_until_idle(seconds)
@@ -241,7 +243,8 @@ def _quiesce(members: list[Forkable]) -> None:
     """Gets all threads out of gRPC. The clients share each time limit, so that many take little longer than one.
 
     A watch that no thread is reading stays open, although gRPC then delays the fork by up to a second. If it were
-    closed, the nodes might discard its next events before the program reads again.
+    closed, the nodes might discard its next events before the program reads again. It is closed only if its
+    client has another call to break off.
     """
     for member in members:
         member.pause()
