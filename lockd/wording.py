@@ -9,10 +9,7 @@ from datetime import datetime
 from lockd.escape import escaped
 
 _TENTHS_BELOW_S = 10.0
-_CONNECTING = re.compile(
-    r"UNAVAILABLE: failed to connect to all addresses; last error: .*: Failed to connect to remote host: "
-    r"(?:connect: )?([\w ]+)"
-)
+_CONNECTING = re.compile(r"UNAVAILABLE: failed to connect: ([\w ]+)")
 
 
 def duration(seconds: float) -> str:
@@ -63,7 +60,7 @@ def nodes_up(up: int, total: int) -> str:
 
 
 def shorten_grpc_error(error: str) -> str:
-    """Shortens gRPC's long message for a failed connection to its cause, such as `connection refused`."""
+    """Shortens the client's message for a failed connection to its cause, such as `connection refused`."""
     return _CONNECTING.sub(lambda found: found[1].lower(), error)
 
 

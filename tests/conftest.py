@@ -21,7 +21,7 @@ from hypothesis import HealthCheck, settings
 
 from lockd_client._config import settings as client_settings
 from tests.compatibility.released import NoHistory, unpack_code
-from tests.support import client_time, forking, leftover_clients, tiers, transports
+from tests.support import client_time, forking, leftover_clients, tiers
 from tests.support.event_loops import GrpcTolerantLoop
 
 # Hypothesis's time limits would only measure the computer and its load.
@@ -138,7 +138,6 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(leftover_clients, "leftover-clients")
     config.pluginmanager.register(client_time, "client-time")
     config.pluginmanager.register(tiers, "tiers")
-    config.pluginmanager.register(transports, "transports")
     if "true" in (os.environ.get("CI"), os.environ.get("NIGHTLY")):
         config.pluginmanager.register(SkipGuard(), "skip-guard")
 

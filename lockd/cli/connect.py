@@ -75,7 +75,6 @@ class Cluster:
 @contextmanager
 def connected(cluster: Cluster, timeout: float) -> "Iterator[LockdClient]":
     """Yields a client for the cluster. If the block raises a client error, the command exits with a matching code."""
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # Otherwise gRPC's C core logs to stderr among our messages.
     import_quickly("lockd_client.client")
     import lockd_client as client
 

@@ -53,7 +53,6 @@ class Connection:
         """The environment for runs. Its connection settings work in any directory."""
         self._client: AsyncLockdClient | None = None
         self._users = 0
-        os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # Otherwise gRPC's C core logs among our messages.
 
     @asynccontextmanager
     async def client(self) -> AsyncIterator[AsyncLockdClient]:

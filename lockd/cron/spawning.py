@@ -1,6 +1,6 @@
 """Starts the `lockd run` processes of a scheduler, by forking them from a server that has imported all that they need.
 
-The scheduler cannot fork them itself, because it has threads and a gRPC channel. Since nothing is imported after the
+The scheduler cannot fork them itself, because it has threads and connections. Since nothing is imported after the
 start, an upgrade of the installation cannot mix two releases in one process. If the server has died, each run is a new
 Python process of whichever release is installed by then.
 """
@@ -26,7 +26,18 @@ from lockd.supervision import kernel
 Main = Callable[[list[str]], object]
 """A function like this runs the `lockd` command with some arguments, and raises SystemExit."""
 
-_CLIENT_PACKAGES = ("_api", "_async", "_config", "_engine", "_holds", "_rpc", "_runtime", "_schedules", "_sync")
+_CLIENT_PACKAGES = (
+    "_api",
+    "_async",
+    "_config",
+    "_engine",
+    "_grpc",
+    "_holds",
+    "_rpc",
+    "_runtime",
+    "_schedules",
+    "_sync",
+)
 _LAZY_MODULES = (
     "concurrent.futures.thread",
     "difflib",
@@ -37,8 +48,6 @@ _LAZY_MODULES = (
     "tomllib",
     "zoneinfo",
 )
-_LAZY_GRPC_MODULES = ("grpc._channel", "grpc.experimental")
-"""gRPC imports these with its first channel. Any version that lacks one works all the same."""
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 
 
@@ -173,9 +182,6 @@ def _import_everything() -> None:
             import_module(module.name)
     for name in _LAZY_MODULES:
         import_module(name)
-    for name in _LAZY_GRPC_MODULES:
-        with suppress(ImportError):
-            import_module(name)
 
 
 # ---- in the server and in its children

@@ -1,6 +1,6 @@
 """Manages the process of a supervised command, and the processes that it starts in turn.
 
-The child is forked first, while this process has one thread and has not loaded gRPC. It waits on a pipe until the lock
+The child is forked first, while this process has one thread and no connection. It waits on a pipe until the lock
 is held, and then executes the command. It has its own process group, so that the whole group can be killed. It also
 gets the terminal (see `terminal.py`), and job control is relayed in both directions. A watchdog process stands between
 this process and the child (see `watchdog.py`).

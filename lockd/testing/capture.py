@@ -60,8 +60,7 @@ class Capture:
     def _capture(self, client: Client) -> None:
         transport = _move_off_loop(client)
         client._sessions.close()
-        if transport is not None:
-            transport.linger(LINGER_S)
+        transport.linger(LINGER_S)
         credentials, arguments = client._credentials, client._arguments
         with client._transport.locked_engine() as engine:
             clusters = engine.clusters
@@ -162,12 +161,14 @@ def _is_in_use(client: Client) -> bool:
         )
 
 
-def _move_off_loop(client: Client) -> Transport | None:
-    """Returns the blocking transport that drives the client, or None for an asyncio client that was never used."""
+def _move_off_loop(client: Client) -> Transport:
+    """Returns the blocking transport that drives the client, and frees its callbacks from its first loop."""
     transport = client._transport
     if isinstance(transport, Transport):
         return transport
-    return transport.threads if transport.loop is None else transport.move_to_threads()
+    if transport.loop is not None:
+        transport.leave_first_loop()
+    return transport.blocking
 
 
 def _use_own_settings(client: Client, given: ClientArguments) -> None:

@@ -1,7 +1,7 @@
 """Keeps all blocking and asyncio clients of this process in step with the manual clock.
 
 An asyncio client is driven through its event loop, which must run in a different thread from the one that advances the
-clock. If that loop is not running, the client moves to background threads, as it would in real time. Application code
+clock. If that loop is not running, the client is driven like a blocking one. Application code
 that uses the clients is not waited for.
 """
 
@@ -70,7 +70,7 @@ class Clients:
                 with driver.locked_engine() as engine:
                     has_leases = bool(engine.leases)
                 if has_leases:
-                    driver.move_to_threads()
+                    driver.leave_first_loop()
         idle = [self._wait_until_idle(driver) for driver in _drivers()]
         return all(idle)
 
@@ -119,7 +119,7 @@ class Clients:
     def calls(self, driver: Transport) -> int:
         """Returns the number of the application's unanswered calls on a client, leaving out background calls.
 
-        Calls that gRPC's thread has not written yet are also left out. If the clock advanced now, they would count as
+        Calls that have not been written yet are also left out. If the clock advanced now, they would count as
         never sent.
         """
         with driver.locked_engine() as engine:
@@ -130,21 +130,6 @@ class Clients:
                 if not (operation.is_background or operation.call.method in RENEWALS)
             ]
             return sum(operation not in unwritten for operation in made)
-
-    def call(self, driver: Driver, work: Callable[[Engine], None]) -> None:
-        """Runs `work` on a client's engine, in the right thread. Raises RuntimeError if the client's loop is not
-        running.
-        """
-
-        def inside(driver: Driver) -> bool:
-            with driver.locked_engine() as engine:
-                work(engine)
-            return True
-
-        if isinstance(driver, AioTransport) and (driver.threads is not None or driver.loop is running_loop()):
-            inside(driver)
-        elif not self._run_on_client(driver, inside, False):
-            raise RuntimeError("this client's event loop is not running")
 
     # ---- one client
 

@@ -268,7 +268,8 @@ class InProcessLockd:
         if lease is None:
             raise NotOwned(repr(lock))
         with self._exclusive():
-            self._all_clients.call(lock._transport, lambda engine: engine.leases.lose(lease))
+            with lock._transport.locked_engine() as engine:
+                engine.leases.lose(lease)
             self._settle()
 
     # ---- inspection
@@ -370,9 +371,8 @@ class InProcessLockd:
             self._close_async(async_client)
 
     def _close_async(self, client: AsyncLockdClient) -> None:
-        loop, threads = client._transport.loop, client._transport.threads
-        if threads is not None:
-            threads.close()
+        loop = client._transport.loop
+        client._transport.blocking.close()
         if loop is None or loop.is_closed():
             return
         if loop is running_loop():

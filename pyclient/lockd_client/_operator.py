@@ -1,14 +1,14 @@
 """Implements the calls behind `lockd backup`, `transfer`, `resolve` and `grace`, which are not in the public client."""
 
-import threading
-from collections.abc import Generator, Iterator
-from typing import Any, NamedTuple
+import math
+from collections.abc import Generator
+from typing import NamedTuple
 
-from lockd_client._rpc import channels, methods, runs
+from lockd_client._rpc import methods, runs
 from lockd_client._rpc.calls import Call
-from lockd_client._rpc.channels import grpc
+from lockd_client._rpc.channels import RpcError
 from lockd_client._rpc.retry import AttemptLog, Failure, Repeat
-from lockd_client._runtime.signals import defer_signals
+from lockd_client._sync.responses import read
 from lockd_client.client import LockdClient
 from lockd_client.errors import CallFailed
 
@@ -29,52 +29,22 @@ def backup(client: LockdClient, endpoint: str = "", timeout: float | None = None
     transport, attempt_log = client._transport, AttemptLog(Repeat.READ)
     for target in [endpoint] if endpoint else client.endpoints:
         has_begun = False
-        failure: Failure
-        with transport.channel_to(target) as (pooled, version, metadata):
-            call = None
+        with transport.open_stream(target, methods.BACKUP, methods.BACKUP.request()) as rpc:
             try:
-                with transport.inside_grpc():  # A channel can never be closed if the start of a call was interrupted.
-                    call = pooled.channel.unary_stream(
-                        methods.BACKUP.path,
-                        request_serializer=methods.BACKUP.request.SerializeToString,
-                        response_deserializer=methods.BACKUP.answer.FromString,
-                    )(methods.BACKUP.request(), metadata=metadata)
-                responses = transport.responses(call)
-                while (response := _next_within(responses, call, timeout)) is not None:
-                    pooled.has_responded = has_begun = True
+                while (response := read(rpc, math.inf if timeout is None else timeout)) is not None:
+                    has_begun = True
                     yield BackupChunk(response.data, response.records, response.records_all)
                 return
-            except grpc.RpcError as error:
-                failure = channels.failure_of(target, error, pooled.pem)
-                if call is not None and call.cancelled():
-                    details = f"no answer within {timeout:g} s"
-                    failure = Failure(endpoint=target, code="DEADLINE_EXCEEDED", details=details)
-            except ValueError:  # gRPC raises this for a closed channel
-                failure = channels.closed(target)
-            finally:
-                if call is not None:
-                    with transport.inside_grpc(is_brief=True):
-                        call.cancel()
-            failure = transport.classify(pooled, version, failure)
+            except TimeoutError:
+                failure = Failure(endpoint=target, code="DEADLINE_EXCEEDED", details=f"no answer within {timeout:g} s")
+            except RpcError as error:
+                failure = transport.classify(rpc, error.failure)
         if has_begun:
             raise CallFailed(f"the backup was interrupted: {failure}", reason=failure.reason, endpoints=[target])
         raised = attempt_log.failed(failure)
         if raised is not None:
             raise raised
     raise attempt_log.exhausted()
-
-
-def _next_within(responses: Iterator[Any], call: Any, timeout: float | None) -> Any:
-    """Returns the next response, or None at the end of the stream. It cancels the call after `timeout` seconds."""
-    if timeout is None:
-        return next(responses, None)
-    timer = threading.Timer(timeout, call.cancel)
-    try:
-        with defer_signals:
-            timer.start()
-        return next(responses, None)
-    finally:
-        timer.cancel()
 
 
 def transfer(client: LockdClient, leader: str, to: int) -> int:

@@ -191,11 +191,7 @@ class ClientClosed(LockdError):
 
 
 class ForkError(ClientClosed):
-    """No client can be used in this process, and nothing was changed.
-
-    gRPC does not survive every kind of fork, or work in every embedded interpreter. The message names the setting that
-    helps.
-    """
+    """This is never raised, because a client works after any kind of fork. It remains for programs that catch it."""
 
 
 class WaitCancelled(ClientClosed):

@@ -1,6 +1,5 @@
 """Runs programs that use the client in a separate interpreter."""
 
-import os
 import subprocess
 import sys
 import textwrap
@@ -15,8 +14,6 @@ PATH = {"PYTHONPATH": str(Path(lockd_client.__file__).parents[1]), "LOCKD_ENDPOI
 
 def run(script: str, node: FakeNode) -> str:
     env = PATH | {"LOCKD_ENDPOINTS": node.endpoint}
-    if os.environ["GRPC_ENABLE_FORK_SUPPORT"] == "0":  # The test runs on grpc.aio.
-        env["GRPC_ENABLE_FORK_SUPPORT"] = "0"
     program = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", textwrap.dedent(script)]
     done = subprocess.run(program, env=env, capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.returncode == 0, done.stderr

@@ -51,7 +51,6 @@ async def test_callbacks_of_different_locks_run_in_the_order_of_their_events(nod
     assert called == [(kind, number) for number in range(20) for kind in ("state", "lost")]
 
 
-@pytest.mark.usefixtures("on_threads")
 def test_callback_runs_if_the_lock_is_lost_in_the_last_step_of_run_until_complete(node: FakeNode) -> None:
     client, called = AsyncLockdClient(node.endpoint), threading.Event()
 
@@ -102,7 +101,6 @@ def test_callback_runs_on_its_loop_if_the_lock_is_lost_just_before_that_loop_end
     asyncio.run(client.close())
 
 
-@pytest.mark.usefixtures("on_threads")
 async def test_callback_of_another_loop_runs_while_the_first_loop_is_blocked(node: FakeNode) -> None:
     async with AsyncLockdClient(node.endpoint) as client:
         lock, is_ready = await held(client), threading.Event()

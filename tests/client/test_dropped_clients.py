@@ -79,7 +79,7 @@ def test_dropped_asyncio_client_leaves_no_task_on_a_running_loop(node: FakeNode,
                 engine.disconnect(0.0)
             await client.is_locked("a")  # The new connection must not keep this context, which has the lock.
             if has_moved:
-                client._transport.move_to_threads()
+                client._transport.leave_first_loop()
 
         await reconnect()
         return weakref.ref(client._transport)

@@ -8,7 +8,7 @@ from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.client.programs import run
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("on_threads")]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -391,7 +391,7 @@ def test_only_one_of_two_concurrent_releases_succeeds(
         assert lock.acquire()
         threads = [threading.Thread(target=release) for _ in range(2)]
         monkeypatch.setattr(client._transport, "locked_engine", coming)
-        with client._transport._mutex:  # both threads have already seen that the lock is held
+        with client._transport.mutex:  # both threads have already seen that the lock is held
             for thread in threads:
                 thread.start()
             eventually(lambda: {thread.name for thread in threads} <= set(came))  # noqa: B023  # it is called here

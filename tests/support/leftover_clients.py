@@ -34,7 +34,7 @@ def new_clients_disconnected() -> Iterator[None]:
     for transport in open_transports():
         engine = transport._engine
         if engine not in earlier:
-            transport.retarget(engine.links.picker.endpoints, transport._credentials)
+            transport.retarget(engine.links.picker.endpoints, engine.links.credentials)
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -3,7 +3,6 @@
 If no node responds in time, there are no candidates.
 """
 
-import os
 from collections.abc import Callable
 from dataclasses import fields
 from itertools import islice
@@ -122,7 +121,6 @@ def _held(ctx: click.Context, prefix: str) -> "list[Holder]":
 
 def _query(ctx: click.Context, query: "Callable[[LockdClient], list[T]]") -> "list[T]":
     """Runs a query with the connection options that are already on the command line. Returns nothing if it fails."""
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from lockd_client import LockdError
 
     given: dict[str, Any] = {each.name: ctx.params[each.name] for each in fields(Cluster) if ctx.params.get(each.name)}

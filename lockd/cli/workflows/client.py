@@ -5,9 +5,8 @@ import os
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
-from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
 
 from lockd.cli import exits
@@ -21,6 +20,7 @@ from lockd.workflows.passwords import has_password
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
+    from lockd_client._rpc.channels import Channels
     from lockd_client._rpc.retry import Failure
 
 P = ParamSpec("P")
@@ -53,58 +53,58 @@ class Connection:
 
     access: Access
     endpoint: str
-    _channel: Any = field(repr=False)
-    _credentials: Any = field(repr=False)
+    _channels: "Channels" = field(repr=False)
 
     def unary(self, method: str, request: Callable[P, "Message"], reply: type[Reply]) -> Callable[P, Reply]:
         """Returns a function that calls a method with the fields of its request, and returns the reply."""
-        send = self._channel.unary_unary(f"/{self.access.service.protocol}/{method}", None, reply.FromString)
-        return lambda *args, **fields: self._call(partial(send, request(*args, **fields).SerializeToString()))
+        return lambda *args, **fields: self._call(method, request(*args, **fields), reply)
 
     def stream(self, method: str, request: Callable[P, "Message"], reply: type[Reply]) -> Callable[P, Iterator[Reply]]:
         """Returns a function that calls a streaming method with the fields of its request, and yields the replies."""
-        send = self._channel.unary_stream(f"/{self.access.service.protocol}/{method}", None, reply.FromString)
-        return lambda *args, **fields: self._watch(partial(send, request(*args, **fields).SerializeToString()))
+        return lambda *args, **fields: self._watch(method, request(*args, **fields), reply)
 
-    def _call(self, send: Callable[..., Reply]) -> Reply:
+    def _call(self, method: str, request: "Message", reply: type[Reply]) -> Reply:
         """Makes a unary call, and returns the reply.
 
         The call is retried while the service is unavailable, until the timeout. This is safe because all calls are
         idempotent.
         """
-        from lockd_client._rpc.channels import grpc
+        from lockd_client._rpc.channels import RpcError
 
         began = time.monotonic()
         end = began + self.access.timeout
         while True:
+            timeout = max(0.01, end - time.monotonic())
             try:
-                return send(timeout=max(0.01, end - time.monotonic()), metadata=self._credentials.metadata)
-            except grpc.RpcError as error:
-                failure = self._failure(error)
+                (only,) = self._replies(method, request, reply, is_unary=True, timeout=timeout)
+            except RpcError as error:
+                failure = error.failure
                 is_transient = failure.code == "UNAVAILABLE" and failure.give_up_after and failure.reason != "OUTAGE"
                 if not failure.sent and not is_given("timeout"):  # Nothing is listening, or not yet.
                     end = min(end, began + STARTUP_WAIT_S)
                 if not is_transient or time.monotonic() + RETRY_PAUSE_S > end:
                     self._exit(failure)
                 time.sleep(RETRY_PAUSE_S)
+            else:
+                return only
 
-    def _watch(self, send: Callable[..., Iterator[Reply]]) -> Iterator[Reply]:
+    def _watch(self, method: str, request: "Message", reply: type[Reply]) -> Iterator[Reply]:
         """Yields the replies of a streaming call.
 
         If the connection breaks, the stream starts again from the beginning, so the caller must skip replies that it
         has seen.
         """
         from lockd_client._engine.watch_cursor import as_lost_connection
-        from lockd_client._rpc.channels import grpc
+        from lockd_client._rpc.channels import RpcError
 
         failing_since: float | None = None
         while True:
             try:
-                for each in send(metadata=self._credentials.metadata):
+                for each in self._replies(method, request, reply):
                     failing_since = None
                     yield each
-            except grpc.RpcError as error:
-                failure = as_lost_connection(self._failure(error))
+            except RpcError as error:
+                failure = as_lost_connection(error.failure)
                 failing_since = failing_since or time.monotonic()
                 has_timed_out = time.monotonic() - failing_since > max(self.access.timeout, RESTART_WAIT_S)
                 if failure.code != "UNAVAILABLE" or not failure.give_up_after or has_timed_out:
@@ -113,10 +113,14 @@ class Connection:
             else:
                 return
 
-    def _failure(self, error: Any) -> "Failure":
-        from lockd_client._rpc.channels import failure_of
+    def _replies(self, method: str, request: "Message", reply: type[Reply], **options: Any) -> Iterator[Reply]:
+        """Makes one attempt at a call, and yields its replies. Raises RpcError if it fails."""
+        from lockd_client._sync.responses import read
 
-        return failure_of(self.endpoint, error, self._credentials.pem)
+        path = f"/{self.access.service.protocol}/{method}"
+        with self._channels.open(self.endpoint, path, request, reply, **options) as rpc:
+            while (each := read(rpc)) is not None:
+                yield each
 
     def _exit(self, failure: "Failure") -> NoReturn:
         """Exits with the message and the exit code that belong to a failed call."""
@@ -147,9 +151,8 @@ class Connection:
 @contextmanager
 def connected(access: Access, stub: Callable[[Connection], Stub]) -> Iterator[Stub]:
     """Yields a stub for the workflow service that the options or the environment name."""
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # Otherwise gRPC's C core logs to stderr among our messages.
     from lockd_client._config.settings import ClientArguments, resolve
-    from lockd_client._rpc.channels import grpc, make
+    from lockd_client._rpc.channels import Channels
     from lockd_client._rpc.credentials import Credentials
     from lockd_client.errors import InvalidArgument
 
@@ -166,9 +169,8 @@ def connected(access: Access, stub: Callable[[Connection], Stub]) -> Iterator[St
         credentials = Credentials(settings)
     except InvalidArgument as error:
         exits.fail(escaped(error.last_error), exits.DATA)
-    (endpoint,), pem = settings.endpoints, credentials.pem
-    with make(grpc, endpoint, pem) as channel:
-        yield stub(Connection(access, endpoint, channel, credentials))
+    with closing(Channels(credentials)) as channels:
+        yield stub(Connection(access, settings.endpoints[0], channels))
 
 
 def refuse_password(name: str, text: str, instead: str) -> None:

@@ -10,18 +10,24 @@ from typing import Any
 from lockd.serving.errors import Reason, Refused
 from lockd.wording import shorten_grpc_error
 from lockd.workflows.settings import LockdSettings
+from lockd_client._async.responses import read
 from lockd_client._config.endpoints import is_loopback
 from lockd_client._config.settings import ClientArguments, checked_token, resolve
-from lockd_client._rpc.channels import grpc, make
+from lockd_client._rpc import methods
+from lockd_client._rpc.channels import Channels, ResponseT, RpcError
 from lockd_client._rpc.credentials import Credentials
+from lockd_client._rpc.methods import Method
+from lockd_client._rpc.retry import Failure
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2 as pb
-from lockd_client.proto import lockd_pb2_grpc
 
 TIMEOUT_S = 5.0
 """The timeout for verifying an access token with one lockd node, in seconds."""
 
+DIAGNOSE = Method("/lockd.v1.ClusterService/Diagnose", pb.DiagnoseRequest, pb.DiagnoseResponse)
 DIAGNOSE_TIMEOUT_S = 2.0
+
+Metadata = tuple[tuple[str, str], ...]
 
 
 class LockdNodes:
@@ -30,13 +36,12 @@ class LockdNodes:
     def __init__(self, lockd: LockdSettings, *, forwards_tokens: bool) -> None:
         """Prepares the channels. Raises InvalidArgument if tokens would be sent to another host without TLS."""
         settings = resolve(ClientArguments(**lockd.client_kwargs()), os.environ)
-        self._credentials = Credentials(settings)
-        self._pem = self._credentials.pem
+        credentials = Credentials(settings)
         remote = [endpoint for endpoint in settings.endpoints if not is_loopback(endpoint)]
-        if forwards_tokens and remote and self._pem is None and not settings.insecure:
+        if forwards_tokens and remote and credentials.pem is None and not settings.insecure:
             raise InvalidArgument(f"callers' tokens would be sent to {remote[0]} in clear text: set lockd_cacert")
-        self._channels: dict[str, Any] = {each: make(grpc.aio, each, self._pem) for each in settings.endpoints}
-        self._closing: set[asyncio.Future[None]] = set()
+        self._endpoints = settings.endpoints
+        self._channels = Channels(credentials)
         self._preferred = ""
         """The endpoint that answered last. It is tried first, so that a silent node does not delay every call."""
 
@@ -45,20 +50,15 @@ class LockdNodes:
 
         Raises Refused if the token is invalid or no node answers.
         """
-        self._reload_certificates()
         metadata, last_error = _bearer(secret), "no endpoints are configured"
-        for endpoint in sorted(self._channels, key=lambda each: each != self._preferred):
-            try:
-                status: pb.StatusResponse = await self._stub(endpoint).Status(
-                    pb.StatusRequest(), metadata=metadata, timeout=TIMEOUT_S
-                )
-            except grpc.aio.AioRpcError as error:
-                if error.code() is grpc.StatusCode.UNAUTHENTICATED:
-                    raise Refused(Reason.UNAUTHENTICATED, f"lockd rejected the token: {error.details()}") from None
-                last_error = _describe(endpoint, error)
-            else:
+        for endpoint in sorted(self._endpoints, key=lambda each: each != self._preferred):
+            reply = await self._ask(endpoint, methods.STATUS, metadata, TIMEOUT_S)
+            if not isinstance(reply, Failure):
                 self._preferred = endpoint
-                return status
+                return reply
+            if reply.code == "UNAUTHENTICATED":
+                raise Refused(Reason.UNAUTHENTICATED, f"lockd rejected the token: {reply.details}")
+            last_error = _describe(reply)
         raise Refused(Reason.OUTAGE, f"cannot verify the token, because lockd does not answer: {last_error}")
 
     async def diagnose(self, secret: str | None) -> pb.DiagnoseResponse | None:
@@ -67,30 +67,22 @@ class LockdNodes:
         All nodes are asked at once. A node without a leader may be cut off from a healthy majority, so its reply is
         used only if there is no better one. If `secret` is None, the service's own credentials are used.
         """
-        self._reload_certificates()
-        metadata = self._credentials.metadata if secret is None else _bearer(secret)
-
-        async def ask(endpoint: str) -> tuple[str, Any]:
-            try:
-                call = self._stub(endpoint).Diagnose(
-                    pb.DiagnoseRequest(), metadata=metadata, timeout=DIAGNOSE_TIMEOUT_S
-                )
-                return endpoint, await call
-            except grpc.aio.AioRpcError as error:
-                return endpoint, error
-
-        calls = [asyncio.ensure_future(ask(endpoint)) for endpoint in self._channels]
+        metadata = None if secret is None else _bearer(secret)
+        calls = [
+            asyncio.ensure_future(self._ask(endpoint, DIAGNOSE, metadata, DIAGNOSE_TIMEOUT_S))
+            for endpoint in self._endpoints
+        ]
         best: pb.DiagnoseResponse | None = None
         errors: list[str] = []
         try:
             for next_reply in asyncio.as_completed(calls):
-                endpoint, reply = await next_reply
+                reply = await next_reply
                 if isinstance(reply, pb.DiagnoseResponse):
                     best = reply
                     if reply.nodes[0].leader_id:
                         break
-                elif reply.code() is not grpc.StatusCode.UNIMPLEMENTED:
-                    errors.append(_describe(endpoint, reply))
+                elif reply.code != "UNIMPLEMENTED":
+                    errors.append(_describe(reply))
         finally:
             for call in calls:
                 call.cancel()
@@ -99,30 +91,27 @@ class LockdNodes:
         return best
 
     async def close(self) -> None:
-        for channel in self._channels.values():
-            await channel.close()
-        await asyncio.gather(*self._closing)
+        self._channels.close()
 
-    def _stub(self, endpoint: str) -> Any:
-        return lockd_pb2_grpc.ClusterServiceStub(self._channels[endpoint])
-
-    def _reload_certificates(self) -> None:
-        """Replaces the channels if the TLS files have changed. Calls on the old ones get TIMEOUT_S to finish."""
-        self._credentials.reload()
-        if self._credentials.pem != self._pem:
-            self._pem, outdated = self._credentials.pem, self._channels
-            self._channels = {endpoint: make(grpc.aio, endpoint, self._pem) for endpoint in outdated}
-            for channel in outdated.values():
-                closing = asyncio.ensure_future(channel.close(TIMEOUT_S))
-                self._closing.add(closing)
-                closing.add_done_callback(self._closing.discard)
+    async def _ask(
+        self, endpoint: str, method: Method[Any, ResponseT], metadata: Metadata | None, timeout_s: float
+    ) -> ResponseT | Failure:
+        """Calls a method whose request has no fields."""
+        options = {"is_unary": True, "timeout": timeout_s, "metadata": metadata}
+        with self._channels.open(endpoint, method.path, method.request(), method.answer, **options) as rpc:
+            try:
+                reply = await read(rpc)
+            except RpcError as error:
+                return error.failure
+        assert reply is not None  # A unary call without a response fails.
+        return reply
 
 
-def _describe(endpoint: str, error: Any) -> str:
-    return f"{endpoint}: " + shorten_grpc_error(f"{error.code().name}: {error.details()}")
+def _describe(failure: Failure) -> str:
+    return f"{failure.endpoint}: " + shorten_grpc_error(f"{failure.code}: {failure.details}")
 
 
-def _bearer(secret: str) -> tuple[tuple[str, str], ...]:
+def _bearer(secret: str) -> Metadata:
     try:
         checked_token(secret, "the token")
     except InvalidArgument as error:

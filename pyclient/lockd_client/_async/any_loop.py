@@ -58,7 +58,6 @@ async def in_thread(function: Callable[[], T]) -> T:
         try:
             results.append(function())
         except Exception as error:  # noqa: BLE001  # It is raised again in the calling task.
-            error.__traceback__ = None  # See channels.failure_of().
             errors.append(error)
         finally:
             resolve(finished)

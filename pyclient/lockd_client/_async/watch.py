@@ -1,16 +1,16 @@
-"""Implements `watch()`, and the watches behind `wanted`, for the client for asyncio."""
+"""Implements `watch()` for the client for asyncio."""
 
 import asyncio
 from collections.abc import AsyncIterator
 
+from lockd_client._async.responses import read
 from lockd_client._async.transport import AioTransport
 from lockd_client._engine.watch_cursor import WatchCursor
-from lockd_client._holds.wanted import POLL_S, NameWatch, WatchStopped
 from lockd_client._rpc import calls, channels, methods
-from lockd_client._rpc.channels import grpc
-from lockd_client._rpc.retry import MISMATCH, Failure
+from lockd_client._rpc.channels import RpcError
+from lockd_client._rpc.retry import MISMATCH
 from lockd_client.clock import now
-from lockd_client.errors import ClientClosed, Compacted, LockdError
+from lockd_client.errors import Compacted
 from lockd_client.values import Event
 
 
@@ -24,51 +24,22 @@ async def stream_events(transport: AioTransport, cursor: WatchCursor, _client: o
     while True:
         await asyncio.sleep(max(0.0, route.not_before - now()))  # back off after a failure
         endpoint = route.endpoint
-        failure: Failure = channels.ended(endpoint)
-        with transport.channel_to(endpoint) as (pooled, version, metadata):
-            call = None
+        with transport.open_stream(endpoint, methods.WATCH, cursor.request(), cluster_id) as rpc:
             try:
-                with transport.inside_grpc():  # A channel can never be closed if the start of a call was interrupted.
-                    call = pooled.channel.unary_stream(
-                        methods.WATCH.path,
-                        request_serializer=methods.WATCH.request.SerializeToString,
-                        response_deserializer=methods.WATCH.answer.FromString,
-                    )(cursor.request(), metadata=channels.for_cluster(metadata, cluster_id))
-                async for response in transport.responses_until_silent(call, cursor.silence_limit):
-                    pooled.has_responded = True
+                while (response := await read(rpc, cursor.silence_limit())) is not None:
                     for event in cursor.new_events(response, endpoint):
                         yield event
+                failure = channels.ended(endpoint)
             except TimeoutError:
                 cursor.timed_out(endpoint, now())
                 continue
-            except grpc.RpcError as error:
-                failure = channels.failure_of(endpoint, error, pooled.pem)
-            except ValueError:  # gRPC raises this for a closed channel
-                failure = channels.closed(endpoint)
-            finally:
-                if call is not None:
-                    with transport.inside_grpc(is_brief=True):
-                        call.cancel()
-                del call  # Python 3.10 keeps a closed generator's frame in a cycle. See channels.failure_of().
-            failure = transport.classify(pooled, version, failure)
+            except RpcError as error:
+                failure = transport.classify(rpc, error.failure)
         if failure.reason == MISMATCH and await _cluster_id(transport, asks=True) != cluster_id:
             raise Compacted(f"cluster {cluster_id} was restored or replaced", endpoints=(endpoint,))
         raised = cursor.failed(failure, now())
         if raised is not None:
             raise raised
-
-
-async def follow_hold(transport: AioTransport, watch: NameWatch) -> None:
-    """Runs a watch for `wanted` until its hold ends or the client is closed. While it cannot watch, it polls."""
-    while not watch.is_stopped:
-        try:
-            async for _ in stream_events(transport, watch.cursor()):
-                pass  # The cursor passes the events on.
-        except (WatchStopped, ClientClosed):
-            return
-        except LockdError:
-            watch.check()
-            await asyncio.sleep(POLL_S)
 
 
 async def _cluster_id(transport: AioTransport, *, asks: bool) -> str:

@@ -56,14 +56,14 @@ class Close:
 
 @dataclass(frozen=True, slots=True)
 class Replace:
-    """An action that tells the transport to use a new channel for an endpoint whose connection is unresponsive."""
+    """An action that tells the transport to use a new connection for an endpoint that is unresponsive."""
 
     endpoint: str
 
 
 @dataclass(frozen=True, slots=True)
 class KeepOnly:
-    """An action that tells the transport to close its channels to all other endpoints, once their calls have ended."""
+    """An action that tells the transport to disconnect from all other endpoints, once their calls have ended."""
 
     endpoint: str
 
@@ -146,7 +146,7 @@ class Links:
             self.current.slack = min(self.current.slack, slack)
             self.current.connect_s = min(self.current.connect_s, operation.connect_s)
 
-    def refresh(self, time: float, *, may_open: bool) -> None:
+    def refresh(self, time: float) -> None:
         """Reloads the credential files, and opens a replacement link if they have changed. Call this periodically."""
         if not self.credentials.has_files or time < self._reload_at:
             return
@@ -160,8 +160,7 @@ class Links:
             or time < self._refresh_at
         ):
             return
-        if may_open:
-            self.standby = self._open(link.endpoint, time)
+        self.standby = self._open(link.endpoint, time)
 
     def ping_for_waiters(self, link: Link, time: float) -> None:
         """Checks that the node at which calls are waiting is alive and has a leader."""

@@ -80,10 +80,6 @@ class LeaseSchedule:
         self.alarm = self._heap[0][0] if self._heap else math.inf
         return self.alarm
 
-    def first_deadline(self) -> float:
-        """Returns the earliest deadline. Unlike `next_due()`, this visits every lease."""
-        return min((lease.deadline for lease in self._leases), default=math.inf)
-
     def take_due(self, time: float) -> list[Lease]:
         """Returns the leases that are due. They are not due again until `keep()` is called."""
         found = []

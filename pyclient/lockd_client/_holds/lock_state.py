@@ -355,6 +355,13 @@ class LockState(LeaseOwner, TruthTestCheck):
 
     def _start_holding(self, engine: Engine, grant: Grant, lease: Lease, session: SessionState | None) -> None:
         """Records an acquisition, and has its lease watched and renewed. The engine must be locked."""
+        if session is None:  # This comes first, so that a child that is forked meanwhile finds the lease and loses it.
+            if self._progress_within < math.inf:
+                lease.progress(now())
+            engine.leases.keep(lease)
+        else:
+            self._in_managed_session = session.is_managed
+
         self.token = grant.token
         self.count += 1
         if grant.granted:
@@ -368,12 +375,6 @@ class LockState(LeaseOwner, TruthTestCheck):
             self._first_token = grant.token
             check = None if session is None else partial(self._check_not_taken, engine)
             self._unwatch = lease.listen(partial(self.on_lease_state, lease), check)
-        if session is None:
-            if self._progress_within < math.inf:
-                lease.progress(now())
-            engine.leases.keep(lease)
-        else:
-            self._in_managed_session = session.is_managed
         if self.monitor is not None and self.count == 1:
             self._follow()
 
@@ -634,9 +635,10 @@ class LockState(LeaseOwner, TruthTestCheck):
 
     def _forget(self, engine: Engine) -> None:
         self._unwatch()
-        if self.lease is not None and not self.lease.session_id:
-            engine.leases.forget(self.lease)
+        lease = self.lease
         self._clear()
+        if lease is not None and not lease.session_id:
+            engine.leases.forget(lease)
 
     def _clear(self) -> None:
         self.lease = None

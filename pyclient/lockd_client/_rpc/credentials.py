@@ -14,6 +14,7 @@ from typing import Generic, TypeVar
 from lockd_client._config import files
 from lockd_client._config.endpoints import is_loopback
 from lockd_client._config.settings import Settings, checked_token
+from lockd_client._grpc import tls
 from lockd_client._rpc.retry import RECONNECT, Failure
 from lockd_client.errors import InvalidArgument
 
@@ -26,8 +27,9 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Pem:
-    """The contents of a client's TLS files. `cert` and `key` are either both set or both None."""
+    """The contents of a client's TLS files, and a context that has loaded them. `key` is set if `cert` is."""
 
+    context: ssl.SSLContext = field(repr=False, compare=False)
     cacert: bytes
     cert: bytes | None = None
     key: bytes | None = field(default=None, repr=False)
@@ -134,15 +136,14 @@ class Credentials:
         settings = self._settings
         if settings.cacert is None:
             return None
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         name = f"{settings.names['cacert']}: {settings.cacert}"
         cacert = _pem(settings.cacert, name, "CERTIFICATE")
         try:
-            context.load_verify_locations(cadata=cacert.decode())
+            context = tls.new_context(cacert.decode())
         except (ssl.SSLError, ValueError) as error:
             raise InvalidArgument(f"{name} contains no PEM certificates") from error
         if settings.cert is None or settings.key is None:
-            return Pem(cacert)
+            return Pem(context, cacert)
         name = f"{settings.names['cert']}: {settings.cert}"
         key_name = f"{settings.names['key']}: {settings.key}"
         cert, key = _pem(settings.cert, name, "CERTIFICATE"), _pem(settings.key, key_name, "PRIVATE KEY")
@@ -154,7 +155,7 @@ class Credentials:
             raise InvalidArgument(f"{name} or {key_name} is not PEM, or the key has a password") from error
         except OSError as error:
             raise InvalidArgument(f"{name}: {error.strerror}") from error
-        return Pem(cacert, cert, key)
+        return Pem(context, cacert, cert, key)
 
 
 def _given(*paths: Path | None) -> tuple[Path, ...]:

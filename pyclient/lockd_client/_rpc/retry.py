@@ -31,31 +31,6 @@ ATTEMPT_MIN_S = 0.1
 REFUSED_PAUSE_S = 2.0
 """A background call that was rejected for its credentials or a limit is retried after this long."""
 
-CODES = dict(
-    enumerate(
-        (
-            "OK",
-            "CANCELLED",
-            "UNKNOWN",
-            "INVALID_ARGUMENT",
-            "DEADLINE_EXCEEDED",
-            "NOT_FOUND",
-            "ALREADY_EXISTS",
-            "PERMISSION_DENIED",
-            "RESOURCE_EXHAUSTED",
-            "FAILED_PRECONDITION",
-            "ABORTED",
-            "OUT_OF_RANGE",
-            "UNIMPLEMENTED",
-            "INTERNAL",
-            "UNAVAILABLE",
-            "DATA_LOSS",
-            "UNAUTHENTICATED",
-        )
-    )
-)
-"""The name of each gRPC status code, by number."""
-
 WAIT_REFUSED = "WAIT_REFUSED"
 """The reason with which the engine refuses a call that may wait, once the client's waits have been cancelled."""
 WITHDRAWN = "WITHDRAWN"  # the wait ended with its node or its call, and nothing is held
@@ -89,7 +64,6 @@ class Failure:
         details: A message for people.
         sent: False only if the call certainly never left this process.
         give_up_after: The seconds after which an endpoint that keeps failing like this counts as permanently unusable.
-        is_unusable: Whether the channel must be discarded, whatever the state of the node.
         is_unresponsive: Whether nothing at all arrived on the connection, which may be dead although the node is up.
     """
 
@@ -99,7 +73,6 @@ class Failure:
     details: str = ""
     sent: bool = True
     give_up_after: float = math.inf
-    is_unusable: bool = False
     is_unresponsive: bool = False
 
     @property

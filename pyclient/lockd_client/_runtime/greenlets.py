@@ -1,15 +1,15 @@
 """Makes the blocking client work under gevent and eventlet, which replace threads with greenlets.
 
-gRPC blocks inside C code, where no other greenlet can run, so with a patched `threading` the first call would hang.
+Under gevent, the whole client runs in greenlets, including the poller's thread.
 
-For gevent, gRPC has a mode in which it blocks in gevent's thread pool. The rest of the client runs in greenlets.
-
-For eventlet there is no such mode. gRPC and the client's background work use native threads from the unpatched
-`threading` module, and greenlets wait for them on a lock that yields. Everything that users see, such as callbacks and
-`Lock.lost`, stays in greenlets.
+Under eventlet, the poller has a native thread from the unpatched `threading` module, so that a greenlet which blocks
+does not stop the renewals. Greenlets wait for that thread on a lock that yields. Everything that users see, such as
+callbacks and `Lock.lost`, stays in greenlets.
 """
 
 import os
+import selectors
+import socket
 import sys
 import threading
 from collections import deque
@@ -21,10 +21,6 @@ from typing import Any, Protocol
 
 POLL_S = 0.5
 """The longest delay of a callback under eventlet after a fork, when a child may consume the parent's wake-ups."""
-
-# The modules of gRPC's client that import `threading`.
-_GRPC_MODULES = ("_cython.cygrpc", "_channel", "_observability", "_plugin_wrapping", "_simple_stubs", "_utilities")
-_NEEDED = ("_cython.cygrpc", "_channel")
 
 
 class WaitLock(Protocol):
@@ -43,12 +39,26 @@ def threads() -> Any:
     return threading if patcher is None else patcher.original("threading")
 
 
-def finalizer_spawner() -> Callable[[Callable[[], object], tuple[()]], object]:
-    """Returns `_thread.start_new_thread`, which a finalizer can call because it takes no lock and does not wait."""
-    patcher = _eventlet()
-    module = import_module("_thread") if patcher is None else patcher.original("_thread")
-    start: Callable[[Callable[[], object], tuple[()]], object] = module.start_new_thread
-    return start
+def sockets() -> Any:
+    """Returns the `socket` module to use internally, which under eventlet is the unpatched one."""
+    patcher = _eventlet("socket")
+    return socket if patcher is None else patcher.original("socket")
+
+
+def native_selector() -> selectors.BaseSelector:
+    """Returns a new selector of the system's best kind, whose wait blocks the native thread."""
+    module: Any = selectors
+    if (patcher := _eventlet("select")) is not None:
+        module = patcher.inject("selectors", None, ("select", patcher.original("select")))
+    monkey = sys.modules.get("gevent.monkey")
+    kind = module.DefaultSelector if monkey is None else monkey.get_original("selectors", "DefaultSelector")
+    selector: selectors.BaseSelector = kind()
+    return selector
+
+
+def thread_selector() -> selectors.BaseSelector:
+    """Returns a new selector on which a thread from `threads()` can wait."""
+    return selectors.DefaultSelector() if is_gevent() else native_selector()
 
 
 def lock_factory() -> Callable[[], WaitLock]:
@@ -80,7 +90,12 @@ def call_and_report(callback: Callable[[], object]) -> None:
     try:
         callback()
     except BaseException as error:  # noqa: BLE001  # even sys.exit() in a callback must not stop the later ones
-        _report(threading.excepthook, error)
+        report(error)
+
+
+def report(error: BaseException) -> None:
+    """Passes an exception to `threading.excepthook`. This never raises."""
+    _report(threading.excepthook, error)
 
 
 def _report(hook: Callable[[Any], object], error: BaseException) -> None:
@@ -91,56 +106,25 @@ def _report(hook: Callable[[Any], object], error: BaseException) -> None:
             _report(threading.__excepthook__, failure)
 
 
-def is_eventlet() -> bool:
-    """Returns whether eventlet has patched threads, so that a call that blocks in gRPC would stop all greenlets."""
-    return _eventlet() is not None
-
-
-def prepare_grpc() -> None:
-    """Configures gRPC for gevent or eventlet, before a blocking client creates its first channel.
-
-    Raises RuntimeError if this version of gRPC would hang under eventlet.
-    """
-    if _is_gevent():
-        import_module("grpc.experimental.gevent").init_gevent()
-    elif _eventlet() is not None:
-        native = threads()
-        for name in _GRPC_MODULES:
-            module: Any = _import(f"grpc.{name}")
-            if hasattr(module, "threading"):
-                module.threading = native
-            elif name in _NEEDED:
-                raise RuntimeError(
-                    "this version of grpcio does not work if eventlet has patched threads: use another version, or "
-                    "call eventlet.monkey_patch(thread=False)"
-                )
-
-
 def check_asyncio_usable() -> None:
     """Raises RuntimeError if gevent or eventlet has patched threads, because the asyncio client would hang."""
-    if _is_gevent() or _eventlet() is not None:
+    if is_gevent() or _eventlet() is not None:
         raise RuntimeError(
             "AsyncLockdClient does not work if gevent or eventlet has patched threads: use LockdClient, which "
             "lets other greenlets run while it waits"
         )
 
 
-def _import(name: str) -> ModuleType | None:
-    try:
-        return import_module(name)
-    except ImportError:
-        return None
-
-
-def _is_gevent() -> bool:
+def is_gevent() -> bool:
+    """Returns whether gevent has patched threads."""
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and bool(monkey.is_module_patched("threading"))
 
 
-def _eventlet() -> Any:
-    """Returns eventlet's patcher module if it has patched threads, or else None."""
+def _eventlet(module: str = "thread") -> Any:
+    """Returns eventlet's patcher module if it has patched the module with this name, or else None."""
     patcher: ModuleType | None = sys.modules.get("eventlet.patcher")
-    return patcher if patcher is not None and patcher.is_monkey_patched("thread") else None
+    return patcher if patcher is not None and patcher.is_monkey_patched(module) else None
 
 
 class _GreenLock:

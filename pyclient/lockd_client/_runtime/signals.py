@@ -12,7 +12,6 @@ import os
 import signal
 import sys
 import threading
-import time
 from collections.abc import Callable
 from types import FrameType
 from typing import Any, TypeVar
@@ -34,8 +33,6 @@ POLL_S = 0.5
 """The longest delay of a signal handler while the main thread waits."""
 BRIEF_WAIT_S = 0.01
 """Handlers stay deferred for this long into a wait. Most responses arrive sooner, which saves two of four swaps."""
-HOOK_S = 0.01
-"""The time allowed for other fork hooks to return before signals are resent. Exceptions in a hook are discarded."""
 
 # Each of these signals adds a check to every call. Handlers of other signals must not raise or call the client.
 _NAMES = (
@@ -140,18 +137,6 @@ class _SignalDeferral:
             raised, self._raised = self._raised, []
             raise raised[0]
 
-    def exit_and_resend(self) -> None:
-        """Leaves the context without running handlers, for use in a fork hook. Pending signals are resent shortly
-        after. The next hook must be `end_fork_hook`.
-        """
-        if threading.get_ident() != threading.main_thread().ident:
-            return
-        numbers, self._pending = list(self._pending), {}
-        self.__exit__()
-        if numbers:
-            _resend_after_hook.extend(numbers)
-            threading.Thread(target=_send_again, args=(numbers,), name="lockd-signals", daemon=True).start()
-
     def reset_after_fork(self) -> None:
         """Restores the handlers in a child that was forked by a thread other than the main one."""
         for number, original in self._handlers.items():
@@ -167,15 +152,6 @@ def _replace(number: int, handler: Handler, disposition: object) -> None:
     set_handler(number, handler)
     if getsignal(number) is handler:  # Otherwise the handler has just run, and installed another one.
         dispositions.restore(number, disposition)
-
-
-def _send_again(numbers: list[int]) -> None:
-    """Resends signals to the main thread once the fork hook has returned, which may take long on a busy machine."""
-    while _resend_after_hook:
-        time.sleep(HOOK_S)
-    time.sleep(HOOK_S)
-    for number in numbers:
-        signal.pthread_kill(threading.main_thread().ident or 0, number)
 
 
 def is_held_by_caller(mutex: threading.RLock) -> bool:
@@ -202,10 +178,6 @@ def _acquire(lock: WaitLock, timeout: float) -> bool:
         timeout -= POLL_S
     return lock.acquire(timeout=timeout)
 
-
-_resend_after_hook: list[int] = []
-end_fork_hook = _resend_after_hook.clear
-"""This fork hook lets the pending signals be resent. It is a built-in, so no handler can run inside it."""
 
 defer_signals = _SignalDeferral()
 if hasattr(os, "register_at_fork"):

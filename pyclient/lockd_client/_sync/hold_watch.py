@@ -1,19 +1,94 @@
-"""Runs the watches behind `Lock.wanted`, each in a thread of its own."""
+"""Runs the watches behind `wanted`, for both clients. They are jobs of the poller, so they need no thread or task."""
 
-import threading
-from functools import partial
+import math
+from time import monotonic
 
-from lockd_client._holds.wanted import NameWatch
+from lockd_client._engine.watch_cursor import WatchCursor
+from lockd_client._holds.wanted import POLL_S, NameWatch
+from lockd_client._rpc import channels, methods
+from lockd_client._rpc.channels import Rpc, RpcError
+from lockd_client._rpc.retry import Failure
+from lockd_client._runtime.poller import Job
 from lockd_client._sync.transport import Transport
-from lockd_client._sync.watch import follow_hold
+from lockd_client.clock import now
+from lockd_client.proto import lockd_pb2
 
 
-def schedule_watch(transport: Transport, watch: NameWatch) -> None:
-    """Schedules the start of a watch. The engine must be locked."""
-    transport.schedule_callback(partial(follow_hold_in_thread, transport, watch))
+class HoldWatch:
+    """Runs a watch until its hold ends or the client is closed. While it cannot watch, it polls.
 
+    The engine must be locked when it is created.
+    """
 
-def follow_hold_in_thread(transport: Transport, watch: NameWatch) -> None:
-    """Starts a thread that runs the watch. Under gevent and eventlet it is a greenlet."""
-    if not watch.is_stopped:
-        threading.Thread(target=follow_hold, args=(transport, watch), name="lockd-wanted", daemon=True).start()
+    def __init__(self, transport: Transport, watch: NameWatch) -> None:
+        self._transport = transport
+        self._watch = watch
+        self._cursor: WatchCursor = watch.cursor()
+        self._rpc: Rpc[lockd_pb2.WatchResponse] | None = None
+        self._job = Job(transport.mutex, self._run)
+        self._due = math.inf  # when to connect, or to give up a silent node
+        watch.on_stop = self._stop
+        self._wait(0.0)
+
+    def _run(self) -> None:
+        if self._watch.is_stopped:
+            self._stop()
+        elif self._rpc is not None and self._rpc.is_readable:
+            self._read(self._rpc)
+        elif monotonic() < self._due:
+            self._job.run_at(self._due)
+        elif self._rpc is None:
+            self._connect()
+        else:
+            self._cursor.timed_out(self._rpc.endpoint, now())
+            self._reconnect()
+        self._transport.process_actions()
+
+    def _connect(self) -> None:
+        self._rpc = self._transport.channels.start(
+            self._cursor.picker.endpoint,
+            methods.WATCH.path,
+            self._cursor.request(),
+            methods.WATCH.answer,
+            cluster_id=self._watch.cluster_id,
+        )
+        self._rpc.on_change(self._run)
+        self._wait(self._cursor.silence_limit())
+
+    def _read(self, rpc: Rpc[lockd_pb2.WatchResponse]) -> None:
+        try:
+            while (response := rpc.take()) is not None:
+                self._cursor.new_events(response, rpc.endpoint)  # The cursor passes the events on.
+        except RpcError as error:
+            self._on_failure(self._transport.channels.credentials.classify(error.failure, rpc.credentials_version))
+            return
+        if rpc.is_readable:
+            self._on_failure(channels.ended(rpc.endpoint))
+        else:
+            self._wait(self._cursor.silence_limit())
+
+    def _on_failure(self, failure: Failure) -> None:
+        if self._cursor.failed(failure, now()) is None:
+            self._reconnect()
+            return
+        self._watch.check()
+        self._cursor = self._watch.cursor()
+        self._disconnect()
+        self._wait(POLL_S)
+
+    def _reconnect(self) -> None:
+        self._disconnect()
+        self._wait(max(0.0, self._cursor.picker.not_before - now()))
+
+    def _wait(self, seconds: float) -> None:
+        self._due = monotonic() + seconds
+        self._job.run_at(self._due)
+
+    def _disconnect(self) -> None:
+        if self._rpc is not None:
+            self._rpc.cancel()
+            self._rpc = None
+
+    def _stop(self) -> None:
+        self._disconnect()
+        self._job.cancel()

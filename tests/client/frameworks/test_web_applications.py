@@ -86,7 +86,6 @@ def check_under_gunicorn(project: Project, observer: LockdClient, options: list[
 @pytest.mark.parametrize(
     "options", [[*THREADS, "application:wsgi"], [*UVICORN, "application:asgi"]], ids=["wsgi", "asgi"]
 )
-@pytest.mark.usefixtures("on_threads")  # gunicorn forks after the clients have connected.
 def test_django_views_exclude_each_other_under_gunicorn(
     django: Project, observer: LockdClient, options: list[str]
 ) -> None:

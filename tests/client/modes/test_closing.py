@@ -60,7 +60,7 @@ async def test_closing_the_asyncio_client_reports_its_lock_as_lost_and_awaits_th
 
     await lock.acquire()
     if has_moved:
-        client._transport.move_to_threads()
+        client._transport.leave_first_loop()
     await client.close()
     assert (lock.lost.is_set(), lock.owned, calls) == (True, False, ["stopped"])
     assert other.is_locked("a")

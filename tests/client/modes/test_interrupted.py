@@ -92,7 +92,7 @@ def test_interrupted_asyncio_lock_downgrade_leaves_client_and_server_agreeing_on
     lockd_server, lockd_async_client, client, monkeypatch, owner, step
 ):
     """A client that has moved to threads defers signal handlers, and runs them between the steps of a call."""
-    lockd_async_client._transport.move_to_threads()
+    lockd_async_client._transport.leave_first_loop()
     original = getattr(owner, step)
 
     def interrupt_afterwards(*arguments):

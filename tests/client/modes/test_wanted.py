@@ -144,7 +144,7 @@ def test_client_stops_watching_for_waiters_after_the_lock_object_is_garbage_coll
     assert not event.is_set()
 
 
-def test_asyncio_lock_holder_is_notified_of_a_release_request_on_its_event_loop(lockd_async_client, asyncio_transport):
+def test_asyncio_lock_holder_is_notified_of_a_release_request_on_its_event_loop(lockd_async_client):
     async def test():
         loops = asyncio.Queue[asyncio.AbstractEventLoop]()
         async with lockd_async_client.lock("a") as lock:
@@ -154,8 +154,6 @@ def test_asyncio_lock_holder_is_notified_of_a_release_request_on_its_event_loop(
                 await lock.wanted.wait()
                 assert await loops.get() is asyncio.get_running_loop()
             assert lock.asked.reason == "deploy"
-            if asyncio_transport == "grpc.aio":
-                assert not watch_threads()
 
     asyncio.run(test())
 

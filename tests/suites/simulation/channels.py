@@ -1,4 +1,4 @@
-"""Simulates the part of grpc.aio that the Python client uses, over the simulated network.
+"""Simulates the Python client's gRPC channels and its poller, over the simulated network.
 
 Each call has a TCP connection of its own. Its messages arrive once and in order, so a lost or late one holds up those
 behind it, and a partition makes the connection silent without closing it. What a client has written can still reach the
@@ -6,15 +6,18 @@ node after the client has given up on the call.
 """
 
 import asyncio
+import math
 from collections import deque
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-import grpc
-
 from lockd.serving.errors import Reason, Refused
 from lockd.serving.grpc.status_codes import CLUSTER_HEADER, CODES, REASON_TRAILER
+from lockd_client._grpc import calls
+from lockd_client._grpc.calls import Cause, Status
+from lockd_client._rpc import methods
+from lockd_client.proto import lockd_pb2
 from tests.suites.simulation.network import Network
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.world import Process, World
@@ -25,8 +28,7 @@ KEEPALIVE_S = 10.0
 RESETS_PER_LOSS = 0.1
 """The network breaks a connection this often for each message that it loses."""
 UNARY_TIMEOUT_S = 2.5
-
-Metadata = Sequence[tuple[str, str]] | None
+REQUESTS = {each.path: each.request for each in vars(methods).values() if isinstance(each, methods.Method)}
 
 
 class Pipe:
@@ -55,9 +57,10 @@ class Pipe:
 
 
 class Call:
-    """A gRPC call from the current process to a node. Await it if it is unary, or else use `read()` and `write()`."""
+    """A gRPC call from the current process to a node. It passes its results to the client's own `call`."""
 
-    def __init__(self, world: World, network: Network, node: SimNode) -> None:
+    def __init__(self, world: World, network: Network, node: SimNode, call: calls.Call) -> None:
+        self._call = call
         self._world, self._network, self.node = world, network, node
         self.client = world.current
         self._id = f"{self.client.name}:{network.next_connection()}"
@@ -65,7 +68,6 @@ class Call:
         self._down = Pipe(world, network, node.name, self.client.name)
         self._server: Process | None = None  # the process that has accepted the connection
         self._requests: asyncio.Queue[Any] = asyncio.Queue()
-        self._responses: asyncio.Queue[Any] = asyncio.Queue()
         network.calls[self] = None
 
     # -- the client's end
@@ -82,25 +84,27 @@ class Call:
 
         self._up.send(self._accept, serve)
 
-    async def write(self, request: Any) -> None:
-        self._up.send(self._receive, type(request).FromString(request.SerializeToString()))
-
-    async def read(self) -> Any:
-        response = await self._responses.get()
-        if isinstance(response, BaseException):
-            self._network.calls.pop(self, None)
-            raise response
-        return response
-
-    def __await__(self) -> Generator[Any, None, Any]:
-        response = yield from self.read().__await__()
-        self._network.calls.pop(self, None)
-        return response
+    def write(self, message: bytes) -> None:
+        self._up.send(self._receive, lockd_pb2.StreamRequest.FromString(message))
 
     def cancel(self) -> None:
         if self._network.calls.pop(self, False) is None:
-            self._responses.put_nowait(asyncio.CancelledError())
+            self._call.status = Status("CANCELLED", "the client closed the connection")
             self._up.send(self._hang_up)
+
+    def _deliver(self, response: Status | bytes) -> None:
+        call = self._call
+        if call.status is not None:
+            return
+        if isinstance(response, Status):
+            call.status = response
+        else:
+            call.responses.append(response)
+            call.status = Status("OK") if call.is_unary else None
+        if call.status is not None:
+            self._network.calls.pop(self, None)
+        if call.on_change is not None:
+            call.on_change()
 
     def client_died(self) -> None:
         """Tells the node that the client is gone, which it may take a while to notice."""
@@ -119,7 +123,7 @@ class Call:
             self._server = self.node.process
             serve()
         else:
-            self._fail("failed to connect to all addresses; last error: Connection refused")
+            self._respond(Status("UNAVAILABLE", "failed to connect: Connection refused", {}, False, Cause.UNREACHABLE))
 
     def _receive(self, request: Any) -> None:
         if self._server is None or self._is_reset():
@@ -129,12 +133,12 @@ class Call:
         elif self.node.process.alive:  # The restarted host does not know the connection.
             self._fail("Connection reset by peer")
 
-    def _reply(self, response: object) -> None:
+    def _reply(self, response: Any) -> None:
         if isinstance(response, Refused):
-            trailers = grpc.aio.Metadata((REASON_TRAILER, response.reason.name))
-            response = grpc.aio.AioRpcError(CODES[response.reason], grpc.aio.Metadata(), trailers, str(response))
+            trailers = {REASON_TRAILER.encode(): response.reason.name.encode()}
+            response = Status(CODES[response.reason].name, str(response), trailers)
         if self._server is not None and not self._is_reset():
-            self._down.send(self.client.call, self._responses.put_nowait, response)
+            self._respond(response)
 
     def _is_reset(self) -> bool:
         """Breaks the connection at random, as a proxy might, and returns whether it did."""
@@ -150,35 +154,73 @@ class Call:
             server.call(self.node.hang_up, self._id)  # A paused node must first begin the call.
 
     def _fail(self, details: str) -> None:
-        error = grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), grpc.aio.Metadata(), details)
-        self._down.send(self.client.call, self._responses.put_nowait, error)
+        self._respond(Status("UNAVAILABLE", details))
+
+    def _respond(self, response: Any) -> None:
+        sent = response if isinstance(response, Status) else response.SerializeToString()
+        self._down.send(self.client.call, self._deliver, sent)
 
 
 class Channel:
-    """Takes the place of a `grpc.aio.Channel` to one node."""
+    """Takes the place of the client's channel to one node."""
 
-    def __init__(self, world: World, network: Network, address: str) -> None:
+    has_responded = False  # Each call has its own connection, so there is none to replace.
+
+    def __init__(self, world: World, network: Network, address: str, mutex: object) -> None:
         node = next(node for node in network.nodes.values() if node.address == address)
+        self.mutex = mutex
         self._new_call = partial(Call, world, network, node)
-        self._calls: list[Call] = []
+        self._calls: dict[calls.Call, Call] = {}
 
-    def stream_stream(self, _path: str, **_codecs: object) -> Callable[..., Call]:
-        def start(metadata: Metadata) -> Call:
-            self._calls.append(call := self._new_call())
-            call.start_stream()
-            return call
+    def start(self, call: calls.Call) -> None:
+        """Starts a call. It has no deadline, because the engine does the timing when a test has the clock."""
+        simulated = self._calls[call] = self._new_call(call)
+        if call.is_unary:
+            request = REQUESTS[call.path].FromString(bytes(call.outgoing[5:]))
+            simulated.start_unary(call.path.rpartition("/")[2], request, dict(call.metadata).get(CLUSTER_HEADER, ""))
+        else:
+            simulated.start_stream()
 
-        return start
+    def send(self, call: calls.Call, message: bytes) -> None:
+        self._calls[call].write(message)
 
-    def unary_unary(self, path: str, **_codecs: object) -> Callable[..., Call]:
-        def start(request: Any, timeout: None, metadata: Metadata) -> Call:
-            """Starts the call. It gets no timeout, because the engine does the timing when a test has the clock."""
-            self._calls.append(call := self._new_call())
-            call.start_unary(path.rpartition("/")[2], request, dict(metadata or ()).get(CLUSTER_HEADER, ""))
-            return call
+    def take(self, call: calls.Call) -> bytes:
+        return call.responses.popleft()
 
-        return start
+    def cancel(self, call: calls.Call) -> None:
+        self._calls.pop(call).cancel()
 
-    async def close(self) -> None:
-        for call in self._calls:
-            call.cancel()
+    def drain_connection_of(self, _call: calls.Call) -> None:
+        pass
+
+    def disconnect(self) -> None:
+        pass
+
+    def close(self) -> None:
+        for call in list(self._calls):
+            self.cancel(call)
+
+
+class Job:
+    """Takes the place of a job of the poller. It runs on the loop of the process that created it."""
+
+    def __init__(self, world: World, _mutex: object, function: Callable[[], object]) -> None:
+        self.due = math.inf
+        self._loop = world.current.loop
+        self._function = function
+
+    def run_at(self, moment: float) -> None:
+        if moment < self.due:
+            self.due = moment
+            self._loop.call_at(max(moment, self._loop.time()), self._on_timer, moment)
+
+    def run_soon(self) -> None:
+        self._loop.call_soon(self._function)
+
+    def cancel(self) -> None:
+        self.due = math.inf
+
+    def _on_timer(self, moment: float) -> None:
+        if moment == self.due:
+            self.due = math.inf
+            self._function()

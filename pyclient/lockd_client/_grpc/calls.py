@@ -1,0 +1,121 @@
+"""Defines the state of a gRPC call, and the status with which it ends."""
+
+import math
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
+
+Metadata = Sequence[tuple[str, str]]
+
+CODES = dict(
+    enumerate(
+        (
+            "OK",
+            "CANCELLED",
+            "UNKNOWN",
+            "INVALID_ARGUMENT",
+            "DEADLINE_EXCEEDED",
+            "NOT_FOUND",
+            "ALREADY_EXISTS",
+            "PERMISSION_DENIED",
+            "RESOURCE_EXHAUSTED",
+            "FAILED_PRECONDITION",
+            "ABORTED",
+            "OUT_OF_RANGE",
+            "UNIMPLEMENTED",
+            "INTERNAL",
+            "UNAVAILABLE",
+            "DATA_LOSS",
+            "UNAUTHENTICATED",
+        )
+    )
+)
+"""The name of each gRPC status code, by number."""
+
+
+class Cause(Enum):
+    """The reason why a connection failed."""
+
+    UNREACHABLE = auto()  # The host has no address, or did not accept a TCP connection.
+    SILENT = auto()  # The server accepted the connection, but did not respond in time.
+    CLOSED = auto()
+    NOT_HTTP2 = auto()
+    NOT_TLS = auto()
+    WRONG_NAME = auto()
+    EXPIRED = auto()
+    NOT_YET_VALID = auto()
+    UNTRUSTED = auto()
+    TLS_FAILED = auto()  # The handshake failed for any other reason.
+
+
+class ConnectionFailed(Exception):
+    """A connection could not be opened, or can no longer be used."""
+
+    def __init__(self, cause: Cause, details: str) -> None:
+        super().__init__(details)
+        self.cause = cause
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """The outcome of a call.
+
+    Attributes:
+        code: The name of the gRPC status code.
+        details: A message for people.
+        trailers: The metadata with which the server ended the call.
+        sent: False only if the server has certainly not processed the call.
+        cause: Why no connection could be opened, if that ended the call.
+    """
+
+    code: str
+    details: str = ""
+    trailers: Mapping[bytes, bytes] = field(default_factory=dict)
+    sent: bool = True
+    cause: Cause | None = None
+
+    @property
+    def was_refused(self) -> bool:
+        """Whether the call reached a server, which declined to process it."""
+        return self.code == "UNAVAILABLE" and not self.sent and self.cause is None
+
+
+class Call:
+    """One gRPC call, which a channel carries.
+
+    The channel calls `on_change` when a response has arrived, when the requests have been written after a delay, and
+    when the call has ended. `deadline` is a time on the monotonic clock.
+    """
+
+    def __init__(self, path: str, metadata: Metadata, *, deadline: float = math.inf, is_unary: bool = False) -> None:
+        self.path = path
+        self.metadata = metadata
+        self.deadline = deadline
+        self.is_unary = is_unary
+        self.on_change: Callable[[], object] | None = None
+        self.responses: deque[bytes] = deque()
+        self.status: Status | None = None
+        self.is_inherited = False
+        """Whether the call belongs to the parent of this forked process."""
+
+        self.stream_id = 0
+        self.connection: object = None  # the one that it was started on
+        self.has_headers = False
+        self.was_refused = False  # A server has declined to process it once.
+        self.outgoing = bytearray()  # It is kept until the server responds, in case the call must be sent again.
+        self.written = 0  # how much of `outgoing` has been put into frames
+        self.has_all_requests = False
+        self.incoming = bytearray()  # the start of the next response
+        self.unacknowledged = 0  # how much of the stream's receive window has been used
+
+    @property
+    def is_writable(self) -> bool:
+        """Whether all requests so far have been written."""
+        return self.written == len(self.outgoing)
+
+    def add_request(self, message: bytes, *, is_last: bool) -> None:
+        """Appends a message, behind its uncompressed flag and its length."""
+        self.outgoing += len(message).to_bytes(5, "big")
+        self.outgoing += message
+        self.has_all_requests = is_last

@@ -1,0 +1,309 @@
+"""Implements the client's side of gRPC over one HTTP/2 connection, without I/O.
+
+It follows `doc/PROTOCOL-HTTP2.md` and `doc/http-grpc-status-mapping.md` in gRPC's repository. `h2` implements HTTP/2.
+"""
+
+import math
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
+from urllib.parse import unquote_to_bytes
+
+from h2 import events
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.errors import ErrorCodes
+from h2.exceptions import H2Error
+from h2.settings import SettingCodes, Settings
+from hyperframe.exceptions import HyperframeError
+from hyperframe.frame import GoAwayFrame, SettingsFrame
+
+from lockd_client._grpc.calls import CODES, Call, Cause, ConnectionFailed, Status
+from lockd_client._grpc.header_logs import muted_header_logs
+
+MESSAGE_BYTES_MAX = 16 * 1024 * 1024
+STREAM_WINDOW = 4 * 1024 * 1024
+"""A server can send this many bytes to a call whose responses are not being read."""
+CONNECTION_WINDOW = 1 << 30
+"""This window is refilled whether or not responses are read, so that one call never holds up another."""
+FRAME_BYTES_MAX = 256 * 1024
+WRITE_BYTES = 256 * 1024
+"""Each call writes at most this much at a time."""
+STREAM_ID_MAX = (1 << 31) - 1
+
+_FRAME_HEADER_BYTES, _PREFIX_BYTES = 9, 5
+_SETTINGS = {
+    SettingCodes.ENABLE_PUSH: 0,
+    SettingCodes.INITIAL_WINDOW_SIZE: STREAM_WINDOW,
+    SettingCodes.MAX_FRAME_SIZE: FRAME_BYTES_MAX,
+    SettingCodes.MAX_HEADER_LIST_SIZE: H2Connection.DEFAULT_MAX_HEADER_LIST_SIZE,
+}
+_CODES_BY_TRAILER = {b"%d" % number: name for number, name in CODES.items()}
+_CODES_BY_HTTP_STATUS = {
+    b"400": "INTERNAL",
+    b"401": "UNAUTHENTICATED",
+    b"403": "PERMISSION_DENIED",
+    b"404": "UNIMPLEMENTED",
+    **dict.fromkeys((b"429", b"502", b"503", b"504"), "UNAVAILABLE"),
+}
+_CODES_BY_RESET: dict[object, str] = {
+    ErrorCodes.CANCEL: "CANCELLED",
+    ErrorCodes.ENHANCE_YOUR_CALM: "RESOURCE_EXHAUSTED",
+    ErrorCodes.INADEQUATE_SECURITY: "PERMISSION_DENIED",
+}
+_TLS_RECORD_STARTS = (b"\x15\x03", b"\x16\x03")
+
+
+class Protocol:
+    """The state of one connection and its calls. Every call whose state changes is added to `changed`."""
+
+    def __init__(self, authority: str, changed: dict[Call, None], *, is_secure: bool) -> None:
+        self.calls: dict[int, Call] = {}  # by stream ID
+        self.is_ready = False
+        """Whether the server has sent its settings. It has then accepted the connection and the certificate."""
+        self.is_draining = False
+        """Whether the connection takes no more calls."""
+        self.has_responded = False
+        """Whether any call has got a response."""
+        self._authority = authority
+        self._scheme = "https" if is_secure else "http"
+        self._changed = changed
+        self._writers: dict[Call, None] = {}  # These calls have requests left to write.
+        self._incoming = bytearray()  # the start of the next frame
+
+        self._h2 = H2Connection(H2Configuration(client_side=True, header_encoding=None))
+        self._h2.local_settings = Settings(client=True, initial_values=_SETTINGS)
+        self._h2.max_inbound_frame_size = FRAME_BYTES_MAX
+        self._h2.initiate_connection()
+        self._refill_connection_window()
+
+    # ---- requests
+
+    @property
+    def has_room(self) -> bool:
+        """Whether `start()` may be called."""
+        return not self.is_draining and len(self.calls) < self._h2.remote_settings.max_concurrent_streams
+
+    def start(self, call: Call, time: float) -> None:
+        """Opens a stream for a call, and writes its requests."""
+        headers = [
+            (":method", "POST"),
+            (":scheme", self._scheme),
+            (":path", call.path),
+            (":authority", self._authority),
+            ("te", "trailers"),
+            ("content-type", "application/grpc"),
+            ("user-agent", "lockd-client-python"),
+        ]
+        if call.deadline < math.inf:
+            headers.append(("grpc-timeout", _timeout_header(call.deadline - time)))
+        call.stream_id = self._h2.get_next_available_stream_id()
+        self.is_draining = call.stream_id == STREAM_ID_MAX
+        self.calls[call.stream_id] = call
+        with muted_header_logs:
+            self._h2.send_headers(call.stream_id, [*headers, *call.metadata])
+        self._writers[call] = None
+
+    def write(self, call: Call) -> None:
+        """Writes the requests that were added to a call, as far as the server's windows allow."""
+        if not self._writers and self._write_frames(call):
+            return
+        self._writers[call] = None
+
+    def ping(self) -> None:
+        self._h2.ping(bytes(8))
+
+    def data_to_send(self, *, with_requests: bool) -> bytes:
+        """Returns the bytes for the server. Requests that have had to wait are added only `with_requests`."""
+        if with_requests:
+            for call in list(self._writers):
+                if self._write_frames(call):
+                    del self._writers[call]
+                    if not call.has_all_requests:
+                        self._changed[call] = None
+        return self._h2.data_to_send()
+
+    def _write_frames(self, call: Call) -> bool:
+        """Puts up to WRITE_BYTES of a call's requests into frames, and returns whether none are left."""
+        window = self._h2.local_flow_control_window(call.stream_id)
+        end = min(len(call.outgoing), call.written + min(window, WRITE_BYTES))
+        while call.written < end:
+            frame_end = min(end, call.written + self._h2.max_outbound_frame_size)
+            is_last = call.has_all_requests and frame_end == len(call.outgoing)
+            self._h2.send_data(call.stream_id, bytes(call.outgoing[call.written : frame_end]), end_stream=is_last)
+            call.written = frame_end
+        if call.has_headers:
+            del call.outgoing[: call.written]
+            call.written = 0
+        return call.is_writable
+
+    # ---- endings
+
+    def end(self, call: Call, status: Status) -> None:
+        """Ends a call, and resets its stream if either side still has it open."""
+        if self._is_open(call):
+            with suppress(H2Error):  # The connection has failed.
+                self._h2.reset_stream(call.stream_id, ErrorCodes.CANCEL)
+        del self.calls[call.stream_id]
+        self._writers.pop(call, None)
+        call.status = status
+        self._changed[call] = None
+
+    def close(self, status: Status) -> None:
+        """Ends all calls, and tells the server that the connection is over."""
+        self.is_draining = True
+        for call in list(self.calls.values()):
+            self.end(call, status)
+        with suppress(H2Error):  # The connection has failed.
+            self._h2.close_connection()
+
+    def _is_open(self, call: Call) -> bool:
+        stream = self._h2.streams.get(call.stream_id)
+        return stream is not None and stream.open
+
+    # ---- responses
+
+    def receive(self, data: bytes) -> None:
+        """Handles bytes from the server. Raises ConnectionFailed if they violate HTTP/2."""
+        self._incoming += data
+        try:
+            with muted_header_logs:
+                while frame := self._next_frame():
+                    self._on_frame(frame)
+        except (H2Error, HyperframeError, ValueError) as error:
+            raise ConnectionFailed(Cause.NOT_HTTP2, f"the server violated HTTP/2: {error}") from None
+        if self._h2.inbound_flow_control_window < CONNECTION_WINDOW // 2:
+            self._refill_connection_window()
+
+    def acknowledge(self, call: Call) -> bool:
+        """Lets the server send more to a call whose responses have all been read. Returns whether that was needed."""
+        if call.responses or call.unacknowledged < STREAM_WINDOW // 2 or call.status is not None:
+            return False
+        if self._is_open(call):  # The frame that is being handled may have ended the stream.
+            self._h2.increment_flow_control_window(call.unacknowledged, call.stream_id)
+        call.unacknowledged = 0
+        return True
+
+    def _refill_connection_window(self) -> None:
+        self._h2.increment_flow_control_window(CONNECTION_WINDOW - self._h2.inbound_flow_control_window)
+
+    def _next_frame(self) -> bytes:
+        """Removes and returns the next frame, which is empty if it has not arrived completely."""
+        incoming = self._incoming
+        if not self.is_ready and incoming.startswith(_TLS_RECORD_STARTS):
+            raise ConnectionFailed(Cause.CLOSED, "the server sent a TLS alert")
+        if len(incoming) < _FRAME_HEADER_BYTES:
+            return b""
+        if not self.is_ready and incoming[3] not in (SettingsFrame.type, GoAwayFrame.type):
+            raise ConnectionFailed(Cause.NOT_HTTP2, "the server does not speak HTTP/2")
+        length = int.from_bytes(incoming[:3], "big")
+        if length > FRAME_BYTES_MAX:
+            raise ConnectionFailed(Cause.NOT_HTTP2, f"the server violated HTTP/2: a frame has {length} bytes")
+        end = _FRAME_HEADER_BYTES + length
+        if len(incoming) < end:
+            return b""
+        frame = bytes(incoming[:end])
+        del incoming[:end]
+        return frame
+
+    def _on_frame(self, frame: bytes) -> None:
+        if frame[3] == GoAwayFrame.type:  # h2 would refuse the responses that follow it: python-hyper/h2#1181
+            self._on_goaway(frame)
+            return
+        for event in self._h2.receive_data(frame):
+            if call := self.calls.get(getattr(event, "stream_id", 0)):
+                self._on_event(call, event)
+            elif isinstance(event, events.RemoteSettingsChanged):
+                self.is_ready = True
+
+    def _on_goaway(self, data: bytes) -> None:
+        if not self.is_ready:
+            raise ConnectionFailed(Cause.CLOSED, "the server refused the connection")
+        frame = GoAwayFrame()
+        frame.parse_body(memoryview(data)[_FRAME_HEADER_BYTES:])
+        self.is_draining = True
+        for call in list(self.calls.values()):
+            if call.stream_id > frame.last_stream_id & STREAM_ID_MAX:
+                self._refuse(call, "the server is closing the connection")
+
+    def _on_event(self, call: Call, event: Any) -> None:
+        match event:
+            case events.DataReceived():
+                self._on_data(call, event.data, event.flow_controlled_length)
+            case events.ResponseReceived():
+                self._on_headers(call, event.headers, is_last=event.stream_ended is not None)
+            case events.TrailersReceived():
+                self._on_trailers(call, dict(event.headers))
+            case events.StreamEnded():
+                self._on_trailers(call, {})
+            case events.StreamReset() if event.error_code == ErrorCodes.REFUSED_STREAM:
+                self._refuse(call, "the server refused the stream")
+            case events.StreamReset():
+                code = _CODES_BY_RESET.get(event.error_code, "INTERNAL")
+                self.end(call, Status(code, f"the stream was reset with error code {int(event.error_code)}"))
+
+    def _refuse(self, call: Call, details: str) -> None:
+        """Ends a call that the server says it has not processed (RFC 9113, section 8.7), unless it has responded."""
+        self.end(call, Status("UNAVAILABLE", details, sent=call.has_headers))
+
+    def _on_headers(self, call: Call, fields: Iterable[tuple[bytes, bytes]], *, is_last: bool) -> None:
+        headers = dict(fields)
+        call.has_headers = True
+        self.has_responded = True
+        http_status = headers.get(b":status", b"")
+        if b"grpc-status" in headers and is_last:
+            self._on_trailers(call, headers)
+        elif http_status != b"200":
+            code = _CODES_BY_HTTP_STATUS.get(http_status, "UNKNOWN")
+            self.end(call, Status(code, f"the server responded with HTTP status {_text(http_status)}"))
+        elif not headers.get(b"content-type", b"application/grpc").startswith(b"application/grpc"):
+            self.end(call, Status("UNKNOWN", f"the server responded with {_text(headers[b'content-type'])}, not gRPC"))
+
+    def _on_data(self, call: Call, data: bytes, window_used: int) -> None:
+        call.incoming += data
+        call.unacknowledged += window_used
+        while len(call.incoming) >= _PREFIX_BYTES:
+            length = int.from_bytes(call.incoming[1:_PREFIX_BYTES], "big")
+            if problem := _problem_with_message(call, length):
+                self.end(call, problem)
+                return
+            end = _PREFIX_BYTES + length
+            if len(call.incoming) < end:
+                break
+            call.responses.append(bytes(call.incoming[_PREFIX_BYTES:end]))
+            del call.incoming[:end]
+            self._changed[call] = None
+        self.acknowledge(call)
+
+    def _on_trailers(self, call: Call, trailers: dict[bytes, bytes]) -> None:
+        code = _CODES_BY_TRAILER.get(trailers.get(b"grpc-status", b""), "UNKNOWN")
+        details = _text(unquote_to_bytes(trailers.get(b"grpc-message", b"")))
+        if b"grpc-status" not in trailers:
+            details = "the server ended the stream without a status"
+        elif code == "OK" and (call.incoming or (call.is_unary and not call.responses)):
+            code = "INTERNAL"
+            details = "the server ended the stream before its response was complete"
+        self.end(call, Status(code, details, trailers))
+
+
+def _problem_with_message(call: Call, length: int) -> Status | None:
+    """Returns the status that ends a call if the message at the start of its buffer must not be accepted."""
+    if call.incoming[0]:
+        return Status("INTERNAL", "the server sent a compressed message, which the client did not offer to accept")
+    if length > MESSAGE_BYTES_MAX:
+        return Status("RESOURCE_EXHAUSTED", f"the response has {length} bytes, and the limit is {MESSAGE_BYTES_MAX}")
+    if call.is_unary and call.responses:
+        return Status("INTERNAL", "the server sent more than one response")
+    return None
+
+
+def _timeout_header(seconds: float) -> str:
+    """Formats a timeout with at most eight digits. It rounds up, so the server never gives up before the client."""
+    for unit, unit_s in (("m", 0.001), ("S", 1), ("M", 60), ("H", 3600)):
+        if seconds / unit_s <= 99_999_999:
+            return f"{max(1, math.ceil(seconds / unit_s))}{unit}"
+    return "99999999H"
+
+
+def _text(data: bytes) -> str:
+    return data.decode("utf-8", "replace")

@@ -1,0 +1,32 @@
+"""Waits for the responses of a call that the engine does not make, such as a watch or a backup, in a thread."""
+
+import math
+from time import monotonic
+
+from lockd_client._rpc.channels import ResponseT, Rpc
+from lockd_client._runtime import greenlets, poller, process
+from lockd_client._runtime.signals import defer_signals
+
+
+def read(rpc: Rpc[ResponseT], timeout: float = math.inf) -> ResponseT | None:
+    """Returns the next response, or None after the last.
+
+    Raises RpcError if the call fails, and TimeoutError if nothing arrives within `timeout` seconds.
+    """
+    process.notice_fork()
+    if rpc.is_inherited:  # Another thread may have held the mutex at the fork.
+        return rpc.take()
+    end = monotonic() + timeout
+    with defer_signals:
+        is_overdue = False
+        while True:
+            changed = greenlets.lock_factory()()
+            changed.acquire()
+            with rpc.mutex:
+                if rpc.is_readable:
+                    return rpc.take()
+                if is_overdue:
+                    raise TimeoutError
+                rpc.on_next_change(changed.release)
+            poller.current().note_blocking_call()
+            is_overdue = not defer_signals.acquire(changed, max(0.0, end - monotonic()))
