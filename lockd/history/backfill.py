@@ -43,7 +43,7 @@ from lockd.history.records import (
     number_of,
 )
 from lockd.history.summary import Summary, common_gaps, decode_summary, first_complete_revision
-from lockd.history.view import HistoryView
+from lockd.history.view import HistoryView, open_view
 from lockd.raft.errors import CodecError
 from lockd.raft.ports import PeerLink
 
@@ -59,7 +59,7 @@ async def backfill(history: History, link: PeerLink, peer: int) -> AsyncIterator
 
     Raises LinkError, CodecError or PeerBehind.
     """
-    with HistoryView(history) as view:
+    with await open_view(history) as view:
         gaps, copy = view.summary.gaps, None
         async for chunk in link.fetch(peer, HISTORY_ID, gaps[0].first):
             if copy is None:

@@ -26,7 +26,7 @@ from lockd.history.records import (
     encode,
     number_of,
 )
-from lockd.history.view import HistoryView
+from lockd.history.view import HistoryView, open_view
 from lockd.raft.errors import CodecError
 from lockd.raft.snapshot import pack_records, unpack_records
 
@@ -42,7 +42,7 @@ _Records = Iterator[tuple[bytes, bytes] | None]
 
 async def export(history: History, first_revision: int) -> AsyncIterator[bytes]:
     """Yields the chunks of this node's history."""
-    with HistoryView(history) as view:
+    with await open_view(history) as view:
         yield _encode_chunk([(HEAD, view.head.encoded()), (SUMMARY, encode(view.summary))])
         records = _records(view, first_revision) if first_revision else _old_records(view)
         while chunk := await history.offload(partial(_next_chunk, records)):

@@ -72,7 +72,6 @@ class Maintenance:
     async def _run(self, job: AsyncIterator[None] | None) -> None:
         """Runs a job, and then prunes if that is due, so that other jobs cannot starve pruning."""
         try:
-            await self._history.write_done.wait()
             if job:
                 await self._write(job)
             if self._pruning.is_due:
@@ -97,4 +96,4 @@ class Maintenance:
             self._batch.urgent = True
             self._wake()
             await asyncio.sleep(PAUSE_S)
-            await self._history.write_done.wait()  # opening a view during a slow write would block the event loop
+            await self._history.write_done.wait()  # A job must not produce changes faster than the disk takes them.

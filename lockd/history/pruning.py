@@ -38,7 +38,7 @@ from lockd.history.records import (
     row_key,
 )
 from lockd.history.retention import Retention, fair_share
-from lockd.history.view import HistoryView
+from lockd.history.view import HistoryView, open_view
 
 ROUTINE_FILL = 0.9
 NOTABLE_FILL = 0.8
@@ -82,8 +82,7 @@ class Pruning:
                 yield
 
     async def _run(self, job: Callable[[HistoryView, Retention], jobs.Steps]) -> AsyncIterator[None]:
-        await self._history.write_done.wait()  # opening a view during a slow write would block the event loop
-        with HistoryView(self._history) as view:
+        with await open_view(self._history) as view:
             self._history.filing.close_blocks()
             async for _ in jobs.run(self._history, job(view, self._retention)):
                 yield

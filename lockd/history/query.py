@@ -24,7 +24,7 @@ from lockd.history.records import (
     decode_number,
     number_of,
 )
-from lockd.history.view import HistoryView
+from lockd.history.view import HistoryView, open_view
 from lockd.machine.commands import Slots, Want
 from lockd.machine.outcomes import EventKind
 from lockd.machine.state import State
@@ -112,10 +112,10 @@ class HistoryPage:
     complete_since_wall_ms: int
 
 
-async def read(history: History, state: State, query: HistoryQuery) -> HistoryPage:
+async def read(history: History, query: HistoryQuery) -> HistoryPage:
     """Returns a page of the history as of now, including the current holds."""
-    held, end = _held(state, query)
-    with HistoryView(history) as view:
+    with await open_view(history) as view:
+        held, end = _held(history.state, query)
         reader = _PageReader(view, query, held, end)
         while await history.offload(reader.step):
             pass

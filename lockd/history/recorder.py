@@ -81,7 +81,7 @@ class History:
         self.needs_write = False
         """Whether a background job has added records and is waiting for them to be written."""
         self.write_done = asyncio.Event()
-        """An event that is set while no write of history records is in progress."""
+        """An event that is set unless a long write is in progress, during which the store may reopen."""
         self.write_done.set()
         self._follow(state)
         if self._head.revision != state.scalars.revision:
@@ -144,8 +144,12 @@ class History:
         self._writing, self.filing.records = self.filing.records, {}
         self._writing |= {HEAD: head.encoded(), SUMMARY: encode(summary)}
         self.needs_write = False
-        self.write_done.clear()
         return self._writing
+
+    def begin_long_write(self) -> None:
+        """Keeps the history from reading the store on the event loop until written() is called."""
+        self.flush()  # Making the rows of pending entries can read the store.
+        self.write_done.clear()
 
     def written(self) -> None:
         self._writing = {}

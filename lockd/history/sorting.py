@@ -28,7 +28,7 @@ from lockd.history.records import (
     number_key,
     row_key,
 )
-from lockd.history.view import HistoryView
+from lockd.history.view import HistoryView, open_view
 from lockd.machine.tables import Hold, Waiter
 
 BATCH_NAMES = 4_000
@@ -40,11 +40,11 @@ _Entry = tuple[bytes, list[Row]]
 
 async def sort(history: History) -> AsyncIterator[None]:
     """Sorts all unsorted rows, and yields after each change so that the caller can write it."""
-    with HistoryView(history) as view:
+    with await open_view(history) as view:
         history.has_unsorted, revision = False, view.head.revision
         async for _ in jobs.run(history, _sort_obvious(view)):
             yield
-    with HistoryView(history) as view:
+    with await open_view(history) as view:
         holds, waiters = list(history.state.holds.values()), list(history.state.waiters.values())
         async for _ in jobs.run(history, _sort_short_holds(view, revision, holds, waiters)):
             yield

@@ -12,7 +12,10 @@ from lockd.history.records import decode_number, number_key
 
 
 class HistoryView:
-    """A view of the history at one moment. Use it as a context manager, which releases the store's view."""
+    """A view of the history at one moment. Use it as a context manager, which releases the store's view.
+
+    Create it with open_view(), because the constructor blocks while the store reopens.
+    """
 
     def __init__(self, history: History) -> None:
         self.head = history.head
@@ -62,6 +65,13 @@ class HistoryView:
     def __exit__(self, *_: object) -> None:
         del self._history.pruned_numbers[self]
         self._view.close()
+
+
+async def open_view(history: History) -> HistoryView:
+    """Waits for any long write to end, and returns a view of the history as it is then."""
+    while not history.write_done.is_set():  # The next write may begin before this task runs again.
+        await history.write_done.wait()
+    return HistoryView(history)
 
 
 def _overlay(

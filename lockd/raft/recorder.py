@@ -23,8 +23,11 @@ class Recorder(Protocol):
     def take(self) -> dict[bytes, bytes | None]:
         """Returns the records for a write that includes the state."""
 
+    def begin_long_write(self) -> None:
+        """Announces a write that includes the state or reopens the store. A read could block until it ends."""
+
     def written(self) -> None:
-        """Reports that the records from take() are on disk."""
+        """Reports that the long write has ended, so that any records from take() are on disk."""
 
     def step(self, now: float, peers: set[int]) -> Coroutine[None, None, None] | None:
         """Does the scheduled work, and returns a background job if one is due. The job may fetch from `peers`."""

@@ -114,7 +114,7 @@ class Node:
         return coverage.unknown(self.view, (prefix,))
 
     def page(self, prefix: str = "") -> query.HistoryPage:
-        return asyncio.run(query.read(self.history, self.history.state, query.HistoryQuery(prefix=prefix, limit=5_000)))
+        return asyncio.run(query.read(self.history, query.HistoryQuery(prefix=prefix, limit=5_000)))
 
 
 class Recording(Machine):

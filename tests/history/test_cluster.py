@@ -64,9 +64,10 @@ def page(member: Member, name: str = "", **asked: Any) -> HistoryPage:
         return work()
 
     history, offload = member.replica.history, member.replica.history.offload
+    member.cluster.until(history.write_done.is_set)
     history.offload = at_once
     try:
-        return asyncio.run(read(history, member.replica.state, HistoryQuery(name=name, **asked)))
+        return asyncio.run(read(history, HistoryQuery(name=name, **asked)))
     finally:
         history.offload = offload
 

@@ -38,7 +38,7 @@ class HistoryService:
         admission.policy.check_read(caller.credential, query.name or query.prefix)
         replica = admission.replica
         with self._slots.slot(caller.key):
-            page = await read(self._history, replica.state, query)
+            page = await read(self._history, query)
         may_see = admission.policy.name_filter(caller.credential)
         return pb.HistoryResponse(
             entries=[_entry(row, may_see) for row in page.rows],

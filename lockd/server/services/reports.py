@@ -7,7 +7,7 @@ from typing import TypeVar
 from lockd.access.admission import Admission
 from lockd.access.validation import check_name, check_text, invalid
 from lockd.history.recorder import History
-from lockd.history.view import HistoryView
+from lockd.history.view import open_view
 from lockd.raft.errors import RaftError
 from lockd.server.reports import steps
 from lockd.server.reports.activity import activity
@@ -136,9 +136,8 @@ class ReportService:
         with self._slots.slot(caller.key):
             is_current = await self._catch_up()
             async with self._turn:
-                await history.write_done.wait()  # Opening a view during a slow write would block the loop.
-                staleness = pb.Staleness(applied_index=replica.log.applied, news_age_ms=replica.news_age_ms)
-                with HistoryView(history) as view:
+                with await open_view(history) as view:
+                    staleness = pb.Staleness(applied_index=replica.log.applied, news_age_ms=replica.news_age_ms)
                     source = Source(
                         view,
                         replica.state,
