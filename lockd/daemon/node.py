@@ -31,6 +31,7 @@ from lockd.daemon.systemd import SystemdNotifier
 from lockd.daemon.usage import measure
 from lockd.history.attached import AttachedHistory
 from lockd.history.retention import IN_MEMORY, Retention
+from lockd.metrics.disk import DisplacementWarning
 from lockd.metrics.leaderless import LeaderlessWarning
 from lockd.persistence.errors import StoreCorrupt, StoreError
 from lockd.persistence.leveldb import LevelStore
@@ -166,6 +167,7 @@ class Node:
         self._config, self._reload = config, reload
         self._nodes, self._has_peers = config.nodes, len(config.nodes) > 1
         self._reloader = Reloader(config, self._renew_certificates, self._apply_auth, self._apply_peer_secrets)
+        self._displacement = DisplacementWarning(config.data_dir, store.is_displaced)
         self._policy = AccessPolicy(config.auth, lambda: self.replica.state)
         rng, clock = random.Random(), clock or SystemClock()
         self._link = TcpLink(
@@ -436,6 +438,7 @@ class Node:
             if loop.time() >= poll_at:
                 poll_at = loop.time() + POLL_INTERVAL_S
                 self._reloader.poll()
+                self._displacement.poll()
                 self.services.disk.poll()
                 leaderless.poll(loop.time(), votes=replica.has_joined)
                 if self._tls:

@@ -67,6 +67,10 @@ class Store(ABC):
     def view(self) -> View:
         """Returns a view of the store as it is now. Until it is closed, it can keep a copy of the store on disk."""
 
+    def is_displaced(self) -> bool:
+        """Returns whether the store's files were deleted, moved or replaced, so that a restart would not find them."""
+        return False
+
     @abstractmethod
     def close(self) -> None:
         """Closes the store, after waiting for any write or read in progress. It is safe to call this twice."""

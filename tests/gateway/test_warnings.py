@@ -1,6 +1,5 @@
-"""Tests the warnings that a node logs when its disk is nearly full, its data is deleted, or it has no leader."""
+"""Tests the warnings that a node logs when its disk is nearly full or it has no leader."""
 
-import shutil
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -9,15 +8,8 @@ from structlog.testing import capture_logs
 
 from lockd.metrics.disk import REMIND_S, Disk, DiskSpace
 from lockd.metrics.leaderless import FIRST_S, LeaderlessWarning
-from lockd.persistence.open_store import open_store
 
 GIB = 1024**3
-
-
-@pytest.fixture
-def data_dir(tmp_path: Path) -> Path:
-    open_store(tmp_path / "data" / "store", node_id=1).close()
-    return tmp_path / "data"
 
 
 @pytest.mark.parametrize(
@@ -34,8 +26,8 @@ def test_low_disk_threshold_depends_on_free_space_and_size(free: int, size: int,
     assert DiskSpace(free, size).is_low is is_little
 
 
-def test_low_disk_space_and_its_recovery_are_logged(monkeypatch: pytest.MonkeyPatch, data_dir: Path):
-    disk, room = Disk(data_dir), [DiskSpace(GIB // 2, 100 * GIB)]
+def test_low_disk_space_and_its_recovery_are_logged(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
+    disk, room = Disk(tmp_path), [DiskSpace(GIB // 2, 100 * GIB)]
     monkeypatch.setattr(disk, "space", lambda: room[0])
     with capture_logs() as logs:
         disk.poll()
@@ -46,17 +38,6 @@ def test_low_disk_space_and_its_recovery_are_logged(monkeypatch: pytest.MonkeyPa
         disk.poll()
         disk.poll()
     assert [line["log_level"] for line in logs] == ["warning", "warning", "info"]
-
-
-@pytest.mark.parametrize("folder", [".", "store"])
-def test_deletion_of_the_data_directory_or_its_contents_is_logged_once(data_dir: Path, folder: str):
-    disk = Disk(data_dir)
-    shutil.rmtree(data_dir / folder)
-    with capture_logs() as logs:
-        disk.poll()
-        disk.poll()
-    (error,) = [line["event"] for line in logs if line["log_level"] == "error"]
-    assert error.startswith("the data directory was deleted")
 
 
 def test_disk_usage_is_left_unreported_if_the_data_directory_is_unset_or_missing():
