@@ -1,5 +1,7 @@
 """Tests that a starting node notices a record that it did not write or has lost, and raises no false alarm."""
 
+from unittest.mock import Mock
+
 import pytest
 from structlog.testing import capture_logs
 
@@ -99,13 +101,17 @@ def test_state_that_an_earlier_release_stored_raises_no_alarm(was_rolled_back):
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
-def test_rows_are_counted_in_the_write_that_installs_a_snapshot(is_damaged):
+@pytest.mark.parametrize("history_needs_write", [False, True])
+def test_rows_are_counted_in_the_write_that_installs_a_snapshot(is_damaged, history_needs_write, monkeypatch):
+    """If the history asks for a write, that includes the state and counts its rows again. A recorder need not ask."""
     cluster = started(compact_entries=8)
     node = cluster.followers[0]
     stop(node)
     cluster.do(range(10, 40))
     cluster.run(0.3)
     node.boot()
+    if not history_needs_write:
+        monkeypatch.setattr(node.replica.history, "restart_at", Mock())
     cluster.until(lambda: node.disk.journal.first > 20)
     node.kill()
     if is_damaged:
