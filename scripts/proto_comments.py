@@ -2,8 +2,8 @@
 
     python proto_comments.py DESCRIPTOR_SET
 
-The OpenAPI documents show these comments, which Python's descriptors lack. scripts/generate_proto runs this script with
-the generator's interpreter.
+Reflection and the OpenAPI documents show these comments, which Python's descriptors lack. scripts/generate_proto runs
+this script with the generator's interpreter.
 """
 
 import json
@@ -16,7 +16,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSe
 
 PARTS = {
     FileDescriptorProto: {4: "message_type", 5: "enum_type", 6: "service"},
-    "message_type": {2: "field"},
+    "message_type": {2: "field", 8: "oneof_decl"},
     "enum_type": {2: "value"},
     "service": {2: "method"},
 }

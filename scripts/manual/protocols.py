@@ -1,6 +1,5 @@
 """Generates the gRPC reference pages from the .proto files and their comments."""
 
-import json
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -13,8 +12,9 @@ from google.protobuf.descriptor import (
     ServiceDescriptor,
 )
 
+from lockd.serving.comments import COMMENTS
 from lockd_client.proto import event_pb2, handover_pb2, lockd_pb2
-from scripts.manual import ROOT, after_introduction
+from scripts.manual import after_introduction
 
 PAGES: Mapping[str, list[FileDescriptor]] = {
     "api.md": [lockd_pb2.DESCRIPTOR],
@@ -22,7 +22,6 @@ PAGES: Mapping[str, list[FileDescriptor]] = {
 }
 # These packages share a page and have messages of the same name, so their headings are qualified.
 QUALIFIERS = {handover_pb2.DESCRIPTOR.package: "handover", event_pb2.DESCRIPTOR.package: "event"}
-COMMENTS: Mapping[str, str] = json.loads((ROOT / "lockd/serving/http/openapi/comments.json").read_text())
 
 KINDS = {
     value: name.removeprefix("TYPE_").lower() for name, value in vars(FieldDescriptor).items() if name[:5] == "TYPE_"

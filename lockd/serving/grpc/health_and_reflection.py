@@ -14,6 +14,7 @@ from grpc_reflection.v1alpha import reflection, reflection_pb2
 
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
+from lockd.serving.grpc.descriptors import SymbolPool, with_comments
 from lockd.serving.grpc.rpc import Receive, Send
 from lockd.serving.limits.slots import FairSlots
 
@@ -77,7 +78,8 @@ class Reflection:
     """Implements grpc.reflection.v1alpha, which lets tools such as grpcurl work without the .proto files."""
 
     def __init__(self, services: Sequence[str], watchers_max: int) -> None:
-        self._servicer = reflection.aio.ReflectionServicer(services)
+        pool: Any = SymbolPool()
+        self._servicer = reflection.aio.ReflectionServicer(services, pool)
         self._slots = FairSlots("watchers_max", watchers_max)
 
     async def ServerReflectionInfo(self, receive: Receive, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
@@ -92,4 +94,7 @@ class Reflection:
         with self._slots.slot(caller.key):
             responses: Any = self._servicer.ServerReflectionInfo(requests(), None)
             async for response in responses:
+                if response.HasField("file_descriptor_response"):
+                    files = response.file_descriptor_response.file_descriptor_proto
+                    files[:] = [with_comments(file) for file in files]
                 await send(response.SerializeToString())

@@ -6,7 +6,8 @@ from lockd_client.proto import event_pb2 as lockd__client_dot_proto_dot_event__p
 
 
 class EventServiceStub(object):
-    """Submits events and manages their jobs. An event has one job for each of its processes.
+    """Submits events and manages their jobs. An event has one job for each of its processes. ListTypes shows which events
+    the service accepts. Times are Unix times in milliseconds. Errors and access tokens work as in lockd.v1.LockService.
     """
 
     def __init__(self, channel):
@@ -63,7 +64,8 @@ class EventServiceStub(object):
 
 
 class EventServiceServicer(object):
-    """Submits events and manages their jobs. An event has one job for each of its processes.
+    """Submits events and manages their jobs. An event has one job for each of its processes. ListTypes shows which events
+    the service accepts. Times are Unix times in milliseconds. Errors and access tokens work as in lockd.v1.LockService.
     """
 
     def Submit(self, request, context):
@@ -186,7 +188,8 @@ def add_EventServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class EventService(object):
-    """Submits events and manages their jobs. An event has one job for each of its processes.
+    """Submits events and manages their jobs. An event has one job for each of its processes. ListTypes shows which events
+    the service accepts. Times are Unix times in milliseconds. Errors and access tokens work as in lockd.v1.LockService.
     """
 
     @staticmethod

@@ -6,7 +6,8 @@ from lockd_client.proto import handover_pb2 as lockd__client_dot_proto_dot_hando
 
 
 class HandoverServiceStub(object):
-    """Submits and manages database handovers.
+    """Submits and manages database handovers. A handover checks a database, copies it to its target and announces it. Times
+    are Unix times in milliseconds. Errors and access tokens work as in lockd.v1.LockService.
     """
 
     def __init__(self, channel):
@@ -63,11 +64,13 @@ class HandoverServiceStub(object):
 
 
 class HandoverServiceServicer(object):
-    """Submits and manages database handovers.
+    """Submits and manages database handovers. A handover checks a database, copies it to its target and announces it. Times
+    are Unix times in milliseconds. Errors and access tokens work as in lockd.v1.LockService.
     """
 
     def Submit(self, request, context):
-        """Submits a database. The call returns once the handover is recorded, and the work continues in the background.
+        """Submits a database. The call returns once the handover is recorded, and the work continues in the background. To
+        follow it, pass the handover's `token` to Watch or Get.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -185,7 +188,8 @@ def add_HandoverServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class HandoverService(object):
-    """Submits and manages database handovers.
+    """Submits and manages database handovers. A handover checks a database, copies it to its target and announces it. Times
+    are Unix times in milliseconds. Errors and access tokens work as in lockd.v1.LockService.
     """
 
     @staticmethod

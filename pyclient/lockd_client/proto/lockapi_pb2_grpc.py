@@ -6,7 +6,8 @@ from lockd_client.proto import lockapi_pb2 as lockd__client_dot_proto_dot_lockap
 
 
 class LockingStub(object):
-    """Provides exclusive locks without a TTL. The calls have no request id, so retries are not safe.
+    """Exists so that programs written for the Go lockd work unchanged. New programs should use lockd.v1.LockService. These
+    calls take exclusive locks without a TTL, and have no request id, so retries are not safe.
     """
 
     def __init__(self, channel):
@@ -33,7 +34,8 @@ class LockingStub(object):
 
 
 class LockingServicer(object):
-    """Provides exclusive locks without a TTL. The calls have no request id, so retries are not safe.
+    """Exists so that programs written for the Go lockd work unchanged. New programs should use lockd.v1.LockService. These
+    calls take exclusive locks without a TTL, and have no request id, so retries are not safe.
     """
 
     def IsLocked(self, request, context):
@@ -83,7 +85,8 @@ def add_LockingServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Locking(object):
-    """Provides exclusive locks without a TTL. The calls have no request id, so retries are not safe.
+    """Exists so that programs written for the Go lockd work unchanged. New programs should use lockd.v1.LockService. These
+    calls take exclusive locks without a TTL, and have no request id, so retries are not safe.
     """
 
     @staticmethod

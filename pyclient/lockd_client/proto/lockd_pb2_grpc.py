@@ -6,7 +6,16 @@ from lockd_client.proto import lockd_pb2 as lockd__client_dot_proto_dot_lockd__p
 
 
 class LockServiceStub(object):
-    """Acquires, releases and inspects locks.
+    """Acquires, releases and inspects locks. Start with Lock, Renew and Unlock. A granted request is called a hold. Its
+    fencing token identifies it, and is higher than that of any earlier hold. A hold with a time to live (TTL) has a
+    lease, and expires unless that is renewed.
+
+    Expected results, such as a lock that someone else holds, are outcomes with the gRPC status OK. An error has its
+    reason in the `lockd-reason` trailer. If the cluster requires an access token, send it as the metadata
+    `authorization: Bearer TOKEN`.
+
+    Times are in milliseconds. The cluster clock, which responses give as `clock_ms`, is not Unix time. The machine
+    version, which some fields depend on, is `version_in_force` in the response to ClusterService.Status.
     """
 
     def __init__(self, channel):
@@ -163,11 +172,21 @@ class LockServiceStub(object):
 
 
 class LockServiceServicer(object):
-    """Acquires, releases and inspects locks.
+    """Acquires, releases and inspects locks. Start with Lock, Renew and Unlock. A granted request is called a hold. Its
+    fencing token identifies it, and is higher than that of any earlier hold. A hold with a time to live (TTL) has a
+    lease, and expires unless that is renewed.
+
+    Expected results, such as a lock that someone else holds, are outcomes with the gRPC status OK. An error has its
+    reason in the `lockd-reason` trailer. If the cluster requires an access token, send it as the metadata
+    `authorization: Bearer TOKEN`.
+
+    Times are in milliseconds. The cluster clock, which responses give as `clock_ms`, is not Unix time. The machine
+    version, which some fields depend on, is `version_in_force` in the response to ClusterService.Status.
     """
 
     def Lock(self, request, context):
-        """Acquires a lock or a set of locks. If they are not free, the call waits for up to `wait_ms`.
+        """Acquires a lock or a set of locks. If they are not free, the call waits for up to `wait_ms`. You hold them only if
+        `acquired` is true. Most calls need only `name`, `ttl_ms` and `wait_ms`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -342,7 +361,7 @@ class LockServiceServicer(object):
 
     def Report(self, request, context):
         """Reports on contention during a period: which locks were waited for, who was in the way, and what went wrong. Like
-        the next three calls, it is computed from the node's own history.
+        Timeline, Blockers and Activity, it is computed from the node's own history.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -542,7 +561,16 @@ def add_LockServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class LockService(object):
-    """Acquires, releases and inspects locks.
+    """Acquires, releases and inspects locks. Start with Lock, Renew and Unlock. A granted request is called a hold. Its
+    fencing token identifies it, and is higher than that of any earlier hold. A hold with a time to live (TTL) has a
+    lease, and expires unless that is renewed.
+
+    Expected results, such as a lock that someone else holds, are outcomes with the gRPC status OK. An error has its
+    reason in the `lockd-reason` trailer. If the cluster requires an access token, send it as the metadata
+    `authorization: Bearer TOKEN`.
+
+    Times are in milliseconds. The cluster clock, which responses give as `clock_ms`, is not Unix time. The machine
+    version, which some fields depend on, is `version_in_force` in the response to ClusterService.Status.
     """
 
     @staticmethod

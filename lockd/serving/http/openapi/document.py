@@ -3,16 +3,15 @@
 The document is built from the protobuf descriptors and the comments in the .proto file, so it cannot fall out of date.
 """
 
-import json
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor, FileDescriptor, MethodDescriptor
 
 from lockd import __version__
+from lockd.serving.comments import COMMENTS
 from lockd.serving.http.openapi.schemas import (
     COMMON_ERRORS,
     JsonObject,
@@ -26,9 +25,6 @@ from lockd.serving.http.openapi.schemas import (
     schema,
 )
 from lockd.serving.http.routes import Route
-
-_COMMENTS: dict[str, str] = json.loads(Path(__file__).with_name("comments.json").read_text())
-"""The comments of the .proto files, by the full name of what they describe. scripts/generate_proto writes the file."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,7 +71,7 @@ def document(api: Api) -> JsonObject:
     services: dict[str, str] = {}
     for protocol, route in (*((api.protocol, route) for route in api.routes), *api.forwarded):
         paths[route.template][route.verb.lower()] = _operation(protocol, route, schemas)
-        services[route.service] = _COMMENTS.get(f"{protocol.package}.{route.service}", "")
+        services[route.service] = COMMENTS.get(f"{protocol.package}.{route.service}", "")
     tags = [{"name": name, "description": description} for name, description in services.items()]
     return {
         "openapi": "3.1.0",
@@ -99,7 +95,7 @@ def document(api: Api) -> JsonObject:
 
 def _operation(protocol: FileDescriptor, route: Route, schemas: "_Schemas") -> JsonObject:
     method = protocol.services_by_name[route.service].methods_by_name[route.call]
-    description = _COMMENTS.get(method.full_name, "")
+    description = COMMENTS.get(method.full_name, "")
     fields = [field for field in method.input_type.fields if field.message_type is None]
     path_fields = [field for field in fields if field.name in route.fields]
     operation: JsonObject = {
@@ -125,7 +121,7 @@ def _operation(protocol: FileDescriptor, route: Route, schemas: "_Schemas") -> J
 
 def _parameter(field: FieldDescriptor, where: str, schemas: "_Schemas") -> JsonObject:
     name = field.name if where == "path" else field.json_name
-    return parameter(name, where, schemas.for_field(field), _COMMENTS.get(field.full_name, ""))
+    return parameter(name, where, schemas.for_field(field), COMMENTS.get(field.full_name, ""))
 
 
 def _response(method: MethodDescriptor, schemas: "_Schemas") -> JsonObject:
@@ -213,7 +209,7 @@ class _Schemas:
         return {"type": "boolean" if field.type == FieldDescriptor.TYPE_BOOL else "string"}
 
     def _enum(self, kind: EnumDescriptor) -> JsonObject:
-        explained = [(value.name, _COMMENTS.get(f"{kind.full_name}.{value.name}", "")) for value in kind.values]
+        explained = [(value.name, COMMENTS.get(f"{kind.full_name}.{value.name}", "")) for value in kind.values]
         description = "\n".join(f"- `{name}`: {comment}" for name, comment in explained if comment)
         enum_schema: dict[str, Any] = {"type": "string", "enum": [name for name, _ in explained]}
         self.by_name[self._name(kind)] = {**enum_schema, "description": description} if description else enum_schema
@@ -221,5 +217,5 @@ class _Schemas:
 
 
 def _with_comment(part: JsonObject, name: str) -> JsonObject:
-    description = _COMMENTS.get(name)
+    description = COMMENTS.get(name)
     return {**part, "description": description} if description else part
