@@ -72,7 +72,8 @@ def test_connection_without_a_request_loses_its_slot_at_the_deadline(loop, tmp_p
     run_on(loop, scenario())
 
 
-def test_silent_connection_loses_its_slot_when_the_trusted_cas_change(loop, tmp_path, monkeypatch):
+@pytest.mark.parametrize("changes", [1, 2])
+def test_silent_connection_loses_its_slot_when_the_trusted_cas_change(loop, tmp_path, monkeypatch, changes):
     server_tls, client_tls = tls_contexts(tmp_path)
     monkeypatch.setattr(web_server, "HEAD_S", 3600.0)
     monkeypatch.setattr(web_server, "CERTIFICATE_DRAIN_S", 0.0)
@@ -81,7 +82,8 @@ def test_silent_connection_loses_its_slot_when_the_trusted_cas_change(loop, tmp_
         async with serving(server_tls) as server:
             with await connect(server, client_tls):
                 await async_eventually(lambda: server._server.server_state.connections)
-                server.renew()
+                for _ in range(changes):
+                    server.renew()
                 await async_eventually(lambda: server.count_connections() == (0, 0), GRACE_S)
 
     run_on(loop, scenario())
