@@ -14,8 +14,6 @@ import pytest
 from lockd_client import AsyncLock, AsyncLockdClient, AsyncSession, Lock, LockdClient, Session, State, redis_lock
 from lockd_client._api.aio_semaphores import AsyncSemaphore
 from lockd_client._api.semaphores import Semaphore
-from lockd_client._async import transport as async_transport
-from lockd_client._async import watchdog
 from lockd_client._runtime import callbacks
 from lockd_client._runtime.background_log import BackgroundLog
 from lockd_client._sync import transport
@@ -128,9 +126,7 @@ def obstacle() -> Obstacle:
 def program(
     request: pytest.FixtureRequest, client_clock: ClientClock, obstacle: Obstacle, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Program]:
-    for module in (transport, async_transport, watchdog):
-        monkeypatch.setattr(module, "SLEEP_MAX_S", 0.01)  # The clients notice at once that the clock has jumped.
-    monkeypatch.setattr(watchdog, "LOOP_WAIT_MAX_S", 0.0)
+    monkeypatch.setattr(transport, "SLEEP_MAX_S", 0.01)  # The clients notice at once that the clock has jumped.
     with AskingNode() as node, ExitStack() as stack:
         program = Program(request.param, node, client_clock, stack)
         monkeypatch.setattr(threading, "excepthook", lambda arguments: program.reported.append(arguments.exc_value))

@@ -140,7 +140,7 @@ def test_finalizer_can_still_use_a_client_that_has_disconnected(node: FakeNode) 
     with_block(client)
     client._transport.disconnect_when_idle()
     for _ in range(3):
-        eventually(lambda: client._transport._background is None)
+        eventually(lambda: not client._transport._engine.links.all)
         with_block(client)
     assert not node.holds
 

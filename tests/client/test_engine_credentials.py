@@ -9,7 +9,7 @@ from lockd_client._config.settings import ClientArguments, resolve
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.links import REFRESH_PAUSE_S, Open
 from lockd_client._engine.operation import Answer, LinkState
-from lockd_client._rpc import calls, channels
+from lockd_client._rpc import calls
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._rpc.retry import RECONNECT, Failure
 from lockd_client.proto import lockd_pb2
@@ -151,13 +151,3 @@ def test_call_is_retried_if_one_node_fails_tls_and_another_is_down(bench: Renewi
         bench.break_off(bench.link)
         bench.pass_time(0.6)
     assert operation.result is None
-
-
-def test_internal_error_from_grpc_core_is_treated_as_a_request_to_reconnect() -> None:
-    lost = Failure(endpoint="a:1", code="INTERNAL", details="Internal error from Core")
-    assert channels.restore_lost_status(lost).reason == RECONNECT
-    for other in (
-        Failure(endpoint="a:1", code="INTERNAL", reason="X", details="Internal error from Core"),
-        Failure(endpoint="a:1", code="INTERNAL", details="of the node's own"),
-    ):
-        assert channels.restore_lost_status(other) is other

@@ -7,6 +7,7 @@ import pytest
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.client.programs import run
+from tests.support.eventually import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -65,53 +66,29 @@ def test_forked_child_cannot_unlock_by_name_what_its_parent_locked_with_a_ttl(no
     assert out == "True\n"
 
 
-IN_THE_MIDDLE = """
-    import os, threading
-    from lockd_client import LockdClient, LockdError
-    from lockd_client._sync import forks
-    forks.FORK_S = {patience}
-    client = LockdClient(timeout=60)
-    client.status()
-
-    said = []
-
-    def call():
-        try:
-            said.append(client.{verb}("a"))
-        except LockdError as error:
-            said.append(error.reason)
-
-    thread = threading.Thread(target=call)
-    thread.start()
-    is_quiet = True
-    while is_quiet:
-        with client._transport.locked_engine() as engine:
-            is_quiet = engine.is_quiet
-    child = os.fork()
-    if child == 0:
-        print("child", client.is_locked("b"), flush=True)
-        os._exit(0)
-    assert os.waitpid(child, 0)[1] == 0
-    thread.join()
-    print("thread", *said)
-    print("parent", client.is_locked("b"), flush=True)
-    """
-
-
-@pytest.mark.parametrize(
-    ("verb", "patience", "thread"),
-    [
-        ("is_locked", 30, "thread False"),  # the attempt that hangs ends by itself, and the next is held back
-        ("is_locked", 0.3, "thread False"),  # its connection is broken, and it is sent again
-        ("Lock", 0.3, "thread OUTCOME_UNKNOWN"),  # this one is never sent again
-    ],
-)
-def test_fork_during_a_call_leaves_the_client_usable_in_both_processes(
-    node: FakeNode, verb: str, patience: float, thread: str
-) -> None:
-    node.before.append(node.hang)
-    out = run(IN_THE_MIDDLE.format(patience=patience, verb=verb), node).splitlines()
-    assert sorted(out) == ["child False", "parent False", thread]
+@pytest.mark.parametrize(("verb", "result"), [("is_locked", "False"), ("Lock", "True")])
+def test_fork_during_a_call_disturbs_neither_the_call_nor_the_child(node: FakeNode, verb: str, result: str) -> None:
+    """The node answers the parent's call only after the child's."""
+    node.before += [lambda _: None, lambda _: eventually(lambda: len(node.peers_of_streams) == 2) and None]
+    out = run(
+        f"""
+        import os
+        from concurrent.futures import ThreadPoolExecutor
+        from lockd_client import LockdClient
+        client = LockdClient(timeout=60)
+        client.is_locked("b")
+        call = ThreadPoolExecutor().submit(client.{verb}, "a")
+        while not any(each.key for each in list(client._transport._engine.unfinished)):
+            pass
+        if (child := os.fork()) == 0:
+            print(client.is_locked("b"), flush=True)
+            os._exit(0)
+        assert os.waitpid(child, 0)[1] == 0
+        print(call.result(), client.is_locked("b"))
+        """,
+        node,
+    )
+    assert out.split() == ["False", result, "False"]
 
 
 def test_inherited_locks_are_lost_in_the_child_and_stay_held_in_the_parent(node: FakeNode) -> None:
@@ -221,50 +198,30 @@ def test_a_thread_that_waits_for_a_lock_goes_on_waiting_after_a_fork(node: FakeN
     assert len(clients) == 1
 
 
-@pytest.mark.parametrize("stall_s", [0, 0.2], ids=["idle", "busy"])
-def test_signal_during_a_fork_is_handled_after_the_fork(stall_s: float, node: FakeNode) -> None:
-    """Python discards an exception in a fork hook, which would also leave the client half prepared."""
+def test_signal_during_a_fork_reaches_the_handler_of_an_event_loop_once(node: FakeNode) -> None:
     out = run(
-        f"""
-        import os, signal, threading, time
-        from lockd_client import LockdClient
-        from lockd_client._sync import forks
+        """
+        import asyncio, functools, os, signal
+        from lockd_client import AsyncLockdClient
 
-        class Interrupted(BaseException):
-            pass
+        # This is registered first, so it runs after any hook of the client.
+        os.register_at_fork(before=functools.partial(os.kill, os.getpid(), signal.SIGTERM))
 
-        def handler(number, frame):
-            raise Interrupted
-
-        signal.signal(signal.SIGUSR1, handler)
-        client = LockdClient()
-        client.Lock("a")
-        drain = client._transport.drain
-
-        def interrupted(timeout):
-            signal.raise_signal(signal.SIGUSR1)
-            drain(timeout)
-
-        def start_and_stall(thread, start=threading.Thread.start):
-            start(thread)
-            if thread.name == "lockd-signals":
-                time.sleep({stall_s})
-
-        threading.Thread.start = start_and_stall
-        client._transport.drain = interrupted
-        for _ in range(2):
-            try:
-                child = os.fork()
-                if child == 0:
+        async def main():
+            heard = []
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, heard.append, None)
+            async with AsyncLockdClient() as client, client.lock("a"):
+                if (child := os.fork()) == 0:
                     os._exit(0)
                 os.waitpid(child, 0)
-                signal.pause()
-            except Interrupted:
-                print("interrupted", client.is_locked("a"), flush=True)
+                await asyncio.sleep(0.3)
+            print(len(heard))
+
+        asyncio.run(main())
         """,
         node,
     )
-    assert out.splitlines() == ["interrupted True"] * 2
+    assert out == "1\n"
 
 
 @pytest.mark.parametrize("kind", ["LockdClient", "AsyncLockdClient"])
@@ -345,7 +302,7 @@ def test_threads_that_start_together_in_a_forked_child_get_distinct_caller_ids(n
 
 WITHOUT_HOOKS = """
     import asyncio, ctypes, os, sys, time, psutil
-    from lockd_client import AsyncLockdClient, ForkError, LockdClient
+    from lockd_client import AsyncLockdClient, LockdClient
 
     def is_quiet():
         others = [psutil.Process(each.id) for each in psutil.Process().threads() if each.id != os.getpid()]
@@ -358,10 +315,7 @@ WITHOUT_HOOKS = """
         while psutil.LINUX and not is_quiet():  # The child would hang if another thread were waiting for the GIL.
             pass
         if (child := fork()) == 0:
-            try:
-                print(function(), flush=True)
-            except ForkError as error:
-                print(error, flush=True)
+            print(function(), flush=True)
             os._exit(0)
         assert os.waitpid(child, 0)[1] == 0
 """
@@ -381,27 +335,111 @@ def test_children_forked_without_at_fork_hooks_get_distinct_client_ids_and_owner
     assert len({part for call in calls for part in (call.request.client, call.agent, call.owner)}) == 6
 
 
-def test_child_forked_without_python_fork_hooks_owns_no_lock_and_gets_an_error_from_client_calls(
-    node: FakeNode,
-) -> None:
-    script = """
-    with LockdClient().lock("a") as lock:
-        in_child(lambda: lock.owned)
-        in_child(lambda: LockdClient().status())
-    """
-    owned, error = run(WITHOUT_HOOKS + script, node).splitlines()
-    assert owned == "False"
-    assert "set lazy-apps" in error
-
-
-def test_client_call_in_a_forked_child_fails_at_once_if_grpc_fork_support_is_off(node: FakeNode) -> None:
+def test_child_forked_without_python_fork_hooks_owns_no_lock_and_can_use_the_client(node: FakeNode) -> None:
     script = """
     client = LockdClient()
-    client.status()
-    in_child(client.status, os.fork)
+    with client.lock("a") as lock:
+        in_child(lambda: lock.owned)
+        in_child(lambda: client.is_locked("a"))
+        print(client.is_locked("a"), lock.owned)
     """
-    turn_off = '    import os; os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"'  # gRPC reads this on import.
-    assert "Set GRPC_ENABLE_FORK_SUPPORT=1" in run(turn_off + WITHOUT_HOOKS + script, node)
+    assert run(WITHOUT_HOOKS + script, node).split() == ["False", "True", "True", "True"]
+    assert len(node.peers_of_streams) == 2
+
+
+def test_fork_leaves_the_parents_stream_and_watch_open(node: FakeNode) -> None:
+    """The child ends in the ordinary way, so its exit handlers and finalizers run."""
+    node.state.events.extend(lockd_pb2.Event(revision=number) for number in (1, 2))
+    script = """
+        import os, sys
+        from lockd_client import LockdClient
+        client = LockdClient()
+        lock = client.lock("a")
+        lock.acquire()
+        events = client.watch(from_revision=1)
+        print(next(events).revision, flush=True)
+        for _ in range(3):
+            if os.fork() == 0:
+                sys.exit()
+            assert os.wait()[1] == 0
+        print(next(events).revision)
+        lock.release()
+    """
+    assert run(script, node).split() == ["1", "2"]
+    assert len(node.peers_of_streams) == 1
+    assert len(node.calls(lockd_pb2.WatchRequest)) == 1
+
+
+def test_child_closes_its_copies_of_the_connections_at_once(node: FakeNode) -> None:
+    """Otherwise a node would not notice that the parent has died, and would keep its requests in the queues."""
+    script = """
+        import os, psutil
+        from lockd_client import LockdClient
+        client = LockdClient()
+        client.status()
+        if os.fork() == 0:
+            print(len(psutil.Process().net_connections()), flush=True)
+            os._exit(0)
+        os.wait()
+        print(len(psutil.Process().net_connections()))
+    """
+    assert run(script, node).split() == ["0", "1"]
+
+
+def test_child_and_grandchild_can_fork_from_a_new_thread(node: FakeNode) -> None:
+    """Each inherits the hooks of its ancestors, whose locks were held during the fork."""
+    script = """
+        import os, threading
+        from lockd_client import LockdClient
+        client = LockdClient()
+
+        def descend(depth):
+            print(client.is_locked("a"), flush=True)
+            if depth and os.fork() == 0:
+                thread = threading.Thread(target=descend, args=(depth - 1,))
+                thread.start()
+                thread.join()
+                os._exit(0)
+            assert not depth or os.wait()[1] == 0
+
+        descend(3)
+    """
+    assert run(script, node).split() == ["False"] * 4
+
+
+def test_fork_waits_until_the_poller_has_finished_its_job(node: FakeNode) -> None:
+    """A child could otherwise inherit a lock that OpenSSL holds during a handshake."""
+    script = """
+        import os, threading, time
+        from lockd_client import LockdClient
+        from lockd_client._runtime.poller import Job
+        began, ended = threading.Event(), threading.Event()
+
+        def work():
+            began.set()
+            time.sleep(0.3)
+            ended.set()
+
+        Job(threading.RLock(), work).run_at(0)
+        began.wait()
+        if os.fork() == 0:
+            print(ended.is_set(), flush=True)
+            os._exit(0)
+        os.wait()
+    """
+    assert run(script, node) == "True\n"
+
+
+def test_client_neither_imports_grpcio_nor_changes_the_environment(node: FakeNode) -> None:
+    script = """
+        import asyncio, os, sys
+        before = dict(os.environ)
+        from lockd_client import AsyncLockdClient, LockdClient
+        LockdClient().status()
+        asyncio.run(AsyncLockdClient().status())
+        print("grpc" in sys.modules, dict(os.environ) == before)
+    """
+    assert run(script, node).split() == ["False", "True"]
 
 
 def test_client_does_not_generate_its_random_ids_before_first_use(node: FakeNode) -> None:

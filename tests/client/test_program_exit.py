@@ -5,85 +5,54 @@ Such a thread crashes Python before 3.11.6.
 
 import pytest
 
-from lockd_client import ClientClosed, LockdClient
-from lockd_client._sync.transport import Transport
+from lockd_client import ClientClosed, LockdClient, now
+from lockd_client._rpc import calls
 from tests.client.fake_node import FakeNode
 from tests.client.programs import run
-from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.eventually import TIMEOUT_S
 
 pytestmark = pytest.mark.slow
 
-PRELUDE = f"""
-    import _thread, atexit, contextlib, threading
 
-    starting, reached, closed = [], threading.Event(), threading.Event()
-    atexit.register(lambda: print(reached.is_set(), len(starting)))  # This runs last.
-
-    from lockd_client import LockdClient
-    from lockd_client._sync import transport
-
-    transport.EXIT_WAIT_S = {TIMEOUT_S}
-    close = transport.Transport.close
-    transport.Transport.close = lambda self: (close(self), closed.set())
-
-    def stall():
-        starting.append(None)
-        reached.set()
-        closed.wait()
-        starting.pop()
-"""
-
-
-def test_program_waits_for_the_thread_that_a_dropped_client_has_started() -> None:
-    script = """
-    start = _thread.start_new_thread
-    _thread.start_new_thread = lambda target, arguments: start(lambda: (stall(), target()), arguments)
-    LockdClient(timeout=60).is_locked("a")
-    reached.wait()
-    """
+@pytest.mark.parametrize(("name", "host"), [("lockd-client", "127.0.0.1"), ("lockd-resolver", "localhost")])
+def test_program_waits_for_a_thread_that_a_daemon_thread_is_starting(name: str, host: str) -> None:
     with FakeNode() as node:
-        assert run(PRELUDE + script, node).split() == ["True", "0"]
+        script = f"""
+        import atexit, contextlib, threading, time
+
+        starting, reached, exiting = [], threading.Event(), threading.Event()
+        atexit.register(lambda: print(len(starting)))  # This runs last.
+        from lockd_client import LockdClient
+        client = LockdClient("{host}", {node.port}, timeout=60)
+        atexit.register(exiting.set)
+
+        def stall():
+            starting.append(None)
+            reached.set()
+            exiting.wait()
+            time.sleep(0.2)
+            starting.pop()
+
+        def work():
+            with contextlib.suppress(Exception):
+                client.is_locked("a")
+
+        start = threading.Thread.start
+        threading.Thread.start = lambda thread: (thread.name == {name!r} and stall(), start(thread))
+        threading.Thread(target=work, daemon=True).start()
+        reached.wait()
+        """
+        assert run(script, node) == "0\n"
 
 
-@pytest.mark.parametrize(
-    ("name", "call"), [("lockd-stream", "client.is_locked('a')"), ("lockd-watch", "next(client.watch())")]
-)
-def test_program_waits_for_a_thread_that_a_daemon_thread_is_starting(name: str, call: str) -> None:
-    script = f"""
-    start = threading.Thread.start
-    threading.Thread.start = lambda thread: (thread.name == {name!r} and stall(), start(thread))
-    client = LockdClient(timeout=60)
-
-    def work():
-        with contextlib.suppress(Exception):
-            {call}
-
-    threading.Thread(target=work, daemon=True).start()
-    reached.wait()
-    """
-    with FakeNode() as node:
-        assert run(PRELUDE + script, node).split() == ["True", "0"]
-
-
-@pytest.mark.parametrize("method", ["Status", "IsLocked"])
-def test_call_that_is_about_to_start_opens_no_connection_after_close(
-    method: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The client itself asks for a node's status, and the caller for the lock's."""
-    ask, asked = Transport._ask, []
-
-    def close_and_ask(transport: Transport, call) -> None:
-        if is_meant := call.method.path.endswith(method):
-            transport.close()
-        ask(transport, call)
-        asked.append(is_meant)
-
-    monkeypatch.setattr(Transport, "_ask", close_and_ask)
+def test_call_that_has_not_been_sent_leaves_no_connection_after_close() -> None:
     with FakeNode(streams=False) as node, LockdClient(port=node.port, timeout=TIMEOUT_S) as client:
-        with pytest.raises(ClientClosed):
-            client.is_locked("a")
-        eventually(lambda: any(asked))
-        assert client._transport._channels.take_all() == []
+        client.is_locked("a")
+        with client._transport.locked_engine() as engine:
+            operation = engine.submit(calls.status(), lambda _: None, now())
+            client._transport.close_engine()
+        assert isinstance(operation.result, ClientClosed)
+        assert not any(channel._connections for channel in client._transport.channels._channels.values())
 
 
 def test_program_that_holds_a_lock_until_it_exits_is_not_told_of_a_loss() -> None:

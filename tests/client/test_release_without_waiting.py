@@ -7,6 +7,7 @@ import pytest
 
 from lockd_client import AsyncLockdClient, InvalidArgument, LockdClient, LockLost, NotOwned, OutcomeUnknown, Unavailable
 from lockd_client._engine import releases
+from lockd_client._runtime import poller
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.programs import run
@@ -52,11 +53,11 @@ async def test_block_with_the_option_ends_before_the_node_responds(node, async_c
     assert not await async_client.is_locked("a")
 
 
-@pytest.mark.usefixtures("on_grpc_aio")
 async def test_release_shares_a_message_with_the_next_request(node, async_client):
-    for _ in range(3):
-        async with async_client.lock("a", wait=0, wait_for_release=False):
-            pass
+    with poller.current().turn:  # Only this thread's event loop can poll.
+        for _ in range(3):
+            async with async_client.lock("a", wait=0, wait_for_release=False):
+                pass
     kinds = [[each.WhichOneof("what") for each in message.operations] for message in node.messages]
     assert [each for each in kinds if "lock" in each] == [["lock"], ["unlock", "lock"], ["unlock", "lock"]]
 

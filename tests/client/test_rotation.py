@@ -45,8 +45,11 @@ def under_load(client: LockdClient) -> Iterator[Load]:
         yield load
 
 
-def retired(client: LockdClient) -> bool:
-    return bool(client._transport._channels._retired)
+def retired(client: LockdClient | AsyncLockdClient) -> bool:
+    """Returns whether the client still has a connection that it has replaced."""
+    transport = getattr(client._transport, "blocking", client._transport)
+    with transport.locked_engine():
+        return any(len(channel._connections) > 1 for channel in transport.channels._channels.values())
 
 
 @pytest.mark.slow
@@ -149,11 +152,7 @@ def test_asyncio_client_rotates_credentials_without_a_failed_call(
             node.break_streams(UNAUTHENTICATED, "UNAUTHENTICATED", TOKEN)
             replace(authority.ca, authority.ca.read_bytes() * 2)
             await seen(lambda: len(set(node.peers_of_streams)) == 2)
-            threads, connections = client._transport.threads, client._transport._connections
-            if connections is not None:
-                await seen(lambda: not connections.channels._retired)
-            else:
-                await seen(lambda: threads is not None and not threads._channels._retired)
+            await seen(lambda: not retired(client))
             before = done
             await seen(lambda: done > before + 20)
             node.break_streams(reason="RECONNECT")

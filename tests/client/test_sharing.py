@@ -7,8 +7,6 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
-from functools import partial
-from typing import Any
 
 import grpc
 import pytest
@@ -26,6 +24,7 @@ from lockd_client import (
     Unavailable,
 )
 from lockd_client._engine.engine import Engine
+from lockd_client._runtime import poller
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync import transport
 from lockd_client._sync.fifo_mutex import FifoMutex
@@ -425,25 +424,9 @@ def test_sys_exit_in_an_on_lost_callback_does_not_stop_the_renewal_of_other_lock
 # ---- messages
 
 
-class ScriptedPauses:
-    """Wraps the lock on which a stream's writer sleeps, and calls a function instead of each pause for a batch."""
-
-    def __init__(self, lock: Any, pause: Callable[[], None]) -> None:
-        self._lock, self._pause = lock, pause
-
-    def acquire(self, timeout: float | None = None) -> None:
-        if timeout is None:
-            self._lock.acquire()
-        else:
-            self._pause()
-
-    def release(self) -> None:
-        self._lock.release()
-
-
 @pytest.mark.usefixtures("client_clock")
 def test_calls_from_many_threads_are_batched() -> None:
-    """The first few callers get a message each. Then the writer waits for as long as each pause brings another call."""
+    """The first few callers get a message each. The others share the one that the poller writes at its next turn."""
     few, many = transport.BATCH_MIN_CALLERS, 8
     may_answer, calls = threading.Event(), list[Future[bool]]()
 
@@ -452,32 +435,23 @@ def test_calls_from_many_threads_are_batched() -> None:
 
     with FakeNode() as node, ThreadPoolExecutor(few + many) as pool, LockdClient(port=node.port) as client:
         client.is_locked("a")
-        (stream,) = client._transport._streams.values()
+        (link,) = client._transport._streams
         node.messages.clear()
         node.before.append(hold_back)
 
-        def pause() -> None:
-            if (queued := len(stream.link.outbox)) < many:
-                calls.append(pool.submit(client.is_locked, "a"))
-                eventually(lambda: len(stream.link.outbox) > queued)
-
-        def has_sent(count: int) -> bool:
-            with client._transport.locked_engine():
-                return stream.is_asleep and len(stream.link.in_flight) == count
-
-        eventually(partial(has_sent, 0))
-        stream.wakeup = ScriptedPauses(stream.wakeup, pause)
-        for count in [*range(1, few + 1), few + many]:
-            calls.append(pool.submit(client.is_locked, "a"))
-            eventually(partial(has_sent, count))
+        with poller.current().turn:  # The poller waits for this lock.
+            calls += [pool.submit(client.is_locked, "a") for _ in range(few + many)]
+            eventually(lambda: len(link.in_flight) == few and len(link.outbox) == many)
+        eventually(lambda: not link.outbox)
         may_answer.set()
         assert [call.result(TIMEOUT_S) for call in calls] == [False] * (few + many)
     assert [len(message.operations) for message in node.messages] == [1] * few + [many]
 
 
-def test_client_used_by_one_thread_sends_requests_without_a_batching_delay(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transport, "BATCH_WAIT_S", 600.0)
-    with FakeNode() as node, LockdClient(port=node.port) as client:
-        assert not client.is_locked("a")
-        with client.lock("a") as lock:
-            assert lock.owned
+def test_client_used_by_one_thread_sends_its_requests_itself() -> None:
+    with FakeNode() as node, ThreadPoolExecutor(1) as pool, LockdClient(port=node.port) as client:
+        client.is_locked("a")
+        with poller.current().turn:  # The poller waits for this lock.
+            call = pool.submit(client.try_lock, "a", ttl=0)
+            eventually(lambda: node.holds)
+        assert call.result(TIMEOUT_S)

@@ -9,7 +9,7 @@ import pytest
 
 from lockd_client import AsyncLockdClient, LockdClient, LockdError, Mode, OutcomeUnknown
 from lockd_client._engine import links, operation
-from lockd_client._rpc import channels
+from lockd_client._grpc import connection
 from lockd_client._runtime import timeouts
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
@@ -27,11 +27,9 @@ def shorter(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def short_keepalive(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Speeds up gRPC's own pings. They use real time, so a stall may then break a connection that is not silent."""
-    quick = {"grpc.keepalive_time_ms": 300, "grpc.http2.ping_timeout_ms": 500, "grpc.keepalive_timeout_ms": 500}
-    options = tuple((name, quick.get(name, value)) for name, value in channels.OPTIONS)
-    assert set(quick) < {name for name, _ in options}
-    monkeypatch.setattr(channels, "OPTIONS", options)
+    """Speeds up the pings of HTTP/2. They use real time, so a stall may then break a connection that is not silent."""
+    monkeypatch.setattr(connection, "PING_AFTER_S", 0.3)
+    monkeypatch.setattr(connection, "PING_TIMEOUT_S", 0.5)
 
 
 @pytest.fixture

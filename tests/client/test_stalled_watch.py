@@ -12,7 +12,6 @@ import pytest
 from lockd_client import AsyncLockdClient, CallFailed, LockdClient
 from lockd_client._engine import watch_cursor
 from lockd_client._engine.endpoint_picker import EndpointPicker
-from lockd_client._rpc import stream_timeout
 from lockd_client._rpc.retry import Failure
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
@@ -33,7 +32,6 @@ class FreezingNode(FakeNode):
 @pytest.fixture(autouse=True)
 def short_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_cursor, "SILENCE_S", 0.3)
-    monkeypatch.setattr(stream_timeout, "CHECK_S", 0.02)
 
 
 def first_event_blocking(endpoints: list[str]) -> int:

@@ -1,6 +1,7 @@
 """Tests that `lockd doctor` finds each kind of problem in the nodes' replies, and none in a healthy cluster."""
 
 import json
+import ssl
 from dataclasses import replace
 from pathlib import Path
 
@@ -9,7 +10,9 @@ import pytest
 from lockd.diagnosis import findings
 from lockd.diagnosis.health import StatusResult
 from lockd_client import Member, Status
-from lockd_client._rpc.channels import _never_sent
+from lockd_client._grpc import calls
+from lockd_client._grpc.calls import Cause
+from lockd_client._rpc.channels import failure_of
 from lockd_client._rpc.credentials import Pem
 from tests.cli.command import run
 from tests.cli.statuses import GIB, PLACES, WELL, status
@@ -32,14 +35,15 @@ def test_doctor_finds_no_problems_in_a_healthy_cluster():
 
 
 @pytest.mark.parametrize(
-    ("error", "command"),
+    ("cause", "command"),
     [
-        ("Tls handshake failed: CERTIFICATE_VERIFY_FAILED: certificate has expired", "lockd certs node"),
-        ("Socket closed", "lockd certs client"),
+        (Cause.EXPIRED, "lockd certs node"),
+        (Cause.CLOSED, "lockd certs client"),
     ],
 )
-def test_doctor_advises_renewal_for_an_expired_certificate(error: str, command: str):
-    failure = _never_sent("db1:2080", error, Pem(b"ca", b"cert", b"key"))
+def test_doctor_advises_renewal_for_an_expired_certificate(cause: Cause, command: str):
+    pem = Pem(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), b"ca", b"cert", b"key")
+    failure = failure_of("db1:2080", calls.Status("UNAVAILABLE", sent=False, cause=cause), pem)
     (finding,) = findings.diagnose((StatusResult("db1:2080", None, failure.details),))
     first_advice = finding.do.partition("--cacert")[0]
     assert command in first_advice

@@ -47,7 +47,7 @@ class _LoopPoller:
             loop.call_later(self._wakes_at - time, self._on_timer, self._wakes_at, context=Context())
 
     def _on_timer(self, planned: float) -> None:
-        if planned != self._wakes_at or self._poller.is_inherited:  # An earlier timer has replaced this one.
+        if planned != self._wakes_at or self._poller.is_set_aside:  # An earlier timer has replaced this one.
             return
         self._wakes_at = math.inf
         due = self._poller.next_due()
@@ -57,7 +57,7 @@ class _LoopPoller:
             self._wake_by(asyncio.get_running_loop(), due)
 
     def _poll(self) -> None:
-        if not self._poller.is_inherited:
+        if not self._poller.is_set_aside:
             with defer_signals:
                 self._poller.poll()
                 self.attend(asyncio.get_running_loop())

@@ -8,7 +8,6 @@ import ipaddress
 import math
 import socket
 from collections.abc import Callable
-from contextvars import Context
 from itertools import chain, zip_longest
 from time import monotonic
 from typing import Any
@@ -46,8 +45,7 @@ class Host:
                 return
             self.is_resolving = True
         try:
-            thread = greenlets.threads().Thread(target=self._resolve, name="lockd-resolver", daemon=True)
-            Context().run(thread.start)
+            greenlets.start_thread(self._resolve, "lockd-resolver")
         except RuntimeError as error:  # The process has reached its thread limit.
             self.error = str(error)
             self._finish()

@@ -15,6 +15,8 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import Context
+from functools import partial
 from importlib import import_module
 from types import ModuleType
 from typing import Any, Protocol
@@ -61,9 +63,23 @@ def thread_selector() -> selectors.BaseSelector:
     return selectors.DefaultSelector() if is_gevent() else native_selector()
 
 
-def lock_factory() -> Callable[[], WaitLock]:
-    """Returns a function that creates unlocked WaitLocks for the calling thread or greenlet."""
-    return threading.Lock if _eventlet() is None else _GreenLock
+def start_thread(target: Callable[[], object], name: str) -> None:
+    """Starts a daemon thread, without the caller's context, which may refer to a lock and so keep its client alive.
+
+    Under gevent, `Thread.start()` would let other greenlets run. The caller's mutex does not keep them out if it was
+    created before the patching, as it is with gunicorn's --preload.
+    """
+    if is_gevent():
+        import_module("gevent").spawn(target)
+    else:
+        Context().run(threads().Thread(target=target, name=name, daemon=True).start)
+
+
+def new_wait_lock() -> WaitLock:
+    """Returns a locked WaitLock for the calling thread or greenlet."""
+    lock = threading.Lock() if _eventlet() is None else _GreenLock()
+    lock.acquire()
+    return lock
 
 
 def callback_runner() -> Callable[[Callable[[], object]], object]:
@@ -80,9 +96,7 @@ def spawner(name: str) -> Callable[[Callable[[], object]], object]:
 
     Under eventlet, it starts a greenlet of the thread that called `spawner()`.
     """
-    if _eventlet() is not None:
-        return _dispatcher().submit
-    return lambda target: threading.Thread(target=target, name=name, daemon=True).start()
+    return partial(start_thread, name=name) if _eventlet() is None else _dispatcher().submit
 
 
 def call_and_report(callback: Callable[[], object]) -> None:
@@ -108,11 +122,16 @@ def _report(hook: Callable[[Any], object], error: BaseException) -> None:
 
 def check_asyncio_usable() -> None:
     """Raises RuntimeError if gevent or eventlet has patched threads, because the asyncio client would hang."""
-    if is_gevent() or _eventlet() is not None:
+    if any(patches()):
         raise RuntimeError(
             "AsyncLockdClient does not work if gevent or eventlet has patched threads: use LockdClient, which "
             "lets other greenlets run while it waits"
         )
+
+
+def patches() -> tuple[bool, bool]:
+    """Returns whether gevent has patched threads, and whether eventlet has."""
+    return is_gevent(), _eventlet() is not None
 
 
 def is_gevent() -> bool:

@@ -13,7 +13,6 @@ import selectors
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from contextvars import Context
 from heapq import heappop, heappush
 from time import monotonic
 from typing import Any
@@ -99,20 +98,21 @@ class Poller:
     """The sockets and timers of one process. It is thread-safe."""
 
     def __init__(self) -> None:
-        self._threads = greenlets.threads()
-        self._mutex = self._threads.RLock()  # protects the selector's registrations, the timers and `_thread`
-        self.turn = self._threads.RLock()
+        threads = greenlets.threads()
+        self._mutex = threads.RLock()  # protects the selector's registrations, the timers and `_has_thread`
+        self.turn = threads.RLock()
         """Whoever runs jobs holds this lock."""
-        self.is_inherited = False
+        self.is_set_aside = False
+        self.patches = greenlets.patches()
         self.has_fork_hooks = hasattr(os, "register_at_fork") and not greenlets.is_gevent()
         self._timers: dict[int, Job] = {}  # by ID, so that the heap's outdated entries keep no job alive
         self._heap: list[tuple[float, int]] = []
         self._requested: dict[Job, None] = {}
         self._socket_count = 0
-        self._thread: object = None
+        self._has_thread = False
         self._wakes_at = -math.inf  # when the thread's wait ends, if it is waiting
         self._loop_active_at = self._blocking_call_at = -math.inf
-        self._rest = self._threads.Event()
+        self._rest = threads.Event()
         self._is_resting = False
 
         # An event loop waits for all sockets at once, through the selector's own descriptor. So it never has to know
@@ -143,7 +143,7 @@ class Poller:
         with self._mutex:
             self._sockets.unregister(sock)
             self._socket_count -= 1
-        if self.descriptor is None or not self._has_work():
+        if self.descriptor is None or not self.has_work:
             self._wake()
 
     def add_timer(self, job: Job) -> None:
@@ -156,11 +156,11 @@ class Poller:
             self._wake()
 
     def remove_timer(self, job: Job) -> None:
-        if self._timers.pop(id(job), None) and not self._has_work():
+        if self._timers.pop(id(job), None) and not self.has_work:
             self._wake()
 
     def add_request(self, job: Job) -> None:
-        if self._has_work():
+        if self.has_work:
             self._requested[job] = None
             self._wake()
 
@@ -171,7 +171,7 @@ class Poller:
         self._blocking_call_at = monotonic()
         if self._is_resting:
             self._rest.set()
-        if self._thread is None:
+        if not self._has_thread:
             with self._mutex:
                 self._ensure_thread()
 
@@ -230,7 +230,7 @@ class Poller:
 
     def _run(self, job: Job, *, is_due: bool = False) -> bool:
         """Runs a job, or returns False if its mutex is not available."""
-        if self.is_inherited or not job.mutex.acquire(timeout=MUTEX_WAIT_S):
+        if self.is_set_aside or not job.mutex.acquire(timeout=MUTEX_WAIT_S):
             return False
         try:
             try:
@@ -256,14 +256,14 @@ class Poller:
 
     # ---- the background thread
 
-    def _has_work(self) -> bool:
+    @property
+    def has_work(self) -> bool:
         return bool(self._timers or self._socket_count)
 
     def _ensure_thread(self) -> None:
-        if self._thread is None and self._has_work():
-            thread = self._threads.Thread(target=self._work, name="lockd-client", daemon=True)
-            Context().run(thread.start)  # The caller's context may refer to a lock, and so keep its client alive.
-            self._thread = thread
+        if not self._has_thread and self.has_work:
+            greenlets.start_thread(self._work, "lockd-client")
+            self._has_thread = True
 
     def _wake(self) -> None:
         if self._wakes_at > -math.inf:
@@ -273,10 +273,10 @@ class Poller:
     def _work(self) -> None:
         mark_essential_thread()
         try:
-            while not self.is_inherited and self._wait():  # A greenlet survives a fork.
+            while not self.is_set_aside and self._wait():  # A greenlet survives a fork.
                 self.poll()
         except BaseException:
-            self._thread = None  # The next timer or call starts another.
+            self._has_thread = False  # The next timer or call starts another.
             raise
 
     def _wait(self) -> bool:
@@ -293,21 +293,21 @@ class Poller:
         self._wakes_at = math.inf  # It is set first, so that no new timer goes unnoticed.
         with self._mutex:
             due = self.next_due()
-            if not self._has_work():
+            if not self.has_work:
                 self._requested.clear()
                 self._wakes_at = -math.inf
-                self._thread = None
+                self._has_thread = False
                 return False
             self._wakes_at = max(due, time)
         for key, _ in self._select(self._outer, min(max(0.0, due - time), SLEEP_MAX_S)):
-            if key.fileobj is self._wakeup.reader and not self.is_inherited:
+            if key.fileobj is self._wakeup.reader and not self.is_set_aside:
                 self._wakeup.clear()
         self._wakes_at = -math.inf
         return True
 
 
 _pollers: dict[None, Poller] = {}  # A dictionary lets threads agree on one poller without a lock.
-_inherited: list[Poller] = []
+_set_aside_pollers: list[Poller] = []
 
 
 def current() -> Poller:
@@ -323,21 +323,30 @@ def current() -> Poller:
     return poller
 
 
+def notice_patching() -> None:
+    """Replaces a poller that is no longer in use, if gevent or eventlet has patched threads since it was created."""
+    poller = _pollers.get(None)
+    if poller is not None and poller.patches != greenlets.patches() and not poller.has_work:
+        _set_aside()
+
+
 def is_used_by_caller() -> bool:
     """Returns whether the caller has interrupted the poller's own work, so that no response could reach it."""
     poller = _pollers.get(None)
     return poller is not None and poller.is_used_by_caller
 
 
-def _in_child() -> None:
-    """Sets the parent's poller aside. Its selector is shared with the parent, so nothing may be unregistered.
-
-    Its descriptors stay open, because an inherited event loop or greenlet may still refer to their numbers.
-    """
+def _set_aside() -> None:
+    """Stops using the poller. Its descriptors stay open, because an event loop or a greenlet may know their numbers."""
     if poller := _pollers.pop(None, None):
-        poller.is_inherited = True
-        _inherited.append(poller)
-    for each in _inherited:
+        poller.is_set_aside = True
+        _set_aside_pollers.append(poller)
+
+
+def _in_child() -> None:
+    """Sets the parent's poller aside. Its selector is shared with the parent, so nothing may be unregistered."""
+    _set_aside()
+    for each in _set_aside_pollers:
         if each.has_fork_hooks:
             each.turn._at_fork_reinit()  # Its hooks also run when this process forks.
 

@@ -20,8 +20,7 @@ def read(rpc: Rpc[ResponseT], timeout: float = math.inf) -> ResponseT | None:
     with defer_signals:
         is_overdue = False
         while True:
-            changed = greenlets.lock_factory()()
-            changed.acquire()
+            changed = greenlets.new_wait_lock()
             with rpc.mutex:
                 if rpc.is_readable:
                     return rpc.take()

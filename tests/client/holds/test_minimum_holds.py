@@ -81,5 +81,6 @@ def test_failure_waives_the_minimum_time_only_for_the_retry_of_a_celery_task(dri
 
 
 def test_failed_release_within_the_minimum_time_says_that_it_was_the_release(driver):
-    with pytest.raises(Unavailable, match=r"^Could not release the lock 'a'"):
+    with pytest.raises(Unavailable, match=r"^Could not release the lock 'a'") as raised:
         play(driver.held(at_least=20).release(), Unavailable())
+    assert raised.value.release_failed

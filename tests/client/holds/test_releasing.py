@@ -1,6 +1,7 @@
 """Tests that each acquisition is released exactly once, and that a holder learns of a loss, whatever fails first."""
 
 import math
+import pickle
 from unittest.mock import Mock
 
 import pytest
@@ -47,11 +48,14 @@ def test_failed_release_says_that_it_was_the_release(lock, kind):
     with pytest.raises(kind, match=r"^Could not release the lock 'a'.* the cause$") as raised:
         play(lock.release(), kind("the cause"))
     assert "nothing was changed" not in str(raised.value)
+    assert raised.value.release_failed
+    assert pickle.loads(pickle.dumps(raised.value)).release_failed
 
 
 def test_failure_to_close_a_session_says_that_it_was_the_release(driver):
-    with pytest.raises(Unavailable, match=r"^Could not release the locks of session \d+"):
+    with pytest.raises(Unavailable, match=r"^Could not release the locks of session \d+") as raised:
         play(driver.session().close(), Unavailable())
+    assert raised.value.release_failed
 
 
 def test_release_without_waiting_is_retried_while_the_hold_lasts_and_never_counts_twice(driver, lock):
@@ -286,6 +290,13 @@ def test_release_after_an_interrupted_conversion_first_finds_the_token(driver, l
     assert describe(steps.answer(lockd_pb2.CancelResponse(token=8))) == "Unlock 8"
     steps.finish(RELEASED)
     assert lock.items == (("a", False),)
+
+
+def test_release_that_cannot_find_its_token_says_that_it_was_the_release(lock):
+    interrupt_conversion(lock)
+    with pytest.raises(Unavailable, match=r"^Could not release the lock 'a'") as raised:
+        play(lock.release(), Unavailable())
+    assert raised.value.release_failed
 
 
 def test_reentry_after_an_interrupted_conversion_first_finds_the_token(driver):

@@ -2,22 +2,25 @@
 
 import asyncio
 import gc
-import threading
 
 import pytest
 
 from lockd_client import Asked, Slots, Tree
+from lockd_client._grpc import channel
+from lockd_client._rpc import methods
 from tests.client.modes.faults import Faults
 from tests.support.eventually import TIMEOUT_S, async_eventually, eventually
 
 
-def watch_threads():
-    return [thread for thread in threading.enumerate() if thread.name == "lockd-wanted"]
+def watches():
+    """Returns the Watch calls that this process's clients have open."""
+    calls = [call for each in list(channel._ALL) for call in list(each._calls)]
+    return [call for call in calls if call.path == methods.WATCH.path and call.status is None]
 
 
 @pytest.fixture(autouse=True)
 def no_watch_from_an_earlier_test():
-    eventually(lambda: not watch_threads())
+    eventually(lambda: not watches())
 
 
 @pytest.mark.slow
@@ -27,7 +30,7 @@ def test_lock_holder_does_not_poll_or_watch_for_waiters_by_default(lockd_server,
         other.ask("a")
         lock.downgrade()
         lockd_server.advance(60)
-        assert (faults.responses("check_token"), watch_threads()) == ([], [])
+        assert (faults.responses("check_token"), watches()) == ([], [])
 
 
 @pytest.mark.slow
@@ -53,7 +56,7 @@ def test_lock_holder_is_notified_of_a_waiter_and_stops_watching_after_release(
         assert lock.wanted.wait(TIMEOUT_S)
         assert lock.asked is None
     assert waiting.result(TIMEOUT_S)
-    eventually(lambda: not watch_threads())
+    eventually(lambda: not watches())
 
 
 @pytest.mark.slow
@@ -136,11 +139,11 @@ def test_client_stops_watching_for_waiters_after_the_lock_object_is_garbage_coll
     lock = client.lock("a", ttl=0)
     lock.acquire()
     event = lock.wanted
-    eventually(watch_threads)
+    eventually(watches)
     del lock
     gc.collect()
     other.ask("a")
-    eventually(lambda: not watch_threads())
+    eventually(lambda: not watches())
     assert not event.is_set()
 
 

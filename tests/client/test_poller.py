@@ -1,0 +1,288 @@
+"""Checks who serves the clients' sockets and timers: one thread for the process, or an event loop in its place."""
+
+import asyncio
+import gc
+import signal
+import threading
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+
+import pytest
+
+from lockd_client import AsyncLockdClient, ClientClosed, LockdClient
+from lockd_client._runtime import poller
+from lockd_client._runtime.poller import Job
+from lockd_client.proto import lockd_pb2
+from tests.client.fake_node import FakeNode
+from tests.client.programs import PATCH, run
+from tests.support.client_time import LONG_TTL_S
+from tests.support.eventually import TIMEOUT_S, async_eventually, eventually
+from tests.support.interrupting import Interrupted, handling
+
+
+@pytest.fixture
+def node():
+    with FakeNode() as node:
+        yield node
+
+
+def renewals(node):
+    return len(node.calls(lockd_pb2.RenewRequest))
+
+
+def threads_of_clients():
+    return [thread.name for thread in threading.enumerate() if thread.name.startswith("lockd")]
+
+
+def starved_thread():
+    """Keeps the poller's thread from doing anything, as a task that yields often does. The caller's loop can poll."""
+    return poller.current().turn
+
+
+def test_clients_that_hold_and_watch_locks_share_one_thread(node):
+    with ExitStack() as stack:
+        for number in range(4):
+            client = stack.enter_context(LockdClient(node.endpoint))
+            assert not stack.enter_context(client.lock(f"a{number}")).wanted.is_set()
+        eventually(lambda: threads_of_clients() == ["lockd-client"])
+    eventually(lambda: not threads_of_clients())
+
+
+@pytest.mark.usefixtures("frequent_renewals")
+async def test_event_loop_renews_a_lock_and_reconnects_while_the_thread_is_starved(node):
+    with starved_thread():
+        async with AsyncLockdClient(node.endpoint) as client, client.lock("a", ttl=LONG_TTL_S):
+            await async_eventually(lambda: renewals(node) >= 2)
+            node.break_streams()
+            before = renewals(node)
+            await async_eventually(lambda: renewals(node) >= before + 2)
+    assert not node.holds
+
+
+@pytest.mark.usefixtures("frequent_renewals")
+async def test_thread_renews_a_lock_on_the_same_connection_while_the_event_loop_is_blocked(node):
+    async with AsyncLockdClient(node.endpoint) as client, client.lock("a", ttl=LONG_TTL_S):
+        eventually(lambda: renewals(node) >= 3)
+    assert len(node.peers_of_streams) == 1
+
+
+async def test_event_loop_runs_a_timer_that_another_thread_has_set_while_the_thread_is_starved(node):
+    ran = []
+    with starved_thread():
+        async with AsyncLockdClient(node.endpoint) as client:
+            await client.status()
+            await asyncio.to_thread(Job(threading.RLock(), lambda: ran.append(None)).run_at, 0.0)
+            await async_eventually(lambda: ran)
+
+
+@pytest.mark.slow
+def test_blocking_call_does_not_wait_for_an_event_loop_that_is_blocked(node):
+    script = """
+        import asyncio
+        from lockd_client import AsyncLockdClient, LockdClient
+        from lockd_client._runtime import poller
+        poller.REST_S = 3600
+
+        async def main():
+            async with AsyncLockdClient() as client:
+                while not poller.current()._is_resting:
+                    await client.status()
+                print(LockdClient(timeout=3600).is_locked("a"))
+
+        asyncio.run(main())
+    """
+    assert run(script, node) == "False\n"
+
+
+def test_client_works_on_an_event_loop_that_cannot_watch_descriptors(node):
+    """Windows' default loop is such a loop."""
+
+    class Loop(asyncio.SelectorEventLoop):
+        def add_reader(self, *_):
+            raise NotImplementedError
+
+    async def main():
+        async with AsyncLockdClient(node.endpoint) as client, client.lock("a"):
+            assert node.holds
+
+    with closing(Loop()) as loop:
+        loop.run_until_complete(main())
+
+
+@pytest.mark.slow
+def test_both_clients_work_on_a_system_that_has_only_select(node):
+    script = """
+        import asyncio, selectors
+        selectors.DefaultSelector = selectors.SelectSelector
+        from lockd_client import AsyncLockdClient, LockdClient
+
+        async def main():
+            async with AsyncLockdClient() as client, client.lock("a") as lock:
+                print(lock.owned)
+
+        for _ in range(3):
+            with LockdClient() as client, client.lock("a") as lock:
+                print(lock.owned)
+            asyncio.run(main())
+    """
+    assert run(script, node).split() == ["True"] * 6
+
+
+def test_event_loop_that_has_used_a_client_can_be_collected(node):
+    async def main():
+        await client.status()
+        return weakref.ref(asyncio.get_running_loop())
+
+    client = AsyncLockdClient(node.endpoint)
+    first = asyncio.run(main())
+    asyncio.run(main())
+    client._transport._first_loop = None  # The client itself remembers its first loop and its latest.
+    gc.collect()
+    assert first() is None
+    asyncio.run(client.close())
+
+
+def test_signal_handler_does_not_interrupt_a_job_that_an_event_loop_runs(node):
+    steps = []
+
+    def work():
+        signal.raise_signal(signal.SIGUSR1)
+        steps.append("finished")
+
+    async def main():
+        async with AsyncLockdClient(node.endpoint) as client:
+            await client.status()
+            Job(threading.RLock(), work).run_at(0.0)
+            await async_eventually(lambda: errors)
+
+    errors = []
+    with handling(), starved_thread(), closing(asyncio.new_event_loop()) as loop:
+        loop.set_exception_handler(lambda _, context: errors.append(type(context["exception"])))
+        loop.run_until_complete(main())
+    assert steps == ["finished"]
+    assert errors == [Interrupted]
+
+
+async def test_finalizer_that_interrupts_an_event_loops_polling_gets_an_error_from_a_blocking_call(node):
+    with LockdClient(node.endpoint) as client, starved_thread(), pytest.raises(RuntimeError, match="cannot wait"):
+        client.status()
+
+
+def test_job_that_fails_is_reported_and_does_not_stop_the_others(monkeypatch):
+    reported, ran = [], threading.Event()
+    monkeypatch.setattr(threading, "excepthook", lambda arguments: reported.append(arguments.exc_type))
+    with starved_thread():
+        Job(threading.RLock(), lambda: 1 / 0).run_at(0.0)
+        Job(threading.RLock(), ran.set).run_at(1.0)
+    assert ran.wait(TIMEOUT_S)
+    assert reported == [ZeroDivisionError]
+
+
+def test_job_whose_mutex_is_locked_runs_later_and_does_not_hold_up_the_others():
+    mutex, delayed, other = threading.RLock(), threading.Event(), threading.Event()
+    with mutex:
+        Job(mutex, delayed.set).run_at(0.0)
+        Job(threading.RLock(), other.set).run_at(1.0)
+        assert other.wait(TIMEOUT_S)
+        assert not delayed.is_set()
+    assert delayed.wait(TIMEOUT_S)
+
+
+@pytest.mark.slow
+def test_first_call_raises_if_no_thread_can_be_started_and_a_later_one_works(node):
+    script = """
+        import threading
+        from lockd_client import LockdClient
+
+        def refuse(thread):
+            raise RuntimeError("can't start new thread")
+
+        client = LockdClient()
+        start, threading.Thread.start = threading.Thread.start, refuse
+        try:
+            client.is_locked("a")
+        except RuntimeError as error:
+            print(error)
+        threading.Thread.start = start
+        print(client.is_locked("a"))
+    """
+    assert run(script, node).splitlines() == ["can't start new thread", "False"]
+
+
+class EagerNode(FakeNode):
+    def Watch(self, request, context):
+        for revision in range(1, 4):
+            yield lockd_pb2.WatchResponse(events=[lockd_pb2.Event(revision=revision)])
+        self.hang(context)
+
+
+@pytest.fixture
+def eager_node():
+    with EagerNode() as node:
+        yield node
+
+
+async def test_watch_with_a_backlog_lets_other_tasks_run(eager_node):
+    async with AsyncLockdClient(eager_node.endpoint) as client:
+        events = client.watch(from_revision=1)
+        await anext(events)
+        call = events.ag_frame.f_locals["rpc"].call
+        await async_eventually(lambda: call.responses)
+        turns = []
+        asyncio.get_running_loop().call_soon(turns.append, None)
+        await anext(events)
+        assert turns
+        await events.aclose()
+
+
+def test_closing_the_client_ends_a_watch_that_another_thread_is_waiting_for(node):
+    with ThreadPoolExecutor(1) as pool:
+        with LockdClient(node.endpoint) as client:
+            waiting = pool.submit(next, client.watch())
+            eventually(lambda: node.calls(lockd_pb2.WatchRequest))
+        assert isinstance(waiting.exception(TIMEOUT_S), ClientClosed)
+
+
+@pytest.mark.slow
+def test_client_that_was_used_before_a_fork_works_in_a_child_that_gevent_patches(node):
+    """That is what gunicorn's gevent worker does with --preload."""
+    script = f"""
+import os
+from lockd_client import LockdClient
+client = LockdClient()
+client.status()
+if os.fork() == 0:
+    exec({PATCH["gevent"]!r})
+    done = []
+
+    def work(name):
+        with client.lock(name):
+            done.append(name)
+
+    for name in "abc":
+        spawn(work, name)
+    while len(done) < 3:
+        sleep(0.01)
+    print(*sorted(done), flush=True)
+    os._exit(0)
+os.wait()
+"""
+    assert run(script, node) == "a b c\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("library", PATCH)
+def test_new_client_works_after_monkey_patching_although_an_earlier_one_was_used(node, library):
+    script = f"""
+import threading, time
+from lockd_client import LockdClient
+with LockdClient() as earlier:
+    earlier.status()
+while threading.active_count() > 1:
+    time.sleep(0.01)
+{PATCH[library]}
+with LockdClient() as client, client.lock("a") as lock:
+    print(lock.owned)
+"""
+    assert run(script, node) == "True\n"
