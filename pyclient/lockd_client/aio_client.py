@@ -67,8 +67,8 @@ class AsyncLockdClient(_Runs, _Queries, _Administration, _Picklable):
     `ClusterMismatch`. It follows a restored cluster, and reports its locks as lost if a new cluster replaces its own.
 
     A client can be a module-level variable. Threads, event loops and forked children can all share it. After a fork,
-    the parent keeps its locks, and the child sees them as lost.
-    A client is pickled as its settings, which include an access token only if it was passed as `token`.
+    the parent keeps its locks, and the child sees them as lost. A client is pickled as its settings, which include an
+    access token only if it was passed as `token`.
 
     Every duration argument takes a number of seconds or a `datetime.timedelta`.
 

@@ -22,6 +22,9 @@ class LockdError(Exception):
             the gRPC status code.
         endpoints: The endpoints that the client tried.
         last_error: The details of the last failure. A timeout also names the error that preceded it.
+        release_failed: Whether the call that failed was the release of a lock or a session, as at the end of a `with`
+            block. The work has then run, so do not retry it. The client keeps trying to release the lock in the
+            background. It is False for `LockLost` and `SuccessNotRecorded`, which can also be raised there.
     """
 
     default_reason: ClassVar[str] = "FAILED"
@@ -37,6 +40,10 @@ class LockdError(Exception):
     def __str__(self) -> str:
         opening = _RELEASE_FAILED.format(self._unreleased) if self._unreleased else self._opening()
         return " ".join([opening, *self._detail_sentences()])
+
+    @property
+    def release_failed(self) -> bool:
+        return bool(self._unreleased)
 
     def __reduce__(self) -> tuple[object, ...]:
         """Pickles the error without calling its constructor, whose arguments differ among the subclasses."""
@@ -106,7 +113,8 @@ class Unavailable(LockdError):
     """No node responded in time, and nothing was changed. Check that lockd is running (`lockd status`), and that
     endpoints= or LOCKD_ENDPOINTS lists its nodes.
 
-    If a node reported that the cluster has no leader, `reason` is `NO_LEADER`.
+    At the end of a `with` block, it means that the work has run and only the release failed, so check `release_failed`
+    before you retry. If a node reported that the cluster has no leader, `reason` is `NO_LEADER`.
 
     Attributes:
         members: The number of nodes in the leaderless cluster, or 0 if unknown.

@@ -432,10 +432,13 @@ class LockState(LeaseOwner, TruthTestCheck):
 
     def _await_token_to_release(self, first_token: int) -> Flow[None]:
         """Waits for the outcome of a conversion. If that fails, the hold is released in the background."""
+        names = self._names()
         try:
             yield from self._await_replacement()
-        except BaseException:
+        except BaseException as error:
             self.roll_back(0, first_token, was_used=True)
+            if isinstance(error, LockdError):
+                error._unreleased = f"the lock {names!r}"
             raise
 
     def _is_being_stopped(self, engine: Engine) -> bool:
