@@ -185,6 +185,7 @@ def main() -> None:
     """lockd is a distributed lock service. This command runs its nodes and is also its client.
 
     \b
+    lockd serve                             start a node on 127.0.0.1:2080
     lockd run nightly-report -- make all    run a command under a lock
     lockd lock nightly-report --ttl 5m      acquire a lock and print its token
     lockd explain nightly-report            show who holds it, and how to free it
