@@ -16,7 +16,7 @@ from pathlib import Path
 from bench import harness
 from bench.counting import SHAPES
 from bench.figures import table
-from tests.compatibility.released import ROOT
+from tests.compatibility.released import ROOT, unpack
 
 BUDGET = Path(__file__).with_name("budget.json")
 GROWTH_MAX, SAVING_MAX = 0.02, 0.10
@@ -24,7 +24,14 @@ GROWTH_MAX, SAVING_MAX = 0.02, 0.10
 
 FUNCTIONS_SHOWN = 25
 WITHIN_S = 120.0
-_PROGRAM = "from bench import virtual_time; virtual_time.install(); from bench import counting; counting.main()"
+_PROGRAM = """
+import sys
+from bench import virtual_time
+virtual_time.install()
+from bench import counting
+if sys.argv[1] in counting.SHAPES:
+    counting.main()
+"""
 
 Counts = Mapping[str, float]
 """This maps the name of each thing that is counted to its number per pair."""
@@ -39,14 +46,25 @@ class Work:
 
 
 def count(shape: str, code: Path = ROOT) -> Work:
-    """Counts the work of a shape in a new process, which runs the nodes and the client of the checkout `code`."""
-    path = os.pathsep.join(map(str, (code, code / "pyclient", ROOT)))
+    """Counts the work of a shape in a new process, which runs the checkout `code`.
+
+    That includes the checkout's own counting.py, because the models in it must fit the nodes and the client.
+    """
+    path = os.pathsep.join(map(str, (code, code / "pyclient")))
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("LOCKD_", "OTEL_"))}
     environment = kept | {"PYTHONPATH": path, "PYTHONHASHSEED": "0", "LOCKD_CONFIG": os.devnull}
     with tempfile.NamedTemporaryFile() as file:
         command = [sys.executable, "-P", "-c", _PROGRAM, shape, file.name]
         subprocess.run(command, env=environment, stdout=subprocess.DEVNULL, check=True, timeout=WITHIN_S)
-        return Work(**json.load(file))
+        return Work(**json.loads(file.read() or "{}"))
+
+
+def baseline_code(commit: str, folder: Path) -> Path:
+    """Unpacks a commit's code and benchmarks. It exits with an error if the commit is older than the budget."""
+    code = unpack(commit, harness.code_of(commit, folder), "bench")
+    if not (code / "bench" / "counting.py").exists():
+        sys.exit(f"Error: {commit} is older than the budget, so its work cannot be counted")
+    return code
 
 
 def recorded() -> dict[str, Counts]:
@@ -86,7 +104,7 @@ def main() -> int:
     parser.add_argument("--record", action="store_true", help=f"make these counts the budget, in {BUDGET.name}")
     parser.add_argument("--shape", choices=SHAPES, action="append", help="may be given more than once; default: all")
     parser.add_argument(
-        "--baseline", metavar="COMMIT", action="append", default=[], help="also count a commit, from release 0.8 on"
+        "--baseline", metavar="COMMIT", action="append", default=[], help="also count a commit that has a budget"
     )
     parser.add_argument("--functions", action="store_true", help="list the functions that differ from each baseline")
     options = parser.parse_args()
@@ -94,7 +112,7 @@ def main() -> int:
         parser.error("--functions needs a --baseline, such as HEAD")
     budget, is_kept = recorded(), True
     with harness.workspace() as folder:
-        code = {commit: harness.code_of(commit, folder) for commit in options.baseline}
+        code = {commit: baseline_code(commit, folder) for commit in options.baseline}
         for shape in options.shape or SHAPES:
             work, others = count(shape), {commit: count(shape, path) for commit, path in code.items()}
             references = {"budget": budget.get(shape, {})} | {commit: each.totals for commit, each in others.items()}

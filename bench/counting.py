@@ -1,30 +1,31 @@
 """Counts the work that three nodes and an asyncio client do for a pair. bench/budget.py runs this in a new process.
 
-The nodes and the client are the real ones, with LevelDB, but they share one event loop in virtual time. In-memory
-connections replace gRPC and the peer transport. The module uses only what releases since 0.8 have too, so that it can
-count their work as well.
+The nodes and the client are the real ones, with LevelDB, but they share one event loop in virtual time. Socket
+pairs replace the client's TCP connections, and models replace the nodes' gRPC server and the peer transport.
 """
 
 import asyncio
 import contextvars
-import inspect
 import json
 import random
+import socket
 import sys
 import tempfile
 from collections import Counter, defaultdict
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 from types import CodeType, FrameType, SimpleNamespace
 from typing import Any, NamedTuple
-from unittest.mock import MagicMock, patch
+from unittest.mock import patch
 
-import grpc
+from h2 import events
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.settings import SettingCodes
 
-from bench.fork_support import without_fork_support
 from bench.virtual_time import VirtualLoop
 from lockd.config import Compaction, Config, Limits, NodeAddress, Timing
 from lockd.daemon.node import Node
@@ -49,6 +50,12 @@ SESSION_TTL_S = 60.0
 CLIENT = "client"
 COUNTED_PACKAGES = ("lockd", "pysyncobj")
 """Only calls of these packages count, because the standard library and the other dependencies vary by version."""
+
+HTTP2_PACKAGES = ("h2.", "hpack.", "hyperframe.")
+"""Generated functions count too, except for those of these packages."""
+
+WINDOW_BYTES = 1 << 30
+PREFIX_BYTES = 5
 
 INLINED = ("<listcomp>", "<dictcomp>", "<setcomp>")
 """These are calls before Python 3.12 only."""
@@ -117,7 +124,8 @@ class Tally:
         """Returns how often a process has called each function, including generated ones such as `__init__`."""
         found = Counter[str]()
         for (caller, module, code), calls in self._calls.items():
-            is_counted = module.startswith(COUNTED_PACKAGES) or code.co_filename == "<string>"
+            is_generated = code.co_filename == "<string>" and not module.startswith(HTTP2_PACKAGES)
+            is_counted = module.startswith(COUNTED_PACKAGES) or is_generated
             if caller == process and is_counted and code.co_name not in INLINED:
                 found[f"{module.rpartition('.')[2]}: {code.co_qualname}"] += calls
         return found
@@ -134,13 +142,17 @@ class PeerLink:
 
 
 class Call:
-    """Stands for the client's end of a gRPC call, and runs the node's handler for it."""
+    """Stands for a node's end of a gRPC call, and runs the node's handler for it. `respond` gets the responses."""
 
-    def __init__(self, cluster: "Cluster", node: int, path: str, encode: Any, decode: Any, metadata: Any) -> None:
-        self._cluster, self._node, self._encode, self._decode = cluster, f"node {node}", encode, decode
+    def __init__(
+        self, cluster: "Cluster", node: int, path: str, metadata: Any, respond: Callable[[bytes], object]
+    ) -> None:
+        self._cluster = cluster
+        self._node = f"node {node}"
+        self._respond = respond
         self._handler = cluster.handler(node, path)
+        self.is_unary = not self._handler.request_streaming
         self._requests: asyncio.Queue[bytes] = asyncio.Queue()
-        self._responses: asyncio.Queue[bytes | None] = asyncio.Queue()
         self._context = SimpleNamespace(
             peer=lambda: "ipv4:127.0.0.1:1",
             invocation_metadata=lambda: metadata,
@@ -153,7 +165,7 @@ class Call:
         self._task = cluster.start(self._node, self._serve())
 
     async def _serve(self) -> None:
-        if self._handler.request_streaming:
+        if not self.is_unary:
             await self._handler.stream_stream(None, self._context)
         else:
             await self._write_response(await self._handler.unary_unary(await self._read_request(), self._context))
@@ -163,43 +175,87 @@ class Call:
         return self._handler.request_deserializer(await self._requests.get())
 
     async def _write_response(self, data: bytes) -> None:
-        self._cluster.send(CLIENT, self._responses.put_nowait, data)
+        self._cluster.send(CLIENT, self._respond, data)
 
-    async def write(self, request: Any) -> None:
-        self._cluster.send(self._node, self._requests.put_nowait, self._encode(request))
-
-    async def read(self) -> Any:
-        data = await self._responses.get()
-        return grpc.aio.EOF if data is None else self._decode(data)
-
-    async def ask(self, request: Any) -> Any:
-        await self.write(request)
-        return await self.read()
+    def write(self, request: bytes) -> None:
+        self._cluster.send(self._node, self._requests.put_nowait, request)
 
     def cancel(self) -> None:
         self._task.cancel()
-        self._responses.put_nowait(None)
 
 
-class Channel:
-    """Stands for a channel of grpc.aio."""
+class Server:
+    """Stands for a node's gRPC server on one connection. Its windows are so large that they never need an update."""
 
-    def __init__(self, cluster: "Cluster", endpoint: str, **_: object) -> None:
-        self._call = partial(Call, cluster, int(endpoint.rpartition(":")[2]))
+    def __init__(self, cluster: "Cluster", node: int, sock: socket.socket) -> None:
+        self._call = partial(Call, cluster, node)
+        self._socket = sock
+        self._calls: dict[int, Call] = {}
+        self._incoming = defaultdict[int, bytearray](bytearray)
+        self._h2 = H2Connection(H2Configuration(client_side=False, header_encoding="ascii"))
+        self._h2.initiate_connection()
+        self._h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_BYTES})
+        self._h2.increment_flow_control_window(WINDOW_BYTES)
+        asyncio.get_running_loop().add_reader(sock, self._read)
 
-    def stream_stream(self, path: str, request_serializer: Any, response_deserializer: Any) -> Callable[..., Call]:
-        return lambda metadata: self._call(path, request_serializer, response_deserializer, metadata)
+    def _read(self) -> None:
+        data = self._socket.recv(1 << 20)
+        if not data:
+            asyncio.get_running_loop().remove_reader(self._socket)
+            return
+        for event in self._h2.receive_data(data):
+            self._on_event(event)
+        self._flush()
 
-    def unary_unary(self, path: str, request_serializer: Any, response_deserializer: Any) -> Callable[..., Any]:
-        def start(request: Any, metadata: Any, **_: object) -> "asyncio.Task[Any]":
-            return asyncio.create_task(
-                self._call(path, request_serializer, response_deserializer, metadata).ask(request)
-            )
+    def _on_event(self, event: Any) -> None:
+        match event:
+            case events.RequestReceived():
+                self._start(event.stream_id, event.headers)
+            case events.DataReceived():
+                self._on_data(event.stream_id, event.data)
+            case events.StreamReset() if event.stream_id in self._calls:
+                self._calls.pop(event.stream_id).cancel()
 
-        return start
+    def _start(self, stream: int, headers: Any) -> None:
+        metadata = [(name, value) for name, value in headers if name.startswith("lockd-")]
+        self._calls[stream] = self._call(dict(headers)[":path"], metadata, partial(self._respond, stream))
+        self._h2.send_headers(stream, [(":status", "200"), ("content-type", "application/grpc")])
 
-    async def close(self) -> None:
+    def _on_data(self, stream: int, data: bytes) -> None:
+        incoming = self._incoming[stream]
+        incoming += data
+        while len(incoming) >= (end := PREFIX_BYTES + int.from_bytes(incoming[:PREFIX_BYTES])):
+            self._calls[stream].write(bytes(incoming[PREFIX_BYTES:end]))
+            del incoming[:end]
+
+    def _respond(self, stream: int, response: bytes) -> None:
+        if call := self._calls.get(stream):
+            self._h2.send_data(stream, len(response).to_bytes(PREFIX_BYTES) + response)
+            if call.is_unary:
+                self._h2.send_headers(stream, [("grpc-status", "0")], end_stream=True)
+            self._flush()
+
+    def _flush(self) -> None:
+        with suppress(BrokenPipeError):  # The client has closed the connection.
+            self._socket.sendall(self._h2.data_to_send())
+
+
+class ClientSocket(socket.socket):
+    """Stands for a TCP socket of the client. It is one end of a socket pair, whose other end is a Server."""
+
+    def __init__(self, cluster: "Cluster", *_: object) -> None:
+        ours, theirs = socket.socketpair()
+        super().__init__(fileno=ours.detach())
+        self._cluster = cluster
+        self._theirs = theirs
+
+    def setsockopt(self, *_: object) -> None:
         pass
+
+    def connect_ex(self, address: Any) -> int:
+        _host, node = address
+        Server(self._cluster, node, self._theirs)
+        return 0
 
 
 class Cluster:
@@ -295,7 +351,7 @@ async def take_pairs(cluster: Cluster, leader: int, shape: Shape) -> int:
 
 
 def last_index(node: Node) -> int:
-    """Returns the index of a node's last log entry, in a way that also works in the releases that are baselines."""
+    """Returns the index of a node's last log entry."""
     return node.services.cluster.shared_status().last_log_index
 
 
@@ -306,10 +362,16 @@ async def work_off_backlog(cluster: Cluster, leader: int) -> int:
     replica = cluster.nodes[leader].replica
     first = last_index(cluster.nodes[leader])
     answers = []
+
+    async def send(call: Call, request: bytes) -> None:
+        call.write(request)
+
     cluster.tally.start()
     for method, request in (*locks, *unlocks):
-        call = Call(cluster, leader, f"/lockd.v1.LockService/{method}", type(request).SerializeToString, bytes, ())
-        answers.append(cluster.start(CLIENT, call.ask(request)))
+        answer: asyncio.Future[bytes] = asyncio.Future()
+        answers.append(answer)
+        call = Call(cluster, leader, f"/lockd.v1.LockService/{method}", (), answer.set_result)
+        cluster.start(CLIENT, send(call, request.SerializeToString()))
         await asyncio.sleep(ACCEPT_S)
     await asyncio.gather(*answers)
     cluster.tally.stop()
@@ -322,9 +384,8 @@ async def count(shape: Shape) -> dict[str, dict[str, float]]:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lockd-bench-")))
         cluster = Cluster(stack, folder, shape.nodes)
-        stack.enter_context(without_fork_support())
-        stack.enter_context(patch.object(grpc.aio, "insecure_channel", partial(Channel, cluster)))
-        stack.enter_context(patch.object(grpc, "insecure_channel", MagicMock()))
+        sockets = SimpleNamespace(socket=partial(ClientSocket, cluster), socketpair=socket.socketpair)
+        stack.enter_context(patch("lockd_client._runtime.greenlets.sockets", lambda: sockets))
         leader = await cluster.leader()
         if shape.is_backlog:
             entries = await cluster.start(f"node {leader}", work_off_backlog(cluster, leader))
@@ -348,7 +409,6 @@ async def count(shape: Shape) -> dict[str, dict[str, float]]:
 
 
 def main() -> None:
-    """Writes the counts of the shape in the first argument to the file in the second, unless the client lacks it."""
-    shape, file = SHAPES[sys.argv[1]], Path(sys.argv[2])
-    is_supported = shape.options.keys() <= inspect.signature(AsyncLockdClient.lock).parameters.keys()
-    file.write_text(json.dumps(VirtualLoop().run_until_complete(count(shape)) if is_supported else {}))
+    """Writes the counts of the shape in the first argument to the file in the second."""
+    counts = VirtualLoop().run_until_complete(count(SHAPES[sys.argv[1]]))
+    Path(sys.argv[2]).write_text(json.dumps(counts))

@@ -17,11 +17,13 @@ UNIX_OFFSET_S = 1_800_000_000.0
 
 
 class _Selector(selectors.SelectSelector):
-    """A selector that advances the virtual time instead of waiting for it."""
+    """A selector that advances the virtual time instead of waiting for a socket."""
 
     now = 1000.0
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        if ready := super().select(0):
+            return ready
         assert timeout is not None, "all tasks are waiting, and no timer is set"
         self.now += timeout
         return []
@@ -31,7 +33,7 @@ _SELECTOR = _Selector()
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """An event loop without I/O, on which code takes no time."""
+    """An event loop on which code takes no time. Its sockets must not lead out of the process."""
 
     def __init__(self) -> None:
         super().__init__(_SELECTOR)
