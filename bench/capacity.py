@@ -30,11 +30,10 @@ import psutil
 import uvloop
 
 from bench import harness
-from bench.compare import rates
 from bench.endurance import endurance
 from bench.etcd import Etcd
 from bench.farm import AWAITED, Farm, Plan, cpu_limit, etcd_holder, lockd_holder, lockd_waiter, running_farm
-from bench.figures import table, with_range
+from bench.figures import rounded_range, table, with_range
 from bench.loops import in_rounds, own_names
 from bench.services import EtcdService, LockdSingleCalls
 from lockd.machine.constants import NODE_LEASE_MS
@@ -375,7 +374,10 @@ def single(folder: Path, options: Options) -> str:
     tasks = [count for count in TASKS if count <= (options.clients or count)]
     with running(folder / "lockd") as cluster, Etcd(folder / "etcd") as etcd:
         services = [LockdSingleCalls(cluster), EtcdService(etcd)]
-        return rates(uvloop.run(in_rounds(services, tasks, options.rounds, 1.0, own_names)), services, tasks)
+        rows = uvloop.run(in_rounds(services, tasks, options.rounds, 1.0, own_names))
+    lines = [[each.title, *(rounded_range(rows[each.title, count].rates) for count in tasks)] for each in services]
+    ratios = (rows[LockdSingleCalls.title, count].ratios_to(rows[EtcdService.title, count]) for count in tasks)
+    return table(["tasks", *map(str, tasks)], [*lines, ["ratio", *map(rounded_range, ratios)]])
 
 
 PARTS = {"idle": idle, "failover": failover, "frozen": frozen, "waiting": waiting, "breaks": breaks, "single": single}

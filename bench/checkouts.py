@@ -21,23 +21,23 @@ import uvloop
 from bench import harness, loops
 from bench.delays import with_slow_syncs
 from bench.gaps import FAULTS, gap_of_lockd
-from bench.loops import NameOf, Window
+from bench.loops import Window
 from bench.services import CALL_S, LockdRedisPort, LockdSingleCalls, Service, lockd_services
-from bench.slices import Slices, in_slices
+from bench.slices import ProcessSlices, Slices, in_slices
+from bench.workers import NameOf
 from tests.suites.redis_clients.nodes import RedisCluster, running_with_redis
 from tests.support.cluster import Cluster, running
 from tests.support.json_process import JsonProcess, serve
 
 T = TypeVar("T")
 
+_PROGRAM = "from lockd_client import LockdClient; from bench.checkouts import main; main()"
+"""The client is imported first, because older ones set defaults that gRPC reads when it is imported."""
+
 
 def of_checkout(folder: Path) -> list[str]:
     """Returns a wrapper command that runs the code in this folder with the current dependencies."""
     return ["env", "-C", str(folder), f"PYTHONPATH={folder}:{folder / 'pyclient'}"]
-
-
-def title_in_checkout(title: str) -> str:
-    return f"{title}, in the other checkout"
 
 
 @dataclass(frozen=True)
@@ -49,7 +49,7 @@ class Counterpart:
 
     @property
     def title(self) -> str:
-        return title_in_checkout(self.own_title)
+        return f"{self.own_title}, in the other checkout"
 
     async def measure(self, tasks: int, seconds: float, name_of: NameOf) -> Window:
         window = self.process.call(
@@ -65,7 +65,7 @@ def serving(checkout: Path, folder: Path, *, tls: str = "", sync_ms: int = 0) ->
     Each sync of a node takes `sync_ms` longer.
     """
     checkout = checkout.resolve()
-    command = [sys.executable, "-m", "bench.checkouts", str(checkout), str(folder), tls, str(sync_ms)]
+    command = [sys.executable, "-c", _PROGRAM, str(checkout), str(folder), tls, str(sync_ms)]
     with JsonProcess(command, environment=os.environ | {"PYTHONPATH": str(checkout / "pyclient")}) as process:
         try:
             process.call("is_ready")
@@ -81,10 +81,10 @@ class _Requests:
     def __init__(self, cluster: Cluster) -> None:
         services = list[Service]([*lockd_services(cluster), LockdSingleCalls(cluster)])
         if isinstance(cluster, RedisCluster):
-            services += [LockdRedisPort(cluster, only_leader=only_leader) for only_leader in (True, False)]
+            services.append(LockdRedisPort(cluster))
         self._cluster, self._services = cluster, {service.title: service for service in services}
         self._opened, self._loop = AsyncExitStack(), uvloop.new_event_loop()
-        self._slices: Slices
+        self._slices: Slices | ProcessSlices
         threading.Thread(target=self._loop.run_forever, daemon=True).start()
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
@@ -109,7 +109,7 @@ class _Requests:
 
     def gap(self, fault: str) -> float:
         """Measures one failover, and returns once the cluster is quiet again."""
-        seconds = self._run(gap_of_lockd(self._cluster, FAULTS[fault]))
+        seconds = gap_of_lockd(self._cluster, FAULTS[fault])
         self._cluster.wait_until_healthy()
         return seconds
 
@@ -124,7 +124,3 @@ def main() -> None:
     has_redis_port = not tls and Path(checkout, "lockd", "redis_port").is_dir()
     with (running_with_redis if has_redis_port else running)(Path(folder), under=under, tls=tls or None) as cluster:
         serve(_Requests(cluster))
-
-
-if __name__ == "__main__":
-    main()

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -11,7 +11,7 @@ from typing import Any, Self
 import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from tests.support.certificates import CertificateAuthority
+from bench.workers import Hold
 from tests.support.eventually import eventually
 from tests.support.ports import free_port
 
@@ -64,23 +64,19 @@ M = _messages()
 
 
 class Etcd:
-    """A three-node etcd cluster with its data in `folder`. With `is_secured`, both clients and peers use TLS.
+    """A three-node etcd cluster with its data in `folder`.
 
     `under` is a wrapper command, which must turn into the node's process.
     """
 
-    def __init__(self, folder: Path, *, is_secured: bool = False, under: Sequence[str] = ()) -> None:
-        self.folder, self.is_secured, self._under = folder, is_secured, under
+    def __init__(self, folder: Path, *, under: Sequence[str] = ()) -> None:
+        self.folder = folder
+        self._under = under
         self.behind_proxy: dict[int, int] = {}
         """Maps each peer port that a proxy occupies to the port on which the node listens instead."""
         self.ports = {f"etcd{number}": (free_port(), free_port()) for number in (1, 2, 3)}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         folder.mkdir(parents=True)
-        self.trust: grpc.ChannelCredentials | None = None
-        if is_secured:
-            self._authority = CertificateAuthority(folder, "etcd's")
-            self._pair = self._authority.node(1)
-            self.trust = grpc.ssl_channel_credentials(self._authority.ca.read_bytes())
 
     def __enter__(self) -> Self:
         with contextlib.ExitStack() as on_failure:
@@ -112,10 +108,6 @@ class Etcd:
             "quota-backend-bytes": str(QUOTA_BYTES),
             "log-level": "error",
         }
-        if self.is_secured:
-            cert, key = map(str, self._pair)
-            options |= {"cert-file": cert, "key-file": key}
-            options |= {"peer-cert-file": cert, "peer-key-file": key, "peer-trusted-ca-file": str(self._authority.ca)}
         with (self.folder / f"{name}.log").open("ab") as log:
             self.processes[name] = subprocess.Popen(
                 [*self._under, "etcd", *(f"--{option}={value}" for option, value in options.items())],
@@ -134,7 +126,7 @@ class Etcd:
         self.processes[name].wait()
 
     def _url(self, port: int) -> str:
-        return f"{'https' if self.is_secured else 'http'}://127.0.0.1:{port}"
+        return f"http://127.0.0.1:{port}"
 
     def endpoints(self, *names: str) -> list[str]:
         """Returns the client addresses of these nodes, or of all."""
@@ -144,16 +136,11 @@ class Etcd:
         """Returns the status of each node that answers, by its name."""
         found = {}
         for name, endpoint in zip(self.ports, self.endpoints(), strict=True):
-            with self._channel(endpoint) as channel, contextlib.suppress(grpc.RpcError):
+            with grpc.insecure_channel(endpoint) as channel, contextlib.suppress(grpc.RpcError):
                 found[name] = _unary(channel, "/etcdserverpb.Maintenance/Status", "Empty", "Status")(
                     M["Empty"](), timeout=CALL_S
                 )
         return found
-
-    def _channel(self, endpoint: str) -> grpc.Channel:
-        if self.trust is None:
-            return grpc.insecure_channel(endpoint)
-        return grpc.secure_channel(endpoint, self.trust)
 
     def leader(self) -> str:
         """Returns the name of the leader, or an empty string if there is none."""
@@ -170,12 +157,8 @@ def _unary(channel: Any, path: str, request: str, response: str) -> Any:
 class EtcdClient:
     """An etcd client with its own connection and lease, which holds one lock at a time."""
 
-    def __init__(self, endpoint: str, trust: grpc.ChannelCredentials | None) -> None:
-        options = [("grpc.use_local_subchannel_pool", 1)]
-        if trust is None:
-            self._channel = grpc.aio.insecure_channel(endpoint, options=options)
-        else:
-            self._channel = grpc.aio.secure_channel(endpoint, trust, options=options)
+    def __init__(self, endpoint: str) -> None:
+        self._channel = grpc.aio.insecure_channel(endpoint, options=[("grpc.use_local_subchannel_pool", 1)])
         self._lock = _unary(self._channel, "/v3lockpb.Lock/Lock", "LockRequest", "LockResponse")
         self._unlock = _unary(self._channel, "/v3lockpb.Lock/Unlock", "UnlockRequest", "Empty")
         self._grant = _unary(self._channel, "/etcdserverpb.Lease/LeaseGrant", "GrantRequest", "GrantResponse")
@@ -230,23 +213,19 @@ class EtcdClient:
         await self._channel.close(None)
 
 
-class BlockingEtcdClient:
-    """An etcd client like EtcdClient that makes blocking calls."""
+@contextlib.contextmanager
+def blocking_etcd_client(endpoint: str, timeout: float | None = None) -> Iterator[Hold]:
+    """Opens a blocking client, which gets one lease and uses it for all its locks. `timeout` applies to each call."""
+    with grpc.insecure_channel(endpoint, options=[("grpc.use_local_subchannel_pool", 1)]) as channel:
+        lock = _unary(channel, "/v3lockpb.Lock/Lock", "LockRequest", "LockResponse")
+        unlock = _unary(channel, "/v3lockpb.Lock/Unlock", "UnlockRequest", "Empty")
+        grant = _unary(channel, "/etcdserverpb.Lease/LeaseGrant", "GrantRequest", "GrantResponse")
+        lease = grant(M["GrantRequest"](ttl=LEASE_S), timeout=timeout).id
 
-    def __init__(self, endpoint: str) -> None:
-        self._channel = grpc.insecure_channel(endpoint, options=[("grpc.use_local_subchannel_pool", 1)])
-        self._lock = _unary(self._channel, "/v3lockpb.Lock/Lock", "LockRequest", "LockResponse")
-        self._unlock = _unary(self._channel, "/v3lockpb.Lock/Unlock", "UnlockRequest", "Empty")
-        grant = _unary(self._channel, "/etcdserverpb.Lease/LeaseGrant", "GrantRequest", "GrantResponse")
-        self._lease, self._key = grant(M["GrantRequest"](ttl=LEASE_S)).id, b""
+        @contextlib.contextmanager
+        def hold(name: str) -> Iterator[None]:
+            key = lock(M["LockRequest"](name=name.encode(), lease=lease), timeout=timeout).key
+            yield
+            unlock(M["UnlockRequest"](key=key), timeout=timeout)
 
-    def acquire(self, name: str) -> None:
-        self._key = self._lock(M["LockRequest"](name=name.encode(), lease=self._lease)).key
-
-    def release(self) -> None:
-        self._unlock(M["UnlockRequest"](key=self._key))
-
-    def close(self) -> None:
-        revoke = _unary(self._channel, "/etcdserverpb.Lease/LeaseRevoke", "RevokeRequest", "Empty")
-        revoke(M["RevokeRequest"](id=self._lease))
-        self._channel.close()
+        yield hold

@@ -1,7 +1,7 @@
 """Runs thousands of idle clients of lockd or etcd, each with its own connection and one lock that it renews.
 
-A process for each client would not fit on one machine, so each worker process runs many asyncio clients, with fork
-support off. They share nothing but the event loop and the thread that watches it.
+A process for each client would not fit on one machine, so each worker process runs many asyncio clients. They
+share nothing but the event loop and the poller.
 """
 
 import asyncio
@@ -21,7 +21,6 @@ import psutil
 import uvloop
 
 from bench.etcd import EtcdClient
-from bench.fork_support import without_fork_support
 from lockd_client import AsyncLockdClient, State
 
 AWAITED = "farm/awaited"
@@ -52,7 +51,7 @@ async def lockd_waiter(endpoints: Sequence[str], _number: int, ttl_s: int) -> Co
 
 async def etcd_holder(endpoints: Sequence[str], number: int, ttl_s: int) -> Condition:
     """Starts a client that renews its lease on a stream after a third of the TTL, as etcd's own client does."""
-    client = EtcdClient(endpoints[number % len(endpoints)], None)
+    client = EtcdClient(endpoints[number % len(endpoints)])
     await client.open(ttl_s)
     await client.acquire(f"farm/{number}")
     renewing = asyncio.create_task(client.keep_alive(ttl_s / 3))
@@ -139,8 +138,7 @@ def _work(plan: Plan, numbers: range, pipe: Connection) -> None:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     gc.disable()  # Collecting the objects of thousands of clients at once would stall them all.
-    with without_fork_support():
-        uvloop.run(_serve(plan, numbers, pipe))
+    uvloop.run(_serve(plan, numbers, pipe))
 
 
 async def _serve(plan: Plan, numbers: range, pipe: Connection) -> None:

@@ -57,6 +57,21 @@ def with_range(values: Sequence[float], digits: int = 0) -> str:
     return median if low == high else f"{median} ({low} to {high})"
 
 
+def two_digits(value: float) -> str:
+    """Formats a number with two significant digits, such as 1,300, 27 or 0.50."""
+    scientific = f"{value:.1e}"
+    exponent = int(scientific.partition("e")[2])
+    return f"{float(scientific):,.{max(0, 1 - exponent)}f}"
+
+
+def rounded_range(values: Sequence[float]) -> str:
+    """Formats values as `with_range()` does, but with two significant digits. No values give an empty string."""
+    if not values:
+        return ""
+    median, low, high = map(two_digits, (statistics.median(values), min(values), max(values)))
+    return median if low == high else f"{median} ({low} to {high})"
+
+
 def median_interval(values: Sequence[float]) -> tuple[float, float]:
     """Returns a 95 % confidence interval of the median, for any distribution. It is infinite below six values."""
     ordered, size = [-math.inf, *sorted(values), math.inf], len(values)

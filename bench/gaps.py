@@ -1,18 +1,18 @@
 """Measures how long no lock is granted after the leader is killed or frozen, for both lockd and etcd."""
 
-import asyncio
 import contextlib
 import itertools
 import signal
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
 
 import grpc
 
-from bench.etcd import Etcd, EtcdClient
-from bench.figures import table, with_range
-from bench.services import Lockd
+from bench.etcd import Etcd, blocking_etcd_client
+from bench.figures import rounded_range, table
+from bench.services import blocking_lockd_client
+from bench.workers import Hold
 from lockd_client import LockdError
 from tests.support.cluster import Cluster
 
@@ -23,10 +23,15 @@ WITHIN_S = 30.0
 FAULTS = {"leader killed": signal.SIGKILL, "leader frozen": signal.SIGSTOP}
 
 
-async def _gap(take: Callable[[int], Awaitable[None]], kill: Callable[[], object]) -> float:
+def _take(hold: Hold, number: int) -> None:
+    with hold(f"gap/{number}"):
+        pass
+
+
+def _gap(take: Callable[[int], None], kill: Callable[[], object]) -> float:
     """Takes locks continuously, kills the leader meanwhile, and returns the longest interval between two grants."""
     for number in range(SETTLED):
-        await take(number)
+        take(number)
     taken = [time.monotonic()]
     kill()
     end = taken[0] + AFTER_S
@@ -34,24 +39,19 @@ async def _gap(take: Callable[[int], Awaitable[None]], kill: Callable[[], object
         if len(taken) > SETTLED and taken[-1] > end:
             break
         assert time.monotonic() < taken[-1] + WITHIN_S, "nobody got a lock after the leader was killed"
-        with contextlib.suppress(LockdError, grpc.RpcError, TimeoutError):
-            await take(number)
+        with contextlib.suppress(LockdError, grpc.RpcError):
+            take(number)
             taken.append(time.monotonic())
     return max(after - before for before, after in itertools.pairwise(taken))
 
 
-async def gap_of_lockd(cluster: Cluster, fault: signal.Signals) -> float:
+def gap_of_lockd(cluster: Cluster, fault: signal.Signals) -> float:
     """Measures one gap of lockd, and then brings the old leader back."""
-    leader = await asyncio.to_thread(cluster.wait_until_healthy)
+    leader = cluster.wait_until_healthy()
     process = cluster.nodes[leader].process
     assert process is not None
-    async with Lockd(cluster, is_shared=True).client() as client:
-
-        async def take(number: int) -> None:
-            answer = await client.try_lock(f"gap/{number}", ttl=30)
-            await client.unlock(answer.token)
-
-        gap = await _gap(take, partial(process.send_signal, fault))
+    with blocking_lockd_client(cluster.endpoints(leader, *cluster.others(leader))) as hold:
+        gap = _gap(partial(_take, hold), partial(process.send_signal, fault))
     if fault is signal.SIGSTOP:
         process.send_signal(signal.SIGCONT)
     else:
@@ -60,44 +60,43 @@ async def gap_of_lockd(cluster: Cluster, fault: signal.Signals) -> float:
     return gap
 
 
-async def _of_etcd(etcd: Etcd, fault: signal.Signals) -> float:
+def _of_etcd(etcd: Etcd, fault: signal.Signals) -> float:
     """Measures one gap of etcd. If a node does not answer, the client moves to the next with a new lease and name.
 
     The client uses only the nodes that survive, which is etcd's best case.
     """
-    leader = await asyncio.to_thread(etcd.leader)
+    leader = etcd.leader()
     followers = [name for name in etcd.processes if name != leader]
     endpoints = itertools.cycle(etcd.endpoints(*followers))
-    client: EtcdClient | None = None
+    clients = contextlib.ExitStack()
+    hold: Hold | None = None
 
-    async def take(number: int) -> None:
-        nonlocal client
+    def take(number: int) -> None:
+        nonlocal hold
         try:
-            async with asyncio.timeout(ATTEMPT_S):
-                if client is None:
-                    client = EtcdClient(next(endpoints), None)
-                    await client.open()
-                await client.acquire(f"gap/{number}")
-                await client.release()
-        except (grpc.RpcError, TimeoutError):
-            client = None
+            if hold is None:
+                hold = clients.enter_context(blocking_etcd_client(next(endpoints), ATTEMPT_S))
+            _take(hold, number)
+        except grpc.RpcError:
+            hold = None
             raise
 
     process = etcd.processes[leader]
-    gap = await _gap(take, partial(process.send_signal, fault))
+    with clients:
+        gap = _gap(take, partial(process.send_signal, fault))
     if fault is signal.SIGSTOP:
         process.send_signal(signal.SIGCONT)
     else:
         process.wait()
         etcd.start(leader)
-    await asyncio.to_thread(etcd.wait_until_healthy)
+    etcd.wait_until_healthy()
     return gap
 
 
-async def longest_gaps(cluster: Cluster, etcd: Etcd, times: int) -> str:
+def longest_gaps(cluster: Cluster, etcd: Etcd, times: int) -> str:
     """Kills and freezes the two leaders in turn. A frozen one's connections stay open, as when its host loses power."""
     rows = []
     for title, fault in FAULTS.items():
-        gaps = [(1000 * await gap_of_lockd(cluster, fault), 1000 * await _of_etcd(etcd, fault)) for _ in range(times)]
-        rows.append([title, *map(with_range, zip(*gaps, strict=True))])
+        gaps = [(1000 * gap_of_lockd(cluster, fault), 1000 * _of_etcd(etcd, fault)) for _ in range(times)]
+        rows.append([title, *map(rounded_range, zip(*gaps, strict=True))])
     return table([f"ms without a lock, {times} times each", "lockd", "etcd"], rows)

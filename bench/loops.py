@@ -1,21 +1,19 @@
-"""Measures the throughput, latency and CPU time of tasks that take and release locks as fast as they can."""
+"""Measures the throughput and CPU time of tasks or processes that take and release locks as fast as they can."""
 
 import asyncio
 import gc
 import random
 import statistics
 import time
-from bisect import bisect_right, insort
-from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Protocol
 
 import psutil
-from msgspec import Struct
 
-from bench.services import BlockingLocker, Locker, Service
+from bench.services import Locker, Service
+from bench.workers import NameOf, Pair
 
 WARM_UP_S = 0.3
 WARM_UP_PAIRS = 35
@@ -24,18 +22,6 @@ that.
 """
 
 OWN_NAMES = 8
-
-
-class Pair(Struct, frozen=True, gc=False):
-    """The times at which one lock was requested, granted and released. `number` counts the task's earlier pairs.
-
-    The garbage collector does not track these objects, because scanning all the samples would distort the results.
-    """
-
-    number: int
-    asked: float
-    granted: float
-    released: float
 
 
 @dataclass
@@ -50,10 +36,6 @@ class Window:
     def rate(self) -> float:
         return len(self.pairs) / self.seconds
 
-    @property
-    def times(self) -> list[float]:
-        return [pair.released - pair.asked for pair in self.pairs]
-
 
 @dataclass
 class Row:
@@ -65,25 +47,15 @@ class Row:
     def rates(self) -> list[float]:
         return [window.rate for window in self.windows]
 
-    def percentile(self, part: float) -> float:
-        times = sorted(time for window in self.windows for time in window.times)
-        return times[min(len(times) - 1, int(part * len(times)))] if times else float("nan")
-
     def ratios_to(self, other: "Row") -> list[float]:
         """Returns the ratio of the two throughputs in each round in which `other` finished a pair."""
         both = zip(self.windows, other.windows, strict=True)
         return [mine.rate / theirs.rate for mine, theirs in both if theirs.pairs]
 
-    def cpu_per_pair(self, *processes: str) -> float:
-        """Returns the CPU seconds per pair that the named processes used, or that all of them used."""
-        return statistics.median(
-            sum(window.cpu[process] for process in processes or window.cpu) / max(1, len(window.pairs))
-            for window in self.windows
-        )
+    def cpu_per_pair(self) -> float:
+        """Returns the CPU seconds per pair that the servers and this process used."""
+        return statistics.median(sum(window.cpu.values()) / max(1, len(window.pairs)) for window in self.windows)
 
-
-NameOf = Callable[[int, int], str]
-"""A function that names the lock to take, given the task's number and its count of earlier pairs."""
 
 Rows = dict[tuple[str, int], Row]
 """The results, by the service's title and the number of tasks."""
@@ -110,19 +82,8 @@ async def _take(locker: Locker, task: int, name_of: NameOf, end: float) -> list[
     pairs: list[Pair] = []
     while (asked := time.monotonic()) < end:
         await locker.acquire(name_of(task, len(pairs)))
-        granted = time.monotonic()
         await locker.release()
-        pairs.append(Pair(len(pairs), asked, granted, time.monotonic()))
-    return pairs
-
-
-def _take_blocking(locker: BlockingLocker, task: int, name_of: NameOf, end: float) -> list[Pair]:
-    pairs: list[Pair] = []
-    while (asked := time.monotonic()) < end:
-        locker.acquire(name_of(task, len(pairs)))
-        granted = time.monotonic()
-        locker.release()
-        pairs.append(Pair(len(pairs), asked, granted, time.monotonic()))
+        pairs.append(Pair(asked, time.monotonic()))
     return pairs
 
 
@@ -131,13 +92,14 @@ def _cpu(pids: Mapping[str, int]) -> dict[str, float]:
 
 
 async def warm_up(service: Service, locker: Any) -> None:
+    if service.is_blocking:
+        taken = 0
+        while taken < WARM_UP_PAIRS:
+            taken += len(await locker.take(0, own_names, time.monotonic() + WARM_UP_S))
+        return
     for _ in range(WARM_UP_PAIRS):
-        if service.is_blocking:
-            locker.acquire("warm-up")
-            locker.release()
-        else:
-            await locker.acquire("warm-up")
-            await locker.release()
+        await locker.acquire("warm-up")
+        await locker.release()
 
 
 async def measure(service: Service, tasks: int, seconds: float, name_of: NameOf) -> Window:
@@ -148,18 +110,17 @@ async def measure(service: Service, tasks: int, seconds: float, name_of: NameOf)
         await warm_up(service, lockers[0])
         begin = time.monotonic() + WARM_UP_S
         end = begin + seconds
-        with ThreadPoolExecutor(tasks) as threads:
-            working = [
-                asyncio.wrap_future(threads.submit(_take_blocking, locker, task, name_of, end))
-                if service.is_blocking
-                else asyncio.create_task(_take(locker, task, name_of, end))
-                for task, locker in enumerate(lockers)
-            ]
-            await asyncio.sleep(begin - time.monotonic())
-            before = _cpu(pids)
-            await asyncio.sleep(end - time.monotonic())
-            after = _cpu(pids)
-            pairs = [pair for one in await asyncio.gather(*working) for pair in one]
+        working = [
+            asyncio.create_task(
+                locker.take(task, name_of, end) if service.is_blocking else _take(locker, task, name_of, end)
+            )
+            for task, locker in enumerate(lockers)
+        ]
+        await asyncio.sleep(begin - time.monotonic())
+        before = _cpu(pids)
+        await asyncio.sleep(end - time.monotonic())
+        after = _cpu(pids)
+        pairs = [pair for one in await asyncio.gather(*working) for pair in one]
     inside = [pair for pair in pairs if begin <= pair.released < end]
     return Window(inside, seconds, {name: after[name] - before[name] for name in pids})
 
@@ -186,16 +147,3 @@ async def in_rounds(
             candidates = [row for each, row in results[count] if each.title == service.title]
             rows[service.title, count] = max(candidates, key=lambda row: statistics.median(row.rates))
     return rows
-
-
-def overtaken(pairs: Sequence[Pair]) -> int:
-    """Returns the most times that one request was overtaken by requests made after it.
-
-    Each task's first request is ignored, because all tasks make it at the same moment.
-    """
-    asked: list[float] = []
-    worst = 0
-    for pair in sorted((pair for pair in pairs if pair.number), key=lambda pair: pair.granted):
-        worst = max(worst, len(asked) - bisect_right(asked, pair.asked))
-        insort(asked, pair.asked)
-    return worst

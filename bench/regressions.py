@@ -1,4 +1,4 @@
-"""Compares this checkout with an earlier commit in every default shape of compare.py, and in failover times.
+"""Compares this checkout with an earlier commit in throughput and in failover times.
 
 Each commit runs its own nodes and its own client. For one shape at a time, both keep their clients connected and take
 turns in very short slices, so that they meet the same background load. A round is one slice of each. Identical clusters
@@ -23,28 +23,23 @@ from pathlib import Path
 
 from bench import harness
 from bench.checkouts import serving
-from bench.compare import CONTENDERS, REDIS_TASKS, TASKS
+from bench.compare import HEADLINES, TASKS
 from bench.figures import median_interval, table, with_range
 from bench.gaps import FAULTS
-from bench.loops import NameOf, one_name, own_names
+from bench.loops import one_name, own_names
+from bench.workers import NameOf
 from tests.compatibility.released import NEWEST, ROOT
 from tests.support.json_process import JsonProcess
 
 RATIO_MIN = 0.97
 WARM_UP_S = 0.2
 
-THREADS_BESIDE_MAX = 64
-"""More blocking clients than this use too much CPU time while they are idle to stay connected during the other side's
-slices. Such a shape has only one round in each pass.
-"""
-
 SERVICES = {
-    "each": "lockd, a client each, fork support off",
+    "each": "lockd, a client each",
     "shared": "lockd, one client for all tasks",
-    "threads": "lockd, blocking clients",
+    "processes": "lockd, a process each",
     "single": "lockd, single calls",
-    "leader": "lockd's Redis port, on the leader",
-    "spread": "lockd's Redis port, on all nodes",
+    "spread": "lockd's Redis port",
 }
 """This maps the short name of each service to its title."""
 
@@ -57,7 +52,7 @@ Sides = Sequence[JsonProcess]
 
 @dataclass
 class Shape:
-    """One cell of a table of `make bench NAME=compare`, with its results."""
+    """A workload, with its results."""
 
     part: str
     service: str
@@ -81,11 +76,8 @@ class Shape:
 
     def measure(self, sides: Sides, seconds: float, slice_s: float) -> None:
         """Adds one pass."""
-        if self.service == "threads" and self.tasks > THREADS_BESIDE_MAX:
-            rates = {side: self._rate_alone(side, seconds / 2) for side in in_turn(sides, len(self.passes))}
-            self.passes.append([(rates[sides[0]], rates[sides[1]])])
-            return
-        self._open(sides)
+        call_all(sides, "open", title=SERVICES[self.service], tasks=self.tasks, names=self.name_of.__name__)
+        call_all(sides, "run_slice", seconds=WARM_UP_S)
         rounds: list[tuple[float, float]] = []
         end = time.monotonic() + seconds
         while len(rounds) % 2 or not rounds or time.monotonic() < end:
@@ -93,17 +85,6 @@ class Shape:
             rounds.append((rates[sides[0]], rates[sides[1]]))
         self.passes.append(rounds)
         call_all(sides, "close")
-
-    def _open(self, sides: Sides) -> None:
-        call_all(sides, "open", title=SERVICES[self.service], tasks=self.tasks, names=self.name_of.__name__)
-        call_all(sides, "run_slice", seconds=WARM_UP_S)
-
-    def _rate_alone(self, side: JsonProcess, seconds: float) -> float:
-        """Measures one long slice while the other side has no clients."""
-        self._open([side])
-        rate: float = side.call("run_slice", seconds=seconds)
-        side.call("close")
-        return rate
 
     def row(self) -> list[str]:
         ours, theirs = zip(*(rates for rounds in self.passes for rates in rounds), strict=True)
@@ -121,15 +102,15 @@ class Shape:
 
 
 def default_shapes() -> Iterator[Shape]:
-    for part, service, tasks in product(("own", "tls"), ("each", "shared"), TASKS):
-        yield Shape(part, service, tasks, own_names)
-    for service, tasks in product(("each", "shared"), CONTENDERS):
-        yield Shape("one", service, tasks, one_name)
-    yield Shape("blocking", "threads", 1, own_names)
-    for tasks in CONTENDERS:
-        yield Shape("blocking", "threads", tasks, one_name)
-    for service, tasks in product(("leader", "spread"), REDIS_TASKS):
-        yield Shape("redis", service, tasks, own_names)
+    for callers, name_of in HEADLINES.values():
+        yield Shape("one" if name_of is one_name else "own", "processes", callers, name_of)
+    for part in ("own", "tls"):
+        yield Shape(part, "each", 1, own_names)
+        yield Shape(part, "each", TASKS, own_names)
+        yield Shape(part, "shared", TASKS, own_names)
+    yield Shape("one", "shared", TASKS, one_name)
+    yield Shape("redis", "spread", 1, own_names)
+    yield Shape("redis", "spread", TASKS, own_names)
 
 
 def call_all(sides: Sides, method: str, **arguments: object) -> None:

@@ -4,8 +4,9 @@ import asyncio
 import os
 import subprocess
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import ExitStack, asynccontextmanager, closing, nullcontext, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial
 from itertools import cycle, islice
 from pathlib import Path
 from types import TracebackType
@@ -15,8 +16,8 @@ import grpc
 import redis.asyncio
 from redis.asyncio.lock import Lock as RedisLock
 
-from bench.etcd import BlockingEtcdClient, Etcd, EtcdClient
-from bench.fork_support import without_fork_support
+from bench.etcd import Etcd, EtcdClient, blocking_etcd_client
+from bench.workers import Hold, Worker, running_workers
 from lockd_client import AsyncLockdClient, LockdClient, LockLost
 from lockd_client.aio_locks import AsyncLock, AsyncSession
 from lockd_client.proto import lockd_pb2, lockd_pb2_grpc
@@ -28,7 +29,6 @@ from tests.support.ports import free_port, is_free
 TTL_S = 60.0
 CALL_S = 30.0
 NOT_WAITING = ", not waiting"
-WITHOUT_FORKS = ", fork support off"
 BATCH_SIZE = 32  # This many clients are opened or closed at a time.
 
 
@@ -41,18 +41,10 @@ class Locker(Protocol):
     async def release(self) -> object: ...
 
 
-class BlockingLocker(Protocol):
-    """A client like Locker whose calls block."""
-
-    def acquire(self, name: str) -> object: ...
-
-    def release(self) -> object: ...
-
-
 class Service(ABC):
     title: str
     is_blocking = False
-    """Whether the service's clients are BlockingLockers, each of which gets a thread."""
+    """Whether the service's clients are Workers, which have a process each, instead of Lockers."""
 
     @abstractmethod
     def lockers(self, count: int) -> Any:
@@ -89,15 +81,12 @@ class Lockd(Service):
     """A lockd cluster as a benchmarked service.
 
     With `is_shared` all tasks share one client; otherwise each has its own. `waits` is their `wait_for_release`.
-    Without `forks`, the clients of `lockers()` use grpc.aio instead of threads.
     """
 
-    def __init__(self, cluster: Cluster, *, is_shared: bool, waits: bool = True, forks: bool = True) -> None:
+    def __init__(self, cluster: Cluster, *, is_shared: bool, waits: bool = True) -> None:
         self.title = "lockd, one client for all tasks" if is_shared else "lockd, a client each"
-        self.title += "" if forks else WITHOUT_FORKS
         self.title += "" if waits else NOT_WAITING
         self._cluster, self._is_shared, self._waits = cluster, is_shared, waits
-        self._transport = nullcontext if forks else without_fork_support
 
     def client(self, leader: int | None = None) -> AsyncLockdClient:
         """Returns a client that connects to the leader first, which it would otherwise move to by itself."""
@@ -110,8 +99,7 @@ class Lockd(Service):
     async def lockers(self, count: int) -> AsyncIterator[list[LockdLocker]]:
         leader = self._cluster.wait_for_leader()
         clients = [self.client(leader) for _ in range(1 if self._is_shared else count)]
-        with self._transport():
-            sessions = await in_batches([client.open_session(TTL_S) for client in clients])
+        sessions = await in_batches([client.open_session(TTL_S) for client in clients])
         own = list(zip(clients, sessions, strict=True))
         yield [LockdLocker(*own[number % len(own)], waits=self._waits) for number in range(count)]
         await in_batches([session.close() for session in sessions])
@@ -134,38 +122,28 @@ class Lockd(Service):
         return {roles[id]: node.pid for id, node in self._cluster.nodes.items()}
 
 
-class BlockingLockdLocker:
-    def __init__(self, client: LockdClient, *, waits: bool) -> None:
-        self._client, self._session, self._options = client, client.open_session(TTL_S), _lock_options(waits=waits)
-
-    def acquire(self, name: str) -> None:
-        self._lock = self._client.lock(name, session=self._session, **self._options)
-        self._lock.acquire()
-
-    def release(self) -> None:
-        self._lock.release()
-
-    def close(self) -> None:
-        self._session.close()
-        self._client.close()
+@contextmanager
+def blocking_lockd_client(endpoints: Sequence[str]) -> Iterator[Hold]:
+    """Opens a blocking client whose settings and locks have their defaults."""
+    with LockdClient(endpoints=endpoints) as client:
+        yield client.lock
 
 
 class BlockingLockd(Service):
-    """A lockd cluster whose callers are threads, with a blocking client each."""
+    """A lockd cluster whose callers are processes, with a blocking client each."""
 
+    title = "lockd, a process each"
     is_blocking = True
 
-    def __init__(self, cluster: Cluster, *, waits: bool = True) -> None:
-        self.title = "lockd, blocking clients" + ("" if waits else NOT_WAITING)
-        self._cluster, self._waits = cluster, waits
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
 
     @asynccontextmanager
-    async def lockers(self, count: int) -> AsyncIterator[list[BlockingLockdLocker]]:
+    async def lockers(self, count: int) -> AsyncIterator[list[Worker]]:
         leader = self._cluster.wait_for_leader()
         endpoints = self._cluster.endpoints(leader, *self._cluster.others(leader))
-        with ExitStack() as stack:
-            clients = (LockdClient(endpoints=endpoints, timeout=CALL_S) for _ in range(count))
-            yield [stack.enter_context(closing(BlockingLockdLocker(client, waits=self._waits))) for client in clients]
+        with running_workers([partial(blocking_lockd_client, endpoints)] * count) as workers:
+            yield workers
 
     def pids(self) -> Mapping[str, int]:
         return Lockd(self._cluster, is_shared=False).pids()
@@ -173,7 +151,7 @@ class BlockingLockd(Service):
 
 def lockd_services(cluster: Cluster) -> tuple[Service, Service, Service]:
     """Returns a cluster as three services: with an asyncio client for each task, a shared one, and blocking ones."""
-    return Lockd(cluster, is_shared=False, forks=False), Lockd(cluster, is_shared=True), BlockingLockd(cluster)
+    return Lockd(cluster, is_shared=False), Lockd(cluster, is_shared=True), BlockingLockd(cluster)
 
 
 class SingleCallLocker:
@@ -242,7 +220,7 @@ class EtcdService(_EtcdBase):
     @asynccontextmanager
     async def lockers(self, count: int) -> AsyncIterator[list[EtcdClient]]:
         endpoints = self._endpoints()
-        clients = [EtcdClient(endpoints[number % len(endpoints)], self._etcd.trust) for number in range(count)]
+        clients = [EtcdClient(endpoints[number % len(endpoints)]) for number in range(count)]
         await in_batches([client.open() for client in clients])
         yield clients
         await in_batches([client.close() for client in clients])
@@ -254,7 +232,7 @@ class EtcdService(_EtcdBase):
         async def is_held() -> bool:
             return await client.count(name, page=1) > 0
 
-        client = EtcdClient(self._endpoints()[0], self._etcd.trust)
+        client = EtcdClient(self._endpoints()[0])
         await client.open(ttl_s)
         await client.acquire(name)
         renewals = asyncio.create_task(client.keep_alive(ttl_s / 3))
@@ -265,15 +243,16 @@ class EtcdService(_EtcdBase):
 
 
 class BlockingEtcd(_EtcdBase):
-    """An etcd cluster whose callers are threads, with a blocking client each."""
+    """An etcd cluster whose callers are processes, with a blocking client each."""
 
-    title, is_blocking = "etcd, blocking clients", True
+    title = "etcd, a process each"
+    is_blocking = True
 
     @asynccontextmanager
-    async def lockers(self, count: int) -> AsyncIterator[list[BlockingEtcdClient]]:
+    async def lockers(self, count: int) -> AsyncIterator[list[Worker]]:
         endpoints = islice(cycle(self._endpoints()), count)
-        with ExitStack() as stack:
-            yield [stack.enter_context(closing(BlockingEtcdClient(endpoint))) for endpoint in endpoints]
+        with running_workers([partial(blocking_etcd_client, endpoint) for endpoint in endpoints]) as workers:
+            yield workers
 
 
 class RedisLocker:
@@ -300,18 +279,19 @@ async def redis_lockers(count: int, ports: Sequence[int]) -> AsyncIterator[list[
 
 
 class LockdRedisPort(Service):
-    """The Redis port of a lockd cluster. Its clients spread over all nodes, unless `only_leader` is set.
+    """The Redis port of a lockd cluster. Its clients spread over all nodes.
 
     The followers get the first clients. Otherwise the rate of a single client would depend on who won the election.
     """
 
-    def __init__(self, cluster: RedisCluster, *, only_leader: bool) -> None:
-        self.title = f"lockd's Redis port, {'on the leader' if only_leader else 'on all nodes'}"
-        self._cluster, self._only_leader = cluster, only_leader
+    title = "lockd's Redis port"
+
+    def __init__(self, cluster: RedisCluster) -> None:
+        self._cluster = cluster
 
     def lockers(self, count: int) -> Any:
         leader = self._cluster.wait_for_leader()
-        ids = [leader] if self._only_leader else [*self._cluster.others(leader), leader]
+        ids = [*self._cluster.others(leader), leader]
         return redis_lockers(count, [self._cluster.redis_ports[id] for id in ids])
 
     def pids(self) -> Mapping[str, int]:

@@ -1,4 +1,4 @@
-"""Measures how long `lockd run x -- true` takes, and compares it with the time that Python needs to import gRPC.
+"""Measures how long `lockd run x -- true` takes, and compares it with Python's own start or an earlier commit.
 
 The programs run in alternating rounds against a single node on loopback, so background load affects them equally.
 """
@@ -12,16 +12,18 @@ from pathlib import Path
 
 from bench import harness
 from bench.figures import Series, milliseconds, table
+from tests.compatibility.released import ROOT, as_released
 from tests.support.cluster import running
 
 LOCKD = str(Path(sys.executable).with_name("lockd"))
 SCRIPT = "from lockd_client import LockdClient\nwith LockdClient() as client, client.lock('x'): pass"
 
-REFERENCE = "python -c 'import grpc'"
+REFERENCE = "python -c pass"
+RUN = "lockd run x -- true"
 PROGRAMS = {
-    REFERENCE: [sys.executable, "-c", "import grpc"],
+    REFERENCE: [sys.executable, "-c", "pass"],
     "a Python script that locks and unlocks": [sys.executable, "-c", SCRIPT],
-    "lockd run x -- true": [LOCKD, "run", "x", "--", "true"],
+    RUN: [LOCKD, "run", "x", "--", "true"],
     "lockd list": [LOCKD, "list"],
     "lockd --version": [LOCKD, "--version"],
 }
@@ -42,15 +44,21 @@ def measure(command: list[str], environment: dict[str, str]) -> tuple[float, flo
 def main() -> None:
     parser = harness.parser(__doc__)
     parser.add_argument("--rounds", type=harness.count, default=40, help="how often each program runs")
+    parser.add_argument("--baseline", metavar="COMMIT", help="also time `lockd run` of this commit")
     options = parser.parse_args()
-    elapsed, cpu = ({title: Series(title) for title in PROGRAMS} for _ in range(2))
+    programs = dict(PROGRAMS)
+    baseline = f"{RUN}, at {options.baseline}"
     with harness.workspace(options.folder) as folder, running(folder, size=1) as cluster:
+        if options.baseline:
+            programs[RUN] = [*as_released(ROOT), *PROGRAMS[RUN]]  # The wrapper costs both sides the same.
+            programs[baseline] = [*as_released(harness.code_of(options.baseline, folder)), *PROGRAMS[RUN]]
+        elapsed, cpu = ({title: Series(title) for title in programs} for _ in range(2))
         environment = {**os.environ, "LOCKD_ENDPOINTS": cluster.nodes[1].endpoint, "LOCKD_CONFIG": os.devnull}
         environment.pop("PYTHONDONTWRITEBYTECODE", None)  # An installed package has its bytecode.
-        for command in PROGRAMS.values():
+        for command in (*PROGRAMS.values(), *programs.values()):
             measure(command, environment)
         for _ in range(options.rounds):
-            for title, command in PROGRAMS.items():
+            for title, command in programs.items():
                 for series, seconds in zip((elapsed, cpu), measure(command, environment), strict=True):
                     series[title].rounds.append([seconds])
     rows = [
@@ -61,9 +69,12 @@ def main() -> None:
             milliseconds(cpu[title].median),
             f"{cpu[title].ratio_to(cpu[REFERENCE]):.2f}",
         )
-        for title in PROGRAMS
+        for title in programs
     ]
     print(table(("program", "elapsed, ms", "ratio", "CPU, ms", "ratio"), rows))
+    if options.baseline:
+        ratio = elapsed[RUN].ratio_to(elapsed[baseline])
+        print(f"\nlockd run takes {ratio:.2f} times as long as with {options.baseline}.")
 
 
 if __name__ == "__main__":

@@ -116,23 +116,23 @@ def test_reports_benchmark_prints_a_row_for_each_query(tmp_path):
 def test_comparison_benchmark_updates_the_result_tables_in_a_markdown_file(tmp_path):
     page, state = tmp_path / "page.md", tmp_path / "state"
     state.mkdir()
-    parts = ("own", "forks", "one", "blocking", "nowait", "kills", "tls", "redis", "leader")
-    blocks = (*parts, "cpu")
-    page.write_text("\n".join(f"<!-- bench/compare.py --part {block} -->\nold\n<!-- end -->" for block in blocks))
+    parts = ("processes", "tasks", "kills", "leader")
+    page.write_text("\n".join(f"<!-- bench/compare.py --part {part} -->\nold\n<!-- end -->" for part in parts))
     few = ("--rounds", "1", "--seconds", "0.1", "--kills", "1", "--tasks-max", "4")
     chosen = [word for part in parts for word in ("--part", part)]
     output = printed("compare", *few, *chosen, "--checkout", str(ROOT), "--page", str(page), "--folder", str(state))
     assert "× the other checkout" in output
     text = page.read_text()
     assert "old" not in text
-    assert text.count("lockd, one client for all tasks") >= 3, text
-    assert rows(text).keys() >= {"leader killed", "leader frozen", "× Redis", "lockd, blocking clients, not waiting"}
+    table = rows(text)
+    assert table.keys() >= {"one caller", "one lock with 64 waiters", "leader killed", "leader frozen"}
+    assert table.keys() >= {"lockd, one client for all tasks", "lockd's Redis port"}
     assert list(state.iterdir()) == []
 
 
 @pytest.mark.long_bench
 def test_regression_benchmark_prints_a_ratio_for_each_shape_and_the_failover_times(tmp_path):
-    shapes = ("own/shared/16", "tls/each/1", "one/each/2", "blocking/threads/2", "redis/spread/1")
+    shapes = ("own/shared/64", "tls/each/1", "one/shared/64", "one/processes/4", "redis/spread/1")
     chosen = [word for shape in shapes for word in ("--shape", shape)]
     few = ("--passes", "1", "--seconds", "0.01", "--kills", "1")  # Two rounds are too few to call a shape slower.
     table = rows(printed("regressions", *few, *chosen, "--folder", str(tmp_path)))
@@ -144,8 +144,13 @@ def test_regression_benchmark_prints_a_ratio_for_each_shape_and_the_failover_tim
 @pytest.mark.long("runs a benchmark")
 def test_startup_benchmark_prints_its_table(tmp_path):
     table = rows(printed("startup", "--rounds", "1", "--folder", str(tmp_path)))
-    assert table["python -c 'import grpc'"][1] == "1.00"
+    assert table["python -c pass"][1] == "1.00"
     assert all(float(cell) > 0 for cell in table["lockd run x -- true"])
+
+
+@pytest.mark.long_bench
+def test_startup_benchmark_compares_lockd_run_with_a_baseline():
+    assert "times as long as with HEAD" in printed("startup", "--rounds", "1", "--baseline", "HEAD")
 
 
 @pytest.mark.long_bench

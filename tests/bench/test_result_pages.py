@@ -11,4 +11,4 @@ def test_each_comparison_benchmark_table_appears_exactly_once_in_the_docs() -> N
         for page in (compare.MANUAL, compare.DETAILS)
     )
     assert sorted(in_manual) == sorted(compare.IN_THE_MANUAL)
-    assert sorted(in_manual + in_details) == sorted([*compare.PARTS, "cpu"])
+    assert sorted(in_manual + in_details) == sorted(compare.PARTS)
