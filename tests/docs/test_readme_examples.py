@@ -4,7 +4,9 @@ import asyncio
 import doctest
 import re
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -13,6 +15,7 @@ from structlog.testing import capture_logs
 from lockd.testing import InProcessLockd
 from lockd_client import AsyncLockdClient, LockdClient
 from tests.support.cluster import ROOT, Cluster, running
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.examples import examples
 
 pytestmark = pytest.mark.slow
@@ -74,20 +77,45 @@ def test_first_sessions_of_the_guide_print_what_it_shows(lockd_server: InProcess
 
 
 def test_readme_example_runs_and_releases_its_lock(here: None, capsys: pytest.CaptureFixture[str]) -> None:
-    (text,) = re.findall(r"^python - <<'EOF'\n(.*?)^EOF$", README.read_text(), re.MULTILINE | re.DOTALL)
+    (text,) = code(README)
     assert re.findall(r"^(?:from|import) (\w+)", text, re.MULTILINE) == ["lockd_client"]  # needs the client alone
     given: dict[str, Any] = {}
     exec(text, given)
     with given["client"] as client:
         assert not client.is_locked("report")
-    assert re.fullmatch(r"True\nTrue\n\['report'\]\nTrue\nworking with fencing token \d+\n", capsys.readouterr().out)
+    assert re.fullmatch(r"\d+\nTrue\nTrue\n\['report'\]\nTrue\n", capsys.readouterr().out)
+
+
+def test_retry_example_repeats_a_failed_acquisition_but_not_finished_work(lockd_server: InProcessLockd) -> None:
+    cut_off, connected = lockd_server.client(timeout=3), lockd_server.client(timeout=3)
+    steps: list[str] = []
+
+    def pause(_seconds: float) -> None:
+        steps.append("retry")
+        given["client"] = connected  # The first client's reconnect would wait for the manual clock.
+
+    def send_invoices() -> None:
+        lockd_server.partition(connected)
+        steps.append("work")
+
+    given = {"client": cut_off, "send_invoices": send_invoices, "time": SimpleNamespace(sleep=pause)}
+    lockd_server.partition(cut_off)
+    with ThreadPoolExecutor() as pool, cut_off, connected:
+        example = pool.submit(exec, guide_example("release_failed"), given)
+        lockd_server.until_asking(cut_off)
+        lockd_server.advance(3)  # The acquisition fails.
+        eventually(lambda: "work" in steps)
+        lockd_server.until_asking(connected)
+        lockd_server.advance(3)  # The release fails.
+        example.result(TIMEOUT_S)
+    assert steps == ["retry", "work"]
 
 
 def test_client_example_of_blocking_work_returns_the_functions_result(here: None) -> None:
     async def main() -> object:
         async with AsyncLockdClient() as client:
             given["async_client"] = client
-            exec(guide_example("def export_both"), given)
+            exec(examples("reference/limits.md", "The Python client")[1], given)
             await given["export_both"](written.append)
             return await given["export"](client, lambda path, fence: (path, fence > 0))
 

@@ -22,7 +22,7 @@ from pathlib import Path
 
 from tests.support.eventually import eventually
 from tests.support.examples import EXAMPLES, blocks, section
-from tests.support.reader import Reader, commands
+from tests.support.reader import Reader
 
 README = "../README.md"
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -45,15 +45,16 @@ def start_node(reader: Reader) -> None:
 
 
 def take_locks(reader: Reader) -> None:
-    """Takes the README's locks from the command line, from Python, and with grpcurl if that is installed."""
-    _activate, *contenders = commands(blocks(README, "Try it", "sh")[1])
-    assert [reader.type("\n".join(contenders))] == blocks(README, "Try it", "text")
-    python, grpcurl = blocks(README, "Take a lock from a program", "sh")
-    assert "working with fencing token" in reader.type(python)
-    if reader.has("grpcurl") and reader.has("jq"):
-        assert reader.type(grpcurl) == blocks(README, "Take a lock from a program", "text")[1]
+    """Takes the README's locks from Python, from the command line, and with grpcurl if that is installed."""
+    (python,) = blocks(README, "The core", "python")
+    _serve, contenders, grpcurl = blocks(README, "The core", "sh")
+    turns, _response = blocks(README, "The core", "text")
+    assert "['report']" in reader.run(shlex.join(["python", "-c", python]))
+    assert reader.type(contenders) == turns
+    if reader.has("grpcurl"):
+        assert '"acquired": true' in reader.type(grpcurl)
     else:
-        sys.stdout.write("Skipping the example that needs grpcurl and jq, which `make grpcurl` installs.\n")
+        sys.stdout.write("Skipping the example that needs grpcurl, which `make grpcurl` installs.\n")
 
 
 def hand_over(reader: Reader) -> None:
