@@ -5,6 +5,7 @@ not even when a forked child discards its copy of a session.
 """
 
 import ipaddress
+import re
 import ssl
 from typing import Any
 
@@ -18,6 +19,13 @@ _CAUSES_BY_REASON = {
     "RECORD_LAYER_FAILURE": Cause.NOT_TLS,  # OpenSSL 3.2 and later can report this instead.
     "TLSV1_ALERT_NO_APPLICATION_PROTOCOL": Cause.NOT_HTTP2,
 }
+# These find object identifiers in DER. A weak key is DSA, or on another curve than P-224, P-256, P-384 and P-521.
+_MD_SIGNATURE = re.compile(rb"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01[\x02-\x04]")  # MD2, MD4 or MD5
+_WEAK_KEY = re.compile(
+    rb"\x06\x07\x2a\x86\x48\xce(\x38\x04\x01|"
+    rb"\x3d\x02\x01(?!\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07|\x06\x05\x2b\x81\x04\x00[\x21-\x23]))"
+)
+_ED25519_KEY, _P521_KEY = bytes.fromhex("302a300506032b6570"), bytes.fromhex("06052b81040023")
 
 
 def new_context(cacert: str) -> ssl.SSLContext:
@@ -28,6 +36,7 @@ def new_context(cacert: str) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False  # See is_issued_for().
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.set_ciphers("ECDHE+AESGCM:@SECLEVEL=0")  # gRPC accepts SHA-1 and short RSA keys. See _is_supported().
     context.set_alpn_protocols(["h2"])
     context.load_verify_locations(cadata=cacert)
     return context
@@ -81,11 +90,22 @@ class TlsSession:
         except ssl.SSLError as error:
             raise ConnectionFailed(_CAUSES_BY_REASON.get(error.reason, Cause.TLS_FAILED), _describe(error)) from None
 
+        if not _is_supported(self._session):
+            raise ConnectionFailed(Cause.TLS_FAILED, "a certificate has an unsupported kind of key or signature")
         if not is_issued_for(self._session.getpeercert() or {}, self._host):
             raise ConnectionFailed(Cause.WRONG_NAME, f"{self._host} is not in the certificate")
         if self._session.selected_alpn_protocol() != "h2":
             raise ConnectionFailed(Cause.NOT_HTTP2, "the server does not offer HTTP/2")
         self.is_established = True
+
+
+def _is_supported(session: Any) -> bool:
+    """Returns whether gRPC accepts the algorithms of the verified chain. The anchor's own signature does not count."""
+    certificates = session._sslobj.get_verified_chain()  # Python 3.13 is the first to have a public method for this.
+    chain = [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in certificates]
+    if _ED25519_KEY in chain[0] or (_P521_KEY in chain[0] and session.version() == "TLSv1.3"):
+        return False
+    return not any(map(_MD_SIGNATURE.search, chain[:-1])) and not any(map(_WEAK_KEY.search, chain))
 
 
 def is_issued_for(certificate: dict[str, Any], host: str) -> bool:
