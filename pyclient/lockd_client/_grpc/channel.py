@@ -99,7 +99,7 @@ class Channel:
 
     def cancel_soon(self, call: Call) -> None:
         """Cancels a call. This needs no mutex, and is safe in any thread and at any moment, even in a finalizer."""
-        if call.status is None:
+        if call in self._calls:  # Its status would mislead, because a refused call has one until it is repeated.
             self._dropped.append(call)
             self._job.run_soon()
 
@@ -141,6 +141,7 @@ class Channel:
             connection.abandon()
         self._current = None
         self._dialer = None
+        self._is_running = False
         self._job.cancel()
         for collection in (self._connections, self._waiting, self._calls, self._changed, self._dropped):
             collection.clear()
@@ -156,15 +157,17 @@ class Channel:
                     connection.send()
                 if time >= connection.due and not connection.is_closed:
                     connection.on_timeout(time)
+            self._repeat_refused_calls()
             while self._dropped:
                 self.cancel(self._dropped.popleft())
-            self._repeat_refused_calls()
             if time >= self._next_deadline:
                 self._end_overdue_calls(time)
             self._advance()
             self._notify()
         finally:
             self._is_running = False
+            if self._changed:  # An owner has raised an exception, and the others must still be told.
+                self._job.run_at(monotonic())
 
     def _advance(self) -> None:
         """Starts the calls that can start, writes what can be written, and sets the timer."""
@@ -196,8 +199,9 @@ class Channel:
             self._current = None
         if self._current is None and self._dialer is None and self._waiting:
             host = host_of(self._host, self._port)
-            host.refresh(self._job.run_soon)
             self._dialer = Dialer(host, self._connect, time)
+            self._job.run_at(self._dialer.due)  # Without a timer, the poller would miss the end of a quick lookup.
+            host.refresh(self._job.run_soon)
         if self._dialer is not None and (outcome := self._dialer.advance(time)):
             self._dialer = None
             self._on_dialed(outcome)

@@ -159,6 +159,8 @@ class Connection:
         except OSError as error:
             if self._is_connected:
                 self._outgoing.clear()  # The server's last responses may still be unread. Reading finds the end, too.
+                with suppress(OSError):
+                    self._socket.shutdown(socket.SHUT_WR)  # Nothing may follow the gap, even if the error passes.
             elif error.errno != errno.ENOTCONN:  # This means "not yet" on macOS and Windows.
                 cause = Cause.CLOSED if error.errno in (errno.ECONNRESET, errno.EPIPE) else Cause.UNREACHABLE
                 raise ConnectionFailed(cause, error.strerror or str(error)) from None

@@ -24,7 +24,7 @@ class Dialer:
     def advance(self, time: float) -> Connection | Status | None:
         """Returns the connection once one is ready, or a status once all addresses have failed."""
         for attempt in list(self._attempts):
-            if attempt.protocol.is_ready and not attempt.protocol.is_draining:
+            if attempt.protocol.is_ready and attempt.protocol.has_room:  # Otherwise calls could reconnect forever.
                 self._attempts.remove(attempt)
                 self.cancel()
                 return attempt

@@ -6,6 +6,7 @@ It follows `doc/PROTOCOL-HTTP2.md` and `doc/http-grpc-status-mapping.md` in gRPC
 import math
 from collections.abc import Iterable
 from contextlib import suppress
+from time import monotonic
 from typing import Any
 from urllib.parse import unquote_to_bytes
 
@@ -71,7 +72,8 @@ class Protocol:
         self._writers: dict[Call, None] = {}  # These calls have requests left to write.
         self._incoming = bytearray()  # the start of the next frame
 
-        self._h2 = H2Connection(H2Configuration(client_side=True, header_encoding=None))
+        # h2's validation would fail the whole connection if a status message began or ended with a space.
+        self._h2 = H2Connection(H2Configuration(client_side=True, validate_inbound_headers=False))
         self._h2.local_settings = Settings(client=True, initial_values=_SETTINGS)
         self._h2.max_inbound_frame_size = FRAME_BYTES_MAX
         self._h2.initiate_connection()
@@ -215,11 +217,13 @@ class Protocol:
                 self._on_event(call, event)
             elif isinstance(event, events.RemoteSettingsChanged):
                 self.is_ready = True
+            elif isinstance(event, events.RequestReceived):  # h2 would keep any number of such streams.
+                raise ConnectionFailed(Cause.NOT_HTTP2, "the server violated HTTP/2: it opened a stream")
 
     def _on_goaway(self, data: bytes) -> None:
         if not self.is_ready:
             raise ConnectionFailed(Cause.CLOSED, "the server refused the connection")
-        frame = GoAwayFrame()
+        frame: Any = GoAwayFrame.parse_frame_header(memoryview(data)[:_FRAME_HEADER_BYTES])[0]
         frame.parse_body(memoryview(data)[_FRAME_HEADER_BYTES:])
         self.is_draining = True
         for call in list(self.calls.values()):
@@ -238,6 +242,8 @@ class Protocol:
                 self._on_trailers(call, {})
             case events.StreamReset() if event.error_code == ErrorCodes.REFUSED_STREAM:
                 self._refuse(call, "the server refused the stream")
+            case events.StreamReset() if monotonic() >= call.deadline:  # The server's timer has beaten the client's.
+                self.end(call, Status("DEADLINE_EXCEEDED", "no answer in time"))
             case events.StreamReset():
                 code = _CODES_BY_RESET.get(event.error_code, "INTERNAL")
                 self.end(call, Status(code, f"the stream was reset with error code {int(event.error_code)}"))
@@ -276,7 +282,8 @@ class Protocol:
         self.acknowledge(call)
 
     def _on_trailers(self, call: Call, trailers: dict[bytes, bytes]) -> None:
-        code = _CODES_BY_TRAILER.get(trailers.get(b"grpc-status", b""), "UNKNOWN")
+        number = trailers.get(b"grpc-status", b"2")
+        code = _CODES_BY_TRAILER.get(number, "UNKNOWN" if number.isdigit() else "INTERNAL")
         details = _text(unquote_to_bytes(trailers.get(b"grpc-message", b"")))
         if b"grpc-status" not in trailers:
             details = "the server ended the stream without a status"
