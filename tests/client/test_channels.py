@@ -1,123 +1,161 @@
-"""Checks when the client replaces a gRPC channel, and how long it lets a connection take."""
+"""Checks when the client replaces a connection, and how long it lets a new one take."""
 
-import math
-from unittest.mock import patch
+from contextlib import ExitStack, closing
 
 import pytest
+from google.protobuf.empty_pb2 import Empty
+from hyperframe.frame import HeadersFrame
 
 from lockd_client._config.settings import Settings
-from lockd_client._rpc import channels
-from lockd_client._rpc.channels import CONNECT_TIMEOUTS_S, RESOLVE_AGAIN_S, TOLERATED_TIMEOUTS_MAX, Channels
+from lockd_client._grpc.calls import Cause
+from lockd_client._grpc.resolver import FRESH_S
+from lockd_client._rpc.channels import TOLERATED_TIMEOUTS_MAX, Channels
 from lockd_client._rpc.credentials import Credentials
-from lockd_client._rpc.retry import Failure
+from tests.client.grpc_layer import frames
+from tests.client.grpc_layer.clock import ManualClock
+from tests.client.grpc_layer.scripted_server import ScriptedServer
+from tests.support.dns import fake_dns
+from tests.support.eventually import eventually
+from tests.support.ports import free_port
 
-REFUSED = "Failed to connect to remote host: Connection refused"
-UNREACHABLE = {"code": "UNAVAILABLE", "sent": False, "details": REFUSED}
-
-
-class Clock:
-    time = 100.0
-
-    def __call__(self) -> float:
-        return self.time
+NAME = "db1.lockd.test"
 
 
 @pytest.fixture
-def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
-    clock = Clock()
-    monkeypatch.setattr(channels, "now", clock)
-    return clock
+def clock(monkeypatch):
+    return ManualClock(monkeypatch)
 
 
-@pytest.mark.parametrize(
-    ("endpoint", "after", "failure", "is_another"),
-    [
-        ("db1:2080", RESOLVE_AGAIN_S, UNREACHABLE, True),
-        ("db1:2080", RESOLVE_AGAIN_S / 2, UNREACHABLE, False),
-        ("db1:2080", RESOLVE_AGAIN_S, {"code": "UNAVAILABLE"}, False),
-        ("10.0.0.1:2080", RESOLVE_AGAIN_S, UNREACHABLE, False),
-        ("[fd00::1]:2080", RESOLVE_AGAIN_S, UNREACHABLE, False),
-    ],
-    ids=["unreachable", "looked up just now", "reached", "IPv4", "IPv6"],
-)
-@patch.object(channels, "RECONNECTS_WHILE_IDLE", True)
-def test_unreachable_host_name_is_resolved_again_after_a_delay(
-    clock: Clock, endpoint: str, after: float, failure: dict[str, object], is_another: bool
-) -> None:
-    found = Channels(Credentials(Settings(endpoints=(endpoint,))), lambda *_: object())
-    way = found.acquire(endpoint)
-    clock.time += after
-    found.record_failure(way, Failure(endpoint=endpoint, **failure))  # type: ignore[arg-type]  # by name
-    found.release(way)
-    assert (found.acquire(endpoint) is not way) == is_another
-    assert found.take_idle() == ([way.channel] if is_another else [])
+@pytest.fixture
+def new_server():
+    with ExitStack() as stack:
+        yield lambda: stack.enter_context(closing(ScriptedServer()))
 
 
-@pytest.mark.parametrize("has_responded", [True, False], ids=["went silent", "is not connected yet"])
-def test_client_replaces_an_unresponsive_connection_unless_it_is_still_connecting(has_responded: bool) -> None:
-    """If the first name server is down, a lookup takes seconds. Restarting it each time would never finish."""
-    found = Channels(Credentials(Settings(endpoints=("db1:2080",))), lambda *_: object())
-    way = found.acquire("db1:2080")
-    way.has_responded = has_responded
-    found.replace("db1:2080")
-    assert (found.acquire("db1:2080") is not way) == has_responded
+@pytest.fixture
+def server(new_server):
+    return new_server()
 
 
-def test_channels_to_other_nodes_are_closed_once_their_calls_have_ended() -> None:
-    pool = Channels(Credentials(Settings(endpoints=("a:1",))), lambda *_: object())
-    kept, unused, watching = map(pool.acquire, ("a:1", "b:1", "c:1"))
-    pool.release(kept)
-    pool.release(unused)
-    pool.keep_only("a:1")
-    assert pool.take_idle() == [unused.channel]
-    pool.release(watching)
-    assert pool.take_idle() == [watching.channel]
-    assert pool.acquire("a:1") is kept
+@pytest.fixture
+def channels(clock):
+    with closing(Channels(Credentials(Settings(endpoints=("127.0.0.1:2080",))))) as channels:
+        yield channels
 
 
-def connect_timeouts(clock: Clock, details: str, give_up_after: float = math.inf) -> list[float]:
-    """Lets four connection attempts fail, and returns the timeouts of those and of one after a success."""
-    pool = Channels(Credentials(Settings(endpoints=("db1:2080",))), lambda _endpoint, _pem, connect_s: connect_s)
-    timeouts = []
-    for _ in range(4):
-        pooled = pool.acquire("db1:2080")
-        timeouts.append(pooled.channel)
-        failure = Failure(
-            endpoint="db1:2080", code="UNAVAILABLE", details=details, sent=False, give_up_after=give_up_after
-        )
-        clock.time += pooled.channel
-        pool.record_failure(pooled, failure)
-    pool.keep_only("db2:2080")
-    return [*timeouts, pool.acquire("db1:2080").channel]
+def start(channels, endpoint):
+    return channels.open(endpoint, "/test/Watch", Empty(), Empty).call
 
 
-def test_connect_timeout_grows_while_handshakes_time_out_and_is_reset_by_a_success(clock: Clock) -> None:
-    assert connect_timeouts(clock, "Handshake read failed (Endpoint closing)") == [2, 8, 16, 16, 2]
+def status_of(call):
+    return eventually(lambda: call.status, every_s=0.002)
 
 
-@pytest.mark.parametrize(("details", "give_up_after"), [("tcp handshaker shutdown", math.inf), ("Socket closed", 2.0)])
-def test_connect_timeout_stays_short_for_a_host_that_is_unreachable_or_hangs_up(
-    clock: Clock, details: str, give_up_after: float
-) -> None:
-    assert set(connect_timeouts(clock, details, give_up_after)) == {CONNECT_TIMEOUTS_S[0]}
+def responding_peer(server):
+    """Accepts a connection, and starts to respond to its first call."""
+    peer = server.accept().greet()
+    peer.send(frames.headers(peer.request()))
+    peer.sync()
+    return peer
 
 
-def test_each_replacement_of_an_unresponsive_connection_is_kept_through_one_more_timeout() -> None:
-    pool = Channels(Credentials(Settings(endpoints=("a:1",))), lambda *_: object())
+def seconds_until_given_up(channels, server, clock):
+    """Returns how long the client waits for the handshake of a server that says nothing."""
+    call = start(channels, server.endpoint)
+    server.accept().socket.recv(1)
+    began = clock.time
+    while call.status is None:
+        clock.advance(1)
+    assert call.status.cause is Cause.SILENT
+    return clock.time - began
 
-    def timeouts_until_replaced() -> int:
-        pooled = pool.acquire("a:1")
-        pooled.has_responded = True
-        while pool.acquire("a:1") is pooled:
-            pool.replace("a:1")
-        return pooled.timeouts
 
-    assert [timeouts_until_replaced() for _ in range(5)] == [
-        1,
-        2,
-        3,
-        TOLERATED_TIMEOUTS_MAX + 1,
-        TOLERATED_TIMEOUTS_MAX + 1,
-    ]
-    pool.keep_only("a:1")
+def test_connect_timeout_grows_while_handshakes_time_out_and_is_reset_by_a_success(channels, server, clock):
+    assert [seconds_until_given_up(channels, server, clock) for _ in range(4)] == [2, 8, 16, 16]
+    with channels.mutex:
+        channels.keep_only("db2:2080")
+    assert seconds_until_given_up(channels, server, clock) == 2
+
+
+def test_connect_timeout_stays_short_for_a_server_that_hangs_up(channels, server, clock):
+    call = start(channels, server.endpoint)
+    server.accept().close()
+    assert status_of(call).cause is Cause.CLOSED
+    assert seconds_until_given_up(channels, server, clock) == 2
+
+
+def test_connect_timeout_stays_short_for_a_host_that_was_unreachable(channels, server, clock):
+    server.endpoint = f"{NAME}:{server.port}"
+    with fake_dns({}) as dns:
+        assert status_of(start(channels, server.endpoint)).cause is Cause.UNREACHABLE
+        dns.records[NAME] = "127.0.0.1"
+        clock.advance(FRESH_S)
+        assert seconds_until_given_up(channels, server, clock) == 2
+
+
+@pytest.mark.parametrize(("after", "lookups"), [(FRESH_S, 2), (FRESH_S / 2, 1)], ids=["later", "at once"])
+def test_unreachable_host_name_is_resolved_again_only_after_a_delay(channels, clock, after, lookups):
+    endpoint = f"{NAME}:{free_port()}"
+    with fake_dns({NAME: "127.0.0.1"}) as dns:
+        status_of(start(channels, endpoint))
+        clock.advance(after)
+        status_of(start(channels, endpoint))
+        assert dns.lookups == {NAME: lookups}
+
+
+def test_unresponsive_connection_is_replaced_but_kept_for_its_calls(channels, server):
+    call = start(channels, server.endpoint)
+    old = responding_peer(server)
+    with channels.mutex:
+        channels.replace(server.endpoint)
+    start(channels, server.endpoint)
+    responding_peer(server)
+    old.send(frames.trailers(1))
+    assert status_of(call).code == "OK"
+    old.wait_until_closed()
+
+
+def test_connection_that_is_still_being_opened_is_not_replaced(channels, server):
+    """A slow handshake would never finish if it were restarted each time."""
+    start(channels, server.endpoint)
+    peer = server.accept()
+    with channels.mutex:
+        channels.replace(server.endpoint)
+    assert peer.greet().request() == 1
+    assert not server.has_new_connection
+
+
+def test_each_replacement_of_an_unresponsive_connection_is_kept_through_one_more_timeout(channels, server):
+    def timeouts_until_replaced():
+        peer = responding_peer(server)
+        for timeouts in range(1, 10):
+            with channels.mutex:
+                channels.replace(server.endpoint)
+            start(channels, server.endpoint)
+            if not any(isinstance(frame, HeadersFrame) for frame in peer.sync()):
+                return timeouts
+        return None
+
+    start(channels, server.endpoint)
+    most = TOLERATED_TIMEOUTS_MAX + 1
+    assert [timeouts_until_replaced() for _ in range(5)] == [1, 2, 3, most, most]
+    with channels.mutex:
+        channels.keep_only(server.endpoint)
     assert timeouts_until_replaced() == 1
+
+
+def test_connections_to_other_nodes_are_closed_once_their_calls_have_ended(channels, new_server):
+    servers = [new_server() for _ in range(3)]
+    calls = [start(channels, server.endpoint) for server in servers]
+    kept, unused, watching = map(responding_peer, servers)
+    for peer, call in ((kept, calls[0]), (unused, calls[1])):
+        peer.send(frames.trailers(1))
+        status_of(call)
+    with channels.mutex:
+        channels.keep_only(servers[0].endpoint)
+    unused.wait_until_closed()
+    watching.send(frames.trailers(1))
+    assert status_of(calls[2]).code == "OK"
+    watching.wait_until_closed()
+    start(channels, servers[0].endpoint)
+    assert kept.request() == 3

@@ -1,0 +1,330 @@
+"""Checks that the gRPC layer accepts and refuses the same certificates as grpcio's client."""
+
+import ssl
+from contextlib import suppress
+
+import grpc
+import pytest
+from cryptography import x509
+from cryptography.x509.oid import ExtendedKeyUsageOID
+
+from lockd_client._config import files
+from lockd_client._grpc import channel, resolver, tls
+from lockd_client._grpc.calls import Cause
+from tests.client.grpc_layer import frames
+from tests.client.grpc_layer.certificates import HOST, IS_CA, SIGNS_CERTIFICATES, authority, issue, key_usage
+from tests.client.grpc_layer.clients import GrpcioClient, LayerClient
+from tests.client.grpc_layer.grpcio_server import GrpcioServer
+from tests.client.grpc_layer.scripted_server import ScriptedServer
+
+pytestmark = pytest.mark.slow_but_first
+
+GRPCIO_VERSION = tuple(map(int, grpc.__version__.split(".")[:2]))
+FOR_SERVERS = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
+FOR_CLIENTS = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH])
+
+
+def both(is_accepted):
+    return {"layer": is_accepted, "grpcio": is_accepted}
+
+
+@pytest.fixture
+def secure_client(closed_later, monkeypatch):
+    """Returns a function that creates a client. It connects to a loopback port, whichever host it expects there."""
+    monkeypatch.setattr(channel, "host_of", lambda _, port: resolver.Host("127.0.0.1", port))
+
+    def create(kind, port, anchor, host=HOST, identity=None):
+        endpoint = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        if kind == "grpcio":
+            own = () if identity is None else (identity.key_pem, identity.pem)
+            credentials = grpc.ssl_channel_credentials(anchor.pem, *own)
+            return closed_later(GrpcioClient(f"127.0.0.1:{port}", credentials, endpoint))
+        context = tls.new_context(anchor.pem.decode())
+        if identity is not None:
+            files.load_chain(context, identity.pem, identity.key_pem, password="")
+        return closed_later(LayerClient(endpoint, context))
+
+    return create
+
+
+@pytest.fixture
+def grpcio_server(closed_later):
+    def start(chain, client_ca=None):
+        pair = (chain[0].key_pem, b"".join(each.pem for each in chain))
+        credentials = grpc.ssl_server_credentials([pair], client_ca and client_ca.pem, client_ca is not None)
+        return closed_later(GrpcioServer(credentials))
+
+    return start
+
+
+@pytest.fixture
+def verdicts(secure_client, grpcio_server):
+    """Returns a function that says which clients can call a grpcio server that presents a chain."""
+
+    def call(anchor, *chain, host=HOST, client_ca=None, identity=None):
+        port = grpcio_server(chain, client_ca).port
+        clients = {kind: secure_client(kind, port, anchor, host, identity) for kind in ("layer", "grpcio")}
+        return {kind: client.outcome(client.start()).code == "OK" for kind, client in clients.items()}
+
+    return call
+
+
+@pytest.fixture
+def openssl_verdicts(secure_client, closed_later):
+    """Does the same as `verdicts` for a server that uses OpenSSL, as a proxy does."""
+
+    def is_accepted(kind, anchor, context):
+        server = closed_later(ScriptedServer())
+        client = secure_client(kind, server.port, anchor)
+        call = client.start()
+        with suppress(OSError, EOFError):
+            peer = server.accept(context).greet()
+            peer.send(frames.response(peer.request()))
+        return client.outcome(call).code == "OK"
+
+    def call(anchor, leaf, version=ssl.TLSVersion.TLSv1_3, ciphers="DEFAULT", protocols=("h2",)):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.set_ciphers(f"{ciphers}:@SECLEVEL=0")
+        context.maximum_version = version
+        context.set_alpn_protocols(protocols)
+        files.load_chain(context, leaf.pem, leaf.key_pem, password="")
+        return {kind: is_accepted(kind, anchor, context) for kind in ("layer", "grpcio")}
+
+    return call
+
+
+@pytest.mark.parametrize(
+    ("host", "name", "is_accepted"),
+    [
+        (HOST, f"DNS:{HOST}", True),
+        (HOST, "DNS:other.lockd.test", False),
+        (HOST, "DNS:NODE.Lockd.test", True),
+        ("NODE.Lockd.test", f"DNS:{HOST}", True),
+        (f"{HOST}.", f"DNS:{HOST}", True),
+        (HOST, f"DNS:{HOST}.", True),
+        ("my_node.lockd.test", "DNS:my_node.lockd.test", True),
+        (HOST, "DNS:*.lockd.test", True),
+        (HOST, "DNS:*.LOCKD.test", True),
+        ("node.LOCKD.test", "DNS:*.lockd.test", True),
+        (f"{HOST}.", "DNS:*.lockd.test", True),
+        (HOST, "DNS:*.lockd.test.", True),
+        ("my_node.lockd.test", "DNS:*.lockd.test", True),
+        (f"a.{HOST}", "DNS:*.lockd.test", False),
+        ("lockd.test", "DNS:*.lockd.test", False),
+        ("lockd.test", "DNS:*.test", False),
+        ("node", "DNS:*", False),
+        (HOST, "DNS:n*.lockd.test", False),
+        (HOST, "DNS:node.*.test", False),
+        (HOST, "DNS:.lockd.test", False),
+        (HOST, f"URI:https://{HOST}", False),
+        ("127.0.0.1", "IP:127.0.0.1", True),
+        ("127.0.0.1", "IP:127.0.0.2", False),
+        ("127.0.0.1", "IP:::ffff:127.0.0.1", False),
+        ("127.0.0.1", "DNS:127.0.0.1", True),
+        ("127.0.0.1", "DNS:*.0.0.1", False),
+        ("::1", "IP:::1", True),
+        ("::1", "IP:::2", False),
+        ("::1", "DNS:::1", True),
+        ("fe80::1%lo", "IP:fe80::1", True),
+    ],
+)
+def test_alternative_name_matches_the_same_hosts_as_in_grpcio(verdicts, host, name, is_accepted):
+    ca = authority()
+    assert verdicts(ca, issue(ca, names=(name,)), host=host) == both(is_accepted)
+
+
+@pytest.mark.parametrize(
+    ("host", "common_name", "names", "is_accepted"),
+    [
+        (HOST, HOST, (), True),
+        (HOST, "*.lockd.test", (), True),
+        (HOST, "other.lockd.test", (), False),
+        ("127.0.0.1", "127.0.0.1", (), False),
+        (HOST, HOST, ("DNS:other.lockd.test",), False),
+        (HOST, HOST, ("IP:127.0.0.1",), False),
+        (HOST, HOST, ("URI:spiffe://lockd.test/node",), False),
+        (HOST, HOST, ("email:admin@lockd.test",), False),
+        (HOST, HOST, ("RID:1.2.3.4",), False),
+    ],
+)
+def test_common_name_counts_in_the_same_cases_as_in_grpcio(verdicts, host, common_name, names, is_accepted):
+    ca = authority()
+    assert verdicts(ca, issue(ca, names=names, common_name=common_name), host=host) == both(is_accepted)
+
+
+@pytest.mark.parametrize(
+    ("anchor", "chain", "is_accepted"),
+    [
+        ("root", "leaf intermediate", True),
+        ("root", "leaf intermediate root", True),
+        ("root", "leaf stranger intermediate", True),
+        ("root", "leaf", False),
+        ("intermediate", "leaf", True),
+        ("intermediate", "leaf intermediate root", True),
+        ("leaf", "leaf", True),
+        ("stranger", "leaf intermediate root", False),
+        ("self-signed", "self-signed", True),
+        ("root", "self-signed", False),
+    ],
+)
+def test_chain_must_lead_to_the_anchor_as_in_grpcio(verdicts, anchor, chain, is_accepted):
+    known = {"root": authority(), "stranger": authority(), "self-signed": issue(None)}
+    known["intermediate"] = authority(known["root"])
+    known["leaf"] = issue(known["intermediate"])
+    assert verdicts(known[anchor], *(known[name] for name in chain.split())) == both(is_accepted)
+
+
+AUTHORITIES = {  # Each has the verdicts for a root and for an intermediate CA.
+    "no key usage": ({"extensions": (IS_CA,)}, True, True),
+    "wrong key usage": ({"extensions": (IS_CA, key_usage("digital_signature"))}, False, False),
+    "no basic constraints": ({"extensions": (SIGNS_CERTIFICATES,)}, True, False),
+    "expired": ({"days": (-2, -1)}, False, False),
+    "RSA 768": ({"key": "RSA 768"}, True, True),
+    "RSA 1024": ({"key": "RSA 1024"}, True, True),
+    "DSA": ({"key": "DSA"}, False, False),
+    "P-192": ({"key": "P-192"}, False, False),
+    "P-521": ({"key": "P-521"}, True, True),
+    "Ed25519": ({"key": "Ed25519"}, True, True),
+    "SHA-1": ({"key": "RSA 2048", "weak_hash": "SHA-1"}, True, True),
+    "MD5": ({"key": "RSA 2048", "weak_hash": "MD5"}, True, False),
+}
+
+
+@pytest.mark.parametrize("kind", AUTHORITIES)
+def test_root_ca_gets_the_same_verdict_as_in_grpcio(verdicts, kind):
+    options, is_accepted, _ = AUTHORITIES[kind]
+    root = authority(**options)
+    assert verdicts(root, issue(root)) == both(is_accepted)
+
+
+@pytest.mark.parametrize("kind", AUTHORITIES)
+def test_intermediate_ca_gets_the_same_verdict_as_in_grpcio(verdicts, kind):
+    options, _, is_accepted = AUTHORITIES[kind]
+    root = authority(key="RSA 2048")
+    intermediate = authority(root, **options)
+    assert verdicts(root, issue(intermediate), intermediate) == both(is_accepted)
+
+
+@pytest.mark.parametrize(
+    "extensions",
+    [(), (x509.BasicConstraints(ca=False, path_length=None),), (IS_CA, FOR_CLIENTS)],
+    ids=["no extensions", "not a CA", "only for clients"],
+)
+def test_issuer_that_is_no_ca_for_servers_is_refused_even_as_the_anchor(verdicts, extensions):
+    """grpcio accepts these as anchors. Python has no way to make OpenSSL skip its checks."""
+    root = authority()
+    issuer = authority(root, extensions=extensions)
+    assert verdicts(root, issue(issuer), issuer) == both(False)
+    anchor = authority(extensions=extensions)
+    assert not verdicts(anchor, issue(anchor))["layer"]
+
+
+LEAVES = {
+    "expired": ({"days": (-2, -1)}, False),
+    "not yet valid": ({"days": (1, 2)}, False),
+    "for servers": ({"extensions": (FOR_SERVERS,)}, True),
+    "only for clients": ({"extensions": (FOR_CLIENTS,)}, False),
+    "RSA 1024": ({"key": "RSA 1024"}, True),
+    "RSA 2048": ({"key": "RSA 2048"}, True),
+    "P-256": ({"key": "P-256"}, True),
+    "P-384": ({"key": "P-384"}, True),
+    "SHA-1": ({"weak_hash": "SHA-1"}, True),
+    "MD5": ({"weak_hash": "MD5"}, False),
+}
+
+
+@pytest.mark.parametrize("kind", LEAVES)
+def test_server_certificate_gets_the_same_verdict_as_in_grpcio(verdicts, kind):
+    options, is_accepted = LEAVES[kind]
+    ca = authority(key="RSA 2048")
+    assert verdicts(ca, issue(ca, **options)) == both(is_accepted)
+
+
+@pytest.mark.parametrize(
+    ("key", "with_tls_1_2", "with_tls_1_3"),
+    [
+        ("P-256", True, True),
+        ("P-384", True, True),
+        ("P-521", True, False),
+        ("Ed25519", False, False),
+        ("RSA 768", True, True),
+        ("RSA 1024", True, True),
+        ("RSA 2048", True, True),
+    ],
+)
+def test_key_of_a_proxy_gets_the_same_verdict_as_in_grpcio(openssl_verdicts, key, with_tls_1_2, with_tls_1_3):
+    ca = authority()
+    leaf = issue(ca, key=key)
+    found = openssl_verdicts(ca, leaf, ssl.TLSVersion.TLSv1_2)
+    assert found["layer"] == with_tls_1_2
+    if key not in ("P-384", "P-521") or GRPCIO_VERSION >= (1, 86):  # grpcio 1.73 refuses these with TLS 1.2.
+        assert found["grpcio"] == with_tls_1_2
+    assert openssl_verdicts(ca, leaf, ssl.TLSVersion.TLSv1_3) == both(with_tls_1_3)
+
+
+def test_certificate_whose_key_may_not_sign_handshakes_is_refused(openssl_verdicts):
+    ca = authority()
+    assert openssl_verdicts(ca, issue(ca, extensions=(SIGNS_CERTIFICATES,))) == both(False)
+
+
+@pytest.mark.parametrize(
+    ("cipher", "is_accepted"),
+    [
+        ("ECDHE-RSA-AES128-GCM-SHA256", True),
+        ("ECDHE-RSA-AES256-GCM-SHA384", True),
+        ("ECDHE-RSA-CHACHA20-POLY1305", False),
+        ("ECDHE-RSA-AES128-SHA256", False),
+        ("ECDHE-RSA-AES128-SHA", False),
+        ("AES128-GCM-SHA256", False),
+        ("AECDH-AES128-SHA", False),
+    ],
+)
+def test_tls_1_2_cipher_gets_the_same_verdict_as_in_grpcio(openssl_verdicts, cipher, is_accepted):
+    ca = authority()
+    assert openssl_verdicts(ca, issue(ca, key="RSA 2048"), ssl.TLSVersion.TLSv1_2, cipher) == both(is_accepted)
+
+
+def test_server_that_does_not_offer_http2_is_refused(openssl_verdicts):
+    ca = authority()
+    assert openssl_verdicts(ca, issue(ca), protocols=("http/1.1",)) == both(False)
+
+
+CLIENTS = {
+    "P-256": ({}, True),
+    "RSA 1024": ({"key": "RSA 1024"}, True),
+    "SHA-1": ({"weak_hash": "SHA-1"}, True),
+    "expired": ({"days": (-2, -1)}, False),
+    "only for servers": ({"extensions": (FOR_SERVERS,)}, False),
+    "none": (None, False),
+}
+
+
+@pytest.mark.parametrize("kind", CLIENTS)
+def test_client_certificate_works_in_the_same_cases_as_in_grpcio(verdicts, kind):
+    options, is_accepted = CLIENTS[kind]
+    ca = authority(key="RSA 2048")
+    identity = None if options is None else issue(ca, **options)
+    assert verdicts(ca, issue(ca), client_ca=ca, identity=identity) == both(is_accepted)
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ({"days": (-2, -1)}, Cause.EXPIRED),
+        ({"days": (1, 2)}, Cause.NOT_YET_VALID),
+        ({"names": ("DNS:other.lockd.test",)}, Cause.WRONG_NAME),
+        ({"extensions": (FOR_CLIENTS,)}, Cause.UNTRUSTED),
+    ],
+)
+def test_refused_certificate_has_a_cause_and_the_call_is_not_sent(secure_client, grpcio_server, options, cause):
+    ca = authority()
+    client = secure_client("layer", grpcio_server([issue(ca, **options)]).port, ca)
+    status = client.status(client.start())
+    assert (status.code, status.cause, status.sent) == ("UNAVAILABLE", cause, False)
+
+
+def test_large_messages_cross_a_tls_connection_intact(secure_client, grpcio_server):
+    ca = authority()
+    client = secure_client("layer", grpcio_server([issue(ca)]).port, ca)
+    request = bytes(range(251)) * 8000
+    assert client.outcome(client.start(request=request)).response == request
