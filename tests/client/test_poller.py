@@ -286,3 +286,18 @@ with LockdClient() as client, client.lock("a") as lock:
     print(lock.owned)
 """
     assert run(script, node) == "True\n"
+
+
+async def test_tasks_that_run_in_one_iteration_of_the_loop_share_a_message(node):
+    async def work(name):
+        with client._transport.locked_engine():  # A task does this whenever it records a grant.
+            pass
+        await client.try_lock(name, ttl=0)
+
+    async with AsyncLockdClient(node.endpoint) as client:
+        await work("first")
+        node.messages.clear()
+        with starved_thread():
+            await asyncio.gather(*(work(str(number)) for number in range(8)))
+    kinds = [[each.WhichOneof("what") for each in message.operations] for message in node.messages]
+    assert [each for each in kinds if "lock" in each] == [["lock"], ["lock"] * 7]
