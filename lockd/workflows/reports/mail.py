@@ -22,6 +22,8 @@ from lockd.workflows.settings import SmtpSettings
 from lockd_client._config import files
 
 TIMEOUT_S: Final = 30.0
+TRANSACTION_TIMEOUT_S: Final = 600.0
+"""The time that a server may take to accept a mail. Giving up sooner causes duplicates (RFC 5321, 4.5.3.2.6)."""
 
 _SHUTTING_DOWN: Final = 421
 _AUTHENTICATION_REQUIRED: Final = 530  # also the reply to a client that has not sent STARTTLS (RFC 3207)
@@ -56,7 +58,8 @@ class _Session:
             raise PermanentError(f"the mail cannot be composed: {error}") from error
         options = ["SMTPUTF8"] if is_international else []
         try:
-            self._smtp.sendmail(envelope_sender, [recipient], message, options)
+            with _timeout(self._smtp, TRANSACTION_TIMEOUT_S):
+                self._smtp.sendmail(envelope_sender, [recipient], message, options)
         except smtplib.SMTPNotSupportedError as error:
             self.close()
             raise PermanentError("an address is not ASCII, and the mail server does not support SMTPUTF8") from error
@@ -73,6 +76,18 @@ class _Session:
         with suppress(OSError):
             self._smtp.quit()
         self._smtp.close()
+
+
+@contextmanager
+def _timeout(smtp: smtplib.SMTP, seconds: float) -> Iterator[None]:
+    """Changes how long a connection waits for each reply during the `with` block."""
+    assert smtp.sock is not None
+    smtp.sock.settimeout(seconds)
+    try:
+        yield
+    finally:
+        if smtp.sock is not None:
+            smtp.sock.settimeout(TIMEOUT_S)
 
 
 def _classify(code: int, reply: bytes | str) -> Exception:

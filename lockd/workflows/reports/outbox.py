@@ -74,6 +74,10 @@ class Outbox:
         with self._database.writing() as connection:
             return bool(connection.execute(query.values(taken_ms=now_ms())).rowcount)
 
+    def renew(self, item: Item) -> None:
+        """Extends the lease of an item that is still being sent."""
+        self._set_lease(item, now_ms())
+
     def release(self, item: Item) -> None:
         """Makes a leased item due again, at its old position in the queue."""
         self._set_lease(item, 0)

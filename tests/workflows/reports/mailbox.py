@@ -66,6 +66,8 @@ class _Session(socketserver.StreamRequestHandler):
         self.server.encrypted.append(self._is_encrypted)
         self.server.mails.append(message_from_string(text, policy=policy.default))
         self.server.recipients.append(self._recipient)
+        if delay := self.server.delays.get(self._recipient):
+            delay.wait()
         return "250 taken"
 
     def _start_tls(self) -> None:
@@ -80,7 +82,10 @@ class _Session(socketserver.StreamRequestHandler):
 
 
 class Mailbox(socketserver.ThreadingTCPServer):
-    """A fake SMTP server. `refusals` maps a stage (RCPT, DATA or content) and a recipient to a reply or HANG_UP."""
+    """A fake SMTP server. `refusals` maps a stage (RCPT, DATA or content) and a recipient to a reply or HANG_UP.
+
+    `delays` maps a recipient to an event. The server stores such a mail at once, but confirms it only after the event.
+    """
 
     allow_reuse_address = True
     daemon_threads = True
@@ -89,6 +94,7 @@ class Mailbox(socketserver.ThreadingTCPServer):
         super().__init__(("127.0.0.1", port), _Session)
         self.address = f"127.0.0.1:{self.server_address[1]}"
         self.refusals: dict[tuple[str, str], str] = {}
+        self.delays: dict[str, threading.Event] = {}
         self.extensions: list[str] = []
         self.tls: ssl.SSLContext | None = None
         self.implicit_tls = False
@@ -105,5 +111,7 @@ class Mailbox(socketserver.ThreadingTCPServer):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        for delay in self.delays.values():
+            delay.set()
         self.shutdown()
         self.server_close()

@@ -1,0 +1,98 @@
+"""Tests that a mail which the server is slow to confirm is sent once, and holds up nothing else."""
+
+import smtplib
+import threading
+
+import pytest
+from sqlalchemy import select, update
+
+from lockd.workflows.jobs import tables
+from lockd.workflows.jobs.claims import Delivery, enqueue_deliveries
+from lockd.workflows.reports import mail, sender
+from lockd.workflows.reports.outbox import Item, Outbox
+from lockd.workflows.settings import SmtpSettings
+from tests.support.eventually import eventually
+from tests.workflows.reports.mailbox import Mailbox
+from tests.workflows.reports.queues import sending, waiting
+
+pytestmark = pytest.mark.slow
+
+ADA, BOB = "ada@example.org", "bob@example.org"
+SENDER = "lockd@example.org"
+
+
+@pytest.fixture
+def mailbox(monkeypatch):
+    """Yields a server that does not confirm a mail to Ada until the test lets it."""
+    monkeypatch.setattr(sender, "SLOW_S", 0.05)
+    monkeypatch.setattr(sender, "RENEWAL_S", 0.05)
+    with Mailbox() as mailbox:
+        mailbox.delays[ADA] = threading.Event()
+        yield mailbox
+
+
+def content(recipient):
+    return {"to": recipient, "subject": "failed", "text": "It has failed."}
+
+
+def enqueue(database, *recipients):
+    with database.writing() as connection:
+        enqueue_deliveries(connection, [Delivery("mail", content(recipient)) for recipient in recipients])
+
+
+def test_mailer_waits_ten_minutes_for_a_confirmation_but_not_for_a_greeting_or_a_farewell(mailbox, monkeypatch):
+    timeouts = {}
+    getreply = smtplib.SMTP.getreply
+
+    def record(smtp):
+        code, text = getreply(smtp)
+        timeouts[text] = smtp.sock.gettimeout()
+        return code, text
+
+    monkeypatch.setattr(smtplib.SMTP, "getreply", record)
+    with mail.connect(mailbox.address, SENDER, SmtpSettings()) as send:
+        send(Item(1, content(BOB), 0))
+    assert timeouts[b"test"] == 30
+    assert timeouts[b"taken"] == 600
+    assert timeouts[b"bye"] == 30
+
+
+def test_slow_mail_is_sent_once_and_does_not_hold_up_the_next(database, mailbox):
+    enqueue(database, ADA, BOB)
+    with sending(database, smtp_server=mailbox.address, mail_from=SENDER):
+        eventually(lambda: waiting(database) == 1)
+        assert BOB in mailbox.recipients
+        mailbox.delays[ADA].set()
+        eventually(lambda: not waiting(database))
+        eventually(lambda: mailbox.commands.count("QUIT") == mailbox.commands.count("EHLO"))
+    assert sorted(mailbox.recipients) == [ADA, BOB]
+
+
+def test_slow_mail_keeps_its_lease_and_does_not_hold_up_a_stop(database, mailbox):
+    enqueue(database, ADA)
+    with sending(database, smtp_server=mailbox.address, mail_from=SENDER):
+        eventually(lambda: mailbox.recipients)
+    assert waiting(database) == 1
+
+    def is_leased():
+        with database.reading() as connection:
+            return connection.scalar(select(tables.deliveries.c.taken_ms)) > 0
+
+    with database.writing() as connection:
+        connection.execute(update(tables.deliveries).values(taken_ms=0))
+    eventually(is_leased)
+    assert Outbox(database, "mail").due() == []
+    mailbox.delays[ADA].set()
+    eventually(lambda: not waiting(database))
+
+
+@pytest.mark.parametrize("refusal", ["451 try again", "421 shutting down"])
+def test_slow_mail_that_is_refused_for_now_is_sent_again(database, mailbox, monkeypatch, refusal):
+    monkeypatch.setattr(sender, "SLOW_S", 0)
+    mailbox.refusals["content", BOB] = refusal
+    enqueue(database, BOB)
+    with sending(database, smtp_server=mailbox.address, mail_from=SENDER):
+        eventually(lambda: mailbox.commands.count("DATA") > 1)
+        mailbox.refusals.clear()
+        eventually(lambda: not waiting(database))
+    assert mailbox.recipients == [BOB]
