@@ -37,24 +37,29 @@ INTERRUPTIBLE_AFTER_S = 2  # Shorter statements are left to finish.
 INSTRUCTIONS_PER_CHECK = 100_000  # SQLite asks this often whether it should stop.
 SQLITE_JOURNALS = ("-wal", "-shm", "-journal")  # These files exist beside a SQLite file while it is in use.
 
+_CONNECTION_LOST = "the server may have stopped, or the idle timeout of a proxy or firewall may be too short"
 _EXPLANATIONS = {  # These explain the error codes whose own messages are unclear.
     1044: "the user may not use this database",
     1045: "user or password is wrong",
+    1047: "the server is not ready for queries",
     1049: "there is no such database",
     1142: "the user may not do this",
     1205: "others are using it",
     1227: "the user may not do this",
     1698: "user or password is wrong",
+    2006: _CONNECTION_LOST,
+    2013: _CONNECTION_LOST,
 }
 _DISCONNECTED = (0, 1040, 1053, 1080, 1152, 1158, 1159, 1160, 1161, 1203, 1226, 1317, 1927, 4031)
 _OUT_OF_MEMORY = 1041
+_NOT_READY = (1047, 3032)  # A Galera member is joining or has no quorum, or MySQL is in offline mode.
 _FULL = (1021, 1114, 3675)
 # Many other errors can quote the operating system's ENOSPC or EDQUOT.
 _NO_SPACE = re.compile(r"(?i)\b(?:errno|errcode|error):? (?:28|122)\b|no space left on device|disk is full")
 _MAKE_ROOM = "Its disk is probably full: free some space there"
 _LOCKED = (1020, 1205, 1213, 1290, 1836)  # The last two mean that the server is read-only.
 _ALREADY_EXISTS = (1007, 1050, 1304, 1359, 1537)  # An earlier attempt may still be creating the same thing.
-_TRANSIENT = frozenset({*_DISCONNECTED, _OUT_OF_MEMORY, *_LOCKED, *_ALREADY_EXISTS})
+_TRANSIENT = frozenset({*_DISCONNECTED, _OUT_OF_MEMORY, *_NOT_READY, *_LOCKED, *_ALREADY_EXISTS})
 CLIENT_CODES = range(2000, 3000)
 
 
@@ -302,4 +307,9 @@ def translate_error(address: Address, error: BaseException) -> Failed | TryAgain
         return TryAgain(f'{address}: the server says "{message}". {_MAKE_ROOM}')
     if code in _EXPLANATIONS:
         message = f"{_EXPLANATIONS[code]} ({message})"
-    return (TryAgain if code in _TRANSIENT or code in CLIENT_CODES else Failed)(f"{address}: {message}")
+    return (TryAgain if is_transient_code(code) else Failed)(f"{address}: {message}")
+
+
+def is_transient_code(code: int) -> bool:
+    """Returns whether an error of MySQL or MariaDB may go away by itself, and so says nothing about the statement."""
+    return code in _TRANSIENT or code in CLIENT_CODES

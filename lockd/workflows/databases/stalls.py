@@ -34,6 +34,7 @@ _GOES_ON = "The job then continues by itself"
 _FREE_SPACE = f"Free some space on that server's disk. {_GOES_ON}, within a minute"
 _END_BLOCKER = f"Another connection is blocking it: find that one with SHOW PROCESSLIST, and end its work. {_GOES_ON}"
 _CHECK_DISK = f"Check whether that server's disk is full, or an open transaction holds these rows. {_GOES_ON}"
+_IDLE_TIMEOUT = "The idle timeout of a proxy or firewall may be too short"
 _CHECK_SERVER = "Check the server and the network. If it does not recover, cancel the job and retry it"
 
 
@@ -129,7 +130,7 @@ def _explain(wait: Wait, ask: Callable[[Address], Mapping[int, Process] | Except
         return f'a write has not finished, and the server says "{answer.args[-1]}". {_CHECK_DISK}' if is_short else ""
     process = answer.get(wait.connection_id)
     if process is None:
-        return f"the server no longer has the job's connection. {_CHECK_SERVER}"
+        return f"the server no longer has the job's connection. {_IDLE_TIMEOUT}. {_CHECK_SERVER}"
     says = f'the server says "{process.state or "idle"}"'
     if process.needs_space:
         return f"{says}. {_FREE_SPACE}"

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator, Sequence
 import pymysql
 
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import exists, quoted
+from lockd.workflows.databases.connections import exists, is_transient_code, quoted
 from lockd.workflows.databases.fingerprint import listed
 from lockd.workflows.databases.mysql.connection import Execute, copy_session, version_of
 from lockd.workflows.databases.mysql.grants import Grants
@@ -15,7 +15,6 @@ _PRIVILEGES = {"TRIGGER": "TRIGGER", "EVENT": "EVENT", "VIEW": "SHOW VIEW"}  # E
 _ROUTINE = "ROUTINE"  # This stands for all other kinds.
 _LISTING_ROUTINES = ("EXECUTE", "CREATE ROUTINE", "ALTER ROUTINE")
 _ACCESS_DENIED = (1044, 1142, 1227)
-_CLIENT_CODES = range(2000, 3000)
 
 
 def warnings(execute: Execute, grants: Grants, source: Address, objects: Sequence[StoredObject]) -> Iterator[str]:
@@ -99,7 +98,7 @@ def _error_of(execute: Execute, statement: str) -> int:
     try:
         execute(statement)
     except pymysql.err.Error as error:
-        if error.args[0] in _CLIENT_CODES:  # The connection failed, not the statement.
+        if is_transient_code(error.args[0]):
             raise
         return int(error.args[0])
     return 0
