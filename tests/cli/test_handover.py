@@ -6,12 +6,15 @@ import time
 import zipfile
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
 
 from lockd.cli import exits, main
+from lockd.cli.output import progress, terminal
 from lockd.cli.workflows.client import as_dict
+from lockd.cli.workflows.handover import _activity, _follow
 from lockd.workflows import handover
 from lockd.workflows.jobs import Level
 from lockd_client.proto import handover_pb2 as pb
@@ -22,6 +25,7 @@ from tests.workflows.handover import samples
 from tests.workflows.serving.service import Service, started
 
 MOUSE = "mus_musculus_core_100_39"
+ROWS = "Copying rows: 45.3%, about 119 min left for the rows"
 
 
 @pytest.fixture
@@ -163,6 +167,35 @@ def test_follow_prints_each_report_and_exits_when_the_handover_ends(service: Ser
         code, _, said = follows.end()
     assert code == exits.ANSWER_IS_NO, said
     assert "was not handed over" in said
+
+
+@pytest.mark.slow
+def test_get_shows_the_current_phase_unless_it_is_the_latest_report(service: Service, tmp_path: Path) -> None:
+    token = submit(service, tmp_path)
+    service.run(token, "datachecks", "Checksumming the source: 1 of 2 tables")
+    assert "Activity   Checksumming the source: 1 of 2 tables\n" in run(service, "get", token).stdout
+    service.report(token, Level.INFO, "Datachecks passed")
+    assert run(service, "get", token).stdout.count("Datachecks passed") == 1
+
+
+@pytest.mark.parametrize(("columns", "shown"), [(80, ROWS), (50, " the rows"), (12, "Copyi…rows")])
+def test_follow_shows_the_current_phase_in_a_bar_that_fits_the_terminal(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], columns: int, shown: str
+) -> None:
+    monkeypatch.setattr(terminal, "is_terminal", lambda _stream: True)
+    monkeypatch.setattr(progress, "duration", lambda _seconds: "59m59s")
+    monkeypatch.setenv("COLUMNS", str(columns))
+    running = pb.Handover(state=pb.RUNNING, step="copy", message=ROWS, progress_complete=1, progress_total=3)
+    updates = [pb.WatchResponse(handover=running), pb.WatchResponse(handover=pb.Handover(state=pb.SUCCEEDED))]
+    _follow(Mock(watch=lambda token: updates), "h", "text")
+    bars = [line.strip("\x1b[K") for line in capsys.readouterr().err.split("\r") if "Copy" in line]
+    assert bars[0].endswith(shown)
+    assert len(bars[0]) < columns
+
+
+def test_progress_bar_shows_the_step_instead_of_repeating_a_report() -> None:
+    running = pb.Handover(state=pb.RUNNING, step="metadata", message="Copying complete")
+    assert _activity(running, "Copying complete") == "metadata"
 
 
 def test_unreachable_service_error_suggests_handover_serve() -> None:

@@ -1,5 +1,6 @@
 """Shows a progress bar on stderr if that is a terminal, and nothing otherwise."""
 
+import math
 import sys
 import threading
 import time
@@ -11,13 +12,16 @@ from lockd.cli.output.text import duration, shortened
 
 TICK_S = 1.0
 BAR = 20  # columns
+LINE = 80  # columns, if the terminal does not tell its width
 _CLEAR = "\r\x1b[K"
 
 
 class Progress:
     """A context manager that keeps a progress bar on stderr, below the lines that `print_line()` writes to stdout."""
 
-    def __init__(self) -> None:
+    def __init__(self, size: int = BAR) -> None:
+        """Creates a bar that is `size` columns wide. A narrow one leaves more room for the text."""
+        self._size = size
         self._is_shown = terminal.is_terminal(sys.stderr)
         self._began = time.monotonic()
         self._text, self._done, self._total = "", 0, 0
@@ -62,13 +66,17 @@ class Progress:
 
     def _draw(self) -> None:
         if self._is_shown and self._text:
-            click.echo(bar(self._text, self._done, self._total, time.monotonic() - self._began), nl=False, err=True)
+            width = terminal.width(sys.stderr)
+            line = LINE if width == math.inf else int(width)
+            text = bar(self._text, self._done, self._total, time.monotonic() - self._began, self._size, line)
+            click.echo(text, nl=False, err=True)
 
 
-def bar(text: str, done: int, total: int, seconds: float) -> str:
-    """Formats a progress bar, such as `[======>             ] 1 of 3, 45s: copy`."""
-    filled = BAR * done // total if total else 0
-    head = "" if filled >= BAR else ">"
+def bar(text: str, done: int, total: int, seconds: float, size: int, line: int) -> str:
+    """Formats a progress bar, such as `[======>             ] 1 of 3, 45s: copy`, to fit into `line` columns."""
+    filled = size * done // total if total else 0
+    head = "" if filled >= size else ">"
     count = f"{done} of {total}, " if total else ""
-    head = f"[{'=' * filled}{head}{' ' * (BAR - filled - len(head))}] {count}{duration(seconds)}: "
-    return head + shortened(text, 78 - len(head))
+    head = f"[{'=' * filled}{head}{' ' * (size - filled - len(head))}] {count}{duration(seconds)}: "
+    room = line - 2  # A line that wraps cannot be erased.
+    return (head + shortened(text, room - len(head))) if len(head) < room else shortened(text, max(room, 1))

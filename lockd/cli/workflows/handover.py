@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 DRY_RUN_TIMEOUT_S = 3600.0  # A dry run includes the datachecks, which can take long.
 STATES = ("queued", "running", "waiting", "retrying", "succeeded", "failed", "cancelled")
 
+_BAR = 6  # This many columns are enough for a few stages, and leave room for the message.
 _HEADINGS = ("DATABASE", "STATE", "PROGRESS", "AGE", "CONTACT", "MESSAGE", "ID")
 _FLEXIBLE = ("DATABASE", "MESSAGE", "CONTACT")
 _SPARE = ("ID", "CONTACT")
@@ -204,12 +205,14 @@ def _follow(service: HandoverStub, token: str, output: str, *, after: int = 0, e
     is `expected`.
     """
     last, handover = after, None
+    reported = ""
     try:
-        with Progress() as progress:
+        with Progress(_BAR) as progress:
             for response in service.watch(token=token):
                 handover = response.handover
                 new_reports = [report for report in response.reports if report.id > last]
                 last = new_reports[-1].id if new_reports else last
+                reported = response.reports[-1].message if response.reports else reported
                 if output == "json":
                     progress.print_line(
                         as_json({"handover": as_dict(handover), "reports": list(map(as_dict, new_reports))})
@@ -217,7 +220,7 @@ def _follow(service: HandoverStub, token: str, output: str, *, after: int = 0, e
                 else:
                     for report in new_reports:
                         progress.print_line(_report_line(report))
-                progress.set(_activity(handover), handover.progress_complete, handover.progress_total)
+                progress.set(_activity(handover, reported), handover.progress_complete, handover.progress_total)
     except KeyboardInterrupt:
         print_stderr(f"\nThe handover keeps running. To follow it again:\n{_follow_line(token)}")
         raise
@@ -228,13 +231,16 @@ def _follow(service: HandoverStub, token: str, output: str, *, after: int = 0, e
         exits.fail(f"{escaped(handover.database)} {outcome}", exits.ANSWER_IS_NO)
 
 
-def _activity(handover: "pb.Handover") -> str:
-    """Returns the text for the progress bar: the handover's current step, or what it is waiting for."""
+def _activity(handover: "pb.Handover", reported: str) -> str:
+    """Returns the text for the progress bar: what the handover is waiting for, its current phase, or else its step.
+
+    `reported` is the text of its latest report, which is already on the screen.
+    """
     if handover.waits_for:
         return f"waiting for {escaped(', '.join(handover.waits_for))}"
     if _state(handover) == "QUEUED":
         return escaped(handover.message or "queued")
-    return escaped(handover.step)
+    return escaped(handover.step) if handover.message in ("", reported) else _message(handover.message)
 
 
 def _report_line(report: "pb.Report") -> str:
@@ -253,7 +259,7 @@ def _message(text: str) -> str:
 @output_option
 @service_options(HANDOVER)
 def get_command(id_or_database: str, follow: bool, output: str, access: Access) -> None:
-    """Show a handover: its state, what it is waiting for, and its reports.
+    """Show a handover: its state, what it is doing or waiting for, and its reports.
 
     Pass a handover ID, or the name of a database to see its latest handover.
 
@@ -271,7 +277,7 @@ def get_command(id_or_database: str, follow: bool, output: str, access: Access) 
     if output == "json":
         click.echo(as_json(as_dict(found.handover) | {"reports": list(map(as_dict, found.reports))}))
         return
-    click.echo("\n".join(_details(found.handover)))
+    click.echo("\n".join(_details(found.handover, found.reports)))
     if found.reports:
         click.echo("\nReports")
     for report in found.reports:
@@ -284,7 +290,8 @@ def _resolve_id(service: HandoverStub, id_or_database: str) -> str:
     return found[0].token if found else id_or_database
 
 
-def _details(handover: "pb.Handover") -> Iterator[str]:
+def _details(handover: "pb.Handover", reports: Sequence["pb.Report"] = ()) -> Iterator[str]:
+    is_reported = bool(reports) and reports[-1].message == handover.message
     state = _state(handover)
     waits = f", blocked by {', '.join(handover.waits_for)}" if handover.waits_for else ""
     step = f", step {handover.step}" if handover.step and state not in _FINAL_STATES else ""
@@ -292,6 +299,7 @@ def _details(handover: "pb.Handover") -> Iterator[str]:
         "Database": handover.database,
         "State": f"{state.lower()}{step}{waits}",
         "Progress": f"{handover.progress_complete} of {handover.progress_total}",
+        "Activity": "" if is_reported or state in _FINAL_STATES else handover.message,
         "From": handover.src_uri,
         "To": handover.tgt_uri,
         "Contact": handover.contact,

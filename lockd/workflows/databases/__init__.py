@@ -4,6 +4,7 @@ address           parses database URIs
 connections       connects to databases and queries them
 identity          tells whether different addresses lead to one database
 kill_switch       ends a statement before the lease of its job expires
+heartbeat         reports the progress of long work, and lets a job stop it
 waits, stalls     report a server that keeps a job waiting
 processlist       tells what a server's connections are doing
 preflight         checks that a copy can be made

@@ -14,6 +14,7 @@ from lockd.workflows import subprocesses
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import connected, translate_error
 from lockd.workflows.databases.datacheck_file import BadDatachecks, Datacheck, read
+from lockd.workflows.databases.heartbeat import Activity, OnProgress, Progress, ignore_progress
 from lockd.workflows.databases.interruption import interrupting
 from lockd.workflows.passwords import mask_passwords, secret_variables
 from lockd.workflows.steps import TryAgain
@@ -34,6 +35,7 @@ def problems(
     groups: Collection[str],
     check: Callable[[], None] = lambda: None,
     lease_remaining: Callable[[], float] = lambda: subprocesses.KEEPALIVE_TIMEOUT_S,
+    on_progress: OnProgress = ignore_progress,
 ) -> list[str]:
     """Runs the datachecks that apply to `groups`, and returns a description of each one that fails.
 
@@ -41,10 +43,10 @@ def problems(
     before `lease_remaining` reaches 0. Raises TryAgain, or Failed if the database cannot be read at all.
     """
     found = []
-    for datacheck in checks:
-        if not datacheck.applies_to(groups):
-            continue
+    applying = [datacheck for datacheck in checks if datacheck.applies_to(groups)]
+    for done, datacheck in enumerate(applying):
         check()
+        on_progress(Progress(Activity.DATACHECKS, done, len(applying), "checks"))
         if datacheck.command:
             problem = _check_command(address, datacheck, check, lease_remaining)
         else:

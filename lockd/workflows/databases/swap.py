@@ -23,25 +23,31 @@ from typing import Protocol
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import exists, remove_database, translating_errors
 from lockd.workflows.databases.fingerprint import Fingerprint
-from lockd.workflows.databases.heartbeat import Heartbeat
+from lockd.workflows.databases.heartbeat import Activity, Heartbeat, OnProgress, Progress, ignore_progress
 from lockd.workflows.databases.mysql import copy as mysql_copy
 from lockd.workflows.databases.mysql import exclusive, preflight, schema, swap
 from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions, Preflight, check_copy, pairing_problem
 from lockd.workflows.databases.sqlite import copy as sqlite_copy
 from lockd.workflows.databases.sqlite import swap as sqlite_swap
 
-PROGRESS_EVERY_S = 3.0
 DEFAULT_OPTIONS = CopyOptions()
 
 Check = Callable[[], None]
-Progress = Callable[[float], None]
 
 
-def fingerprint_of(database: Address, check: Check = lambda: None, threads: int = DEFAULT_THREADS) -> Fingerprint:
-    """Reads all definitions and rows of a database, and returns its fingerprint."""
+def fingerprint_of(
+    database: Address,
+    check: Check = lambda: None,
+    threads: int = DEFAULT_THREADS,
+    on_progress: OnProgress = ignore_progress,
+    activity: Activity = Activity.SOURCE_CHECKSUMS,
+) -> Fingerprint:
+    """Reads all definitions and rows of a database, and returns its fingerprint. `activity` labels the progress."""
+    heartbeat = Heartbeat(check, on_progress)
+    heartbeat.begin(Progress(activity))
     if database.engine == "sqlite":
-        return sqlite_copy.fingerprint(database, Heartbeat(check))
-    return schema.fingerprint(database, threads, Heartbeat(check))
+        return sqlite_copy.fingerprint(database, heartbeat, activity)
+    return schema.fingerprint(database, threads, heartbeat, activity)
 
 
 def copy(
@@ -52,39 +58,46 @@ def copy(
     expected: Fingerprint | None = None,
     options: CopyOptions = DEFAULT_OPTIONS,
     check: Check = lambda: None,
-    progress: Progress = lambda _share: None,
-    every: float = PROGRESS_EVERY_S,
+    on_progress: OnProgress = ignore_progress,
+    every: float = 1.0,
 ) -> None:
     """Fills scratch(target, token) with a verified copy of the source, after undoing any unfinished earlier swap.
 
     The copy must have the fingerprint `expected`, which defaults to the source's present one. SourceChanged is raised
     if the source no longer has it, and CopyDiffers if the copy is wrong for any other reason.
 
-    `progress` is called every `every` seconds with the share of the bytes that has been copied, from 0.0 to 1.0.
+    `on_progress` is called at the start of each activity, and then every `every` seconds.
     """
     if problem := pairing_problem(source, target):
         Preflight([problem]).raise_for_problems(source, target)
+    heartbeat = Heartbeat(check, on_progress, every)
+    heartbeat.begin(Progress(Activity.PREFLIGHT))
     restore_all(target, check)
-    heartbeat = Heartbeat(check, progress, every)
     if source.engine == "sqlite":
         check_copy(source, target, options).raise_for_problems(source, target)
         sqlite_copy.copy(source, target, scratch(target, token), expected or fingerprint_of(source, check), heartbeat)
     else:
         job = plan_mysql_copy(source, target, token, expected, options, heartbeat)
         job.fill()
-        heartbeat.beat(1.0)
         job.verify()
-    progress(1.0)
 
 
 def verify_external(
-    source: Address, target: Address, token: str, expected: Fingerprint, options: CopyOptions, check: Check
+    source: Address,
+    target: Address,
+    token: str,
+    expected: Fingerprint,
+    options: CopyOptions,
+    check: Check,
+    on_progress: OnProgress = ignore_progress,
 ) -> None:
     """Verifies a MySQL or MariaDB copy that another service has made in scratch(), as copy() verifies its own.
 
     The target will get the source's views, routines, triggers and events, whichever ones that service has created.
     """
-    job = plan_mysql_copy(source, target, token, expected, options, Heartbeat(check))
+    heartbeat = Heartbeat(check, on_progress)
+    heartbeat.begin(Progress(Activity.VERIFICATION))
+    job = plan_mysql_copy(source, target, token, expected, options, heartbeat)
     swap.mark_unverified(job.scratch)
     job.try_objects()
     job.verify()

@@ -66,6 +66,8 @@ class Service:
     """The likely cause when the service keeps answering a submission with status 500."""
     allows_duplicates: bool = True
     """False if two such jobs must not run at once, so that the list is needed after a lost response."""
+    describe: Callable[[Mapping[str, Any]], str] = lambda _job: ""
+    """Returns a message about the progress of an unfinished job, or an empty string if the job shows none."""
 
 
 def run_remote_job(
@@ -102,6 +104,7 @@ def run_remote_job(
                 raise TryAgain(f"{service.name} returned no status for its job {id}")
             if has_ended(job):
                 return job
+            run.status(service.describe(job) or _waiting_message(service, id))
         if time.time() - receipt["since"] > settings.service_max_s:
             raise Failed(f"{service.name} has not finished its job {id} within {settings.service_max_s / 3600:g} hours")
         run.pause(min(wait, settings.retry_wait_s))
@@ -160,8 +163,12 @@ def _submit(
     if found is None:
         run.report(f"Job {id} may repeat one whose answer was lost, since {service.name} did not list its jobs", "WARN")
     remote.receipt = receipt
-    run.report(f"Waiting for {service.name}, job {id}: {mask_passwords(service.jobs)}/{id}")
+    run.report(_waiting_message(service, id))
     return receipt
+
+
+def _waiting_message(service: Service, id: object) -> str:
+    return f"Waiting for {service.name}, job {id}: {mask_passwords(service.jobs)}/{id}"
 
 
 def _recover(

@@ -11,11 +11,12 @@ from typing import NamedTuple, Self
 from lockd.workflows import databases
 from lockd.workflows.databases import Address, metadata
 from lockd.workflows.databases.fingerprint import Fingerprint, digest
+from lockd.workflows.databases.heartbeat import Activity
 from lockd.workflows.databases.identity import identity_of
 from lockd.workflows.handover.memory import Copy, HandoverMemory
 from lockd.workflows.handover.names import BadName, DatabaseName
 from lockd.workflows.handover.settings import Settings
-from lockd.workflows.handover.source_state import fingerprint_in, is_from_earlier_version
+from lockd.workflows.handover.source_state import fingerprint_in, is_from_earlier_version, take_fingerprint
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.steps import Failed, Mark, Run
 
@@ -83,7 +84,7 @@ def check_not_overtaken(settings: Settings, run: Run, target: Address) -> None:
         theirs = Copied.read(mark)
         if theirs.address in assemblies:
             raise Failed(f"the newer handover {id} has since handed over {assemblies[theirs.address]}. {ADVICE}")
-        if theirs.address == own.address or _is_alias(run, target, theirs):
+        if theirs.address == own.address or _is_alias(settings, run, target, theirs):
             if theirs.source == own.source:
                 return
             raise Failed(f"the newer handover {id} has since replaced {target} from another source. {ADVICE}")
@@ -106,14 +107,16 @@ def _other_assemblies(settings: Settings, run: Run, plan: Plan) -> dict[str, str
     return {_hash(plan.target.with_name(name).resource): name for name in names}
 
 
-def _is_alias(run: Run, target: Address, theirs: Copied) -> bool:
+def _is_alias(settings: Settings, run: Run, target: Address, theirs: Copied) -> bool:
     """Returns whether a copy to another address has given the target other rows than this handover would.
 
     Cloned servers share an identity, so only the rows can prove that.
     """
     if theirs.rows == _checked_rows(run) or theirs.identity != _hash(identity_of(target)):
         return False
-    return databases.exists(target) and theirs.rows == _rows(databases.fingerprint_of(target, run.check))
+    if not databases.exists(target):
+        return False
+    return theirs.rows == _rows(take_fingerprint(settings, run, target, Activity.TARGET_CHECKSUMS))
 
 
 def _checked_rows(run: Run) -> str:

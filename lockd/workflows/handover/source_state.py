@@ -4,11 +4,12 @@ The source's shared lock only keeps out programs that ask lockd, and it lapses d
 either: servers cache them, round them to seconds and forget them on restart. So the content itself is compared.
 """
 
-from collections.abc import Callable
-
 from lockd.workflows.databases import Address, fingerprint_of
 from lockd.workflows.databases.fingerprint import Content, Fingerprint
-from lockd.workflows.databases.preflight import DEFAULT_THREADS
+from lockd.workflows.databases.heartbeat import Activity
+from lockd.workflows.handover.progress import ProgressMessage
+from lockd.workflows.handover.settings import Settings
+from lockd.workflows.steps import Run
 
 State = list[str | None]
 """A fingerprint in a form that can be stored with a job. It never equals a state that lockd 0.4 stored."""
@@ -16,12 +17,16 @@ State = list[str | None]
 _FORMAT = "fingerprint 1"
 
 
-def state_of(source: Address, check: Callable[[], None] = lambda: None, threads: int = DEFAULT_THREADS) -> State:
-    """Reads the whole source and returns its state. `check` is called every second, and may raise to stop the scan.
+def take_fingerprint(settings: Settings, run: Run, database: Address, activity: Activity) -> Fingerprint:
+    """Reads a whole database, at most `copy_threads` tables at a time, and shows the progress in the job's message.
 
-    Raises TryAgain or Failed.
+    Raises TryAgain, Failed or Stopped.
     """
-    found = fingerprint_of(source, check, threads)
+    return fingerprint_of(database, run.check, settings.copy_options.threads, ProgressMessage(run), activity)
+
+
+def state_of(found: Fingerprint) -> State:
+    """Encodes a fingerprint so that it can be stored with a job."""
     tables = (f"{content.rows} {content.checksum} {name}" for name, content in sorted(found.tables.items()))
     return [_FORMAT, found.definitions, *tables]
 

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from lockd.workflows.databases import Address, BadAddress
+from lockd.workflows.databases.heartbeat import Activity
 from lockd.workflows.databases.interruption import interrupting
 from lockd.workflows.databases.preflight import check_copy
 from lockd.workflows.databases.stalls import reporting_stalls
@@ -35,6 +36,7 @@ def _check(settings: Settings, run: Run) -> str:
     run.lock(shared=[plan.source.resource])
     check_access(settings, plan)
     lock_databases(run, shared=[plan.source])
+    run.status(Activity.PREFLIGHT.value)
     for target in plan.targets:
         with suppress(TryAgain):  # a target that is down now is checked again before its copy
             found = check_copy(

@@ -196,7 +196,9 @@ async def _get(request: CompatRequest) -> Response:
             if report.level == level:
                 return JSONResponse([_handover_json(found.handover, str(report.id), report.message, report.time_ms)])
     handover = found.handover
-    return JSONResponse([_handover_json(handover, handover.token, handover.message, handover.created_ms)])
+    # Until its first report, the message of a running handover is only its progress.
+    message = "" if handover.state == pb.RUNNING and not reports else handover.message
+    return JSONResponse([_handover_json(handover, handover.token, message, handover.created_ms)])
 
 
 async def _stop(request: CompatRequest) -> Response:

@@ -20,6 +20,7 @@ from lockd.workflows.databases import (
     restore_all,
     scratch,
 )
+from lockd.workflows.databases.heartbeat import Activity, Progress
 from lockd.workflows.steps import Failed, TryAgain
 from tests.workflows.databases.making import make_empty
 
@@ -168,14 +169,15 @@ def test_copy_refuses_an_invalid_source_or_target(source: Address, target: Addre
 
 @pytest.mark.slow
 def test_database_copy_reports_monotonic_progress_up_to_completion(source: Address, target: Address) -> None:
-    shares: list[float] = []
+    reported: list[Progress] = []
     checks: list[None] = []
     with connected(source, write=True) as connection:
         connection.execute(text("CREATE TABLE rows_ (id INTEGER PRIMARY KEY, what TEXT)"))
         rows = [{"id": n, "what": "x" * 1000} for n in range(10_000)]
         connection.execute(text("INSERT INTO rows_ VALUES (:id, :what)"), rows)
-    copy(source, target, TOKEN, check=lambda: checks.append(None), progress=shares.append, every=0)
+    copy(source, target, TOKEN, check=lambda: checks.append(None), on_progress=reported.append, every=0)
     assert checks
+    shares = [each.done / each.total for each in reported if each.activity is Activity.ROWS and each.total]
     assert shares == sorted(shares)
     assert shares[-1] == 1.0
     assert all(0 <= share <= 1 for share in shares)

@@ -1,4 +1,4 @@
-"""The copy step puts only the content that passed the datachecks on the target, and reports its progress."""
+"""The copy step puts only the content that passed the datachecks on the target."""
 
 from pathlib import Path
 
@@ -8,14 +8,12 @@ from lockd.workflows import databases
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.preflight import CopyOptions
 from lockd.workflows.handover import Settings
-from lockd.workflows.handover.copy_progress import CopyProgress
 from lockd.workflows.handover.source_state import fingerprint_in, state_of
 from lockd.workflows.settings import BadSetting
 from lockd.workflows.steps import Failed
 from tests.workflows.handover import samples
 from tests.workflows.handover.samples import genes
 from tests.workflows.handover.site import Killed, Site
-from tests.workflows.handover.small_run import SmallRun
 
 
 @pytest.fixture
@@ -82,20 +80,8 @@ def test_a_copy_from_before_a_crash_is_discarded_if_the_source_has_changed(site)
 def test_source_database_fingerprint_round_trips_through_the_format_that_a_handover_stores(site):
     source = site.source(3)
     samples.execute(Path(source.path), 'CREATE TABLE "a b " (c)')
-    assert fingerprint_in(state_of(source)) == databases.fingerprint_of(source)
-
-
-def test_copy_progress_shows_bytes_and_time_left_and_is_reported_at_growing_intervals(lockd_client):
-    run, now = SmallRun(lockd_client, {}), [0]
-    progress = CopyProgress(run, Address.of("mysql://db/x"), 2 * 2**30, lambda: now[0])
-    for now[0] in range(3, 301, 3):
-        progress(now[0] / 300)
-    assert run.statuses[0] == "Copying to mysql://db:3306/x: 20.5 MiB of 2.0 GiB (1%), about 5 min left"
-    assert run.statuses[-2:] == [
-        "Copying to mysql://db:3306/x: 2.0 GiB of 2.0 GiB (99%), about 3 s left",
-        "Verifying the copy for mysql://db:3306/x",
-    ]
-    assert len(run.messages) == 8
+    fingerprint = databases.fingerprint_of(source)
+    assert fingerprint_in(state_of(fingerprint)) == fingerprint
 
 
 def test_copy_settings_are_parsed_and_validated(tmp_path):

@@ -315,3 +315,18 @@ def test_metadata_service_gets_only_text_that_it_can_read_back(services):
     (sent,) = services.metadata.posted
     assert sent["comment"] == "Montreal ? C:?new #12 ?name# ?expr(1)expr# (handover job-1)"
     assert sent["email"] == "zo?@example.org"
+
+
+def test_message_shows_the_progress_of_ensembls_services(services):
+    progress = {"completed": 4, "total": "7", "inprogress": 3}
+    services.datachecks.states.insert(0, {"status": "incomplete", "progress": progress})
+    services.copies.states.insert(0, {"overall_status": "Running", "detailed_status": {"progress": "50.0%"}})
+    run = services.run()
+    services.work(run)
+    expected = [
+        "Running datachecks: 4 of 7 jobs",
+        f"Waiting for the datacheck service, job 1: {services.datachecks.url}/jobs/1",
+        "Waiting for the copy service: 50.0% complete",
+        "Verifying the copy: 0 of 2 tables",
+    ]
+    assert list(dict.fromkeys(status for status in run.statuses if status in expected)) == expected

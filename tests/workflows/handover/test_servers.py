@@ -4,9 +4,8 @@ import pytest
 from sqlalchemy import text
 
 from lockd.workflows import databases
-from lockd.workflows.databases import Address, connected
+from lockd.workflows.databases import Address, connected, fingerprint_of
 from lockd.workflows.handover import Rejected, Settings, check
-from lockd.workflows.handover.source_state import state_of
 from tests.support.eventually import eventually
 from tests.workflows.handover import samples
 
@@ -58,17 +57,17 @@ def test_handover_of_a_missing_or_inaccessible_source_database_is_rejected(sourc
 
 
 def test_source_database_change_is_detected_after_an_update_or_a_dropped_table(source):
-    before = state_of(source)
-    assert before == state_of(source)
+    before = fingerprint_of(source)
+    assert before == fingerprint_of(source)
 
     def write() -> bool:
         """Changes the source, and returns whether its state differs from the earlier one."""
         with connected(source, write=True) as connection:
             connection.execute(text("UPDATE gene SET stable_id = CONCAT(stable_id, 'x')"))
-        return state_of(source) != before
+        return fingerprint_of(source) != before
 
     eventually(write)
-    before = state_of(source)
+    before = fingerprint_of(source)
     with connected(source, write=True) as connection:
         connection.execute(text("DROP TABLE gene"))
-    assert state_of(source) != before
+    assert fingerprint_of(source) != before

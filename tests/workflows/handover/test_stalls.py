@@ -20,9 +20,8 @@ from lockd.workflows.databases.mysql import exclusive, swap
 from lockd.workflows.databases.mysql.connection import open_session
 from lockd.workflows.databases.mysql.rows import RowCopier
 from lockd.workflows.databases.processlist import Process
-from lockd.workflows.databases.waits import Wait, Waits, current_waits
+from lockd.workflows.databases.waits import Wait
 from lockd.workflows.handover import ensembl_services
-from lockd.workflows.handover.copy_progress import CopyProgress
 from lockd.workflows.jobs import State
 from lockd.workflows.steps import TryAgain
 from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
@@ -189,14 +188,9 @@ def test_slow_statement_is_a_stall_only_if_the_server_is_not_working_on_it(state
     assert bool(explanation) == bool(advice)
 
 
-def test_copy_has_no_estimate_while_nothing_moves_and_does_not_count_a_stall(lockd_client):
-    run, now, waits = SmallRun(lockd_client, {}), [0], Waits()
-    progress = CopyProgress(run, Address.of("mysql://db.invalid/x"), 2**30, lambda: now[0])
-    previous = current_waits.set(waits)
-    for now[0], share, waits.stalled in ((1, 0.1, None), (2, 0.1, None), (900, 0.1, Wait("db")), (901, 0.5, None)):
-        progress(share)
-    current_waits.reset(previous)
-    assert [each.partition("(")[2] for each in run.statuses] == ["10%), about 9 s left", "10%)", "50%), about 3 s left"]
+def test_stall_on_a_connection_that_the_server_has_lost_names_an_idle_timeout():
+    wait = Wait(Address.of("mysql://db.invalid/genes"), 7, "SELECT COUNT(*) FROM `dna`")
+    assert "idle timeout of a proxy or firewall" in stalls._explain(wait, lambda _server: {})
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,8 @@ from sqlalchemy import insert, update
 
 from lockd.serving.metrics.calls import CallMetrics
 from lockd.workflows import handover
-from lockd.workflows.jobs import Database, Jobs, Level, tables
+from lockd.workflows.jobs import Database, Jobs, Level, State, tables
+from lockd.workflows.jobs.store import update_job
 from lockd.workflows.serving.callers import Callers, NoAuth
 from lockd.workflows.serving.health import ServiceHealth
 from lockd.workflows.serving.job_api import JobApi
@@ -45,6 +46,12 @@ class Service(NamedTuple):
             connection.execute(insert(tables.reports).values(row))
             change = {"message": message, "revision": job.revision + 1, "changed_ms": now}
             connection.execute(update(tables.jobs).where(tables.jobs.c.number == job.number).values(change))
+
+    def run(self, token: str, step: str, message: str) -> None:
+        """Shows a handover as running, with a message that is not a report, as its worker would."""
+        with self.jobs.database.writing() as connection:
+            number = self.jobs.get("handover", token).number
+            update_job(connection, number, state=State.RUNNING, step=step, message=message)
 
 
 @asynccontextmanager

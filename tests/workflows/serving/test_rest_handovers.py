@@ -163,3 +163,11 @@ async def test_handover_list_that_is_cut_links_to_the_rest(tmp_path: Path, monke
         cut = await service.http.get("/handovers")
         rest = await service.http.get(cut.url.join(cut.links["next"]["url"]))
         assert [each["token"] for each in rest.json()["handovers"]] == [older]
+
+
+async def test_report_of_a_running_handover_does_not_change_with_its_progress(tmp_path: Path) -> None:
+    async with serving(tmp_path) as service:
+        token = await submitted(service, tmp_path)
+        service.run(token, "datachecks", "Checksumming the source: 1 of 2 tables")
+        (detail,) = (await service.http.get(f"/handovers/{token}")).json()
+    assert detail["message"] == f"Handling {detail['src_uri']}"

@@ -9,7 +9,7 @@ from contextvars import copy_context
 from typing import Any, Generic, TypeVar
 
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.heartbeat import Heartbeat
+from lockd.workflows.databases.heartbeat import Activity, Heartbeat, Progress
 from lockd.workflows.databases.mysql.connection import Execute, copy_session, kill_safely, open_session
 from lockd.workflows.steps import Failed, TryAgain
 
@@ -27,15 +27,17 @@ def in_parallel(
     threads: int,
     heartbeat: Heartbeat,
     *,
-    share: Callable[[], float] = lambda: 0.0,
+    progress: Callable[[int], Progress | None] = lambda _done: None,
     interrupt: Callable[[], None] = lambda: None,
 ) -> list[Result]:
     """Calls `work` with a connection to the database for each item, and returns the results in order.
 
-    The calling thread keeps the heartbeat going, and reports `share()` as the progress. If the heartbeat or any call
-    raises, the running statements are killed if that is safe, `interrupt` is called to end whatever else the threads
-    wait for, and the exception is raised again.
+    The calling thread keeps the heartbeat going with the result of `progress`, which receives the number of finished
+    items. If the heartbeat or any call raises, the running statements are killed if that is safe, `interrupt` is called
+    to end whatever else the threads wait for, and the exception is raised again.
     """
+    if items and (start := progress(0)):
+        heartbeat.begin(start)
     pool = _Pool(database, work, items)
     try:
         pool.connect(min(threads, len(items)))
@@ -47,12 +49,17 @@ def in_parallel(
             done, running = wait(pool.futures, POLL_S, FIRST_EXCEPTION)
             for future in done:
                 future.result()
-            heartbeat.beat(share())
+            heartbeat.beat(progress(len(pool.results)))
             if not running:
                 return [pool.results[index] for index in range(len(items))]
     except BaseException:
         pool.cancel(interrupt)
         raise
+
+
+def counting(activity: Activity, items: Sequence[object], unit: str = "tables") -> Callable[[int], Progress | None]:
+    """Returns a `progress` function for in_parallel() that counts the finished items."""
+    return lambda done: Progress(activity, done, len(items), unit) if items else None
 
 
 class _Pool(Generic[Item, Result]):

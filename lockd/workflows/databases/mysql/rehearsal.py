@@ -16,7 +16,7 @@ from pymysql.constants.CLIENT import MULTI_STATEMENTS
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import quoted, raw_connection
-from lockd.workflows.databases.heartbeat import Heartbeat
+from lockd.workflows.databases.heartbeat import Activity, Heartbeat, Progress
 from lockd.workflows.databases.mysql import swap
 from lockd.workflows.databases.mysql.connection import (
     COPY_SETTINGS,
@@ -69,6 +69,7 @@ def try_tables(scratch: Address, schema: Schema, threads: int, heartbeat: Heartb
     with copy_session(scratch) as execute:
         version = version_of(execute)
     refusals: dict[str, list[str]] = {name: [] for name in schema.tables}
+    tried: list[Table] = []
 
     def create(execute: Execute, group: Sequence[Table]) -> None:
         if not version.is_mariadb and version.series < (8, 0):
@@ -79,8 +80,12 @@ def try_tables(scratch: Address, schema: Schema, threads: int, heartbeat: Heartb
                 if table.is_versioned:  # Its history cannot be copied without this variable.
                     execute("SET SESSION system_versioning_insert_history = 1")
                 execute(creating_statement(execute, table, schema.version, version))
+            tried.append(table)
 
-    in_parallel(scratch, create, _independent_groups(schema), threads, heartbeat)
+    def progress(_groups: int) -> Progress:
+        return Progress(Activity.TABLES, len(tried), len(schema.tables))
+
+    in_parallel(scratch, create, _independent_groups(schema), threads, heartbeat, progress=progress)
     problems = [problem for found in refusals.values() for problem in found]
     created = {name: table for name, table in schema.tables.items() if not refusals[name]}
     changes = compare_tables(scratch, replace(schema, tables=created))

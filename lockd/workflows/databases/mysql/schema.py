@@ -5,7 +5,7 @@ from dataclasses import astuple, dataclass
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.fingerprint import Content, Fingerprint, digest
-from lockd.workflows.databases.heartbeat import Heartbeat
+from lockd.workflows.databases.heartbeat import Activity, Heartbeat
 from lockd.workflows.databases.mysql.connection import (
     Execute,
     Version,
@@ -15,7 +15,7 @@ from lockd.workflows.databases.mysql.connection import (
     version_of,
 )
 from lockd.workflows.databases.mysql.objects import StoredObject, read_objects
-from lockd.workflows.databases.mysql.parallel import in_parallel
+from lockd.workflows.databases.mysql.parallel import counting, in_parallel
 from lockd.workflows.databases.mysql.rows import content_of
 from lockd.workflows.databases.mysql.tables import Table, read_tables
 
@@ -46,19 +46,22 @@ def default_collation(execute: Execute) -> str:
     return first_column(execute, "SELECT @@collation_database")[0]
 
 
-def fingerprint(database: Address, threads: int, heartbeat: Heartbeat) -> Fingerprint:
+def fingerprint(database: Address, threads: int, heartbeat: Heartbeat, activity: Activity) -> Fingerprint:
     schema = read_schema(database)
-    return Fingerprint(schema.digest, contents(database, schema.tables.values(), threads, heartbeat))
+    return Fingerprint(schema.digest, contents(database, schema.tables.values(), threads, heartbeat, activity))
 
 
-def contents(database: Address, tables: Iterable[Table], threads: int, heartbeat: Heartbeat) -> dict[str, Content]:
+def contents(
+    database: Address, tables: Iterable[Table], threads: int, heartbeat: Heartbeat, activity: Activity
+) -> dict[str, Content]:
     """Returns the row count and checksum of each of these tables that has rows of its own."""
 
     def read(execute: Execute, table: Table) -> tuple[str, Content]:
         with labelling_errors(database, f"table {table.name}"):
             return table.name, content_of(execute, table)
 
-    return dict(in_parallel(database, read, largest_first(tables), threads, heartbeat))
+    ordered = largest_first(tables)
+    return dict(in_parallel(database, read, ordered, threads, heartbeat, progress=counting(activity, ordered)))
 
 
 def largest_first(tables: Iterable[Table]) -> list[Table]:

@@ -10,14 +10,15 @@ from typing import Any
 from lockd.workflows import databases
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.fingerprint import SourceChanged, digest
+from lockd.workflows.databases.heartbeat import Activity
 from lockd.workflows.databases.preflight import check_copy, check_losses
 from lockd.workflows.handover import order
 from lockd.workflows.handover.checks import check_replacement
-from lockd.workflows.handover.copy_progress import CopyProgress
 from lockd.workflows.handover.copy_slots import copy_slots
-from lockd.workflows.handover.ensembl_services import Service, clean_message, run_remote_job
+from lockd.workflows.handover.ensembl_services import Service, clean_message, part_of, run_remote_job
 from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.memory import Copy, HandoverMemory
+from lockd.workflows.handover.progress import CopyProgress, ProgressMessage
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.source_state import fingerprint_in, is_from_earlier_version
 from lockd.workflows.handover.spec import Plan
@@ -35,7 +36,7 @@ def copy_to_target(settings: Settings, run: Run) -> str:
     plan = Plan.of(settings, run.spec)
     lock_databases(run, exclusive=[plan.target], shared=[plan.source])
     memory = HandoverMemory(run)
-    is_checked = is_as_checked(run, plan)
+    is_checked = is_as_checked(settings, run, plan)
     for attempt in range(1, TRIES + 1):
         if not is_checked:
             is_old = is_from_earlier_version(memory.checked)
@@ -61,7 +62,7 @@ def dispatch(settings: Settings, run: Run) -> str:
     assert plan.dispatch
     copy = HandoverMemory(run).dispatch
     lock_databases(run, exclusive=[plan.dispatch], shared=[plan.source])
-    if not is_as_checked(run, plan):
+    if not is_as_checked(settings, run, plan):
         raise _changed_before_dispatch(plan)
     try:
         _copy_and_swap(settings, run, copy, plan.source, plan.dispatch)
@@ -88,6 +89,7 @@ def _copy_and_swap(settings: Settings, run: Run, copy: Copy, source: Address, ta
         _discard(settings, run, copy, source, target)
     if not databases.is_swapped_in(target, token):
         order.check_not_overtaken(settings, run, target)  # This saves a copy that may take hours.
+        run.status(Activity.PREFLIGHT.value)
         check_replacement(source, target)
         may_drop = Plan.of(settings, run.spec).drop_unreadable
         # lockd's own copy needs no rehearsal, because it creates the whole schema before it copies a row.
@@ -102,15 +104,16 @@ def _copy_and_swap(settings: Settings, run: Run, copy: Copy, source: Address, ta
             copy.begin(digest(state))
             if settings.copies:
                 _copy_with_service(settings, run, copy, source, target)
-                databases.verify_external(source, target, token, expected, options, run.check)
+                databases.verify_external(source, target, token, expected, options, run.check, ProgressMessage(run))
             else:
                 progress = CopyProgress(run, target, found.size)
                 databases.copy(
-                    source, target, token, expected=expected, options=options, check=run.check, progress=progress
+                    source, target, token, expected=expected, options=options, check=run.check, on_progress=progress
                 )
         if not may_drop:  # The target may have gained objects during the copy.
             check_losses(source, target)
     order.check_not_overtaken(settings, run, target)
+    run.status(Activity.SWAP.value)
     databases.replace(target, token, run.check)
 
 
@@ -142,6 +145,7 @@ def roll_back(
     if was_swapped_in:
         withdraw()
         run.set_mark(copy.name, None)
+    run.status(Activity.ROLLBACK.value)
     databases.restore(target, run.job_id, run.check)
     if was_swapped_in:
         run.report(f"{target} was restored to its former content", "WARN")
@@ -196,8 +200,13 @@ def _run_copy_job(
     def matches(job: Mapping[str, Any]) -> bool:
         return all(job.get(name) == request[name] for name in ("src_host", "src_incl_db", "tgt_host", "tgt_db_name"))
 
-    service = Service("the copy service", settings.copies, allows_duplicates=False)
+    service = Service("the copy service", settings.copies, allows_duplicates=False, describe=_describe)
     return run_remote_job(run, copy.job, service, request, matches, _has_ended, settings, may_submit=may_submit)
+
+
+def _describe(job: Mapping[str, Any]) -> str:
+    share = part_of(job, "detailed_status").get("progress")
+    return f"Waiting for the copy service: {clean_message(str(share))} complete" if share else ""
 
 
 def _has_ended(job: Mapping[str, Any]) -> bool:

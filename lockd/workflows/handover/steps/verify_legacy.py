@@ -4,13 +4,13 @@ Those versions did not verify a copy. The target's former content is gone by the
 the target since, so the copy is compared with the source where it is instead of being made again.
 """
 
-from lockd.workflows import databases
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.fingerprint import digest, listed
+from lockd.workflows.databases.heartbeat import Activity
 from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.settings import Settings
-from lockd.workflows.handover.source_state import fingerprint_in
+from lockd.workflows.handover.source_state import fingerprint_in, take_fingerprint
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps.datachecks import check_content
 from lockd.workflows.memory import Phase
@@ -53,6 +53,6 @@ def _compare_rows(settings: Settings, run: Run, target: Address) -> None:
     checked = HandoverMemory(run).checked
     assert checked is not None
     expected = fingerprint_in(checked).tables
-    found = databases.fingerprint_of(target, run.check, settings.copy_options.threads).tables
+    found = take_fingerprint(settings, run, target, Activity.VERIFICATION).tables
     if different := [name for name in sorted({*expected, *found}) if expected.get(name) != found.get(name)]:
         raise Failed(f"these tables differ from the source as it is now: {listed(different)}")
