@@ -28,7 +28,7 @@ NAMES: Final[Mapping[str, str]] = {
     "allowed_targets": "allowed target servers and directories, besides those for staging and dispatch (default: any)",
     "dc_uri": "datacheck service, http://HOST:PORT/, or a file with datachecks (default: no datachecks are run)",
     "copy_uri": "database copy service, http://HOST/api/dbcopy/requestjob (default: lockd copies)",
-    "copy_threads": "how many tables of a MySQL or MariaDB database are copied and verified at once (default: 4)",
+    "copy_threads": "how many tables of a MySQL or MariaDB database are checksummed or copied at once (default: 4)",
     "copies_per_server": "how many copies may read from or write to one server or folder at once (default: no limit)",
     "copy_definer": (
         "account on the target server, USER@HOST, that copied views, routines, triggers and events run as "

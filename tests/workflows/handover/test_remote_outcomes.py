@@ -109,7 +109,7 @@ def test_job_is_submitted_again_if_another_handover_has_undone_the_swap(service,
 def test_cancellation_waits_for_a_running_job_and_keeps_the_target_only_if_it_was_loaded(
     service, begin, kind, end, left
 ):
-    begin(kind, RUNNING, RUNNING, end)
+    begin(kind, RUNNING, RUNNING, RUNNING, end)
     assert work(service, partial(service.jobs.cancel, "handover", "job")).ended is None
     assert work(service).state is State.CANCELLED
     assert genes(service.target) == left
