@@ -53,6 +53,7 @@ _EXPLANATIONS = {  # These explain the error codes whose own messages are unclea
 _DISCONNECTED = (0, 1040, 1053, 1080, 1152, 1158, 1159, 1160, 1161, 1203, 1226, 1317, 1927, 4031)
 _OUT_OF_MEMORY = 1041
 _NOT_READY = (1047, 3032)  # A Galera member is joining or has no quorum, or MySQL is in offline mode.
+_QUORUM_LOST = "Not connected to Primary Component"  # A write that was already running gets error 1180 with this text.
 _FULL = (1021, 1114, 3675)
 # Many other errors can quote the operating system's ENOSPC or EDQUOT.
 _NO_SPACE = re.compile(r"(?i)\b(?:errno|errcode|error):? (?:28|122)\b|no space left on device|disk is full")
@@ -305,6 +306,8 @@ def translate_error(address: Address, error: BaseException) -> Failed | TryAgain
     code = error.args[0] if isinstance(error.args[0], int) else 0
     if code in _FULL or _NO_SPACE.search(message):
         return TryAgain(f'{address}: the server says "{message}". {_MAKE_ROOM}')
+    if _QUORUM_LOST in message:
+        return TryAgain(f"{address}: the server has lost its quorum ({message})")
     if code in _EXPLANATIONS:
         message = f"{_EXPLANATIONS[code]} ({message})"
     return (TryAgain if is_transient_code(code) else Failed)(f"{address}: {message}")

@@ -101,3 +101,18 @@ def test_connection_that_is_closed_during_a_long_statement_is_blamed_on_a_possib
 def test_write_to_a_closed_connection_is_blamed_on_a_possible_idle_timeout():
     gone = pymysql.err.OperationalError(2006, "MySQL server has gone away")
     assert "idle timeout" in str(translate_error(Address.of("mysql://db.invalid/x"), gone))
+
+
+@pytest.mark.parametrize(
+    ("message", "kind"),
+    [
+        (
+            "Error while appending streaming replication fragment(provider status: Not connected to Primary Component)",
+            TryAgain,
+        ),
+        ("wsrep_max_ws_rows exceeded", Failed),
+    ],
+)
+def test_failed_commit_is_retried_only_if_the_quorum_was_lost(message, kind):
+    error = pymysql.err.OperationalError(1180, message)
+    assert isinstance(translate_error(Address.of("mysql://db.invalid/x"), error), kind)
