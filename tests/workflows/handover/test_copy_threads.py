@@ -6,6 +6,7 @@ import pytest
 
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.mysql import schema
+from lockd.workflows.databases.mysql.parallel import in_parallel
 from lockd.workflows.jobs import State
 from tests.support import databases
 from tests.support.ports import free_port
@@ -20,7 +21,6 @@ pytestmark = pytest.mark.parametrize("service", [{"copy_threads": "1"}], indirec
 def threads(monkeypatch):
     """Returns a list that receives the number of threads that each checksum may use."""
     used = []
-    in_parallel = schema.in_parallel
 
     def record(database, read, tables, count, *arguments, **options):
         if tables:

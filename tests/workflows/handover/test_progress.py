@@ -115,7 +115,7 @@ def test_rollback_replaces_the_message_of_the_last_phase(site):
 
 
 def test_sqlite_checksum_counts_its_tables(tmp_path):
-    reported = []
+    reported: list[Progress] = []
     heartbeat = Heartbeat(on_progress=reported.append, every=0)
     sqlite_copy.fingerprint(samples.sqlite(tmp_path / "a.db"), heartbeat, Activity.VERIFICATION)
     assert reported == [Progress(Activity.VERIFICATION, done, 2) for done in range(3)]
