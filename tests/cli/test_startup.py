@@ -72,7 +72,7 @@ def test_run_imports_only_what_it_needs(node: FakeNode) -> None:
 def test_cli_help_does_not_import_grpc_or_server_dependencies(node: FakeNode) -> None:
     modules = imported_by(node, "--help")
     assert modules >= {f"lockd.cli.{module}" for module in COMMANDS.values()}
-    assert modules.isdisjoint({"grpc", "google", "plyvel", "pysyncobj", "structlog", "yaml"})
+    assert modules.isdisjoint({"grpc", "h2", "google", "plyvel", "pysyncobj", "structlog", "yaml"})
 
 
 def test_cli_command_names_match_their_keys_in_the_command_registry() -> None:

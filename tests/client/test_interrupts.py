@@ -248,34 +248,16 @@ def test_interrupt_at_any_line_of_a_wait_leaves_a_shared_lock_object_usable(hand
     assert line > 20
 
 
-@pytest.fixture
-def without_gc() -> Iterator[None]:
-    """Turns the garbage collector off. With it, tracing gRPC and raising signals there can crash Python 3.11.2."""
-    gc.disable()
-    yield
-    gc.enable()
-
-
 @pytest.mark.slow
-@pytest.mark.usefixtures("without_gc")
-@pytest.mark.filterwarnings("ignore:.*_Rendezvous.__del__:pytest.PytestUnraisableExceptionWarning")
-def test_client_closes_after_its_watch_was_interrupted_at_any_line_of_grpc(handled: list[int]) -> None:
-    """Closing a channel hangs if gRPC was interrupted between starting a call and starting the thread that polls it.
-
-    The call's finalizer runs in whichever thread drops it last. Python discards an interrupt there, with a warning.
-    """
-    with FakeNode() as node:
+def test_client_works_after_its_watch_was_interrupted_at_any_line(handled: list[int]) -> None:
+    with FakeNode() as node, LockdClient(port=node.port) as client:
         node.state.events.append(lockd_pb2.Event(revision=1, kind=lockd_pb2.EVENT_GRANTED))
         for line in itertools.count(1):
             handled.clear()
-            client = LockdClient(port=node.port)
             events = cast("Generator[object]", client.watch(from_revision=1))
-            with contextlib.suppress(Interrupted), Tracing(grpc.__path__[0], line), contextlib.closing(events):
+            with contextlib.closing(events), contextlib.suppress(Interrupted), Tracing(PACKAGE, line):
                 next(events)
-            closing = threading.Thread(target=client.close, daemon=True)
-            closing.start()
-            closing.join(TIMEOUT_S)
-            assert not closing.is_alive(), line
+            assert not client.is_locked("a"), line
             if not handled:
                 break
     assert line > LINES_MIN

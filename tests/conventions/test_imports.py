@@ -30,6 +30,7 @@ THIRD_PARTIES = {
     "cryptography",
     "google",
     "grpc",
+    "h2",
     "plyvel",
     "plyvel_next",
     "pysyncobj",
@@ -53,7 +54,7 @@ def test_core_modules_import_no_third_party_packages(module):
 
 def test_lockd_imports_the_client_lazily():
     assert "lockd_client" not in loaded_by("import lockd")
-    assert {"lockd_client", "grpc"} <= loaded_by("from lockd import LockdClient")
+    assert {"lockd_client", "h2"} <= loaded_by("from lockd import LockdClient")
 
 
 def test_unknown_lockd_attribute_raises_attribute_error():
@@ -62,7 +63,7 @@ def test_unknown_lockd_attribute_raises_attribute_error():
 
 
 def test_client_imports_no_server_modules_or_dependencies():
-    assert loaded_by("import lockd_client") & (THIRD_PARTIES - {"google", "grpc"} | {"lockd"}) == set()
+    assert loaded_by("import lockd_client") & (THIRD_PARTIES - {"google", "h2"} | {"lockd"}) == set()
 
 
 def test_importing_the_cli_loads_no_third_party_package_but_click():

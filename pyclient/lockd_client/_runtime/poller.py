@@ -75,8 +75,11 @@ class Job:
 class _Wakeup:
     """A pair of sockets, with which any thread can end the background thread's wait."""
 
+    _pair: tuple[socket.socket, ...] = ()
+
     def __init__(self) -> None:
-        self.reader, self.writer = greenlets.sockets().socketpair()
+        self._pair = greenlets.sockets().socketpair()
+        self.reader, self.writer = self._pair
         self.reader.setblocking(False)
         self.writer.setblocking(False)
 
@@ -89,9 +92,9 @@ class _Wakeup:
             self.reader.recv(4096)
 
     def __del__(self) -> None:
-        with suppress(AttributeError, OSError):  # The constructor has failed, or the program has closed them.
-            self.reader.close()
-            self.writer.close()
+        """Avoids a ResourceWarning at the end of the process, when this module's globals may be gone."""
+        for sock in self._pair:
+            sock.detach()
 
 
 class Poller:

@@ -115,10 +115,7 @@ if IS_FULL_SIZE:
     SERVERS["uwsgi from PyPI"] = pypi_uwsgi, []
     SERVERS["mod_wsgi embedded"] = apache, MAIN_INTERPRETER
     SERVERS["mod_wsgi daemon"] = apache, MAIN_INTERPRETER + DAEMON
-
-    def test_subinterpreter_of_mod_wsgi_works_or_names_a_setting_that_helps(folder):
-        (answer,) = answers_of(apache, folder)
-        assert "WSGIApplicationGroup" in answer if sys.version_info < (3, 12) else answer == "ok"
+    SERVERS["mod_wsgi sub-interpreter"] = apache, []
 
 
 @pytest.mark.needs("uWSGI")
@@ -132,12 +129,9 @@ def test_web_server_workers_never_hold_the_same_lock_at_once(folder, observer, n
 
 
 @pytest.mark.needs("uWSGI")
-def test_fork_error_in_a_uwsgi_worker_suggests_lazy_apps_if_the_parent_was_connected(folder, observer, monkeypatch):
+def test_uwsgi_workers_can_use_a_client_that_their_parent_has_connected(folder, observer, monkeypatch):
     monkeypatch.setenv("CONTENDERS_CONNECT", "1")
-    (answer,) = answers_of(debian_uwsgi, folder, "--enable-threads")
-    assert answer.startswith("ForkError")
-    assert "lazy-apps" in answer
-    assert answers_of(debian_uwsgi, folder, "--enable-threads", "--lazy-apps") == {"ok"}
+    assert answers_of(debian_uwsgi, folder, "--enable-threads") == {"ok"}
     check_jobs(folder, observer)
 
 

@@ -355,7 +355,7 @@ def test_release_of_a_detached_lock_spares_its_ticket_and_frees_the_object(drive
 
 def start_monitor(driver, lock):
     return lock.start_monitor(
-        lambda engine, on_ended: WantedMonitor(driver, engine, event=Mock(), schedule_watch=Mock(), on_ended=on_ended)
+        lambda engine, on_ended: WantedMonitor(driver, engine, event=Mock(), start_watch=Mock(), on_ended=on_ended)
     )
 
 
