@@ -1,5 +1,6 @@
 """`--follow` of the workflow commands goes on when a proxy resets the quiet stream."""
 
+from contextlib import closing
 from types import SimpleNamespace
 from typing import Any
 
@@ -7,6 +8,9 @@ import grpc
 import pytest
 
 from lockd.cli.workflows import client as workflow_client
+from lockd_client._config.settings import Settings
+from lockd_client._rpc.channels import Channels
+from lockd_client._rpc.credentials import Credentials
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 
@@ -15,11 +19,9 @@ from tests.client.fake_node import Fail, FakeNode
 def test_following_a_workflow_job_reconnects_after_the_grpc_stream_is_reset(code: grpc.StatusCode) -> None:
     """Any server-streaming call will do, so a fake node stands in for the service."""
     access: Any = SimpleNamespace(timeout=60.0, service=SimpleNamespace(protocol="lockd.v1.LockService"))
-    with FakeNode() as node, grpc.insecure_channel(node.endpoint, [("grpc.enable_http_proxy", 0)]) as channel:
+    with FakeNode() as node, closing(Channels(Credentials(Settings(endpoints=(node.endpoint,))))) as channels:
         node.before.append(Fail(code, details="Received RST_STREAM with error code 2"))
-        connection = workflow_client.Connection(
-            access, node.endpoint, channel, SimpleNamespace(metadata=None, pem=None)
-        )
+        connection = workflow_client.Connection(access, node.endpoint, channels)
         responses = connection.stream("Watch", lockd_pb2.WatchRequest, lockd_pb2.WatchResponse)(from_revision=8)
         assert next(responses).revision == 7
         assert len(node.calls(lockd_pb2.WatchRequest)) == 2

@@ -1,7 +1,6 @@
 """Interrupts the client with a signal handler that raises, at every line of its code."""
 
 import contextlib
-import gc
 import itertools
 import signal
 import threading
@@ -9,7 +8,6 @@ from collections.abc import Callable, Generator, Iterator
 from types import FrameType
 from typing import cast
 
-import grpc
 import pytest
 
 import lockd_client

@@ -7,6 +7,7 @@ import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from typing import Any
 
 import pytest
 
@@ -68,7 +69,7 @@ async def test_thread_renews_a_lock_on_the_same_connection_while_the_event_loop_
 
 
 async def test_event_loop_runs_a_timer_that_another_thread_has_set_while_the_thread_is_starved(node):
-    ran = []
+    ran = list[None]()
     with starved_thread():
         async with AsyncLockdClient(node.endpoint) as client:
             await client.status()
@@ -99,7 +100,7 @@ def test_client_works_on_an_event_loop_that_cannot_watch_descriptors(node):
     """Windows' default loop is such a loop."""
 
     class Loop(asyncio.SelectorEventLoop):
-        def add_reader(self, *_):
+        def add_reader(self, *args: Any, **kwargs: Any) -> None:
             raise NotImplementedError
 
     async def main():
@@ -156,7 +157,7 @@ def test_signal_handler_does_not_interrupt_a_job_that_an_event_loop_runs(node):
             Job(threading.RLock(), work).run_at(0.0)
             await async_eventually(lambda: errors)
 
-    errors = []
+    errors = list[type]()
     with handling(), starved_thread(), closing(asyncio.new_event_loop()) as loop:
         loop.set_exception_handler(lambda _, context: errors.append(type(context["exception"])))
         loop.run_until_complete(main())
@@ -171,9 +172,13 @@ async def test_finalizer_that_interrupts_an_event_loops_polling_gets_an_error_fr
 
 def test_job_that_fails_is_reported_and_does_not_stop_the_others(monkeypatch):
     reported, ran = [], threading.Event()
+
+    def fail():
+        raise ZeroDivisionError
+
     monkeypatch.setattr(threading, "excepthook", lambda arguments: reported.append(arguments.exc_type))
     with starved_thread():
-        Job(threading.RLock(), lambda: 1 / 0).run_at(0.0)
+        Job(threading.RLock(), fail).run_at(0.0)
         Job(threading.RLock(), ran.set).run_at(1.0)
     assert ran.wait(TIMEOUT_S)
     assert reported == [ZeroDivisionError]
@@ -225,11 +230,11 @@ def eager_node():
 
 async def test_watch_with_a_backlog_lets_other_tasks_run(eager_node):
     async with AsyncLockdClient(eager_node.endpoint) as client:
-        events = client.watch(from_revision=1)
+        events: Any = client.watch(from_revision=1)
         await anext(events)
         call = events.ag_frame.f_locals["rpc"].call
         await async_eventually(lambda: call.responses)
-        turns = []
+        turns = list[None]()
         asyncio.get_running_loop().call_soon(turns.append, None)
         await anext(events)
         assert turns

@@ -47,7 +47,7 @@ def under_load(client: LockdClient) -> Iterator[Load]:
 
 def retired(client: LockdClient | AsyncLockdClient) -> bool:
     """Returns whether the client still has a connection that it has replaced."""
-    transport = getattr(client._transport, "blocking", client._transport)
+    transport = client._transport if isinstance(client, LockdClient) else client._transport.blocking
     with transport.locked_engine():
         return any(len(channel._connections) > 1 for channel in transport.channels._channels.values())
 

@@ -17,7 +17,7 @@ HOST = "node.lockd.test"
 
 _RSA_SIGNATURE = bytes.fromhex("06092a864886f70d0101")  # The next byte of this object identifier names the hash.
 _WEAK_HASHES = {"MD5": (b"\x04", hashes.MD5()), "SHA-1": (b"\x05", hashes.SHA1())}
-_CURVES = {"P-192": ec.SECP192R1, "P-256": ec.SECP256R1, "P-384": ec.SECP384R1, "P-521": ec.SECP521R1}
+_CURVES: dict[str, Any] = {"P-192": ec.SECP192R1, "P-256": ec.SECP256R1, "P-384": ec.SECP384R1, "P-521": ec.SECP521R1}
 _serials = count(1)
 
 
@@ -32,7 +32,7 @@ class Identity:
     @property
     def key_pem(self) -> bytes:
         encoding, form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
-        return self.key.private_bytes(encoding, form, serialization.NoEncryption())
+        return bytes(self.key.private_bytes(encoding, form, serialization.NoEncryption()))
 
 
 def new_key(kind: str) -> Any:
@@ -103,4 +103,6 @@ def _general_name(text: str) -> x509.GeneralName:
         return x509.IPAddress(ipaddress.ip_address(value))
     if kind == "RID":
         return x509.RegisteredID(x509.ObjectIdentifier(value))
-    return {"DNS": x509.DNSName, "URI": x509.UniformResourceIdentifier, "email": x509.RFC822Name}[kind](value)
+    if kind == "URI":
+        return x509.UniformResourceIdentifier(value)
+    return x509.RFC822Name(value) if kind == "email" else x509.DNSName(value)

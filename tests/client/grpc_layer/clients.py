@@ -56,7 +56,7 @@ class LayerClient:
         metadata: Metadata = (),
     ) -> Call:
         """Starts a call. Without a `request`, the test sends a stream of them."""
-        call = Call(f"/test/{method}", metadata, deadline=channel.monotonic() + timeout, is_unary=is_unary)
+        call = Call(f"/test/{method}", metadata, deadline=vars(channel)["monotonic"]() + timeout, is_unary=is_unary)
         if request is not None:
             call.add_request(request, is_last=True)
         with self.mutex:
@@ -70,6 +70,7 @@ class LayerClient:
     def status(self, call: Call) -> Status:
         """Waits for the end of a call."""
         eventually(lambda: self.has_ended(call), every_s=0.002)
+        assert call.status is not None
         return call.status
 
     def outcome(self, call: Call) -> Outcome:
@@ -104,10 +105,11 @@ class GrpcioClient:
             self.channel = grpc.secure_channel(endpoint, credentials, options)
 
     def start(self, method: str = "Echo", request: bytes = b"hello", *, timeout: float | None = None) -> Any:
-        return self.channel.unary_unary(f"/test/{method}").future(request, timeout=timeout)
+        send: Any = self.channel.unary_unary(f"/test/{method}")
+        return send.future(request, timeout=timeout)
 
     def has_ended(self, call: Any) -> bool:
-        return call.done()
+        return bool(call.done())
 
     def outcome(self, call: Any) -> Outcome:
         if call.cancelled():

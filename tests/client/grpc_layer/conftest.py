@@ -24,12 +24,12 @@ def closed_later(clock: ManualClock) -> Iterator[Callable[[Any], Any]]:
 
 
 @pytest.fixture
-def server(closed_later) -> ScriptedServer:
+def server(closed_later):
     return closed_later(ScriptedServer())
 
 
 @pytest.fixture
-def client(closed_later, server: ScriptedServer) -> LayerClient:
+def client(closed_later, server):
     return closed_later(LayerClient(server.endpoint))
 
 

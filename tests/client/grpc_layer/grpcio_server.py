@@ -19,7 +19,7 @@ class GrpcioServer:
         self.held: queue.Queue[Any] = queue.Queue()
         self.released = threading.Event()
         unary = {"Echo": self._echo, "Fail": self._fail, "Hold": self._hold, "Zeros": self._zeros, "Peer": self._peer}
-        methods = {name: grpc.unary_unary_rpc_method_handler(method) for name, method in unary.items()}
+        methods: dict[str, Any] = {name: grpc.unary_unary_rpc_method_handler(method) for name, method in unary.items()}
         methods["Chat"] = grpc.stream_stream_rpc_method_handler(self._chat)
         self._threads = ThreadPoolExecutor(16)
         self.server = grpc.server(
@@ -58,7 +58,7 @@ class GrpcioServer:
         return bytes(int(request))
 
     def _peer(self, request: bytes, context: Any) -> bytes:
-        return context.peer().encode()
+        return str(context.peer()).encode()
 
     def _chat(self, requests: Iterator[bytes], context: Any) -> Iterator[bytes]:
         yield from requests

@@ -6,6 +6,7 @@ import threading
 
 import pytest
 from h2.errors import ErrorCodes
+from h2.settings import SettingCodes
 from hyperframe.frame import DataFrame, HeadersFrame, PingFrame, RstStreamFrame, WindowUpdateFrame
 
 from lockd_client._grpc import protocol
@@ -24,7 +25,7 @@ REFUSED = ErrorCodes.REFUSED_STREAM
 def small_windows(monkeypatch):
     """Gives each stream a window of 100 kB, and the connection one of 200 kB."""
     monkeypatch.setattr(protocol, "STREAM_WINDOW", 100_000)
-    monkeypatch.setitem(protocol._SETTINGS, protocol.SettingCodes.INITIAL_WINDOW_SIZE, 100_000)
+    monkeypatch.setitem(protocol._SETTINGS, SettingCodes.INITIAL_WINDOW_SIZE, 100_000)
     monkeypatch.setattr(protocol, "CONNECTION_WINDOW", 200_000)
 
 
@@ -185,7 +186,7 @@ def test_call_that_is_dropped_as_the_server_refuses_it_is_not_repeated(client, s
 
 
 def test_exception_in_one_listener_does_not_keep_the_others_waiting(client, server, monkeypatch):
-    errors, told = [], threading.Event()
+    errors, told = list[object](), threading.Event()
     monkeypatch.setattr(greenlets, "report", errors.append)
     first, second = client.start(), client.start()
     first.on_change = lambda: 1 / 0

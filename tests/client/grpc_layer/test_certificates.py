@@ -3,7 +3,8 @@
 import ssl
 from contextlib import suppress
 
-import grpc
+import grpcfrom typing import Any
+
 import pytest
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
@@ -174,7 +175,7 @@ def test_chain_must_lead_to_the_anchor_as_in_grpcio(verdicts, anchor, chain, is_
     assert verdicts(known[anchor], *(known[name] for name in chain.split())) == both(is_accepted)
 
 
-AUTHORITIES = {  # Each has the verdicts for a root and for an intermediate CA.
+AUTHORITIES: dict[str, Any] = {  # Each has the verdicts for a root and for an intermediate CA.
     "no key usage": ({"extensions": (IS_CA,)}, True, True),
     "wrong key usage": ({"extensions": (IS_CA, key_usage("digital_signature"))}, False, False),
     "no basic constraints": ({"extensions": (SIGNS_CERTIFICATES,)}, True, False),
@@ -219,7 +220,7 @@ def test_issuer_that_is_no_ca_for_servers_is_refused_even_as_the_anchor(verdicts
     assert not verdicts(anchor, issue(anchor))["layer"]
 
 
-LEAVES = {
+LEAVES: dict[str, Any] = {
     "expired": ({"days": (-2, -1)}, False),
     "not yet valid": ({"days": (1, 2)}, False),
     "for servers": ({"extensions": (FOR_SERVERS,)}, True),
@@ -289,7 +290,7 @@ def test_server_that_does_not_offer_http2_is_refused(openssl_verdicts):
     assert openssl_verdicts(ca, issue(ca), protocols=("http/1.1",)) == both(False)
 
 
-CLIENTS = {
+CLIENTS: dict[str, Any] = {
     "P-256": ({}, True),
     "RSA 1024": ({"key": "RSA 1024"}, True),
     "SHA-1": ({"weak_hash": "SHA-1"}, True),

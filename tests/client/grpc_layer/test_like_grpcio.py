@@ -2,6 +2,7 @@
 
 import json
 import threading
+from typing import Any
 
 import pytest
 from h2.errors import ErrorCodes
@@ -142,7 +143,8 @@ def test_calls_beyond_the_stream_limit_wait_for_their_turn(connect, server):
 
 def test_more_calls_than_a_grpcio_server_allows_all_succeed(connect, closed_later):
     """With its overload protection, the server would refuse some calls of either client while it cleans up others."""
-    server = closed_later(GrpcioServer(max_concurrent_streams=2, **{"http.overload_protection": 0}))
+    options: dict[str, Any] = {"max_concurrent_streams": 2, "http.overload_protection": 0}
+    server = closed_later(GrpcioServer(**options))
     client = connect(server)
     calls = [client.start("Hold", b"%d" % number) for number in range(8)]
     eventually(lambda: server.held.qsize() == 2)
@@ -154,7 +156,7 @@ def test_more_calls_than_a_grpcio_server_allows_all_succeed(connect, closed_late
 def code_for(connect, server):
     """Returns a function that responds to a new call with the frames for its stream ID, and returns the call's code."""
     client = connect(server)
-    peers = []
+    peers = list[Any]()
 
     def respond(build):
         started = client.start()

@@ -56,8 +56,8 @@ def conversations(draw):
     """Draws the valid responses to the three calls as interleaved frames, and what each call should get."""
     queues, expected = [], []
     for stream_id in (1, 3, 5):
-        count = {"min_size": 1, "max_size": 1} if stream_id == 1 else {"max_size": 4}
-        messages = draw(st.lists(st.binary(max_size=20), **count))
+        fewest, most = (1, 1) if stream_id == 1 else (0, 4)
+        messages = draw(st.lists(st.binary(max_size=20), min_size=fewest, max_size=most))
         code = draw(st.sampled_from(list(CODES)))
         first, rest = cut(GRPC_BLOCK, [draw(st.integers(0, 50))])
         queue = [frames.raw(HEADERS, 0, stream_id, first) + frames.raw(CONTINUATION, END_HEADERS, stream_id, rest)]
