@@ -57,7 +57,7 @@ for place, step in enumerate(workflow.steps):
 """
 
 
-@pytest.mark.parametrize("commit", long_unless_newest(["e25587a5", "1d2da5d6", "19d43064", NEWEST]))
+@pytest.mark.parametrize("commit", long_unless_newest(["e25587a5", "1d2da5d6", "19d43064", "0d7c9d06", NEWEST]))
 def test_jobs_that_a_release_left_in_each_step_finish_and_repeat_nothing(
     commit, code_of, lockd_client, tmp_path, monkeypatch
 ):
