@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import itertools
 import signal
 import threading
 import weakref
@@ -12,7 +13,7 @@ from typing import Any
 import pytest
 
 from lockd_client import AsyncLockdClient, ClientClosed, LockdClient
-from lockd_client._runtime import poller
+from lockd_client._runtime import helpers, poller
 from lockd_client._runtime.poller import Job
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
@@ -82,7 +83,7 @@ def test_blocking_call_does_not_wait_for_an_event_loop_that_is_blocked(node):
     script = """
         import asyncio
         from lockd_client import AsyncLockdClient, LockdClient
-        from lockd_client._runtime import poller
+        from lockd_client._runtime import helpers, poller
         poller.REST_S = 3600
 
         async def main():
@@ -251,7 +252,7 @@ def test_closing_the_client_ends_a_watch_that_another_thread_is_waiting_for(node
 
 @pytest.mark.slow
 def test_client_that_was_used_before_a_fork_works_in_a_child_that_gevent_patches(node):
-    """That is what gunicorn's gevent worker does with --preload."""
+    """That is what gunicorn's gevent worker does with --preload. Each greenlet must count as its own caller."""
     script = f"""
 import os
 from lockd_client import LockdClient
@@ -262,18 +263,18 @@ if os.fork() == 0:
     done = []
 
     def work(name):
-        with client.lock(name):
-            done.append(name)
+        with client.lock(name) as lock:
+            done.append(lock.agent)
 
     for name in "abc":
         spawn(work, name)
     while len(done) < 3:
         sleep(0.01)
-    print(*sorted(done), flush=True)
+    print(len(set(done)), flush=True)
     os._exit(0)
 os.wait()
 """
-    assert run(script, node) == "a b c\n"
+    assert run(script, node) == "3\n"
 
 
 @pytest.mark.slow
@@ -306,3 +307,101 @@ async def test_tasks_that_run_in_one_iteration_of_the_loop_share_a_message(node)
             await asyncio.gather(*(work(str(number)) for number in range(8)))
     kinds = [[each.WhichOneof("what") for each in message.operations] for message in node.messages]
     assert [each for each in kinds if "lock" in each] == [["lock"], ["lock"] * 7]
+
+
+def test_helpers_take_over_a_backlog_of_jobs_that_spend_their_time_waiting(monkeypatch):
+    """Jobs wait for the GIL if other threads compute. These can end only if four of them run at the same time."""
+    monkeypatch.setattr(helpers, "SLOW_S", 0.0)
+    monkeypatch.setattr(helpers, "thread_time", lambda: 0.0)
+    together, ended = threading.Barrier(4), list[int]()
+    with starved_thread():
+        Job(threading.RLock(), lambda: None).run_at(0.0)
+        for _ in range(4):
+            Job(threading.RLock(), lambda: ended.append(together.wait(TIMEOUT_S))).run_at(1.0)
+    eventually(lambda: len(ended) == 4)
+    eventually(lambda: not threads_of_clients())
+
+
+def test_backlog_of_jobs_that_compute_gets_no_helpers(monkeypatch):
+    monkeypatch.setattr(helpers, "SLOW_S", 0.0)
+    monkeypatch.setattr(helpers, "thread_time", itertools.count(step=3600).__next__)
+    names = list[str]()
+    with starved_thread():
+        for _ in range(4):
+            Job(threading.RLock(), lambda: names.append(threading.current_thread().name)).run_at(0.0)
+    eventually(lambda: names == ["lockd-client"] * 4)
+
+
+@pytest.mark.slow
+def test_call_times_out_although_a_test_has_frozen_the_monotonic_clock(node):
+    """freezegun replaces every module's reference to `time.monotonic`, except those of `threading` and `selectors`."""
+    node.before_status += [node.hang] * 100
+    script = """
+        import sys, time
+        from lockd_client import LockdClient, Unavailable
+        client, real = LockdClient(timeout=0.3), time.monotonic
+        for name, module in list(sys.modules.items()):
+            if name.startswith(("time", "lockd_client")) and vars(module).get("monotonic") is real:
+                module.monotonic = lambda: 0.0
+        try:
+            client.is_locked("a")
+        except Unavailable:
+            print("timed out")
+    """
+    assert run(script, node) == "timed out\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("client", ["LockdClient", "AsyncLockdClient"])
+def test_client_works_again_after_its_first_call_found_no_free_descriptor(node, client):
+    script = f"""
+        import asyncio, resource
+        from lockd_client import {client}
+        client, limits = {client}(), resource.getrlimit(resource.RLIMIT_NOFILE)
+
+        async def is_locked():
+            result = client.is_locked("a")
+            return await result if asyncio.iscoroutine(result) else result
+
+        async def main():
+            resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))
+            try:
+                await is_locked()
+            except OSError as error:
+                print(error.strerror)
+            resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+            print(await is_locked())
+
+        asyncio.run(main())
+    """
+    assert run(script, node).splitlines() == ["Too many open files", "False"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("forks", [False, True])
+def test_daemon_that_closes_all_descriptors_can_use_a_new_client_and_keeps_its_files(node, tmp_path, forks):
+    """The files get the numbers of the poller's descriptors, and are flushed only as the interpreter ends."""
+    script = f"""
+        import logging, os, sys
+        from lockd_client import LockdClient
+        with LockdClient() as client:
+            client.status()
+        if {forks} and os.fork():
+            sys.exit(os.wait()[1])
+        os.closerange(3, 1024)
+        logging.files = [open(f"{tmp_path}/{{number}}.out", "w") for number in range(8)]
+        for file in logging.files:
+            file.write("kept")
+        with LockdClient() as client:
+            print(client.is_locked("a"))
+    """
+    assert run(script, node) == "False\n"
+    assert [file.read_text() for file in tmp_path.glob("*.out")] == ["kept"] * 8
+
+
+def test_closing_the_last_client_waits_for_the_thread_to_end(node, monkeypatch):
+    monkeypatch.setattr(poller, "STOP_WAIT_S", TIMEOUT_S)
+    eventually(poller.current().is_stopped.is_set)
+    with LockdClient(node.endpoint) as client:
+        client.status()
+    assert poller.current().is_stopped.is_set()

@@ -6,12 +6,10 @@ import math
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from lockd_client._runtime import process, timeouts
 from lockd_client.errors import LockdError
-
-T = TypeVar("T")
 
 POLL_S = 0.5
 """A task that waits for a TaskMutex checks this often whether it should go on waiting."""
@@ -44,29 +42,6 @@ def resolve(future: asyncio.Future[None]) -> bool:
 def _set(future: asyncio.Future[None]) -> None:
     if not future.done():
         future.set_result(None)
-
-
-async def in_thread(function: Callable[[], T]) -> T:
-    """Calls a blocking function in a daemon thread of its own.
-
-    `asyncio.to_thread()` would occupy the application's thread pool, and delay the end of the loop and of the process.
-    """
-    finished = asyncio.get_running_loop().create_future()
-    results, errors = list[T](), list[Exception]()
-
-    def run() -> None:
-        try:
-            results.append(function())
-        except Exception as error:  # noqa: BLE001  # It is raised again in the calling task.
-            errors.append(error)
-        finally:
-            resolve(finished)
-
-    threading.Thread(target=run, name="lockd-aside", daemon=True).start()
-    await finished
-    if errors:
-        raise errors.pop()
-    return results[0]
 
 
 def on_loop(callback: Callable[..., object], find_loop: Callable[[], asyncio.AbstractEventLoop | None]) -> Any:

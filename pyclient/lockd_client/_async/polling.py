@@ -9,9 +9,9 @@ import math
 import weakref
 from contextlib import suppress
 from contextvars import Context
-from time import monotonic
 
-from lockd_client._runtime import poller, process
+from lockd_client._runtime import poller
+from lockd_client._runtime.process import monotonic
 from lockd_client._runtime.signals import defer_signals
 
 TICK_S = 0.25
@@ -22,19 +22,19 @@ class _LoopPoller:
     """Polls on one event loop. It must not refer to that loop, or the loop would never be collected."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._poller = poller.current()
+        self.poller = poller.current()
         self._wakes_at = math.inf
         self._is_reading = False
-        if self._poller.descriptor is not None:
+        if self.poller.descriptor is not None:
             with suppress(NotImplementedError):  # Such a loop polls only at its timer, and the thread does the rest.
-                Context().run(loop.add_reader, self._poller.descriptor, self._poll)
+                Context().run(loop.add_reader, self.poller.descriptor, self._poll)
                 self._is_reading = True
 
     def attend(self, loop: asyncio.AbstractEventLoop) -> None:
         """Makes sure that the loop polls in time."""
         if self._is_reading:
-            self._poller.note_loop_activity()
-        due = self._poller.next_due()
+            self.poller.note_loop_activity()
+        due = self.poller.next_due()
         if due < self._wakes_at:
             self._wake_by(loop, due)
 
@@ -47,28 +47,27 @@ class _LoopPoller:
             loop.call_later(self._wakes_at - time, self._on_timer, self._wakes_at, context=Context())
 
     def _on_timer(self, planned: float) -> None:
-        if planned != self._wakes_at or self._poller.is_set_aside:  # An earlier timer has replaced this one.
+        if planned != self._wakes_at or self.poller.is_set_aside:  # An earlier timer has replaced this one.
             return
         self._wakes_at = math.inf
-        due = self._poller.next_due()
+        due = self.poller.next_due()
         if due <= monotonic() or not self._is_reading:
             self._poll()
         elif due < math.inf:
             self._wake_by(asyncio.get_running_loop(), due)
 
     def _poll(self) -> None:
-        if not self._poller.is_set_aside:
+        if not self.poller.is_set_aside:
             with defer_signals:
-                self._poller.poll()
+                self.poller.poll()
                 self.attend(asyncio.get_running_loop())
 
 
 _LOOPS: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _LoopPoller] = weakref.WeakKeyDictionary()
-process.after_fork(_LOOPS.clear)
 
 
 def attend(loop: asyncio.AbstractEventLoop) -> None:
     """Makes the running loop poll from now on. Call this before a task waits for a response."""
-    if (loop_poller := _LOOPS.get(loop)) is None:
+    if (loop_poller := _LOOPS.get(loop)) is None or loop_poller.poller.is_set_aside:
         loop_poller = _LOOPS[loop] = _LoopPoller(loop)
     loop_poller.attend(loop)

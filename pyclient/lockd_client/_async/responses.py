@@ -16,8 +16,6 @@ async def read(rpc: Rpc[ResponseT], timeout: float = math.inf) -> ResponseT | No
     Raises RpcError if the call fails, and TimeoutError if nothing arrives within `timeout` seconds.
     """
     process.notice_fork()
-    if rpc.is_inherited:  # Another thread may have held the mutex at the fork.
-        return rpc.take()
     loop = asyncio.get_running_loop()
     await asyncio.sleep(0)  # A long backlog must not keep other tasks from running.
     end = loop.time() + timeout

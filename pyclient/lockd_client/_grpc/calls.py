@@ -96,8 +96,6 @@ class Call:
         self.on_change: Callable[[], object] | None = None
         self.responses: deque[bytes] = deque()
         self.status: Status | None = None
-        self.is_inherited = False
-        """Whether the call belongs to the parent of this forked process."""
 
         self.stream_id = 0
         self.connection: object = None  # the one that it was started on

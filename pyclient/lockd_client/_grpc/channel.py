@@ -4,7 +4,6 @@ import math
 import ssl
 import weakref
 from collections import deque
-from time import monotonic
 from typing import Any
 
 from lockd_client._grpc.calls import Call, Cause, Status
@@ -13,8 +12,9 @@ from lockd_client._grpc.dialer import Dialer
 from lockd_client._grpc.protocol import Protocol
 from lockd_client._grpc.resolver import Address, host_of
 from lockd_client._grpc.tls import TlsSession
-from lockd_client._runtime import process
+from lockd_client._runtime import greenlets, process
 from lockd_client._runtime.poller import Job
+from lockd_client._runtime.process import monotonic
 
 CONNECT_TIMEOUTS_S = (2.0, 8.0, 16.0)
 """An attempt to connect is given up after the first of these times, and after the next one if handshakes time out.
@@ -136,12 +136,12 @@ class Channel:
         for call in self._calls:
             call.responses.clear()
             call.status = Status("CANCELLED", "the process was forked")
-            call.is_inherited = True
         for connection in self._connections:
             connection.abandon()
         self._current = None
         self._dialer = None
         self._is_running = False
+        self.mutex = greenlets.threads().RLock()  # An inherited watch needs it, and another thread may have held it.
         self._job.cancel()
         for collection in (self._connections, self._waiting, self._calls, self._changed, self._dropped):
             collection.clear()

@@ -4,7 +4,6 @@ import errno
 import os
 import socket
 from contextlib import suppress
-from time import monotonic
 
 from lockd_client._grpc.calls import Cause, ConnectionFailed, Status
 from lockd_client._grpc.protocol import Protocol
@@ -12,6 +11,7 @@ from lockd_client._grpc.resolver import Address
 from lockd_client._grpc.tls import TlsSession
 from lockd_client._runtime import greenlets
 from lockd_client._runtime.poller import NO_SIGPIPE, Job
+from lockd_client._runtime.process import monotonic
 
 PING_AFTER_S = 5.0
 """After this much silence, a connection is pinged if it has calls. Otherwise it is closed."""

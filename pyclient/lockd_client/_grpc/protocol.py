@@ -6,7 +6,6 @@ It follows `doc/PROTOCOL-HTTP2.md` and `doc/http-grpc-status-mapping.md` in gRPC
 import math
 from collections.abc import Iterable
 from contextlib import suppress
-from time import monotonic
 from typing import Any
 from urllib.parse import unquote_to_bytes
 
@@ -21,6 +20,7 @@ from hyperframe.frame import GoAwayFrame, SettingsFrame
 
 from lockd_client._grpc.calls import CODES, Call, Cause, ConnectionFailed, Status
 from lockd_client._grpc.header_logs import muted_header_logs
+from lockd_client._runtime.process import monotonic
 
 MESSAGE_BYTES_MAX = 16 * 1024 * 1024
 STREAM_WINDOW = 4 * 1024 * 1024

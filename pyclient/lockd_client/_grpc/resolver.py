@@ -9,10 +9,10 @@ import math
 import socket
 from collections.abc import Callable
 from itertools import chain, zip_longest
-from time import monotonic
 from typing import Any
 
 from lockd_client._runtime import greenlets, process
+from lockd_client._runtime.process import monotonic
 
 Address = tuple[int, Any]
 """An address family, with an argument for `socket.connect()`."""

@@ -3,7 +3,6 @@
 import math
 from collections import Counter
 from collections.abc import Callable
-from time import monotonic
 from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import DecodeError, Message
@@ -13,7 +12,8 @@ from lockd_client._grpc.calls import Call, Cause, Metadata, Status
 from lockd_client._grpc.channel import Channel
 from lockd_client._rpc.credentials import Credentials, Pem
 from lockd_client._rpc.retry import RECONNECT, Failure
-from lockd_client._runtime import greenlets, process
+from lockd_client._runtime import greenlets, poller, process
+from lockd_client._runtime.process import monotonic
 from lockd_client._runtime.signals import defer_signals
 from lockd_client.errors import ClientClosed
 
@@ -55,7 +55,6 @@ class Rpc(Generic[ResponseT]):
         self, endpoint: str, channel: Channel, call: Call, response: type[ResponseT], credentials: Credentials
     ) -> None:
         self.endpoint = endpoint
-        self.mutex = channel.mutex
         self.call = call
         self.credentials_version = credentials.version
         self._channel = channel
@@ -82,9 +81,8 @@ class Rpc(Generic[ResponseT]):
         self.call.on_change = once
 
     @property
-    def is_inherited(self) -> bool:
-        """Whether the call belongs to the parent of this forked process. Then `take()` fails, and needs no mutex."""
-        return self.call.is_inherited
+    def mutex(self) -> Any:
+        return self._channel.mutex
 
     @property
     def is_readable(self) -> bool:
@@ -166,6 +164,7 @@ class Channels:
     ) -> Rpc[ResponseT]:
         """Reloads the credentials and starts a call, with the options of `start()`. This takes the mutex itself."""
         process.notice_fork()
+        poller.prepare()
         rpc = None
         try:
             with defer_signals, self.mutex:

@@ -42,7 +42,7 @@ class ThreadAgents:
     """
 
     def __init__(self) -> None:
-        self._local = threading.local()  # gevent may have replaced this class since the module was imported.
+        self._local = threading.local()
 
     def label(self) -> str:
         """Returns the label of the calling thread."""
@@ -54,6 +54,8 @@ class ThreadAgents:
         return lambda: (agent := reference()) is not None and agent.is_running(label)
 
     def _agent(self) -> "_ThreadAgent":
+        if type(self._local) is not threading.local:  # gevent has replaced it. Greenlets must not share a label.
+            self._local = threading.local()
         if not hasattr(self._local, "agent"):
             self._local.agent = _ThreadAgent()
         agent: _ThreadAgent = self._local.agent

@@ -11,14 +11,16 @@ import math
 import os
 import selectors
 import socket
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from heapq import heappop, heappush
-from time import monotonic
 from typing import Any
 
-from lockd_client._runtime import greenlets, process
+from lockd_client._runtime import greenlets, helpers, process
 from lockd_client._runtime.finalizers import mark_essential_thread
+from lockd_client._runtime.process import monotonic
 from lockd_client._runtime.signals import is_held_by_caller
 
 REST_S = 0.02
@@ -27,6 +29,7 @@ BLOCKING_CALLS_S = 0.5
 MUTEX_WAIT_S = 0.05
 """A job whose mutex stays locked for this long is put off, so that it does not hold up the others."""
 SLEEP_MAX_S = 60.0
+STOP_WAIT_S = 0.1
 NO_SIGPIPE: int = getattr(socket, "MSG_NOSIGNAL", 0)
 """This flag keeps a write to a closed socket from ending a program that has restored the default action of SIGPIPE."""
 
@@ -72,47 +75,23 @@ class Job:
             poller.add_request(self)
 
 
-class _Wakeup:
-    """A pair of sockets, with which any thread can end the background thread's wait."""
-
-    _pair: tuple[socket.socket, ...] = ()
-
-    def __init__(self) -> None:
-        self._pair = greenlets.sockets().socketpair()
-        self.reader, self.writer = self._pair
-        self.reader.setblocking(False)
-        self.writer.setblocking(False)
-
-    def set(self) -> None:
-        with suppress(OSError):  # The buffer is full, so a wake-up is already pending.
-            self.writer.send(b"\0", NO_SIGPIPE)
-
-    def clear(self) -> None:
-        with suppress(BlockingIOError):
-            self.reader.recv(4096)
-
-    def __del__(self) -> None:
-        """Avoids a ResourceWarning at the end of the process, when this module's globals may be gone."""
-        for sock in self._pair:
-            sock.detach()
-
-
 class Poller:
     """The sockets and timers of one process. It is thread-safe."""
 
     def __init__(self) -> None:
         threads = greenlets.threads()
-        self._mutex = threads.RLock()  # protects the selector's registrations, the timers and `_has_thread`
+        self._mutex = threads.RLock()  # protects the selector's registrations, the timers and `is_stopped`
         self.turn = threads.RLock()
         """Whoever runs jobs holds this lock."""
         self.is_set_aside = False
-        self.patches = greenlets.patches()
         self.has_fork_hooks = hasattr(os, "register_at_fork") and not greenlets.is_gevent()
         self._timers: dict[int, Job] = {}  # by ID, so that the heap's outdated entries keep no job alive
         self._heap: list[tuple[float, int]] = []
         self._requested: dict[Job, None] = {}
         self._socket_count = 0
-        self._has_thread = False
+        self.is_stopped = threads.Event()
+        """This is set while there is no thread."""
+        self.is_stopped.set()
         self._wakes_at = -math.inf  # when the thread's wait ends, if it is waiting
         self._loop_active_at = self._blocking_call_at = -math.inf
         self._rest = threads.Event()
@@ -120,7 +99,6 @@ class Poller:
 
         # An event loop waits for all sockets at once, through the selector's own descriptor. So it never has to know
         # when a socket is closed. The thread does the same, through a second selector that also has its wake-ups.
-        self._wakeup = _Wakeup()
         self._sockets = greenlets.native_selector()
         self._outer = greenlets.thread_selector()
         self.descriptor: int | None = getattr(self._sockets, "fileno", lambda: None)()
@@ -128,7 +106,23 @@ class Poller:
             self._sockets = self._outer
         else:
             self._outer.register(self.descriptor, selectors.EVENT_READ)
-        self._outer.register(self._wakeup.reader, selectors.EVENT_READ)
+        self._wakeups, self._waker = greenlets.sockets().socketpair()
+        self._wakeups.setblocking(False)
+        self._waker.setblocking(False)
+        self._outer.register(self._wakeups, selectors.EVENT_READ)
+        self._circumstances = self._present_circumstances()
+
+    def _present_circumstances(self) -> object:
+        """Returns a value that changes if threads get patched, or if the program closes all its descriptors."""
+        try:
+            return greenlets.patches(), os.fstat(self._wakeups.fileno()).st_ino
+        except OSError:  # On Windows, this always fails.
+            return greenlets.patches()
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the poller is not in use, and would no longer work."""
+        return self.is_stopped.is_set() and not self.has_work and self._circumstances != self._present_circumstances()
 
     # ---- for jobs
 
@@ -174,18 +168,13 @@ class Poller:
         self._blocking_call_at = monotonic()
         if self._is_resting:
             self._rest.set()
-        if not self._has_thread:
+        if self.is_stopped.is_set():
             with self._mutex:
                 self._ensure_thread()
 
     def note_loop_activity(self) -> None:
         """Lets the thread rest, because an event loop is waiting for `descriptor`."""
         self._loop_active_at = monotonic()
-
-    @property
-    def is_used_by_caller(self) -> bool:
-        """Whether the caller has interrupted the poller's own work, as a finalizer can."""
-        return is_held_by_caller(self.turn) or is_held_by_caller(self._mutex)
 
     def next_due(self) -> float:
         """Returns the time by which `poll()` must be called even if no socket is ready."""
@@ -202,13 +191,10 @@ class Poller:
             return
         try:
             time = monotonic()
-            for key, _ in self._select(self._sockets, 0):
-                if key.data is not None:
-                    self._run(key.data)
-            for job in list(self._requested):
-                del self._requested[job]
-                if not self._run(job):
-                    self._requested[job] = None
+            ready = [key.data for key, _ in self._select(self._sockets, 0) if key.data is not None]
+            helpers.run_all(deque(partial(self._run, job) for job in ready))
+            if self._requested:
+                helpers.run_all(deque(partial(self._run_requested, job) for job in list(self._requested)))
             if self._heap and self._heap[0][0] <= time:
                 self._run_timers(time)
         finally:
@@ -225,11 +211,18 @@ class Poller:
         with self._mutex:
             while self._heap and self._heap[0][0] <= time:
                 entries.append(heappop(self._heap))
-        for entry in entries:
-            job = self._timers.get(entry[1])
-            if job is not None and job.due == entry[0] and not self._run(job, is_due=True):
-                with self._mutex:
-                    heappush(self._heap, entry)
+        helpers.run_all(deque(partial(self._run_timer, entry) for entry in entries))
+
+    def _run_timer(self, entry: tuple[float, int]) -> None:
+        job = self._timers.get(entry[1])
+        if job is not None and job.due == entry[0] and not self._run(job, is_due=True):
+            with self._mutex:
+                heappush(self._heap, entry)
+
+    def _run_requested(self, job: Job) -> None:
+        self._requested.pop(job, None)
+        if not self._run(job):
+            self._requested[job] = None
 
     def _run(self, job: Job, *, is_due: bool = False) -> bool:
         """Runs a job, or returns False if its mutex is not available."""
@@ -264,14 +257,15 @@ class Poller:
         return bool(self._timers or self._socket_count)
 
     def _ensure_thread(self) -> None:
-        if not self._has_thread and self.has_work:
+        if self.is_stopped.is_set() and self.has_work:
             greenlets.start_thread(self._work, "lockd-client")
-            self._has_thread = True
+            self.is_stopped.clear()
 
     def _wake(self) -> None:
         if self._wakes_at > -math.inf:
             self._wakes_at = -math.inf
-            self._wakeup.set()
+            with suppress(OSError):  # The buffer is full, so a wake-up is already pending.
+                self._waker.send(b"\0", NO_SIGPIPE)
 
     def _work(self) -> None:
         mark_essential_thread()
@@ -279,7 +273,7 @@ class Poller:
             while not self.is_set_aside and self._wait():  # A greenlet survives a fork.
                 self.poll()
         except BaseException:
-            self._has_thread = False  # The next timer or call starts another.
+            self.is_stopped.set()  # The next timer or call starts another.
             raise
 
     def _wait(self) -> bool:
@@ -299,18 +293,18 @@ class Poller:
             if not self.has_work:
                 self._requested.clear()
                 self._wakes_at = -math.inf
-                self._has_thread = False
+                self.is_stopped.set()
                 return False
             self._wakes_at = max(due, time)
         for key, _ in self._select(self._outer, min(max(0.0, due - time), SLEEP_MAX_S)):
-            if key.fileobj is self._wakeup.reader and not self.is_set_aside:
-                self._wakeup.clear()
+            if key.fd == self._wakeups.fileno() and not self.is_set_aside:
+                self._wakeups.recv(4096)
         self._wakes_at = -math.inf
         return True
 
 
 _pollers: dict[None, Poller] = {}  # A dictionary lets threads agree on one poller without a lock.
-_set_aside_pollers: list[Poller] = []
+_all_pollers: list[Poller] = []
 
 
 def current() -> Poller:
@@ -318,6 +312,12 @@ def current() -> Poller:
     if (poller := _pollers.get(None)) is not None:
         return poller
     created = Poller()
+    _all_pollers.append(created)
+    with suppress(ImportError, AttributeError):
+        import ctypes  # noqa: TID251  # Nothing else keeps an object from being freed at exit.
+
+        # Its descriptors are never closed. An event loop may know their numbers, or a daemon may have reused them.
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(created))
     poller = _pollers.setdefault(None, created)
     if poller is created and poller.has_fork_hooks:
         # No job may be inside OpenSSL at a fork. These hooks are built-ins, because Python would discard the exception
@@ -326,30 +326,32 @@ def current() -> Poller:
     return poller
 
 
-def notice_patching() -> None:
-    """Replaces a poller that is no longer in use, if gevent or eventlet has patched threads since it was created."""
-    poller = _pollers.get(None)
-    if poller is not None and poller.patches != greenlets.patches() and not poller.has_work:
-        _set_aside()
+def prepare() -> Poller:
+    """Returns a poller that works, before a call is started. Raises OSError if the process has no free descriptors."""
+    if (poller := current()).is_outdated:
+        poller.is_set_aside = True
+        _pollers.clear()
+    return current()
+
+
+def wait_until_stopped() -> None:
+    """Waits briefly for the thread to end, if it has no work. The program may close all descriptors next, or exit."""
+    if (poller := _pollers.get(None)) and not poller.has_work:
+        poller.note_blocking_call()
+        poller.is_stopped.wait(STOP_WAIT_S)
 
 
 def is_used_by_caller() -> bool:
     """Returns whether the caller has interrupted the poller's own work, so that no response could reach it."""
     poller = _pollers.get(None)
-    return poller is not None and poller.is_used_by_caller
-
-
-def _set_aside() -> None:
-    """Stops using the poller. Its descriptors stay open, because an event loop or a greenlet may know their numbers."""
-    if poller := _pollers.pop(None, None):
-        poller.is_set_aside = True
-        _set_aside_pollers.append(poller)
+    return poller is not None and (is_held_by_caller(poller.turn) or is_held_by_caller(poller._mutex))
 
 
 def _in_child() -> None:
     """Sets the parent's poller aside. Its selector is shared with the parent, so nothing may be unregistered."""
-    _set_aside()
-    for each in _set_aside_pollers:
+    _pollers.clear()
+    for each in _all_pollers:
+        each.is_set_aside = True
         if each.has_fork_hooks:
             each.turn._at_fork_reinit()  # Its hooks also run when this process forks.
 

@@ -8,11 +8,17 @@ process IDs. The fork hook only makes that happen sooner.
 import logging
 import os
 import sys
+import time
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 from lockd_client._runtime import greenlets
+
+monotonic: Callable[[], float] = (
+    partial(time.clock_gettime, time.CLOCK_MONOTONIC) if hasattr(time, "clock_gettime") else partial(time.monotonic)
+)
+"""The clock of the client's timers. freezegun would replace a plain reference to `time.monotonic`, and stop them."""
 
 _pid = os.getpid()
 _resetting_pid = 0

@@ -1,7 +1,6 @@
 """Runs the watches behind `wanted`, for both clients. They are jobs of the poller, so they need no thread or task."""
 
 import math
-from time import monotonic
 
 from lockd_client._engine.watch_cursor import WatchCursor
 from lockd_client._holds.wanted import POLL_S, NameWatch
@@ -9,6 +8,7 @@ from lockd_client._rpc import channels, methods
 from lockd_client._rpc.channels import Rpc, RpcError
 from lockd_client._rpc.retry import Failure
 from lockd_client._runtime.poller import Job
+from lockd_client._runtime.process import monotonic
 from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
 from lockd_client.proto import lockd_pb2

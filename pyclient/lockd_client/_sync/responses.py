@@ -1,10 +1,10 @@
 """Waits for the responses of a call that the engine does not make, such as a watch or a backup, in a thread."""
 
 import math
-from time import monotonic
 
 from lockd_client._rpc.channels import ResponseT, Rpc
 from lockd_client._runtime import greenlets, poller, process
+from lockd_client._runtime.process import monotonic
 from lockd_client._runtime.signals import defer_signals
 
 
@@ -14,8 +14,6 @@ def read(rpc: Rpc[ResponseT], timeout: float = math.inf) -> ResponseT | None:
     Raises RpcError if the call fails, and TimeoutError if nothing arrives within `timeout` seconds.
     """
     process.notice_fork()
-    if rpc.is_inherited:  # Another thread may have held the mutex at the fork.
-        return rpc.take()
     end = monotonic() + timeout
     with defer_signals:
         is_overdue = False

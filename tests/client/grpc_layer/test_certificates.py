@@ -2,9 +2,9 @@
 
 import ssl
 from contextlib import suppress
+from typing import Any
 
-import grpcfrom typing import Any
-
+import grpc
 import pytest
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID

@@ -84,7 +84,7 @@ def test_forked_child_writes_nothing_and_leaves_the_connection_open(run_program)
     process, peer = run_program("""
 descriptor = channel._current._socket.fileno()
 if (child := os.fork()) == 0:
-    assert call.is_inherited and call.status.code == "CANCELLED" and not call.responses
+    assert call.status is not None and call.status.code == "CANCELLED" and not call.responses
     assert not os.path.exists(f"/dev/fd/{descriptor}")
     channel.send(call, b"child")
     channel.cancel_soon(call)

@@ -208,7 +208,7 @@ def test_closing_a_session_does_not_report_a_broken_lock_again(client, lockd_ser
     lockd_server.client().break_hold(lock.token, reason="test")
     assert lock.lost.wait(TIMEOUT_S)
     session.close()
-    client._transport.wait_for_callbacks(TIMEOUT_S)
+    eventually(lambda: client._transport.is_idle)
     assert calls == ["lost"]
 
 

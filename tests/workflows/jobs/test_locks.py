@@ -175,5 +175,5 @@ def test_job_that_closes_its_own_locks_is_not_told_that_it_lost_them(cluster: Cl
         job_locks = JobLocks(client, "handover:a", lambda: losses.append("lost"))
         assert job_locks.acquire_job_lock("job:handover:closing")
         job_locks.close()
-        client._transport.wait_for_callbacks(TIMEOUT_S)
+        eventually(lambda: client._transport.is_idle)
     assert losses == []
