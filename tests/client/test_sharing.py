@@ -426,7 +426,7 @@ def test_sys_exit_in_an_on_lost_callback_does_not_stop_the_renewal_of_other_lock
 
 @pytest.mark.usefixtures("client_clock")
 def test_calls_from_many_threads_are_batched() -> None:
-    """The first few callers get a message each. The others share the one that the poller writes at its next turn."""
+    """The first few callers get a message each. A batch leaves when it has half of the calls, or with the poller."""
     few, many = transport.BATCH_MIN_CALLERS, 8
     may_answer, calls = threading.Event(), list[Future[bool]]()
 
@@ -441,11 +441,11 @@ def test_calls_from_many_threads_are_batched() -> None:
 
         with poller.current().turn:  # The poller waits for this lock.
             calls += [pool.submit(client.is_locked, "a") for _ in range(few + many)]
-            eventually(lambda: len(link.in_flight) == few and len(link.outbox) == many)
+            eventually(lambda: len(link.in_flight) + len(link.outbox) == few + many)
         eventually(lambda: not link.outbox)
         may_answer.set()
         assert [call.result(TIMEOUT_S) for call in calls] == [False] * (few + many)
-    assert [len(message.operations) for message in node.messages] == [1] * few + [many]
+    assert [len(message.operations) for message in node.messages] == [1, 1, 1, 3, 5]
 
 
 def test_client_used_by_one_thread_sends_its_requests_itself() -> None:

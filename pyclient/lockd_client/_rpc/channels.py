@@ -47,7 +47,7 @@ class RpcError(Exception):
 class Rpc(Generic[ResponseT]):
     """One call to one endpoint. Leaving its `with` block cancels it, which is safe even in a finalizer.
 
-    Either set `on_change` and call `take()` from it, or read the call with `_sync/responses.py` or its asyncio
+    Either set `call.on_change` and call `take()` from it, or read the call with `_sync/responses.py` or its asyncio
     counterpart. The callers of all methods must hold `mutex`.
     """
 
@@ -67,12 +67,8 @@ class Rpc(Generic[ResponseT]):
     def __exit__(self, *_: object) -> None:
         self._channel.cancel_soon(self.call)
 
-    def on_change(self, listener: Callable[[], object]) -> None:
-        """Sets the function that is called, with the mutex held, whenever the call has made progress."""
-        self.call.on_change = listener
-
     def on_next_change(self, listener: Callable[[], object]) -> None:
-        """Does the same as `on_change()`, for one change only."""
+        """Calls a function, with the mutex held, the next time that the call makes progress."""
 
         def once() -> None:
             self.call.on_change = None

@@ -52,7 +52,7 @@ class HoldWatch:
             methods.WATCH.answer,
             cluster_id=self._watch.cluster_id,
         )
-        self._rpc.on_change(self._run)
+        self._rpc.call.on_change = self._run
         self._wait(self._cursor.silence_limit())
 
     def _read(self, rpc: Rpc[lockd_pb2.WatchResponse]) -> None:
