@@ -7,13 +7,13 @@ import signal
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import AsyncExitStack, ExitStack, closing
 from typing import Any
 
 import pytest
 
-from lockd_client import AsyncLockdClient, ClientClosed, LockdClient
-from lockd_client._runtime import helpers, poller
+from lockd_client import AsyncLockdClient, ClientClosed, LockdClient, now
+from lockd_client._runtime import backlog, poller
 from lockd_client._runtime.poller import Job
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
@@ -83,7 +83,7 @@ def test_blocking_call_does_not_wait_for_an_event_loop_that_is_blocked(node):
     script = """
         import asyncio
         from lockd_client import AsyncLockdClient, LockdClient
-        from lockd_client._runtime import helpers, poller
+        from lockd_client._runtime import backlog, poller
         poller.REST_S = 3600
 
         async def main():
@@ -311,8 +311,8 @@ async def test_tasks_that_run_in_one_iteration_of_the_loop_share_messages(node):
 
 def test_helpers_take_over_a_backlog_of_jobs_that_spend_their_time_waiting(monkeypatch):
     """Jobs wait for the GIL if other threads compute. These can end only if four of them run at the same time."""
-    monkeypatch.setattr(helpers, "SLOW_S", 0.0)
-    monkeypatch.setattr(helpers, "thread_time", lambda: 0.0)
+    monkeypatch.setattr(backlog, "SLOW_S", 0.0)
+    monkeypatch.setattr(backlog, "thread_time", lambda: 0.0)
     together, ended = threading.Barrier(4), list[int]()
     with starved_thread():
         Job(threading.RLock(), lambda: None).run_at(0.0)
@@ -323,8 +323,8 @@ def test_helpers_take_over_a_backlog_of_jobs_that_spend_their_time_waiting(monke
 
 
 def test_backlog_of_jobs_that_compute_gets_no_helpers(monkeypatch):
-    monkeypatch.setattr(helpers, "SLOW_S", 0.0)
-    monkeypatch.setattr(helpers, "thread_time", itertools.count(step=3600).__next__)
+    monkeypatch.setattr(backlog, "SLOW_S", 0.0)
+    monkeypatch.setattr(backlog, "thread_time", itertools.count(step=3600).__next__)
     names = list[str]()
     with starved_thread():
         for _ in range(4):
@@ -405,3 +405,13 @@ def test_closing_the_last_client_waits_for_the_thread_to_end(node, monkeypatch):
     with LockdClient(node.endpoint) as client:
         client.status()
     assert poller.current().is_stopped.is_set()
+
+
+async def test_many_async_clients_on_an_overloaded_event_loop_all_manage_to_connect(node):
+    async with AsyncExitStack() as stack:
+        clients = [
+            await stack.enter_async_context(AsyncLockdClient(node.endpoint, timeout=TIMEOUT_S)) for _ in range(12)
+        ]
+        for client in clients:
+            client._transport._engine.note_lag(1.0, now())
+        assert await asyncio.gather(*(client.is_locked("a") for client in clients)) == [False] * 12

@@ -18,7 +18,7 @@ from functools import partial
 from heapq import heappop, heappush
 from typing import Any
 
-from lockd_client._runtime import greenlets, helpers, process
+from lockd_client._runtime import backlog, greenlets, process
 from lockd_client._runtime.finalizers import mark_essential_thread
 from lockd_client._runtime.process import monotonic
 from lockd_client._runtime.signals import is_held_by_caller
@@ -192,9 +192,9 @@ class Poller:
         try:
             time = monotonic()
             ready = [key.data for key, _ in self._select(self._sockets, 0) if key.data is not None]
-            helpers.run_all(deque(partial(self._run, job) for job in ready))
+            backlog.run_all(deque(partial(self._run, job) for job in ready))
             if self._requested:
-                helpers.run_all(deque(partial(self._run_requested, job) for job in list(self._requested)))
+                backlog.run_all(deque(partial(self._run_requested, job) for job in list(self._requested)))
             if self._heap and self._heap[0][0] <= time:
                 self._run_timers(time)
         finally:
@@ -211,7 +211,7 @@ class Poller:
         with self._mutex:
             while self._heap and self._heap[0][0] <= time:
                 entries.append(heappop(self._heap))
-        helpers.run_all(deque(partial(self._run_timer, entry) for entry in entries))
+        backlog.run_all(deque(partial(self._run_timer, entry) for entry in entries))
 
     def _run_timer(self, entry: tuple[float, int]) -> None:
         job = self._timers.get(entry[1])
