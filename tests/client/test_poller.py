@@ -101,7 +101,7 @@ def test_client_works_on_an_event_loop_that_cannot_watch_descriptors(node):
     """Windows' default loop is such a loop."""
 
     class Loop(asyncio.SelectorEventLoop):
-        def add_reader(self, *args: Any, **kwargs: Any) -> None:
+        def add_reader(self, *_):  # type: ignore[override]  # It takes any arguments.
             raise NotImplementedError
 
     async def main():
