@@ -59,7 +59,8 @@ class Pipe:
 class Call:
     """A gRPC call from the current process to a node. It passes its results to the client's own `call`."""
 
-    def __init__(self, world: World, network: Network, node: SimNode, call: calls.Call) -> None:
+    def __init__(self, world: World, network: Network, node: SimNode, mutex: Any, call: calls.Call) -> None:
+        self._mutex = mutex
         self._call = call
         self._world, self._network, self.node = world, network, node
         self.client = world.current
@@ -104,7 +105,8 @@ class Call:
         if call.status is not None:
             self._network.calls.pop(self, None)
         if call.on_change is not None:
-            call.on_change()
+            with self._mutex:
+                call.on_change()
 
     def client_died(self) -> None:
         """Tells the node that the client is gone, which it may take a while to notice."""
@@ -169,7 +171,7 @@ class Channel:
     def __init__(self, world: World, network: Network, address: str, mutex: object) -> None:
         node = next(node for node in network.nodes.values() if node.address == address)
         self.mutex = mutex
-        self._new_call = partial(Call, world, network, node)
+        self._new_call = partial(Call, world, network, node, mutex)
         self._calls: dict[calls.Call, Call] = {}
 
     def start(self, call: calls.Call) -> None:
@@ -204,9 +206,10 @@ class Channel:
 class Job:
     """Takes the place of a job of the poller. It runs on the loop of the process that created it."""
 
-    def __init__(self, world: World, _mutex: object, function: Callable[[], object]) -> None:
+    def __init__(self, world: World, mutex: Any, function: Callable[[], object]) -> None:
         self.due = math.inf
         self._loop = world.current.loop
+        self._mutex = mutex
         self._function = function
 
     def run_at(self, moment: float) -> None:
@@ -215,7 +218,7 @@ class Job:
             self._loop.call_at(max(moment, self._loop.time()), self._on_timer, moment)
 
     def run_soon(self) -> None:
-        self._loop.call_soon(self._function)
+        self._loop.call_soon(self._run)
 
     def cancel(self) -> None:
         self.due = math.inf
@@ -223,4 +226,8 @@ class Job:
     def _on_timer(self, moment: float) -> None:
         if moment == self.due:
             self.due = math.inf
+            self._run()
+
+    def _run(self) -> None:
+        with self._mutex:
             self._function()
