@@ -2,6 +2,7 @@
 
 import asyncio
 import multiprocessing
+import os
 import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -48,6 +49,7 @@ class Worker:
             await has_answered.wait()
         finally:
             loop.remove_reader(self._pipe.fileno())
+        os.set_blocking(self._pipe.fileno(), True)  # uvloop has changed that, and a long answer arrives in parts.
         pairs: list[Pair] = self._pipe.recv()
         return pairs
 
