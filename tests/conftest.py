@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import structlog
 from hypothesis import HealthCheck, settings
 
 from lockd_client._config import settings as client_settings
@@ -151,7 +152,11 @@ def collected_garbage() -> None:
 
 @pytest.fixture(autouse=True)
 def restored_logging() -> Iterator[None]:
-    """Undoes a test's logging setup, such as that of `lockd serve`, which would change what later tests capture."""
+    """Undoes a test's logging setup, such as that of `lockd serve`, which would change what later tests capture.
+
+    Even `structlog.testing.capture_logs()` leaves structlog configured, so that later nodes would log to stdout.
+    """
+    config = structlog.get_config() if structlog.is_configured() else None
     root, audit = logging.getLogger(), logging.getLogger("lockd.audit")
     handlers, levels = root.handlers[:], {logger: logger.level for logger in (root, audit)}
     yield
@@ -160,6 +165,10 @@ def restored_logging() -> Iterator[None]:
         if logger.level != level:
             logger.setLevel(level)
     logging.captureWarnings(False)
+    if config is None:
+        structlog.reset_defaults()
+    else:
+        structlog.configure(**config)
 
 
 @pytest.fixture(scope="session")

@@ -10,7 +10,6 @@ from lockd.testing import InProcessLockd
 from tests.cli.shell import Shell
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S
-from tests.support.logging_state import restored_structlog  # noqa: F401  # a fixture
 from tests.support.time_zones import midday_zone, time_zone
 
 

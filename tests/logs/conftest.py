@@ -1,1 +1,0 @@
-from tests.support.logging_state import restored_structlog  # noqa: F401  # a fixture
