@@ -386,6 +386,26 @@ def test_child_closes_its_copies_of_the_connections_at_once(node: FakeNode) -> N
     assert run(script, node).split() == ["0", "1"]
 
 
+def test_child_resets_a_client_only_once_it_uses_it(node: FakeNode) -> None:
+    """Doing that in the fork hook made a short-lived child take half as long again."""
+    script = """
+        import os
+        from lockd_client import LockdClient
+        from lockd_client._sync import transport
+        client = LockdClient()
+        with client.lock("a"):
+            (only,) = transport._OPEN
+            inherited = only.channels
+            if os.fork() == 0:
+                print(only.channels is inherited)
+                client.is_locked("a")
+                print(only.channels is inherited, flush=True)
+                os._exit(0)
+            assert os.wait()[1] == 0
+    """
+    assert run(script, node).split() == ["True", "False"]
+
+
 def test_child_and_grandchild_can_fork_from_a_new_thread(node: FakeNode) -> None:
     """Each inherits the hooks of its ancestors, whose locks were held during the fork."""
     script = """

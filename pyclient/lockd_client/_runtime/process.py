@@ -2,7 +2,7 @@
 
 Servers such as uWSGI fork from C and skip the hooks. A child that kept its parent's request ids would be taken for a
 retry, and be told that it holds another worker's lock. So every entry point calls `notice_fork()`, which compares
-process IDs. The fork hook only makes that happen sooner.
+process IDs. The fork hook does only what cannot wait for that, because each page that a child touches must be copied.
 """
 
 import logging
@@ -21,15 +21,16 @@ monotonic: Callable[[], float] = (
 """The clock of the client's timers. freezegun would replace a plain reference to `time.monotonic`, and stop them."""
 
 _pid = os.getpid()
-_resetting_pid = 0
+_resetting_pid = _hooked_pid = 0
 _resets: list[Callable[[], object]] = []
+_late_resets: list[Callable[[], object]] = []
 _guards: dict[int, Any] = {}  # Each process has its own lock, because an inherited one may be held.
 _exit_hooks: dict[tuple[int, Callable[[], object]], Any] = {}
 
 
-def after_fork(reset: Callable[[], object]) -> None:
-    """Registers a function that discards the parent's state in a child. Such functions run in order of registration."""
-    _resets.append(reset)
+def after_fork(reset: Callable[[], object], *, can_wait: bool = False) -> None:
+    """Registers a function that discards the parent's state in a child. If it `can_wait`, the fork hook skips it."""
+    (_late_resets if can_wait else _resets).append(reset)
 
 
 def at_worker_exit(function: Callable[[], object]) -> None:
@@ -42,29 +43,33 @@ def at_worker_exit(function: Callable[[], object]) -> None:
 def notice_fork() -> None:
     """Discards the parent's state if this is the first call in a new process."""
     if os.getpid() != _pid:
-        _reset()
+        _reset(is_hook=False)
 
 
-def _reset() -> None:
-    global _pid, _resetting_pid
+def _reset(*, is_hook: bool) -> None:
+    global _pid, _resetting_pid, _hooked_pid
     pid = os.getpid()
     with _guards.setdefault(pid, greenlets.threads().RLock()):
         if pid in (_pid, _resetting_pid):  # Another thread was first, or one of the functions has read the clock.
             return
         _resetting_pid = pid
         try:
-            for reset in _resets:
+            for reset in _resets if pid != _hooked_pid else ():
                 reset()
-            _pid = pid
+            _hooked_pid = pid
+            if not is_hook:
+                for reset in _late_resets:
+                    reset()
+                _pid = pid
         finally:
             _resetting_pid = 0
 
 
 def _in_child() -> None:
     """Resets the state in any case, because a child in a new PID namespace can have the ID that its parent had."""
-    global _pid
-    _pid = 0
-    _reset()
+    global _pid, _hooked_pid
+    _pid = _hooked_pid = 0
+    _reset(is_hook=True)
 
 
 if hasattr(os, "register_at_fork"):
