@@ -107,3 +107,17 @@ print(len(set(labels)))
 """
     with FakeNode() as node:
         assert run(program, node).strip() == "2"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform == "win32", reason="needs a selector that has a descriptor")
+def test_poller_waits_on_a_native_selector_and_leaves_the_patches_in_place(patch: str) -> None:
+    """eventlet's green select() would fail in the poller's thread as soon as a descriptor's number was reused."""
+    program = f"""
+{patch}
+import select, sys
+from lockd_client._runtime import poller
+print(poller.current().descriptor is not None, sys.modules["select"] is select)
+"""
+    with FakeNode() as node:
+        assert run(program, node) == "True True"

@@ -46,7 +46,7 @@ class Connection:
         self._is_pinged = False
 
         family, socket_address = address
-        self._socket: socket.socket = greenlets.sockets().socket(family, socket.SOCK_STREAM)
+        self._socket: socket.socket = greenlets.sockets().SocketType(family)  # PySocks replaces `socket.socket`.
         try:
             self._socket.setblocking(False)
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -4,6 +4,7 @@
 lookups of a name, and remember its last addresses for times when the name servers are slow or down.
 """
 
+import encodings.idna  # noqa: F401  # A child that is forked during its import by a lookup could never use it.
 import ipaddress
 import math
 import socket
@@ -56,7 +57,9 @@ class Host:
             self.addresses = _alternating([(family, address) for family, _, _, _, address in found])
         except (OSError, UnicodeError) as error:
             self.error = getattr(error, "strerror", None) or str(error)
-            if getattr(error, "errno", None) == socket.EAI_NONAME:
+            if self.name.lower().rstrip(".").split(".")[-1] == "localhost":  # Not every resolver follows RFC 6761.
+                self.addresses = _literal("::1", self._port) + _literal("127.0.0.1", self._port)
+            elif getattr(error, "errno", None) == socket.EAI_NONAME:
                 self.addresses = []
         finally:
             self._finish()

@@ -32,10 +32,12 @@ def new_context(cacert: str) -> ssl.SSLContext:
     """Returns a context that trusts only these certificates, which may also be those of intermediate CAs.
 
     `ssl.create_default_context()` would be stricter from Python 3.13 on, and refuse a CA without key usage.
+    truststore replaces `ssl.SSLContext` with a subclass that also trusts the system's CAs, and so breaks its setters.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    standard: Any = next(kind for kind in ssl.SSLContext.__mro__ if kind.__module__ == "ssl")
+    context: ssl.SSLContext = standard(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False  # See is_issued_for().
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    standard.__base__.verify_flags.__set__(context, context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN)
     context.set_ciphers("ECDHE+AESGCM:@SECLEVEL=0")  # gRPC accepts SHA-1 and short RSA keys. See _is_supported().
     context.set_alpn_protocols(["h2"])
     context.load_verify_locations(cadata=cacert)

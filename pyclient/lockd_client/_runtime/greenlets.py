@@ -49,11 +49,15 @@ def sockets() -> Any:
 
 def native_selector() -> selectors.BaseSelector:
     """Returns a new selector of the system's best kind, whose wait blocks the native thread."""
-    module: Any = selectors
-    if (patcher := _eventlet("select")) is not None:
-        module = patcher.inject("selectors", None, ("select", patcher.original("select")))
     monkey = sys.modules.get("gevent.monkey")
-    kind = module.DefaultSelector if monkey is None else monkey.get_original("selectors", "DefaultSelector")
+    kind: Any = selectors.DefaultSelector if monkey is None else monkey.get_original("selectors", "DefaultSelector")
+    if (patcher := _eventlet("select")) is not None:  # Each copy of `selectors` that eventlet offers is green.
+        imports = patcher.SysModulesSaver(["select"])
+        try:
+            sys.modules["select"] = patcher.original("select")
+            kind = import_module("runpy").run_module("selectors")["DefaultSelector"]
+        finally:
+            imports.restore()
     selector: selectors.BaseSelector = kind()
     return selector
 

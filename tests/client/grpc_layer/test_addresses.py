@@ -82,6 +82,16 @@ def test_failure_of_all_addresses_is_described_by_the_one_that_was_reached(clien
     assert client.status(call).cause is Cause.NOT_HTTP2
 
 
+@pytest.mark.parametrize("name", ["app.localhost", "LocalHost."])
+def test_localhost_name_means_loopback_if_the_resolver_does_not_know_it(name, server, closed_later, monkeypatch):
+    def fail(*_, **__):
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", fail)
+    client = closed_later(LayerClient(f"{name}:{server.port}"))
+    serve(client, server, client.start())
+
+
 def test_address_families_take_turns():
     a, b, c, d = (socket.AF_INET6, "a"), (socket.AF_INET6, "b"), (socket.AF_INET6, "c"), (socket.AF_INET, "d")
     assert resolver._alternating([a, a, b, c, d]) == [a, d, b, c]

@@ -3,6 +3,7 @@
 import errno
 import socket
 import threading
+from unittest import mock
 
 import pytest
 from h2.errors import ErrorCodes
@@ -274,9 +275,10 @@ def test_nothing_is_written_after_a_failed_write(client, server, monkeypatch):
     call = client.start(request=None, is_unary=False)
     peer = server.accept().greet()
     peer.next(HeadersFrame)
+    connection = client.channel._current
     with client.mutex:
         with monkeypatch.context() as patch:
-            patch.setattr(socket.socket, "send", fail)
+            patch.setattr(connection, "_socket", mock.Mock(wraps=connection._socket, send=fail))
             client.channel.send(call, b"lost")
         client.channel.send(call, b"next")
     with pytest.raises(EOFError):

@@ -329,3 +329,19 @@ def test_large_messages_cross_a_tls_connection_intact(secure_client, grpcio_serv
     client = secure_client("layer", grpcio_server([issue(ca)]).port, ca)
     request = bytes(range(251)) * 8000
     assert client.outcome(client.start(request=request)).response == request
+
+
+def test_only_cacert_is_trusted_if_the_program_has_replaced_ssl_context(verdicts, monkeypatch):
+    """`truststore.inject_into_ssl()` installs a subclass that adds the system's CAs to each connection."""
+    own, system = authority(), authority()
+
+    class TrustingContext(ssl.SSLContext):
+        verify_flags: Any = 0
+
+        def wrap_bio(self, *arguments, **options):
+            self.load_verify_locations(cadata=system.pem.decode())
+            return super().wrap_bio(*arguments, **options)
+
+    monkeypatch.setattr(ssl, "SSLContext", TrustingContext)
+    assert verdicts(own, issue(system)) == both(False)
+    assert verdicts(own, issue(own)) == both(True)

@@ -1,5 +1,6 @@
 """Checks that the gRPC layer gets along with the rest of its process: descriptors, signals, logging and forks."""
 
+import errno
 import logging
 import os
 import resource
@@ -65,6 +66,34 @@ def test_call_works_on_a_descriptor_above_1023(client, server):
         for descriptor in fillers:
             os.close(descriptor)
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+
+
+def test_connection_bypasses_a_socket_class_that_the_program_has_replaced(client, server, monkeypatch):
+    """PySocks does that, to send a program's connections through a proxy."""
+
+    class ProxiedSocket(socket.socket):
+        def connect_ex(self, _address):
+            return errno.ECONNREFUSED
+
+    monkeypatch.setattr(socket, "socket", ProxiedSocket)
+    call = client.start()
+    assert not client.has_ended(call)
+    peer = server.accept().greet()
+    peer.send(frames.response(peer.request()))
+    assert client.outcome(call).code == "OK"
+
+
+@pytest.mark.slow
+def test_lookup_imports_no_module():
+    """A child that was forked during that import would wait forever for the module's lock."""
+    program = """
+import socket, sys
+from lockd_client._grpc import resolver
+before = set(sys.modules)
+socket.getaddrinfo("127.0.0.1", 1)
+assert set(sys.modules) == before
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=TIMEOUT_S)
 
 
 @pytest.mark.slow
