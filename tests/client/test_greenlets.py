@@ -121,3 +121,15 @@ print(poller.current().descriptor is not None, sys.modules["select"] is select)
 """
     with FakeNode() as node:
         assert run(program, node) == "True True"
+
+
+@pytest.mark.slow
+def test_client_works_if_gevent_has_patched_threads_but_not_select() -> None:
+    program = """
+from gevent import monkey; monkey.patch_all(select=False)
+import sys
+from lockd_client import LockdClient
+print(LockdClient(port=int(sys.argv[1])).is_locked("a"))
+"""
+    with FakeNode() as node:
+        assert run(program, node) == "False"

@@ -28,7 +28,7 @@ class Host:
     def __init__(self, name: str, port: int) -> None:
         self.name = name
         self.addresses = _literal(name, port)
-        """The last addresses that were found. A failed lookup keeps them, unless the name no longer exists."""
+        """The last addresses that were found. They stay even if the name vanishes, so that locks can be renewed."""
         self.error = ""
         self.is_resolving = False
         self._port = port
@@ -53,14 +53,12 @@ class Host:
 
     def _resolve(self) -> None:
         try:
-            found = greenlets.sockets().getaddrinfo(self.name, self._port, type=socket.SOCK_STREAM)
+            found = greenlets.sockets().getaddrinfo(self.name, self._port, socket.AF_UNSPEC, socket.SOCK_STREAM)
             self.addresses = _alternating([(family, address) for family, _, _, _, address in found])
         except (OSError, UnicodeError) as error:
             self.error = getattr(error, "strerror", None) or str(error)
             if self.name.lower().rstrip(".").split(".")[-1] == "localhost":  # Not every resolver follows RFC 6761.
                 self.addresses = _literal("::1", self._port) + _literal("127.0.0.1", self._port)
-            elif getattr(error, "errno", None) == socket.EAI_NONAME:
-                self.addresses = []
         finally:
             self._finish()
 

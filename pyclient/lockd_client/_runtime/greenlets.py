@@ -64,7 +64,7 @@ def native_selector() -> selectors.BaseSelector:
 
 def thread_selector() -> selectors.BaseSelector:
     """Returns a new selector on which a thread from `threads()` can wait."""
-    return selectors.DefaultSelector() if is_gevent() else native_selector()
+    return import_module("gevent.selectors").GeventSelector() if is_gevent() else native_selector()
 
 
 def start_thread(target: Callable[[], object], name: str) -> None:

@@ -92,6 +92,16 @@ def test_localhost_name_means_loopback_if_the_resolver_does_not_know_it(name, se
     serve(client, server, client.start())
 
 
+def test_lookup_works_with_a_stand_in_whose_parameters_have_other_names(client, server, monkeypatch):
+    """HTTPretty installs such a function."""
+
+    def getaddrinfo(host, port, family=None, socktype=None):
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", port))]
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    serve(client, server, client.start())
+
+
 def test_address_families_take_turns():
     a, b, c, d = (socket.AF_INET6, "a"), (socket.AF_INET6, "b"), (socket.AF_INET6, "c"), (socket.AF_INET, "d")
     assert resolver._alternating([a, a, b, c, d]) == [a, d, b, c]
@@ -153,10 +163,17 @@ def test_remembered_address_is_used_while_the_name_server_is_down(client, server
     assert dns.lookups == {NAME: 2}
 
 
-def test_remembered_address_is_forgotten_once_the_name_no_longer_exists(client, server, dns, clock):
+def test_remembered_address_is_used_while_the_name_does_not_exist(client, server, dns, clock):
+    """Kubernetes and Consul remove the name of a server that is briefly not ready."""
     serve(client, server, client.start())
     dns.records.clear()
     clock.advance(FRESH_S)
+    serve(client, server, client.start())
+    assert dns.lookups == {NAME: 2}
+
+
+def test_call_fails_as_not_sent_if_the_name_has_never_existed(client, dns):
+    dns.records.clear()
     status = client.status(client.start())
     assert status.details == f"DNS resolution failed for {NAME}: Name or service not known"
     assert (status.code, status.sent, status.cause) == ("UNAVAILABLE", False, Cause.UNREACHABLE)
