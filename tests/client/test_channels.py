@@ -1,4 +1,4 @@
-"""Checks when the client replaces a connection, and how long it lets a new one take."""
+"""Checks when the client replaces a connection, how long it lets a new one take, and how it reads a call."""
 
 from contextlib import ExitStack, closing
 
@@ -6,16 +6,20 @@ import pytest
 from google.protobuf.empty_pb2 import Empty
 from hyperframe.frame import HeadersFrame
 
+from lockd_client import ClientClosed
+from lockd_client._async import polling, responses
 from lockd_client._config.settings import Settings
 from lockd_client._grpc.calls import Cause
 from lockd_client._grpc.resolver import FRESH_S
-from lockd_client._rpc.channels import TOLERATED_TIMEOUTS_MAX, Channels
+from lockd_client._rpc.channels import TOLERATED_TIMEOUTS_MAX, Channels, RpcError
 from lockd_client._rpc.credentials import Credentials
+from lockd_client._runtime import poller
 from tests.client.grpc_layer import frames
 from tests.client.grpc_layer.clock import ManualClock
 from tests.client.grpc_layer.scripted_server import ScriptedServer
 from tests.support.dns import fake_dns
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.interrupting import Interrupted, handling, interrupt
 from tests.support.ports import free_port
 
 NAME = "db1.lockd.test"
@@ -159,3 +163,77 @@ def test_connections_to_other_nodes_are_closed_once_their_calls_have_ended(chann
     watching.wait_until_closed()
     start(channels, servers[0].endpoint)
     assert kept.request() == 3
+
+
+def test_closed_client_starts_no_call(channels, server):
+    channels.is_closed = True
+    with pytest.raises(ClientClosed):
+        start(channels, server.endpoint)
+
+
+def test_call_is_cancelled_if_a_signal_handler_raises_while_it_is_being_started(channels, server, monkeypatch):
+    started, real_start = [], channels.start
+
+    def start_and_interrupt(*arguments):
+        started.append(real_start(*arguments))
+        interrupt()
+        return started[0]
+
+    monkeypatch.setattr(channels, "start", start_and_interrupt)
+    with handling(), pytest.raises(Interrupted):
+        start(channels, server.endpoint)
+    assert status_of(started[0].call).code == "CANCELLED"
+
+
+def test_response_that_cannot_be_parsed_fails_the_call_as_one_that_was_sent(channels, server):
+    rpc = channels.open(server.endpoint, "/test/Watch", Empty(), Empty)
+    peer = responding_peer(server)
+    peer.send(frames.message(1, b"\xff"))
+    peer.sync()
+    with channels.mutex, pytest.raises(RpcError, match="not a valid Empty") as raised:
+        rpc.take()
+    assert raised.value.failure.sent
+
+
+def test_unary_response_does_not_count_if_an_error_follows_it(channels, server):
+    rpc = channels.open(server.endpoint, "/test/Get", Empty(), Empty, is_unary=True)
+    responding_peer(server).send(frames.message(1, b""), frames.trailers(1, 14))
+    status_of(rpc.call)
+    with channels.mutex, pytest.raises(RpcError) as raised:
+        rpc.take()
+    assert raised.value.failure.code == "UNAVAILABLE"
+
+
+def test_listener_for_the_next_change_is_called_only_once(channels, server):
+    """A blocking reader's listener releases a lock, and a second release would raise in the poller."""
+    rpc, changes = channels.open(server.endpoint, "/test/Watch", Empty(), Empty), list[None]()
+    peer = responding_peer(server)
+    with channels.mutex:
+        rpc.on_next_change(lambda: changes.append(None))
+    for _ in range(2):
+        peer.send(frames.message(1, b""))
+        peer.sync()
+    with channels.mutex:
+        assert len(changes) == 1
+
+
+async def test_task_reads_a_response_while_the_pollers_thread_is_starved(channels, server):
+    rpc = channels.open(server.endpoint, "/test/Watch", Empty(), Empty)
+    peer = responding_peer(server)
+    with poller.current().turn:
+        peer.send(frames.message(1, b""))
+        assert await responses.read(rpc, TIMEOUT_S) == Empty()
+
+
+async def test_task_gets_a_response_that_arrived_while_its_event_loop_was_blocked_past_the_timeout(
+    channels, server, monkeypatch
+):
+    rpc = channels.open(server.endpoint, "/test/Watch", Empty(), Empty)
+    peer = responding_peer(server)
+
+    def block_until_the_response_has_arrived(loop):
+        peer.send(frames.message(1, b""))
+        peer.sync()
+
+    monkeypatch.setattr(polling, "attend", block_until_the_response_has_arrived)
+    assert await responses.read(rpc, 0.0) == Empty()
