@@ -406,6 +406,23 @@ def test_child_resets_a_client_only_once_it_uses_it(node: FakeNode) -> None:
     assert run(script, node).split() == ["True", "False"]
 
 
+def test_each_reset_runs_once_in_a_child(node: FakeNode) -> None:
+    script = """
+        import os
+        from lockd_client._runtime import process
+        process.after_fork(lambda: print("hook", flush=True))
+        process.after_fork_for_each(["late"], print, can_wait=True)
+        if os.fork() == 0:
+            print("running")
+            process.notice_fork()
+            process.notice_fork()
+            print("done", flush=True)
+            os._exit(0)
+        os.wait()
+    """
+    assert run(script, node).split() == ["hook", "running", "late", "done"]
+
+
 def test_child_and_grandchild_can_fork_from_a_new_thread(node: FakeNode) -> None:
     """Each inherits the hooks of its ancestors, whose locks were held during the fork."""
     script = """

@@ -425,9 +425,10 @@ def test_sys_exit_in_an_on_lost_callback_does_not_stop_the_renewal_of_other_lock
 
 
 @pytest.mark.usefixtures("client_clock")
-def test_calls_from_many_threads_are_batched() -> None:
-    """The first few callers get a message each. A batch leaves when it has half of the calls, or with the poller."""
-    few, many = transport.BATCH_MIN_CALLERS, 8
+@pytest.mark.parametrize(("many", "batches"), [(8, [8]), (40, [32, 8])])
+def test_calls_from_many_threads_are_batched(many: int, batches: list[int]) -> None:
+    """The first few callers get a message each. A large batch leaves with half of the calls, a small one later."""
+    few = transport.BATCH_MIN_CALLERS
     may_answer, calls = threading.Event(), list[Future[bool]]()
 
     def hold_back(_context: object) -> None:
@@ -445,7 +446,7 @@ def test_calls_from_many_threads_are_batched() -> None:
         eventually(lambda: not link.outbox)
         may_answer.set()
         assert [call.result(TIMEOUT_S) for call in calls] == [False] * (few + many)
-    assert [len(message.operations) for message in node.messages] == [1, 1, 1, 3, 5]
+    assert [len(message.operations) for message in node.messages] == [1, 1, 1, *batches]
 
 
 def test_client_used_by_one_thread_sends_its_requests_itself() -> None:

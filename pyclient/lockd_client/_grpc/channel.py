@@ -275,11 +275,4 @@ class Channel:
 
 
 _ALL: weakref.WeakSet[Channel] = weakref.WeakSet()
-
-
-def _in_child() -> None:
-    for channel in list(_ALL):
-        channel.reset_after_fork()
-
-
-process.after_fork(_in_child)
+process.after_fork_for_each(_ALL, Channel.reset_after_fork)

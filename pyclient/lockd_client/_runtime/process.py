@@ -9,11 +9,13 @@ import logging
 import os
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cache, partial
-from typing import Any
+from typing import Any, TypeVar
 
 from lockd_client._runtime import greenlets
+
+T = TypeVar("T")
 
 monotonic: Callable[[], float] = (
     partial(time.clock_gettime, time.CLOCK_MONOTONIC) if hasattr(time, "clock_gettime") else partial(time.monotonic)
@@ -28,9 +30,14 @@ _guards: dict[int, Any] = {}  # Each process has its own lock, because an inheri
 _exit_hooks: dict[tuple[int, Callable[[], object]], Any] = {}
 
 
-def after_fork(reset: Callable[[], object], *, can_wait: bool = False) -> None:
-    """Registers a function that discards the parent's state in a child. If it `can_wait`, the fork hook skips it."""
-    (_late_resets if can_wait else _resets).append(reset)
+def after_fork(reset: Callable[[], object]) -> None:
+    """Registers a function that discards the parent's state in a child. Such functions run in order of registration."""
+    _resets.append(reset)
+
+
+def after_fork_for_each(objects: Iterable[T], reset: Callable[[T], object], *, can_wait: bool = False) -> None:
+    """Registers a function for each of the objects that a child inherits. If it `can_wait`, the fork hook skips it."""
+    (_late_resets if can_wait else _resets).append(lambda: [reset(each) for each in list(objects)])
 
 
 def at_worker_exit(function: Callable[[], object]) -> None:

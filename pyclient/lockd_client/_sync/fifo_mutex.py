@@ -119,11 +119,4 @@ class FifoMutex:
 
 
 _ALL: weakref.WeakSet[FifoMutex] = weakref.WeakSet()
-
-
-def _reset() -> None:
-    for mutex in list(_ALL):
-        mutex.reset_after_fork()
-
-
-process.after_fork(_reset)
+process.after_fork_for_each(_ALL, FifoMutex.reset_after_fork)
