@@ -306,7 +306,7 @@ async def test_tasks_that_run_in_one_iteration_of_the_loop_share_messages(node):
         with starved_thread():
             await asyncio.gather(*(work(str(number)) for number in range(8)))
     counts = [sum(each.HasField("lock") for each in message.operations) for message in node.messages]
-    assert [count for count in counts if count] == [1, 1, 1, 3, 2]
+    assert [count for count in counts if count] == [1, 1, 1, 5]
 
 
 def test_helpers_take_over_a_backlog_of_jobs_that_spend_their_time_waiting(monkeypatch):
