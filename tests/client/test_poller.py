@@ -33,8 +33,11 @@ def renewals(node):
     return len(node.calls(lockd_pb2.RenewRequest))
 
 
+@pytest.fixture
 def threads_of_clients():
-    return [thread.name for thread in threading.enumerate() if thread.name.startswith("lockd")]
+    """Returns a function that names the clients' threads. It leaves out those that other tests' nodes have left."""
+    others = {thread for thread in threading.enumerate() if thread.name != "lockd-client"}
+    return lambda: [each.name for each in set(threading.enumerate()) - others if each.name.startswith("lockd")]
 
 
 def starved_thread():
@@ -42,7 +45,7 @@ def starved_thread():
     return poller.current().turn
 
 
-def test_clients_that_hold_and_watch_locks_share_one_thread(node):
+def test_clients_that_hold_and_watch_locks_share_one_thread(node, threads_of_clients):
     with ExitStack() as stack:
         for number in range(4):
             client = stack.enter_context(LockdClient(node.endpoint))
@@ -309,7 +312,7 @@ async def test_tasks_that_run_in_one_iteration_of_the_loop_share_messages(node):
     assert [count for count in counts if count] == [1, 1, 1, 5]
 
 
-def test_helpers_take_over_a_backlog_of_jobs_that_spend_their_time_waiting(monkeypatch):
+def test_helpers_take_over_a_backlog_of_jobs_that_spend_their_time_waiting(monkeypatch, threads_of_clients):
     """Jobs wait for the GIL if other threads compute. These can end only if four of them run at the same time."""
     monkeypatch.setattr(backlog, "SLOW_S", 0.0)
     monkeypatch.setattr(backlog, "thread_time", lambda: 0.0)
