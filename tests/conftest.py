@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import structlog
 from hypothesis import HealthCheck, settings
 
 from lockd_client._config import settings as client_settings
@@ -152,11 +151,7 @@ def collected_garbage() -> None:
 
 @pytest.fixture(autouse=True)
 def restored_logging() -> Iterator[None]:
-    """Undoes a test's logging setup, such as that of `lockd serve`, which would change what later tests capture.
-
-    Even `structlog.testing.capture_logs()` leaves structlog configured, so that later nodes would log to stdout.
-    """
-    config = structlog.get_config() if structlog.is_configured() else None
+    """Undoes a test's logging setup, such as that of `lockd serve`, which would change what later tests capture."""
     root, audit = logging.getLogger(), logging.getLogger("lockd.audit")
     handlers, levels = root.handlers[:], {logger: logger.level for logger in (root, audit)}
     yield
@@ -165,10 +160,21 @@ def restored_logging() -> Iterator[None]:
         if logger.level != level:
             logger.setLevel(level)
     logging.captureWarnings(False)
-    if config is None:
+
+
+@pytest.fixture(autouse=True)
+def restored_structlog() -> Iterator[None]:
+    """Undoes a test's configuration of structlog, which is not installed where only the client is tested.
+
+    Even `structlog.testing.capture_logs()` leaves structlog configured, so that later nodes would log to stdout.
+    """
+    structlog = sys.modules.get("structlog")
+    config = structlog.get_config() if structlog and structlog.is_configured() else None
+    yield
+    if structlog := sys.modules.get("structlog"):
         structlog.reset_defaults()
-    else:
-        structlog.configure(**config)
+        if config:
+            structlog.configure(**config)
 
 
 @pytest.fixture(scope="session")
