@@ -101,6 +101,12 @@ def test_commands_do_not_call_configure_on_a_lock():
     assert callers == [], "pass the option to LockSpec or RunSpec"
 
 
+def test_every_history_reader_opens_its_view_with_open_view():
+    """Only `open_view()` waits for a store that is reopening without blocking the event loop."""
+    constructing = [path.name for path in python_files("lockd") if "HistoryView(" in path.read_text()]
+    assert constructing == ["view.py"]
+
+
 def test_no_file_or_folder_has_a_generic_name():
     empty_words = {"utils", "util", "helpers", "helper", "manager", "common", "misc"}
     assert [str(path) for path in all_files() if {path.stem, path.parent.name} & empty_words] == []

@@ -13,7 +13,6 @@ from lockd.history.query import HistoryQuery, HistoryRow, read
 from lockd.history.sorting import sort
 from lockd.history.summary import Gap
 from lockd.machine import commands as c
-from tests.conventions.sources import python_files
 from tests.raft.cluster import Cluster, Member, acquire
 
 
@@ -91,11 +90,6 @@ def test_reader_waits_until_the_store_has_reopened(
     end_reopening(leader)
     leader.cluster.until(lambda: "done" in items)
     assert reads.view.called
-
-
-def test_every_reader_opens_its_view_with_open_view():
-    constructing = [path.name for path in python_files("lockd") if "HistoryView(" in path.read_text()]
-    assert constructing == ["view.py"]
 
 
 def test_second_pass_of_sorting_waits_until_the_store_has_reopened(leader: Member, monkeypatch: pytest.MonkeyPatch):
