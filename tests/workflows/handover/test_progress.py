@@ -147,6 +147,15 @@ def test_rows_have_an_estimate_and_are_reported_at_growing_intervals(run):
     assert len(run.messages) == 8
 
 
+def test_end_of_the_rows_adds_no_report(run):
+    times = iter([0, 0, 1000])
+    show = CopyProgress(run, TARGET, 2**30, lambda: next(times))
+    show(rows(0))
+    show(rows(100))
+    assert run.statuses[-1] == "Copying rows: 100.0%"
+    assert run.messages == []
+
+
 def test_other_phases_have_no_estimate_and_no_reports_and_do_not_count_for_the_rows(run):
     times = iter([0, 0, 1000, 1001, 1001, 2000, 2001])
     show = CopyProgress(run, TARGET, 2**30, lambda: next(times))

@@ -2,12 +2,14 @@
 
 import smtplib
 import threading
+from unittest.mock import Mock
 
 import pytest
 from sqlalchemy import select, update
 
 from lockd.workflows.jobs import tables
 from lockd.workflows.jobs.claims import Delivery, enqueue_deliveries
+from lockd.workflows.jobs.database import DatabaseDown
 from lockd.workflows.reports import mail, sender
 from lockd.workflows.reports.outbox import Item, Outbox
 from lockd.workflows.settings import SmtpSettings
@@ -84,6 +86,32 @@ def test_slow_mail_keeps_its_lease_and_does_not_hold_up_a_stop(database, mailbox
     assert Outbox(database, "mail").due() == []
     mailbox.delays[ADA].set()
     eventually(lambda: not waiting(database))
+
+
+def test_threads_of_a_slow_mail_cannot_delay_the_exit_of_the_process(database, mailbox):
+    earlier = set(threading.enumerate())
+
+    def new_threads(name):
+        return [thread for thread in threading.enumerate() if thread.name == name and thread not in earlier]
+
+    enqueue(database, ADA)
+    with sending(database, smtp_server=mailbox.address, mail_from=SENDER):
+        eventually(lambda: new_threads("slow-mail"))
+        threads = new_threads("slow-mail") + new_threads("report")
+        mailbox.delays[ADA].set()
+        eventually(lambda: not waiting(database))
+    assert [thread.daemon for thread in threads] == [True, True]
+
+
+def test_slow_mail_is_sent_once_although_its_lease_cannot_be_renewed_for_a_while(database, mailbox, monkeypatch):
+    renew = Mock(side_effect=DatabaseDown("the database is restarting"))
+    monkeypatch.setattr(Outbox, "renew", renew)
+    enqueue(database, ADA)
+    with sending(database, smtp_server=mailbox.address, mail_from=SENDER):
+        eventually(lambda: renew.call_count > 1)
+        mailbox.delays[ADA].set()
+        eventually(lambda: not waiting(database))
+    assert mailbox.recipients == [ADA]
 
 
 @pytest.mark.parametrize("refusal", ["451 try again", "421 shutting down"])
