@@ -12,7 +12,7 @@ from lockd_client._engine.links import CancelCall, Close, Open, Replace, UnaryCa
 from lockd_client._engine.operation import PING_S, Answer
 from lockd_client._rpc import calls
 from lockd_client._rpc.calls import OnAbandon
-from lockd_client._rpc.retry import ATTEMPT_S, Failure
+from lockd_client._rpc.retry import ATTEMPT_MIN_S, ATTEMPT_S, Failure
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import State
 from tests.client.engine_bench import GRANTED, QUEUED, Bench
@@ -183,6 +183,61 @@ def test_an_attempt_that_the_timeout_cuts_short_does_not_hide_the_previous_error
         "b:1: DEADLINE_EXCEEDED: no answer within 0.5 s (previous attempt: a:1: NO_LEADER)"
     )
     assert operation.result.reason == kind.default_reason  # The second node may well have a leader.
+
+
+def reject_and_reconnect(bench: Bench, *, time_left: float, code: int = 14, reason: str = "NO_LEADER") -> None:
+    """Fails the only call's first attempt, and opens the next link when `time_left` of its timeout remains."""
+    (operation,) = bench.engine.unfinished
+    bench.open()
+    (sent,) = bench.out()
+    bench.time = operation.deadline - 1
+    bench.refuse(bench.link, sent, code, reason)
+    bench.time = operation.deadline - time_left
+    bench.open()
+
+
+@pytest.mark.parametrize("time_left", [ATTEMPT_MIN_S / 2, -0.01])
+def test_rejected_write_raises_unavailable_if_reconnecting_leaves_no_time_to_repeat_it(
+    bench: Bench, time_left: float
+) -> None:
+    operation = bench.lock()
+    reject_and_reconnect(bench, time_left=time_left)
+    assert bench.out() == []
+    assert isinstance(operation.result, Unavailable)
+    assert operation.result.reason == "NO_LEADER"
+
+
+def test_rejected_write_is_repeated_if_reconnecting_leaves_enough_time(bench: Bench) -> None:
+    bench.lock()
+    reject_and_reconnect(bench, time_left=2 * ATTEMPT_MIN_S)
+    assert fields(bench.out()) == ["lock"]
+
+
+def test_write_with_an_unknown_outcome_is_repeated_at_the_last_moment(bench: Bench) -> None:
+    bench.lock()
+    reject_and_reconnect(bench, time_left=ATTEMPT_MIN_S / 2, code=2, reason="OUTCOME_UNKNOWN")
+    assert fields(bench.out()) == ["lock"]
+
+
+def test_rejected_read_is_repeated_at_the_last_moment(bench: Bench) -> None:
+    bench.submit(calls.is_locked("a"))
+    reject_and_reconnect(bench, time_left=ATTEMPT_MIN_S / 2)
+    assert fields(bench.out()) == ["is_locked"]
+
+
+def test_rejected_automatic_renewal_is_repeated_at_the_last_moment(bench: Bench) -> None:
+    renewal = calls.renew(7, 30, timeout=2)
+    renewal.is_scheduled = True
+    bench.submit(renewal)
+    reject_and_reconnect(bench, time_left=ATTEMPT_MIN_S / 2)
+    assert fields(bench.out()) == ["renew"]
+
+
+def test_write_with_a_very_short_timeout_fails_over_from_an_unreachable_node(bench: Bench) -> None:
+    bench.submit(calls.renew(7, 30, timeout=ATTEMPT_MIN_S / 2))
+    bench.break_off(bench.link)
+    bench.open()
+    assert fields(bench.out()) == ["renew"]
 
 
 def test_client_fails_over_from_a_hung_node_after_the_attempt_timeout(bench: Bench) -> None:

@@ -4,9 +4,7 @@ import math
 from collections.abc import Callable, Sequence
 
 from lockd_client._config.endpoints import parse_endpoint
-from lockd_client.errors import (
-    InvalidArgument,
-)
+from lockd_client.errors import InvalidArgument
 
 BACKOFF_FIRST_S = 0.05
 BACKOFF_MAX_S = 0.5
