@@ -32,8 +32,6 @@ def run(request: pytest.FixtureRequest) -> Callable[[Body], None]:
     def run(body: Body) -> None:
         async def main() -> None:
             async with connected(request.param) as (node, client), timeouts.timeout(TIMEOUT_S):
-                if "client_clock" in request.fixturenames:
-                    await request.getfixturevalue("client_clock").connect(client)
                 await body(node, client)
 
         asyncio.run(main())

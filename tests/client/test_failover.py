@@ -22,7 +22,6 @@ from lockd_client import (
     Unavailable,
 )
 from lockd_client.proto import lockapi_pb2, lockd_pb2
-from tests.client.failures import unavailable
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State
 from tests.support.client_time import ClientClock
@@ -189,17 +188,17 @@ def test_call_raises_unavailable_if_no_node_is_reachable(closed_port: int, clien
             call()
 
 
-@pytest.mark.slow
 def test_writes_raise_unavailable_without_a_leader(nodes: list[FakeNode], client_clock: ClientClock) -> None:
     with LockdClient(endpoints=[node.endpoint for node in nodes], timeout=0.5) as client:
         client.is_locked("a")
         for node in nodes:
             node.before.extend([NO_LEADER] * 100)
+        client_clock.skip_backoffs(client)
         for call in (lambda: client.try_lock("a", ttl=0), lambda: client.Lock("a"), lambda: client.renew(1, 5)):
-            with client_clock.running():
-                raised = unavailable(call)
-            assert raised.reason == "NO_LEADER"
-            assert set(raised.endpoints) == {node.endpoint for node in nodes}
+            with pytest.raises(Unavailable) as raised:
+                call()
+            assert raised.value.reason == "NO_LEADER"
+            assert set(raised.value.endpoints) == {node.endpoint for node in nodes}
     assert len(lock_requests(*nodes)) > 2
 
 

@@ -10,8 +10,8 @@ import pytest
 
 from lockd_client import AsyncLockdClient, LockdClient, LockdError, OutcomeUnknown, Unavailable
 from lockd_client.proto import lockd_pb2
-from tests.client.failures import unavailable
 from tests.client.fake_node import Fail, FakeNode
+from tests.support.client_time import ClientClock
 
 pytestmark = pytest.mark.usefixtures("stall_free_clock")
 
@@ -44,14 +44,15 @@ def check(error: LockdError, node: FakeNode) -> None:
     assert (str(copied), copied.members) == (str(error), 3)
 
 
-@pytest.mark.slow
-def test_no_quorum_error_reports_how_many_members_are_reachable(node: FakeNode, endpoints: list[str]) -> None:
+def test_no_quorum_error_reports_how_many_members_are_reachable(
+    node: FakeNode, endpoints: list[str], client_clock: ClientClock
+) -> None:
     with LockdClient(endpoints=endpoints, timeout=1) as client:
-        with pytest.raises(Unavailable) as read:
-            client.is_locked("a")
-        check(read.value, node)
-        check(unavailable(lambda: client.lock("a").acquire()), node)
-        check(unavailable(lambda: client.Lock("a")), node)
+        client_clock.skip_backoffs(client)
+        for call in (lambda: client.is_locked("a"), lambda: client.lock("a").acquire(), lambda: client.Lock("a")):
+            with pytest.raises(Unavailable) as raised:
+                call()
+            check(raised.value, node)
 
 
 def test_asyncio_client_reports_a_missing_quorum(node: FakeNode, endpoints: list[str]) -> None:

@@ -14,7 +14,7 @@ from types import ModuleType
 
 import pytest
 
-from lockd_client import AsyncLockdClient
+from lockd_client import LockdClient
 from lockd_client import clock as lease_clock
 from lockd_client._engine import leases
 from tests.support.eventually import POLL_S, TIMEOUT_S, eventually
@@ -101,14 +101,15 @@ class ClientClock:
             finally:
                 self.advance(0)
 
-    async def connect(self, client: AsyncLockdClient) -> None:
-        """Connects an asyncio client in real time.
+    def skip_backoffs(self, client: LockdClient) -> None:
+        """Jumps to the end of each of a client's backoffs, and otherwise stands still, so that no attempt times out."""
+        moments = {self.read()}
 
-        grpc.aio can lose the status with which a node refuses streams. The client then retries after a backoff, which
-        would never end while the clock stands still.
-        """
-        with self.running():
-            await client.is_locked("unused")
+        def read() -> float:
+            moments.add(client._transport._engine.links.picker.not_before)
+            return max(moments)
+
+        self._read = read
 
     def _stop_at(self, moment: float) -> None:
         self._read = lambda: moment
