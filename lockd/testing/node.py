@@ -225,7 +225,7 @@ class NodeThread:
                 await running
             finally:
                 for proxy in self._proxies:
-                    proxy.close()
+                    await proxy.close()
 
     async def _become_leader(self, running: "asyncio.Task[None]") -> None:
         """Advances the clock in small steps until the node has elected itself."""

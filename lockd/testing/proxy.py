@@ -139,11 +139,14 @@ class TcpProxy:
             for pipe in self._pipes:
                 pipe.resume()
 
-    def close(self) -> None:
+    async def close(self) -> None:
+        """Stops listening and aborts all connections, including those that are still being set up."""
         if self._server is not None:
+            # asyncio leaks a socket if its server closes between accepting it and creating its transport.
+            self._loop.remove_reader(self._server.sockets[0])
+            await asyncio.sleep(0)
             self._server.close()
-        for task in self._tasks:
-            task.cancel()
+        await asyncio.gather(*self._tasks)
         self.drop()
 
     def drop(self) -> None:

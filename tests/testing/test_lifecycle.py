@@ -1,8 +1,10 @@
 """Tests starting and stopping InProcessLockd, and that it restores the process-wide state that it changes."""
 
+import asyncio
 import contextlib
 import os
 import resource
+import socket
 import subprocess
 import sys
 
@@ -10,10 +12,12 @@ import pytest
 import structlog
 
 from lockd.testing import InProcessLockd
+from lockd.testing.manual_clock import ManualClock, ManualClockLoop
+from lockd.testing.proxy import HOST, TcpProxy
 from lockd_client import LockdClient, now
 from lockd_client.clock import grpc_timeout
 from lockd_client.errors import ClientClosed
-from tests.support.eventually import eventually
+from tests.support.eventually import TIMEOUT_S, eventually
 
 
 def test_only_one_in_process_server_can_run_at_a_time():
@@ -114,6 +118,31 @@ def test_in_process_server_does_not_change_the_open_file_limit():
         stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, (soft, hard))
         with InProcessLockd():
             assert resource.getrlimit(resource.RLIMIT_NOFILE) == below
+
+
+@pytest.mark.parametrize("node_listens", [True, False])
+@pytest.mark.parametrize("iterations", range(10))
+def test_closing_proxy_closes_a_connection_that_it_is_still_setting_up(iterations, node_listens):
+    loop = ManualClockLoop(ManualClock())
+    proxy = TcpProxy(loop)
+
+    async def connect_and_close():
+        await proxy.open()
+        client.connect((HOST, proxy.port))
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        await proxy.close()
+
+    with socket.socket() as node, socket.socket() as client:
+        node.bind((HOST, 0))
+        if node_listens:
+            node.listen()
+        proxy.node_port = node.getsockname()[1]
+        client.settimeout(TIMEOUT_S)
+        with asyncio.Runner(loop_factory=lambda: loop) as runner:
+            runner.run(connect_and_close())
+        with contextlib.suppress(ConnectionResetError):
+            assert client.recv(1) == b""
 
 
 def test_closed_server_refuses_to_create_a_client():
