@@ -1,1 +1,1 @@
-"""Computes contention reports, timelines and activity from a node's history, as docs/reference/limits.md describes."""
+"""Computes contention reports, timelines and activity from a node's history, as docs/reference/reports.md describes."""

@@ -1,6 +1,6 @@
 """Plays random requests on a real state machine, and computes from the answers what a report should say.
 
-The expected figures apply the definitions in docs/reference/limits.md one millisecond at a time. They use only what
+The expected figures apply the definitions in docs/reference/reports.md one millisecond at a time. They use only what
 the story asked and was told, and share no code with the reports.
 """
 

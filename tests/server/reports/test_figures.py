@@ -197,7 +197,7 @@ def test_lock_timeline_shows_or_counts_every_hold_and_wait_once(seed: int, by_ow
     assert [row.waited_ms for row in found.rows] == sorted((row.waited_ms for row in found.rows), reverse=True)
 
 
-# -- examples of the rules in docs/reference/limits.md, with figures that were worked out separately
+# -- examples of the rules in docs/reference/reports.md, with figures that were worked out separately
 
 
 def test_report_attributes_wait_time_to_each_successive_holder_of_a_lock() -> None:
