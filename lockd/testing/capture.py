@@ -18,7 +18,7 @@ from lockd_client._api import registry
 from lockd_client._api.copies import portable_arguments
 from lockd_client._config.settings import ClientArguments, Settings, resolve
 from lockd_client._rpc.credentials import Credentials
-from lockd_client._sync.transport import Transport
+from lockd_client._transport import Transport
 
 Client = LockdClient | AsyncLockdClient
 
@@ -143,7 +143,7 @@ def _django_endpoints() -> object:
 def _open_clients() -> list[Client]:
     """Returns one client for each open transport."""
     by_transport = {client._transport: client for client in registry.clients()}
-    return [client for transport, client in by_transport.items() if not transport._engine.is_closed]
+    return [client for transport, client in by_transport.items() if not transport.engine.is_closed]
 
 
 def _copies(client: Client) -> list[Client]:
@@ -185,7 +185,7 @@ def _configure(client: Client, given: ClientArguments, settings: Settings) -> No
 
 def _reset(client: Client, credentials: Credentials, arguments: dict[str, Any]) -> None:
     """Points an open client at another cluster. Its locks are lost, and its calls raise ClientClosed."""
-    if client._transport._engine.is_closed:
+    if client._transport.engine.is_closed:
         return
     endpoints = arguments["endpoints"]
     client._transport.retarget(endpoints, credentials)

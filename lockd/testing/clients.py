@@ -17,13 +17,13 @@ from typing import NamedTuple, TypeVar
 
 from lockd.testing.client_state import Activity, Reaches, activities, next_due, repeat_polls, unblock, waits_in_queue
 from lockd.testing.manual_clock import ManualClock
+from lockd_client import _transport as transport
 from lockd_client import now
 from lockd_client._async import transport as aio_transport
 from lockd_client._async.transport import AioTransport
 from lockd_client._engine.engine import Engine
 from lockd_client._rpc.methods import RENEWALS
-from lockd_client._sync import transport
-from lockd_client._sync.transport import Transport
+from lockd_client._transport import Transport
 
 T = TypeVar("T")
 Driver = Transport | AioTransport
@@ -252,7 +252,7 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
 
 def _drivers() -> list[Driver]:
     """Returns the clients that time can still affect. Those of earlier tests stay around until they are collected."""
-    return [driver for driver in _all_drivers() if not driver._engine.is_closed or driver._engine.leases]
+    return [driver for driver in _all_drivers() if not driver.engine.is_closed or driver.engine.leases]
 
 
 def _all_drivers() -> list[Driver]:

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from lockd_client._rpc import methods, runs
 from lockd_client._rpc.calls import Call
-from lockd_client._rpc.channels import RpcError
+from lockd_client._rpc.channel_pool import RpcError
 from lockd_client._rpc.retry import AttemptLog, Failure, Repeat
 from lockd_client._sync.responses import read
 from lockd_client.client import LockdClient

@@ -37,7 +37,7 @@ from lockd_client._holds.session_state import ManagedSessions, cancel_waits
 from lockd_client._rpc import asks, calls
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._runtime.agents import ThreadAgents, independent_label
-from lockd_client._sync.transport import Transport
+from lockd_client._transport import Transport
 from lockd_client._usage_checks import check_not_a_name, explaining_keywords
 from lockd_client.clock import now
 from lockd_client.errors import Compacted, InvalidArgument

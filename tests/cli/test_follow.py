@@ -9,7 +9,7 @@ import pytest
 
 from lockd.cli.workflows import client as workflow_client
 from lockd_client._config.settings import Settings
-from lockd_client._rpc.channels import Channels
+from lockd_client._rpc.channel_pool import ChannelPool
 from lockd_client._rpc.credentials import Credentials
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
@@ -19,7 +19,7 @@ from tests.client.fake_node import Fail, FakeNode
 def test_following_a_workflow_job_reconnects_after_the_grpc_stream_is_reset(code: grpc.StatusCode) -> None:
     """Any server-streaming call will do, so a fake node stands in for the service."""
     access: Any = SimpleNamespace(timeout=60.0, service=SimpleNamespace(protocol="lockd.v1.LockService"))
-    with FakeNode() as node, closing(Channels(Credentials(Settings(endpoints=(node.endpoint,))))) as channels:
+    with FakeNode() as node, closing(ChannelPool(Credentials(Settings(endpoints=(node.endpoint,))))) as channels:
         node.before.append(Fail(code, details="Received RST_STREAM with error code 2"))
         connection = workflow_client.Connection(access, node.endpoint, channels)
         responses = connection.stream("Watch", lockd_pb2.WatchRequest, lockd_pb2.WatchResponse)(from_revision=8)

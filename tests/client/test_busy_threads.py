@@ -11,4 +11,4 @@ from tests.support.eventually import eventually
 def test_blocking_client_counts_as_lagging_when_its_background_thread_wakes_late(monkeypatch):
     monkeypatch.setattr(poller, "monotonic", lambda: time.monotonic() - 0.2)  # Every timer fires that much too late.
     with FakeNode() as node, LockdClient(port=node.port) as client, client.lock("a", 30):
-        eventually(lambda: client._transport._engine._lag.grace((), now()) > 0)
+        eventually(lambda: client._transport.engine._lag.grace((), now()) > 0)

@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 
 from lockd_client import AsyncLock, AsyncLockdClient, AsyncSession, Lock, LockdClient, Session, State, redis_lock
+from lockd_client import _transport as transport
 from lockd_client._api.aio_semaphores import AsyncSemaphore
 from lockd_client._api.semaphores import Semaphore
 from lockd_client._runtime import callbacks
 from lockd_client._runtime.background_log import BackgroundLog
-from lockd_client._sync import transport
 from lockd_client.distributed_lock.locks import DistributedLock
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode

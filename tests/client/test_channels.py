@@ -11,7 +11,7 @@ from lockd_client._async import polling, responses
 from lockd_client._config.settings import Settings
 from lockd_client._grpc.calls import Cause
 from lockd_client._grpc.resolver import FRESH_S
-from lockd_client._rpc.channels import TOLERATED_TIMEOUTS_MAX, Channels, RpcError
+from lockd_client._rpc.channel_pool import TOLERATED_TIMEOUTS_MAX, ChannelPool, RpcError
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._runtime import poller
 from tests.client.grpc_layer import frames
@@ -43,7 +43,7 @@ def server(new_server):
 
 @pytest.fixture
 def channels(clock):
-    with closing(Channels(Credentials(Settings(endpoints=("127.0.0.1:2080",))))) as channels:
+    with closing(ChannelPool(Credentials(Settings(endpoints=("127.0.0.1:2080",))))) as channels:
         yield channels
 
 

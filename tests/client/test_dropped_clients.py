@@ -12,7 +12,7 @@ from contextlib import suppress
 import pytest
 
 from lockd_client import AsyncLockdClient, LockdClient, LockdError
-from lockd_client._sync.transport import Transport
+from lockd_client._transport import Transport
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.support.client_time import LONG_TTL_S
@@ -140,7 +140,7 @@ def test_finalizer_can_still_use_a_client_that_has_disconnected(node: FakeNode) 
     with_block(client)
     client._transport.disconnect_when_idle()
     for _ in range(3):
-        eventually(lambda: not client._transport._engine.links.all)
+        eventually(lambda: not client._transport.engine.links.all)
         with_block(client)
     assert not node.holds
 

@@ -172,7 +172,7 @@ def test_client_raises_an_error_if_the_server_keeps_rejecting_its_request_as_too
 
 def is_backing_off(client: LockdClient) -> bool:
     """Returns whether a connection has failed, after which the client pauses before it connects again."""
-    return client._transport._engine.links.picker.not_before > 0
+    return client._transport.engine.links.picker.not_before > 0
 
 
 def test_call_raises_unavailable_if_no_node_is_reachable(closed_port: int, client_clock: ClientClock) -> None:

@@ -78,7 +78,7 @@ def test_fork_during_a_call_disturbs_neither_the_call_nor_the_child(node: FakeNo
         client = LockdClient(timeout=60)
         client.is_locked("b")
         call = ThreadPoolExecutor().submit(client.{verb}, "a")
-        while not any(each.key for each in list(client._transport._engine.unfinished)):
+        while not any(each.key for each in list(client._transport.engine.unfinished)):
             pass
         if (child := os.fork()) == 0:
             print(client.is_locked("b"), flush=True)
@@ -391,7 +391,7 @@ def test_child_resets_a_client_only_once_it_uses_it(node: FakeNode) -> None:
     script = """
         import os
         from lockd_client import LockdClient
-        from lockd_client._sync import transport
+        from lockd_client import _transport as transport
         client = LockdClient()
         with client.lock("a"):
             (only,) = transport._OPEN
@@ -485,6 +485,6 @@ def test_client_does_not_generate_its_random_ids_before_first_use(node: FakeNode
         from lockd_client import LockdClient
         lock = LockdClient().lock("a")
         os.urandom = lambda size: b"\\xaa" * size
-        print(lock._transport._engine._requests.client, lock.agent.partition("/")[0])
+        print(lock._transport.engine._requests.client, lock.agent.partition("/")[0])
     """
     assert run(script, node).split() == ["b''", "aa" * 6]

@@ -416,5 +416,5 @@ async def test_many_async_clients_on_an_overloaded_event_loop_all_manage_to_conn
             await stack.enter_async_context(AsyncLockdClient(node.endpoint, timeout=TIMEOUT_S)) for _ in range(12)
         ]
         for client in clients:
-            client._transport._engine.note_lag(1.0, now())
+            client._transport.engine.note_lag(1.0, now())
         assert await asyncio.gather(*(client.is_locked("a") for client in clients)) == [False] * 12

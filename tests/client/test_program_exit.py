@@ -81,7 +81,7 @@ def test_holder_is_told_if_its_lease_ends_during_a_later_exit_handler() -> None:
         print(lock.lost.wait(), called.wait())
 
     from lockd_client import LockdClient, clock
-    from lockd_client._sync import transport
+    from lockd_client import _transport as transport
 
     transport.SLEEP_MAX_S = 0.01
     lock, called = LockdClient(timeout=60).lock("a", ttl=3600), threading.Event()

@@ -104,7 +104,7 @@ def test_release_waits_if_too_many_are_outstanding(node, monkeypatch, caplog):
         locks[0].release(wait=False)
         locks[1].release(wait=False)
         node.before.extend([node.hang] * 100)
-        client._transport._engine.timeout = 0.01
+        client._transport.engine.timeout = 0.01
         with pytest.raises((OutcomeUnknown, Unavailable)):
             locks[2].release(wait=False)
     eventually(lambda: caplog.text.count("the client was closed before the release of the lock") == 2)
@@ -143,7 +143,7 @@ async def test_release_is_sent_while_the_event_loop_is_blocked(node):
         async with client.lock("a", ttl=0, wait_for_release=False):
             pass
         eventually(lambda: not node.holds)
-        await async_eventually(lambda: not client._transport._engine.releases)
+        await async_eventually(lambda: not client._transport.engine.releases)
 
 
 PROGRAMS = {

@@ -246,7 +246,7 @@ def test_token_is_not_sent_to_a_remote_leader_in_clear_text() -> None:
     ):
         node.leader_address = "192.0.2.1:2080"
         assert client.try_lock("a", ttl=30)
-        assert client._transport._engine.links.standby is None
+        assert client._transport.engine.links.standby is None
         with pytest.raises(InvalidArgument):
             client.status("192.0.2.1:2080")
 

@@ -23,10 +23,10 @@ from lockd_client import (
     State,
     Unavailable,
 )
+from lockd_client import _transport as transport
 from lockd_client._engine.engine import Engine
 from lockd_client._runtime import poller
 from lockd_client._runtime.signals import defer_signals
-from lockd_client._sync import transport
 from lockd_client._sync.fifo_mutex import FifoMutex
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode

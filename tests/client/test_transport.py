@@ -7,10 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from lockd_client import AsyncLockdClient, LockdClient, Unavailable
-from lockd_client._rpc.channels import Rpc
+from lockd_client._rpc.channel_pool import Rpc
 from lockd_client._runtime import poller
 from lockd_client._runtime.process import monotonic
-from lockd_client._sync.transport import SLEEP_MAX_S
+from lockd_client._transport import SLEEP_MAX_S
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.client.programs import run
@@ -122,7 +122,7 @@ async def test_asyncio_call_raises_while_its_thread_is_updating_the_clients_stat
 async def test_signal_while_a_task_submits_a_request_leaves_no_lock_behind(node, monkeypatch):
     async with AsyncLockdClient(node.endpoint) as client:
         await client.is_locked("a")
-        engine = client._transport._engine
+        engine = client._transport.engine
         submit = engine.submit
 
         def submit_and_interrupt(*arguments):
@@ -155,7 +155,7 @@ async def test_task_stops_waiting_for_releases_as_soon_as_they_have_finished(nod
         await lock.acquire()
         with poller.current().turn:  # Only this loop can read the response.
             await lock.release(wait=False)
-            waiting = transport._wait_while(lambda: bool(transport._engine.releases), 3600)
+            waiting = transport._wait_while(lambda: bool(transport.engine.releases), 3600)
             await asyncio.wait_for(waiting, TIMEOUT_S)
         assert not node.holds
 

@@ -23,7 +23,7 @@ def drop_asyncio_holder(endpoint):
 
 
 def has_active_client(endpoint):
-    engines = [each._engine for each in open_transports() if endpoint in each._engine.links.picker.endpoints]
+    engines = [each.engine for each in open_transports() if endpoint in each.engine.links.picker.endpoints]
     return any(engine.has_work or engine.links.all for engine in engines)
 
 

@@ -106,7 +106,7 @@ class ClientClock:
         moments = {self.read()}
 
         def read() -> float:
-            moments.add(client._transport._engine.links.picker.not_before)
+            moments.add(client._transport.engine.links.picker.not_before)
             return max(moments)
 
         self._read = read

@@ -11,8 +11,8 @@ from weakref import WeakSet
 
 import pytest
 
+from lockd_client import _transport as blocking
 from lockd_client._async import transport as aio
-from lockd_client._sync import transport as blocking
 
 
 def open_transports() -> list[aio.AioTransport | blocking.Transport]:
@@ -20,7 +20,7 @@ def open_transports() -> list[aio.AioTransport | blocking.Transport]:
     while True:
         with suppress(RuntimeError):  # Another thread has created a client meanwhile.
             transports: list[aio.AioTransport | blocking.Transport] = [*aio._OPEN, *blocking._OPEN]
-            return [each for each in transports if not each._engine.is_closed]
+            return [each for each in transports if not each.engine.is_closed]
 
 
 @contextmanager
@@ -29,10 +29,10 @@ def new_clients_disconnected() -> Iterator[None]:
 
     They stay usable, because frameworks keep their clients for the life of the process.
     """
-    earlier = WeakSet(transport._engine for transport in open_transports())
+    earlier = WeakSet(transport.engine for transport in open_transports())
     yield
     for transport in open_transports():
-        engine = transport._engine
+        engine = transport.engine
         if engine not in earlier:
             transport.retarget(engine.links.picker.endpoints, engine.links.credentials)
 

@@ -140,7 +140,7 @@ def test_generator_that_is_closed_while_the_client_updates_its_state_releases_it
 def test_generator_that_is_closed_in_the_thread_that_reads_responses_releases_its_lock(
     lockd_server, lockd_client, monkeypatch
 ):
-    generator, engine = suspended_in(lockd_client.lock("export")), lockd_client._transport._engine
+    generator, engine = suspended_in(lockd_client.lock("export")), lockd_client._transport.engine
     received = engine.received
     monkeypatch.setattr(engine, "received", lambda *arguments: (generator.close(), received(*arguments)))
     eventually(lambda: not lockd_client.is_locked("export"))

@@ -20,7 +20,7 @@ from lockd.workflows.passwords import has_password
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from lockd_client._rpc.channels import Channels
+    from lockd_client._rpc.channel_pool import ChannelPool
     from lockd_client._rpc.retry import Failure
 
 P = ParamSpec("P")
@@ -53,7 +53,7 @@ class Connection:
 
     access: Access
     endpoint: str
-    _channels: "Channels" = field(repr=False)
+    _channels: "ChannelPool" = field(repr=False)
 
     def unary(self, method: str, request: Callable[P, "Message"], reply: type[Reply]) -> Callable[P, Reply]:
         """Returns a function that calls a method with the fields of its request, and returns the reply."""
@@ -69,7 +69,7 @@ class Connection:
         The call is retried while the service is unavailable, until the timeout. This is safe because all calls are
         idempotent.
         """
-        from lockd_client._rpc.channels import RpcError
+        from lockd_client._rpc.channel_pool import RpcError
 
         began = time.monotonic()
         end = began + self.access.timeout
@@ -95,7 +95,7 @@ class Connection:
         has seen.
         """
         from lockd_client._engine.watch_cursor import as_lost_connection
-        from lockd_client._rpc.channels import RpcError
+        from lockd_client._rpc.channel_pool import RpcError
 
         failing_since: float | None = None
         while True:
@@ -152,7 +152,7 @@ class Connection:
 def connected(access: Access, stub: Callable[[Connection], Stub]) -> Iterator[Stub]:
     """Yields a stub for the workflow service that the options or the environment name."""
     from lockd_client._config.settings import ClientArguments, resolve
-    from lockd_client._rpc.channels import Channels
+    from lockd_client._rpc.channel_pool import ChannelPool
     from lockd_client._rpc.credentials import Credentials
     from lockd_client.errors import InvalidArgument
 
@@ -169,7 +169,7 @@ def connected(access: Access, stub: Callable[[Connection], Stub]) -> Iterator[St
         credentials = Credentials(settings)
     except InvalidArgument as error:
         exits.fail(escaped(error.last_error), exits.DATA)
-    with closing(Channels(credentials)) as channels:
+    with closing(ChannelPool(credentials)) as channels:
         yield stub(Connection(access, settings.endpoints[0], channels))
 
 

@@ -14,7 +14,7 @@ from lockd_client._async.responses import read
 from lockd_client._config.endpoints import is_loopback
 from lockd_client._config.settings import ClientArguments, checked_token, resolve
 from lockd_client._rpc import methods
-from lockd_client._rpc.channels import Channels, ResponseT, RpcError
+from lockd_client._rpc.channel_pool import ChannelPool, ResponseT, RpcError
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._rpc.methods import Method
 from lockd_client._rpc.retry import Failure
@@ -41,7 +41,7 @@ class LockdNodes:
         if forwards_tokens and remote and credentials.pem is None and not settings.insecure:
             raise InvalidArgument(f"callers' tokens would be sent to {remote[0]} in clear text: set lockd_cacert")
         self._endpoints = settings.endpoints
-        self._channels = Channels(credentials)
+        self._channels = ChannelPool(credentials)
         self._preferred = ""
         """The endpoint that answered last. It is tried first, so that a silent node does not delay every call."""
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from lockd_client._config.endpoints import parse_endpoint
 from lockd_client._rpc import admin, sizes
 from lockd_client._rpc.credentials import Credentials
-from lockd_client._sync.transport import Transport
+from lockd_client._transport import Transport
 from lockd_client.values import AccessToken, MemberChange, NewToken, Quota, RequestId, Role, SemaphoreSize
 
 

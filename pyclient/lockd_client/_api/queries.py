@@ -12,8 +12,8 @@ from lockd_client._engine.endpoint_picker import EndpointPicker
 from lockd_client._engine.watch_cursor import WatchCursor
 from lockd_client._rpc import calls, explain
 from lockd_client._rpc.credentials import Credentials
-from lockd_client._sync.transport import Transport
 from lockd_client._sync.watch import stream_events
+from lockd_client._transport import Transport
 from lockd_client.clock import now
 from lockd_client.values import (
     Event,

@@ -28,7 +28,7 @@ from lockd_client._holds.minimum_hold import allowing_retries
 from lockd_client._rpc import runs
 from lockd_client._runtime.decorated import working_under
 from lockd_client._schedules.run_spec import RunSpec
-from lockd_client._sync.transport import Transport
+from lockd_client._transport import Transport
 from lockd_client._usage_checks import explaining_keywords
 from lockd_client.errors import AlreadyDone, AttemptsExhausted, LockdError, LockTimeout
 from lockd_client.runs import FailureCause, PeriodicJob, RunRecord

@@ -5,7 +5,7 @@ import math
 from functools import partial
 
 from lockd_client._async import any_loop, polling
-from lockd_client._rpc.channels import ResponseT, Rpc
+from lockd_client._rpc.channel_pool import ResponseT, Rpc
 from lockd_client._runtime import process, timeouts
 from lockd_client._runtime.signals import defer_signals
 

@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 from lockd_client._async.responses import read
 from lockd_client._async.transport import AioTransport
 from lockd_client._engine.watch_cursor import WatchCursor
-from lockd_client._rpc import calls, channels, methods
-from lockd_client._rpc.channels import RpcError
+from lockd_client._rpc import calls, channel_pool, methods
+from lockd_client._rpc.channel_pool import RpcError
 from lockd_client._rpc.retry import MISMATCH
 from lockd_client.clock import now
 from lockd_client.errors import Compacted
@@ -29,7 +29,7 @@ async def stream_events(transport: AioTransport, cursor: WatchCursor, _client: o
                 while (response := await read(rpc, cursor.silence_limit())) is not None:
                     for event in cursor.new_events(response, endpoint):
                         yield event
-                failure = channels.ended(endpoint)
+                failure = channel_pool.ended(endpoint)
             except TimeoutError:
                 cursor.timed_out(endpoint, now())
                 continue

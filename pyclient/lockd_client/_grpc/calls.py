@@ -81,7 +81,7 @@ class Status:
         return self.code == "UNAVAILABLE" and not self.sent and self.cause is None
 
 
-class Call:
+class GrpcCall:
     """One gRPC call, which a channel carries.
 
     The channel calls `on_change` when a response has arrived, when the requests have been written after a delay, and

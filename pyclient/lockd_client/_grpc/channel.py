@@ -6,7 +6,7 @@ import weakref
 from collections import deque
 from typing import Any
 
-from lockd_client._grpc.calls import Call, Cause, Status
+from lockd_client._grpc.calls import Cause, GrpcCall, Status
 from lockd_client._grpc.connection import Connection
 from lockd_client._grpc.dialer import Dialer
 from lockd_client._grpc.protocol import Protocol
@@ -45,10 +45,10 @@ class Channel:
         self._job = Job(mutex, self._run)
         self._dialer: Dialer | None = None
         self._connections: list[Connection] = []  # including those that are being opened, or are draining
-        self._waiting: dict[Call, None] = {}  # These calls need a connection, or room on it.
-        self._calls: dict[Call, Protocol | None] = {}  # all of them, until their owners have heard of their ends
-        self._changed: dict[Call, None] = {}
-        self._dropped: deque[Call] = deque()
+        self._waiting: dict[GrpcCall, None] = {}  # These calls need a connection, or room on it.
+        self._calls: dict[GrpcCall, Protocol | None] = {}  # all of them, until their owners have heard of their ends
+        self._changed: dict[GrpcCall, None] = {}
+        self._dropped: deque[GrpcCall] = deque()
         self._next_deadline = math.inf
         self._is_wanted = True
         self._is_running = False
@@ -66,7 +66,7 @@ class Channel:
             self._context = context
             self.reconnect()
 
-    def start(self, call: Call) -> None:
+    def start(self, call: GrpcCall) -> None:
         """Starts a call, with the requests that have been added to it."""
         self._calls[call] = None
         self._waiting[call] = None
@@ -74,7 +74,7 @@ class Channel:
         self._is_wanted = True
         self._advance()
 
-    def send(self, call: Call, message: bytes) -> None:
+    def send(self, call: GrpcCall, message: bytes) -> None:
         """Sends another request of a streaming call."""
         if call.status is None:
             call.add_request(message, is_last=False)
@@ -82,7 +82,7 @@ class Channel:
                 protocol.write(call)
                 self._advance()
 
-    def take(self, call: Call) -> bytes:
+    def take(self, call: GrpcCall) -> bytes:
         """Removes and returns the oldest response of a call, which must have one."""
         response = call.responses.popleft()
         protocol = self._calls.get(call)
@@ -90,14 +90,14 @@ class Channel:
             self._advance()
         return response
 
-    def cancel(self, call: Call) -> None:
+    def cancel(self, call: GrpcCall) -> None:
         """Ends a call, and discards its unread responses."""
         call.responses.clear()
         if call.status is None:
             self._end(call, "CANCELLED", _CANCELLED)
             self._advance()
 
-    def cancel_soon(self, call: Call) -> None:
+    def cancel_soon(self, call: GrpcCall) -> None:
         """Cancels a call. This needs no mutex, and is safe in any thread and at any moment, even in a finalizer."""
         if call in self._calls:  # Its status would mislead, because a refused call has one until it is repeated.
             self._dropped.append(call)
@@ -112,7 +112,7 @@ class Channel:
             self._dialer = None
         self._advance()
 
-    def drain_connection_of(self, call: Call) -> None:
+    def drain_connection_of(self, call: GrpcCall) -> None:
         """Reconnects, unless the connection that carried a call has already been replaced."""
         if self._current is not None and call.connection is self._current:
             self.reconnect()
@@ -254,7 +254,7 @@ class Channel:
                 self._end(call, "DEADLINE_EXCEEDED", "no answer in time")
         self._next_deadline = min((call.deadline for call in self._calls if call.status is None), default=math.inf)
 
-    def _end(self, call: Call, code: str, details: str) -> None:
+    def _end(self, call: GrpcCall, code: str, details: str) -> None:
         if protocol := self._calls[call]:
             protocol.end(call, Status(code, details))
         else:

@@ -11,7 +11,7 @@ ATTEMPT_DELAY_S = 0.25
 
 
 class Dialer:
-    """One round of attempts to connect to a host. Call `advance()` after every event, and by the time `due`."""
+    """One round of attempts to connect to a host. GrpcCall `advance()` after every event, and by the time `due`."""
 
     def __init__(self, host: Host, connect: Callable[[Address], Connection], time: float) -> None:
         self.due = time + ATTEMPT_DELAY_S

@@ -18,7 +18,7 @@ from h2.settings import SettingCodes, Settings
 from hyperframe.exceptions import HyperframeError
 from hyperframe.frame import GoAwayFrame, SettingsFrame
 
-from lockd_client._grpc.calls import CODES, Call, Cause, ConnectionFailed, Status
+from lockd_client._grpc.calls import CODES, Cause, ConnectionFailed, GrpcCall, Status
 from lockd_client._grpc.header_logs import muted_header_logs
 from lockd_client._runtime.process import monotonic
 
@@ -58,8 +58,8 @@ _TLS_RECORD_STARTS = (b"\x15\x03", b"\x16\x03")
 class Protocol:
     """The state of one connection and its calls. Every call whose state changes is added to `changed`."""
 
-    def __init__(self, authority: str, changed: dict[Call, None], *, is_secure: bool) -> None:
-        self.calls: dict[int, Call] = {}  # by stream ID
+    def __init__(self, authority: str, changed: dict[GrpcCall, None], *, is_secure: bool) -> None:
+        self.calls: dict[int, GrpcCall] = {}  # by stream ID
         self.is_ready = False
         """Whether the server has sent its settings. It has then accepted the connection and the certificate."""
         self.is_draining = False
@@ -69,7 +69,7 @@ class Protocol:
         self._authority = authority
         self._scheme = "https" if is_secure else "http"
         self._changed = changed
-        self._writers: dict[Call, None] = {}  # These calls have requests left to write.
+        self._writers: dict[GrpcCall, None] = {}  # These calls have requests left to write.
         self._incoming = bytearray()  # the start of the next frame
 
         # h2's validation would fail the whole connection if a status message began or ended with a space.
@@ -86,7 +86,7 @@ class Protocol:
         """Whether `start()` may be called."""
         return not self.is_draining and len(self.calls) < self._h2.remote_settings.max_concurrent_streams
 
-    def start(self, call: Call, time: float) -> None:
+    def start(self, call: GrpcCall, time: float) -> None:
         """Opens a stream for a call, and writes its requests."""
         headers = [
             (":method", "POST"),
@@ -106,7 +106,7 @@ class Protocol:
             self._h2.send_headers(call.stream_id, [*headers, *call.metadata])
         self._writers[call] = None
 
-    def write(self, call: Call) -> None:
+    def write(self, call: GrpcCall) -> None:
         """Writes the requests that were added to a call, as far as the server's windows allow."""
         if not self._writers and self._write_frames(call):
             return
@@ -125,7 +125,7 @@ class Protocol:
                         self._changed[call] = None
         return self._h2.data_to_send()
 
-    def _write_frames(self, call: Call) -> bool:
+    def _write_frames(self, call: GrpcCall) -> bool:
         """Puts up to WRITE_BYTES of a call's requests into frames, and returns whether none are left."""
         window = self._h2.local_flow_control_window(call.stream_id)
         end = min(len(call.outgoing), call.written + min(window, WRITE_BYTES))
@@ -141,7 +141,7 @@ class Protocol:
 
     # ---- endings
 
-    def end(self, call: Call, status: Status) -> None:
+    def end(self, call: GrpcCall, status: Status) -> None:
         """Ends a call, and resets its stream if either side still has it open."""
         if self._is_open(call):
             with suppress(H2Error):  # The connection has failed.
@@ -159,7 +159,7 @@ class Protocol:
         with suppress(H2Error):  # The connection has failed.
             self._h2.close_connection()
 
-    def _is_open(self, call: Call) -> bool:
+    def _is_open(self, call: GrpcCall) -> bool:
         stream = self._h2.streams.get(call.stream_id)
         return stream is not None and stream.open
 
@@ -177,7 +177,7 @@ class Protocol:
         if self._h2.inbound_flow_control_window < CONNECTION_WINDOW // 2:
             self._refill_connection_window()
 
-    def acknowledge(self, call: Call) -> bool:
+    def acknowledge(self, call: GrpcCall) -> bool:
         """Lets the server send more to a call whose responses have all been read. Returns whether that was needed."""
         if call.responses or call.unacknowledged < STREAM_WINDOW // 2 or call.status is not None:
             return False
@@ -230,7 +230,7 @@ class Protocol:
             if call.stream_id > frame.last_stream_id & STREAM_ID_MAX:
                 self._refuse(call, "the server is closing the connection")
 
-    def _on_event(self, call: Call, event: Any) -> None:
+    def _on_event(self, call: GrpcCall, event: Any) -> None:
         match event:
             case events.DataReceived():
                 self._on_data(call, event.data, event.flow_controlled_length)
@@ -248,11 +248,11 @@ class Protocol:
                 code = _CODES_BY_RESET.get(event.error_code, "INTERNAL")
                 self.end(call, Status(code, f"the stream was reset with error code {int(event.error_code)}"))
 
-    def _refuse(self, call: Call, details: str) -> None:
+    def _refuse(self, call: GrpcCall, details: str) -> None:
         """Ends a call that the server says it has not processed (RFC 9113, section 8.7), unless it has responded."""
         self.end(call, Status("UNAVAILABLE", details, sent=call.has_headers))
 
-    def _on_headers(self, call: Call, fields: Iterable[tuple[bytes, bytes]], *, is_last: bool) -> None:
+    def _on_headers(self, call: GrpcCall, fields: Iterable[tuple[bytes, bytes]], *, is_last: bool) -> None:
         headers = dict(fields)
         call.has_headers = True
         self.has_responded = True
@@ -265,7 +265,7 @@ class Protocol:
         elif not headers.get(b"content-type", b"application/grpc").startswith(b"application/grpc"):
             self.end(call, Status("UNKNOWN", f"the server responded with {_text(headers[b'content-type'])}, not gRPC"))
 
-    def _on_data(self, call: Call, data: bytes, window_used: int) -> None:
+    def _on_data(self, call: GrpcCall, data: bytes, window_used: int) -> None:
         call.incoming += data
         call.unacknowledged += window_used
         while len(call.incoming) >= _PREFIX_BYTES:
@@ -281,7 +281,7 @@ class Protocol:
             self._changed[call] = None
         self.acknowledge(call)
 
-    def _on_trailers(self, call: Call, trailers: dict[bytes, bytes]) -> None:
+    def _on_trailers(self, call: GrpcCall, trailers: dict[bytes, bytes]) -> None:
         number = trailers.get(b"grpc-status", b"2")
         code = _CODES_BY_TRAILER.get(number, "UNKNOWN" if number.isdigit() else "INTERNAL")
         details = _text(unquote_to_bytes(trailers.get(b"grpc-message", b"")))
@@ -293,7 +293,7 @@ class Protocol:
         self.end(call, Status(code, details, trailers))
 
 
-def _problem_with_message(call: Call, length: int) -> Status | None:
+def _problem_with_message(call: GrpcCall, length: int) -> Status | None:
     """Returns the status that ends a call if the message at the start of its buffer must not be accepted."""
     if call.incoming[0]:
         return Status("INTERNAL", "the server sent a compressed message, which the client did not offer to accept")

@@ -4,12 +4,12 @@ import math
 
 from lockd_client._engine.watch_cursor import WatchCursor
 from lockd_client._holds.wanted import POLL_S, NameWatch
-from lockd_client._rpc import channels, methods
-from lockd_client._rpc.channels import Rpc, RpcError
+from lockd_client._rpc import channel_pool, methods
+from lockd_client._rpc.channel_pool import Rpc, RpcError
 from lockd_client._rpc.retry import Failure
 from lockd_client._runtime.poller import Job
 from lockd_client._runtime.process import monotonic
-from lockd_client._sync.transport import Transport
+from lockd_client._transport import Transport
 from lockd_client.clock import now
 from lockd_client.proto import lockd_pb2
 
@@ -63,7 +63,7 @@ class HoldWatch:
             self._on_failure(self._transport.channels.credentials.classify(error.failure, rpc.credentials_version))
             return
         if rpc.is_readable:
-            self._on_failure(channels.ended(rpc.endpoint))
+            self._on_failure(channel_pool.ended(rpc.endpoint))
         else:
             self._wait(self._cursor.silence_limit())
 

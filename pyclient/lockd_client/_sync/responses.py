@@ -2,7 +2,7 @@
 
 import math
 
-from lockd_client._rpc.channels import ResponseT, Rpc
+from lockd_client._rpc.channel_pool import ResponseT, Rpc
 from lockd_client._runtime import greenlets, poller, process
 from lockd_client._runtime.process import monotonic
 from lockd_client._runtime.signals import defer_signals

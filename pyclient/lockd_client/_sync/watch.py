@@ -6,11 +6,11 @@ import time
 from collections.abc import Iterator
 
 from lockd_client._engine.watch_cursor import WatchCursor
-from lockd_client._rpc import calls, channels, methods
-from lockd_client._rpc.channels import RpcError
+from lockd_client._rpc import calls, channel_pool, methods
+from lockd_client._rpc.channel_pool import RpcError
 from lockd_client._rpc.retry import MISMATCH
 from lockd_client._sync.responses import read
-from lockd_client._sync.transport import Transport
+from lockd_client._transport import Transport
 from lockd_client.clock import now
 from lockd_client.errors import Compacted
 from lockd_client.values import Event
@@ -30,7 +30,7 @@ def stream_events(transport: Transport, cursor: WatchCursor, _client: object = N
             try:
                 while (response := read(rpc, cursor.silence_limit())) is not None:
                     yield from cursor.new_events(response, endpoint)
-                failure = channels.ended(endpoint)
+                failure = channel_pool.ended(endpoint)
             except TimeoutError:
                 cursor.timed_out(endpoint, now())
                 continue

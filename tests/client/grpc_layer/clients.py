@@ -9,7 +9,7 @@ from typing import Any
 import grpc
 
 from lockd_client._grpc import channel
-from lockd_client._grpc.calls import Call, Metadata, Status
+from lockd_client._grpc.calls import GrpcCall, Metadata, Status
 from tests.support.eventually import TIMEOUT_S, eventually
 
 GRPCIO_OPTIONS = (
@@ -54,38 +54,38 @@ class LayerClient:
         timeout: float = math.inf,
         is_unary: bool = True,
         metadata: Metadata = (),
-    ) -> Call:
+    ) -> GrpcCall:
         """Starts a call. Without a `request`, the test sends a stream of them."""
-        call = Call(f"/test/{method}", metadata, deadline=vars(channel)["monotonic"]() + timeout, is_unary=is_unary)
+        call = GrpcCall(f"/test/{method}", metadata, deadline=vars(channel)["monotonic"]() + timeout, is_unary=is_unary)
         if request is not None:
             call.add_request(request, is_last=True)
         with self.mutex:
             self.channel.start(call)
         return call
 
-    def has_ended(self, call: Call) -> bool:
+    def has_ended(self, call: GrpcCall) -> bool:
         with self.mutex:  # A refused call has a status for a moment before it is repeated.
             return call.status is not None
 
-    def status(self, call: Call) -> Status:
+    def status(self, call: GrpcCall) -> Status:
         """Waits for the end of a call."""
         eventually(lambda: self.has_ended(call), every_s=0.002)
         assert call.status is not None
         return call.status
 
-    def outcome(self, call: Call) -> Outcome:
+    def outcome(self, call: GrpcCall) -> Outcome:
         status = self.status(call)
         if status.code == "OK":
             return Outcome("OK", call.responses[0])
         return Outcome(status.code, None, status.details, status.trailers.get(b"lockd-reason", b"").decode())
 
-    def take(self, call: Call) -> bytes:
+    def take(self, call: GrpcCall) -> bytes:
         """Waits for the next response of a streaming call."""
         eventually(lambda: call.responses, every_s=0.002)
         with self.mutex:
             return self.channel.take(call)
 
-    def cancel(self, call: Call) -> None:
+    def cancel(self, call: GrpcCall) -> None:
         with self.mutex:
             self.channel.cancel(call)
 

@@ -19,13 +19,13 @@ from tests.support.eventually import TIMEOUT_S
 
 PROLOGUE = """
 import gc, os, signal, socket, sys, threading
-from lockd_client._grpc.calls import Call
+from lockd_client._grpc.calls import GrpcCall
 from lockd_client._grpc import channel as channels, connection
 
 channels.CONNECT_TIMEOUTS_S = (3600.0,)
 connection.PING_AFTER_S = 3600.0
 channel = channels.Channel(sys.argv[1], threading.RLock())
-call = Call("/test/Chat", ())
+call = GrpcCall("/test/Chat", ())
 responded = threading.Event()
 call.on_change = lambda: call.responses and responded.set()
 with channel.mutex:

@@ -7,7 +7,7 @@ from hypothesis import example, given, seed
 from hypothesis import strategies as st
 
 from lockd_client._grpc import protocol as protocol_module
-from lockd_client._grpc.calls import CODES, Call, Cause, ConnectionFailed, Status
+from lockd_client._grpc.calls import CODES, Cause, ConnectionFailed, GrpcCall, Status
 from lockd_client._grpc.protocol import Protocol
 from tests.client.grpc_layer import frames
 
@@ -20,7 +20,7 @@ def started():
     """Returns a protocol with a unary call on stream 1, a watch on stream 3, and a stream of requests on stream 5."""
     protocol = Protocol("node:2080", {}, is_secure=False)
     protocol.receive(frames.settings())
-    calls = [Call("/test/Unary", (), is_unary=True), Call("/test/Watch", ()), Call("/test/Chat", ())]
+    calls = [GrpcCall("/test/Unary", (), is_unary=True), GrpcCall("/test/Watch", ()), GrpcCall("/test/Chat", ())]
     for call, size in zip(calls, (5, 5, 70_000), strict=True):  # The last request does not fit into the window.
         call.add_request(bytes(size), is_last=call is not calls[-1])
         protocol.start(call, 0.0)

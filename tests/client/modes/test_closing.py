@@ -133,7 +133,7 @@ def test_grant_that_arrives_as_the_client_is_closed_is_not_handed_to_its_caller(
 @pytest.fixture
 def quick_checks(monkeypatch):
     """Makes a closed client notice a step of the manual clock without much delay."""
-    monkeypatch.setattr("lockd_client._sync.transport.SLEEP_MAX_S", 0.01)
+    monkeypatch.setattr("lockd_client._transport.SLEEP_MAX_S", 0.01)
 
 
 @pytest.mark.usefixtures("quick_checks")

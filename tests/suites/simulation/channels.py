@@ -59,7 +59,7 @@ class Pipe:
 class Call:
     """A gRPC call from the current process to a node. It passes its results to the client's own `call`."""
 
-    def __init__(self, world: World, network: Network, node: SimNode, mutex: Any, call: calls.Call) -> None:
+    def __init__(self, world: World, network: Network, node: SimNode, mutex: Any, call: calls.GrpcCall) -> None:
         self._mutex = mutex
         self._call = call
         self._world, self._network, self.node = world, network, node
@@ -172,9 +172,9 @@ class Channel:
         node = next(node for node in network.nodes.values() if node.address == address)
         self.mutex = mutex
         self._new_call = partial(Call, world, network, node, mutex)
-        self._calls: dict[calls.Call, Call] = {}
+        self._calls: dict[calls.GrpcCall, Call] = {}
 
-    def start(self, call: calls.Call) -> None:
+    def start(self, call: calls.GrpcCall) -> None:
         """Starts a call. It has no deadline, because the engine does the timing when a test has the clock."""
         simulated = self._calls[call] = self._new_call(call)
         if call.is_unary:
@@ -183,16 +183,16 @@ class Channel:
         else:
             simulated.start_stream()
 
-    def send(self, call: calls.Call, message: bytes) -> None:
+    def send(self, call: calls.GrpcCall, message: bytes) -> None:
         self._calls[call].write(message)
 
-    def take(self, call: calls.Call) -> bytes:
+    def take(self, call: calls.GrpcCall) -> bytes:
         return call.responses.popleft()
 
-    def cancel(self, call: calls.Call) -> None:
+    def cancel(self, call: calls.GrpcCall) -> None:
         self._calls.pop(call).cancel()
 
-    def drain_connection_of(self, _call: calls.Call) -> None:
+    def drain_connection_of(self, _call: calls.GrpcCall) -> None:
         pass
 
     def disconnect(self) -> None:

@@ -11,13 +11,13 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
+from lockd_client import _transport as blocking
 from lockd_client import clock
 from lockd_client._async import polling, transport
 from lockd_client._engine.engine import Engine
-from lockd_client._rpc import calls, channels
+from lockd_client._rpc import calls, channel_pool
 from lockd_client._runtime import agents, poller
 from lockd_client._runtime.background_log import BackgroundLog
-from lockd_client._sync import transport as blocking
 from tests.suites.simulation.channels import Channel, Job
 from tests.suites.simulation.network import Network
 from tests.suites.simulation.node import UNIX_START
@@ -47,7 +47,7 @@ def simulated_library(world: World, network: Network) -> Iterator[None]:
         patch.multiple(blocking, Engine=seeded_engine, monotonic=source.read, Job=partial(Job, world)),
         patch.object(blocking, "_OPEN", set()),  # The clients must not finish their releases when Python exits.
         patch.object(transport, "_OPEN", set()),
-        patch.object(channels, "Channel", partial(Channel, world, network)),
+        patch.object(channel_pool, "Channel", partial(Channel, world, network)),
         patch.multiple(poller, prepare=_do_nothing, wait_until_stopped=_do_nothing),
         patch.object(polling, "attend", _do_nothing),  # A simulated job runs on its process's loop in any case.
         patch.multiple(agents, process_label=lambda: world.current.name, _numbers=itertools.count(1)),

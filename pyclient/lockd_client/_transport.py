@@ -23,9 +23,9 @@ from google.protobuf.message import Message
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.links import Action, CancelCall, Close, KeepOnly, Open, Replace, UnaryCall, Warn
 from lockd_client._engine.operation import Answer, Link, Operation
-from lockd_client._rpc import channels, methods
+from lockd_client._rpc import channel_pool, methods
 from lockd_client._rpc.calls import Call
-from lockd_client._rpc.channels import Channels, Rpc, RpcError
+from lockd_client._rpc.channel_pool import ChannelPool, Rpc, RpcError
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._rpc.methods import Method
 from lockd_client._rpc.retry import Failure
@@ -62,15 +62,17 @@ class Transport:
         self.while_ending: Callable[[], None] = lambda: None
         """While the engine `is_ending`, this is called with it locked, after every use and after the last callback."""
         self._credentials = credentials
-        self._engine = Engine(endpoints, credentials, timeout=timeout, rng=random.random)
+        self.engine = Engine(endpoints, credentials, timeout=timeout, rng=random.random)
+        """Its users must hold `mutex`, and call `process_actions()` afterwards. `locked_engine()` does both."""
+        self._locked_engine = _LockedEngine(self)
         self._begin()
         _OPEN.add(self)
 
     def _begin(self) -> None:
         threads = greenlets.threads()
         self.mutex = threads.RLock()  # an RLock knows its owner: see check_not_reentered()
-        self.channels = Channels(self._credentials, self.mutex)
-        self.channels.is_closed = self._engine.is_closed
+        self.channels = ChannelPool(self._credentials, self.mutex)
+        self.channels.is_closed = self.engine.is_closed
         self._changed = threads.Condition(self.mutex)
         self._callbacks = CallbackPool(self.mutex, "lockd-callback", self._wake_waiters)
         self._log = BackgroundLog()
@@ -85,7 +87,7 @@ class Transport:
         self._expects_releases = False
 
     def _reset_after_fork(self) -> None:
-        self._engine.reset_after_fork()
+        self.engine.reset_after_fork()
         self._begin()
 
     def retarget(self, endpoints: Sequence[str], credentials: Credentials) -> None:
@@ -95,7 +97,7 @@ class Transport:
             self.process_actions()
             self.channels.close()
             self._credentials = credentials
-            self.channels = Channels(credentials, self.mutex)
+            self.channels = ChannelPool(credentials, self.mutex)
 
     # ---- calls
 
@@ -119,7 +121,7 @@ class Transport:
         serving = poller.prepare()
         try:
             with self.mutex:
-                operation = self._pending_calls[key] = self._engine.submit(call, lambda _: answered.release(), now())
+                operation = self._pending_calls[key] = self.engine.submit(call, lambda _: answered.release(), now())
                 self.send(operation, callers=len(self._pending_calls))
             serving.note_blocking_call()
             defer_signals.acquire(answered)
@@ -160,26 +162,7 @@ class Transport:
 
         The code in the block must not wait for anything.
         """
-        return self
-
-    def __enter__(self) -> Engine:
-        process.notice_fork()
-        check_not_reentered(self.mutex)
-        defer_signals.__enter__()
-        self.mutex.acquire()
-        return self._engine
-
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        try:
-            try:
-                if kind is None:  # A release that nobody waits for can share a message with the caller's next request.
-                    self._process_or_defer(is_deferred=self._has_batch or bool(self._engine.releases))
-            finally:
-                self.mutex.release()
-            if self._from_finalizers:
-                self._finish_for_finalizers()
-        finally:
-            defer_signals.__exit__()
+        return self._locked_engine
 
     @property
     def is_idle(self) -> bool:
@@ -224,7 +207,7 @@ class Transport:
         """Waits for the releases that their callers did not wait for, but no longer than those callers would have."""
         process.notice_fork()
         with self.mutex:
-            engine = self._engine
+            engine = self.engine
             if engine.releases:
                 engine.is_ending = True
                 self._changed.wait_for(lambda: not engine.releases, engine.time_for_releases(now()))
@@ -233,7 +216,7 @@ class Transport:
         """Waits for outstanding releases, and then up to `seconds` for other background calls to finish."""
         self.finish_releases()
         with self.mutex:
-            engine = self._engine
+            engine = self.engine
             engine.is_ending = True
             self._changed.wait_for(lambda: not engine.has_background or engine.links.ready is None, seconds)
 
@@ -246,7 +229,7 @@ class Transport:
 
     def close_engine(self) -> None:
         """Does the same as `close()`, but does not wait for the log. The engine must be locked."""
-        self._engine.close(now())
+        self.engine.close(now())
         self.process_actions()
         self.channels.is_closed = True
         self.channels.close()
@@ -259,7 +242,7 @@ class Transport:
         another finalizer may still release a lock. That reconnects for as long as it takes.
         """
         self._is_unreferenced = True
-        if not self._engine.is_closed:
+        if not self.engine.is_closed:
             self._job.run_soon()
 
     # ---- actions, under the mutex
@@ -283,7 +266,7 @@ class Transport:
 
     def process_actions(self) -> None:
         """Performs the engine's pending actions, and sets its timer. Call this after every use of the engine."""
-        engine = self._engine
+        engine = self.engine
         self._has_batch = False
         while engine.links.actions:
             for action in engine.take_actions():
@@ -295,7 +278,7 @@ class Transport:
         self._wake_waiters()
 
     def _wake_waiters(self) -> None:
-        if self._engine.is_ending:
+        if self.engine.is_ending:
             self._changed.notify_all()
             self.while_ending()
 
@@ -325,22 +308,22 @@ class Transport:
         """Writes a link's operations while its stream takes them. The others have certainly not been sent."""
         stream = self._streams.get(link)
         while stream is not None and (link.outbox or link.wants_ping) and stream.is_writable:
-            if (request := self._engine.take_outbox(link, now())) is not None:
+            if (request := self.engine.take_outbox(link, now())) is not None:
                 stream.send(request)
 
     def _on_stream_change(self, link: Link, stream: Rpc[lockd_pb2.StreamResponse]) -> None:
         try:
             while (response := stream.take()) is not None:
-                self._engine.received(link, response, now())
+                self.engine.received(link, response, now())
             if stream.is_readable:
-                self._engine.broken(link, channels.ended(link.endpoint), now())
+                self.engine.broken(link, channel_pool.ended(link.endpoint), now())
         except RpcError as error:
-            self._engine.broken(link, error.failure, now())
+            self.engine.broken(link, error.failure, now())
         self._write(link)
         self.process_actions()
 
     def _ask(self, ask: UnaryCall) -> None:
-        if self._engine.is_closed:
+        if self.engine.is_closed:
             return
         rpc = self.channels.start(
             ask.endpoint,
@@ -362,19 +345,19 @@ class Transport:
             result = rpc.take()
         except RpcError as error:
             result = error.failure
-        self._engine.returned(key, result, now())
+        self.engine.returned(key, result, now())
         self.process_actions()
 
     # ---- timers, under the mutex
 
     def _alarm(self) -> float:
         """Returns when the engine next needs its timer. A closed one only watches the leases that have outlasted it."""
-        return self._engine.leases.next_due() if self._engine.is_closed else self._engine.alarm
+        return self.engine.leases.next_due() if self.engine.is_closed else self.engine.alarm
 
     def _set_timer(self) -> None:
         self._wakes_at = self._alarm()
         delay = max(0.0, self._wakes_at - now())
-        if (self._wakes_at < math.inf and self._engine.leases) or self._callbacks.needs_thread:
+        if (self._wakes_at < math.inf and self.engine.leases) or self._callbacks.needs_thread:
             delay = min(delay, SLEEP_MAX_S)
         self._planned = min(self._planned, monotonic() + delay)
         self._job.run_at(self._planned)
@@ -388,7 +371,7 @@ class Transport:
 
     def _run_job(self) -> Callable[[], object] | None:
         """Sends the batched calls, and runs the timers. It returns any work that must be done outside the mutex."""
-        engine = self._engine
+        engine = self.engine
         is_due = self._job.due == math.inf
         if is_due:
             engine.note_lag(monotonic() - self._planned, now())  # Busy threads or tasks can delay the poller.
@@ -414,7 +397,7 @@ class Transport:
         return self._finish_for_finalizers if self._from_finalizers else None
 
     def _run_timers(self) -> None:
-        engine, time = self._engine, now()
+        engine, time = self.engine, now()
         if engine.is_closed:
             engine.leases.close()  # A lease whose lock object has been garbage-collected no longer needs the timer.
             engine.leases.process_due(time)
@@ -424,7 +407,7 @@ class Transport:
         self.process_actions()
 
     def _disconnect(self) -> None:
-        self._engine.disconnect(now())
+        self.engine.disconnect(now())
         self.process_actions()
         self.channels.close()
         self._wakes_at = self._planned = math.inf
@@ -442,13 +425,40 @@ class Transport:
             work()
 
 
+class _LockedEngine:
+    """The context manager that `Transport.locked_engine()` returns. Signal handlers wait until its block has ended."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+
+    def __enter__(self) -> Engine:
+        process.notice_fork()
+        check_not_reentered(self._transport.mutex)
+        defer_signals.__enter__()
+        self._transport.mutex.acquire()
+        return self._transport.engine
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        transport = self._transport
+        try:
+            try:
+                if kind is None:  # A release that nobody waits for can share a message with the caller's next request.
+                    transport._process_or_defer(is_deferred=transport._has_batch or bool(transport.engine.releases))
+            finally:
+                transport.mutex.release()
+            if transport._from_finalizers:
+                transport._finish_for_finalizers()
+        finally:
+            defer_signals.__exit__()
+
+
 def _cannot_wait() -> bool:
     """Returns whether responses depend on the calling thread, in which the garbage collector has run a finalizer."""
     return in_essential_thread() or poller.is_used_by_caller()
 
 
 _OPEN: weakref.WeakSet[Transport] = weakref.WeakSet()
-process.after_fork_for_each(_OPEN, lambda transport: transport._engine.lose_inherited_leases())
+process.after_fork_for_each(_OPEN, lambda transport: transport.engine.lose_inherited_leases())
 process.after_fork_for_each(_OPEN, Transport._reset_after_fork, can_wait=True)
 
 
@@ -470,7 +480,7 @@ def _close_all() -> None:
     _finish_all_releases()
     for transport in list(_OPEN):
         with transport.mutex:  # Unlike locked_engine(), this starts no thread.
-            transport._engine.leases.leave_to_expire()
+            transport.engine.leases.leave_to_expire()
         transport.close()
         with transport.mutex:
             transport._callbacks.may_start_threads = False

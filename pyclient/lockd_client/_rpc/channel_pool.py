@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from lockd_client._compat import Self
-from lockd_client._grpc.calls import Call, Cause, Metadata, Status
+from lockd_client._grpc.calls import Cause, GrpcCall, Metadata, Status
 from lockd_client._grpc.channel import Channel
 from lockd_client._rpc.credentials import Credentials, Pem
 from lockd_client._rpc.retry import RECONNECT, Failure
@@ -52,7 +52,7 @@ class Rpc(Generic[ResponseT]):
     """
 
     def __init__(
-        self, endpoint: str, channel: Channel, call: Call, response: type[ResponseT], credentials: Credentials
+        self, endpoint: str, channel: Channel, call: GrpcCall, response: type[ResponseT], credentials: Credentials
     ) -> None:
         self.endpoint = endpoint
         self.call = call
@@ -114,7 +114,7 @@ class Rpc(Generic[ResponseT]):
         self._channel.cancel(self.call)
 
 
-class Channels:
+class ChannelPool:
     """A client's channels, one for each endpoint. Callers must hold `mutex`, unless a method says otherwise."""
 
     def __init__(self, credentials: Credentials, mutex: Any = None) -> None:
@@ -148,7 +148,7 @@ class Channels:
         if cluster_id:
             headers.append(("lockd-cluster-id", cluster_id))
         deadline = math.inf if timeout is None else monotonic() + timeout
-        call = Call(path, headers, deadline=deadline, is_unary=is_unary)
+        call = GrpcCall(path, headers, deadline=deadline, is_unary=is_unary)
         if request is not None:
             call.add_request(request.SerializeToString(), is_last=True)
         channel = self._channel_to(endpoint)
