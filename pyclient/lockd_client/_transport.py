@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 
 from lockd_client._engine.engine import Engine
-from lockd_client._engine.links import Action, CancelCall, Close, KeepOnly, Open, Replace, UnaryCall, Warn
+from lockd_client._engine.links import Action, CancelCall, Close, KeepOnly, Log, Open, Replace, UnaryCall
 from lockd_client._engine.operation import Answer, Link, Operation
 from lockd_client._rpc import channel_pool, methods
 from lockd_client._rpc.calls import Call
@@ -301,8 +301,8 @@ class Transport:
             case CancelCall(key):
                 if rpc := self._unary.pop(key, None):
                     rpc.cancel()
-            case Warn(message):
-                self._log.warning(message)
+            case Log(level, message):
+                self._log.log(level, message)
 
     def _write(self, link: Link) -> None:
         """Writes a link's operations while its stream takes them. The others have certainly not been sent."""

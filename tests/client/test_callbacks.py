@@ -261,10 +261,10 @@ def test_only_the_newest_warnings_wait_for_a_stuck_logging_handler(
     monkeypatch.setattr(callbacks, "BACKLOG_MAX", 3)
     monkeypatch.setattr(caplog.handler, "filters", [lambda _: obstacle() or True])  # type: ignore[func-returns-value]  # It only waits.
     log = BackgroundLog()
-    log.warning("first")
+    log.log(logging.WARNING, "first")
     assert obstacle.reached.wait(TIMEOUT_S)
     for number in range(100):
-        log.warning(str(number))
+        log.log(logging.WARNING, str(number))
     obstacle.removed.set()
     eventually(lambda: "99" in caplog.messages)
     assert caplog.messages == ["first", "97", "98", "99"]

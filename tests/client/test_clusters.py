@@ -10,7 +10,7 @@ import pytest
 from lockd_client import AsyncLockdClient, ClusterMismatch, LockdClient, LockLost, Outcome, SessionLost, Unavailable
 from lockd_client._engine.clusters import LONG_WAIT_S, RECHECK_MAX_S, SHORT_WAIT_S
 from lockd_client._engine.leases import Lease
-from lockd_client._engine.links import UnaryCall, Warn
+from lockd_client._engine.links import Log, UnaryCall
 from lockd_client._engine.operation import Answer, Operation
 from lockd_client._rpc import calls
 from lockd_client._rpc.retry import Failure
@@ -82,7 +82,7 @@ class World(Bench):
     def _do_actions(self) -> bool:
         actions = self.engine.take_actions()
         for action in actions:
-            if isinstance(action, Warn):
+            if isinstance(action, Log):
                 self.warnings.append(action.message)
             elif isinstance(action, UnaryCall):
                 self.probed.append(action.endpoint)

@@ -5,7 +5,7 @@ import math
 import pytest
 
 from lockd_client import PermissionDenied, RequestId
-from lockd_client._engine.links import Warn
+from lockd_client._engine.links import Log
 from lockd_client._engine.operation import Answer
 from lockd_client._rpc import calls, methods
 from lockd_client._rpc.calls import Call
@@ -50,7 +50,7 @@ def reconnect(bench):
 
 
 def warnings(bench):
-    return [action.message for action in bench.actions(Warn)]
+    return [action.message for action in bench.actions(Log)]
 
 
 def test_next_lock_request_shares_the_message_of_the_release(bench):

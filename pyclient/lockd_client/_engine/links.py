@@ -91,13 +91,14 @@ class CancelCall:
 
 
 @dataclass(frozen=True, slots=True)
-class Warn:
-    """An action that tells the transport to log a warning."""
+class Log:
+    """An action that tells the transport to log a message, at one of the levels of `logging`."""
 
+    level: int
     message: str
 
 
-Action = Link | Open | Close | Replace | KeepOnly | UnaryCall | CancelCall | Warn
+Action = Link | Open | Close | Replace | KeepOnly | UnaryCall | CancelCall | Log
 """A request from the engine to its transport. A bare Link means that the link has operations to write."""
 
 

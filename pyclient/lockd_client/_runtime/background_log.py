@@ -27,10 +27,10 @@ class BackgroundLog:
         self._process = os.getpid()
         _ALL.add(self)
 
-    def warning(self, message: str) -> None:
-        """Logs a warning without waiting for any handler."""
+    def log(self, level: int, message: str) -> None:
+        """Logs a message without waiting for any handler."""
         with self._changed:
-            self._pool.submit(partial(_warn, message), self)
+            self._pool.submit(partial(_log, level, message), self)
 
     def handle(self, record: logging.LogRecord) -> None:
         """Passes a record to the logger that it names, without waiting for any handler."""
@@ -45,8 +45,8 @@ class BackgroundLog:
                 self._changed.wait_for(lambda: self._pool.is_idle, FLUSH_S)
 
 
-def _warn(message: str) -> None:
-    _logger.warning("%s", message)
+def _log(level: int, message: str) -> None:
+    _logger.log(level, "%s", message)
 
 
 def _handle(record: logging.LogRecord) -> None:

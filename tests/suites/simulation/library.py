@@ -55,7 +55,7 @@ def simulated_library(world: World, network: Network) -> Iterator[None]:
         patch.object(transport.AioTransport, "_shutdown_hook", _no_shutdown_hook),  # A simulated loop never ends.
         patch.object(transport.AioTransport, "expect_releases", _do_nothing),
         patch.object(transport.AioTransport, "disconnect_when_idle", _do_nothing),  # Collection ignores the seed.
-        patch.object(BackgroundLog, "warning", lambda _log, message: world.current.warnings.append(message)),
+        patch.object(BackgroundLog, "log", lambda _log, _level, message: world.current.warnings.append(message)),
         patch("gc.collect", _do_nothing),  # The client calls it after a deadlock, and it would scan all the nodes.
     ):
         try:
