@@ -165,8 +165,8 @@ class TcpProxy:
     async def _connect(self, pipe: _Pipe) -> None:
         """Connects a new client to the node.
 
-        The node's initial HTTP/2 frames pass even through a cut proxy, because without them gRPC would give up on the
-        connection after a real-time timeout.
+        The node's initial HTTP/2 frames pass even through a cut proxy, because without them the client's channel would
+        give up on the connection after a real-time timeout.
         """
         try:
             await self._loop.create_connection(lambda: pipe.node, HOST, self.node_port)

@@ -15,7 +15,7 @@ DEFAULT_PORT = 2080
 ENVIRONMENT = "LOCKD_ENDPOINTS"
 
 _PORT_MAX = 65535
-_HOST = re.compile(r"[A-Za-z0-9._:%-]+")  # excludes what gRPC would read as a scheme or a path
+_HOST = re.compile(r"[A-Za-z0-9._:%-]+")  # excludes the slashes of a URL or a path
 
 
 def endpoint_of(host: str, port: int) -> str:
@@ -31,7 +31,7 @@ def endpoint_of(host: str, port: int) -> str:
 
 
 def _short(address: str) -> str:
-    """Returns the canonical form of an IPv6 address, which gRPC compares with the names in a certificate."""
+    """Returns the canonical form of an IPv6 address, so that all its notations give the same endpoint."""
     address, percent, zone = address.partition("%")
     with suppress(OSError):  # not an IPv6 address, so connecting will fail later
         address = socket.inet_ntop(socket.AF_INET6, socket.inet_pton(socket.AF_INET6, address))

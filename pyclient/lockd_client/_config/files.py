@@ -82,7 +82,7 @@ def secret(content: bytes) -> bytes:
 
 
 def pem(content: bytes, kind: str) -> bytes:
-    """Extracts the PEM blocks whose labels end with `kind`, in a form that OpenSSL and gRPC accept.
+    """Extracts the PEM blocks whose labels end with `kind`, in a form that OpenSSL and a node's grpcio accept.
 
     The result is empty if there is no such block. Raises BadFile if a block is truncated or the file is in DER format.
     """
