@@ -1,4 +1,4 @@
-"""Tests the client on an imitation of Windows, and the parts of it that differ with an old Python or gRPC."""
+"""Tests the client on an imitation of Windows, and the parts of it that differ with an old Python."""
 
 import asyncio
 import importlib
@@ -10,12 +10,9 @@ from pathlib import Path
 import pytest
 
 import lockd_client
-from lockd_client import LockdClient, Mode, Unavailable, handover, services
+from lockd_client import Mode, handover, services
 from lockd_client._runtime import timeouts
-from tests.client.fake_node import FakeNode
-from tests.client.guard import Guard
 from tests.client.secured import TOKEN
-from tests.support.ports import free_port
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -98,13 +95,3 @@ def test_asyncio_timeout_helper_raises_the_builtin_timeout_error():
 @pytest.mark.parametrize("name", ["Conflict", "NoAnswer", "NotFound", "NotTaken", "ServiceError"])
 def test_services_module_exports_the_same_exception_classes_as_the_handover_module(name):
     assert getattr(services, name) is getattr(handover, name)
-
-
-def test_the_blocking_client_reconnects_over_tls_to_a_node_that_was_down(authority):
-    """Older versions of gRPC never finish a TLS handshake on a channel that has no call in flight."""
-    port = free_port()
-    with LockdClient(endpoints=[f"127.0.0.1:{port}"], cacert=authority.ca, token=TOKEN, timeout=60) as client:
-        with pytest.raises(Unavailable):
-            client.status(f"127.0.0.1:{port}")
-        with FakeNode(port=port, guard=Guard(tokens={TOKEN}, tls=authority.node(1))):
-            assert not client.is_locked("report")

@@ -1,6 +1,7 @@
 """Tests the client against a node that requires TLS and an access token."""
 
 import asyncio
+import re
 import socket
 import threading
 import traceback
@@ -12,6 +13,7 @@ import pytest
 
 from lockd_client import (
     AsyncLockdClient,
+    InvalidArgument,
     LockdClient,
     LockdError,
     LockLost,
@@ -21,10 +23,12 @@ from lockd_client import (
 )
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
+from tests.client.grpc_layer import certificates
 from tests.client.guard import Guard
 from tests.client.secured import LONG_S, OTHER, TOKEN, UNAUTHENTICATED, replace, used
 from tests.support.certificates import CertificateAuthority
 from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.ports import free_port
 
 
 def arrived(node: FakeNode) -> set[str | None]:
@@ -89,6 +93,15 @@ def test_client_without_cacert_connects_in_clear_text(monkeypatch: pytest.Monkey
             assert client.try_lock("a", ttl=30)
 
 
+def test_client_reconnects_over_tls_to_a_node_that_was_down(authority: CertificateAuthority) -> None:
+    port = free_port()
+    with LockdClient(endpoints=[f"127.0.0.1:{port}"], cacert=authority.ca, token=TOKEN, timeout=LONG_S) as client:
+        with pytest.raises(Unavailable):
+            client.status(f"127.0.0.1:{port}")
+        with FakeNode(port=port, guard=Guard(tokens={TOKEN}, tls=authority.node(1))):
+            assert not client.is_locked("report")
+
+
 # ---- what does not fit together ends at once, in words
 
 
@@ -129,6 +142,44 @@ def test_certificate_for_another_host_is_rejected(authority: CertificateAuthorit
     with FakeNode(guard=Guard(tls=authority.node(2, "db1.example.org"))) as node:
         for error in failing(node, cacert=authority.ca):
             assert "TLS handshake failed: its certificate is for another name or address" in str(error)
+
+
+def issued_files(folder: Path, ca_key: str, **options: Any) -> tuple[Path, Path, Path]:
+    """Writes a CA's certificate, and a certificate for 127.0.0.1 from that CA with its key. Returns their paths."""
+    ca = certificates.authority(key=ca_key)
+    own = certificates.issue(ca, names=("IP:127.0.0.1",), **options)
+    cacert, cert, key = folder / "ca.crt", folder / "own.crt", folder / "own.key"
+    cacert.write_bytes(ca.pem)
+    cert.write_bytes(own.pem)
+    key.write_bytes(own.key_pem)
+    return cacert, cert, key
+
+
+WEAK_KEY = ("RSA 2048", {"key": "RSA 1024"}, "has a key that is too weak .*: reissue it with a P-256 or RSA-3072 key")
+WEAK_HASH = ("RSA 2048", {"weak_hash": "SHA-1"}, ".*signed with a hash that is too weak .*: reissue it with SHA-256")
+WEAK_CA = ("RSA 1024", {"key": "P-256"}, "comes from a CA whose key is too weak .*: replace that CA")
+
+
+@pytest.mark.parametrize(("ca_key", "options", "advice"), [WEAK_KEY, WEAK_HASH, WEAK_CA], ids=["key", "hash", "CA"])
+def test_error_says_what_is_too_weak_in_the_certificate_of_a_server(
+    tmp_path: Path, ca_key: str, options: dict[str, str], advice: str
+) -> None:
+    cacert, cert, key = issued_files(tmp_path, ca_key, **options)
+    with FakeNode(guard=Guard(tls=(cert, key))) as node:
+        for error in failing(node, cacert=cacert):
+            assert re.search(f"{node.endpoint}.*TLS handshake failed: its certificate {advice}", str(error))
+
+
+@pytest.mark.parametrize("has_memfd", [True, False])
+@pytest.mark.parametrize(("ca_key", "options", "advice"), [WEAK_KEY, WEAK_HASH], ids=["key", "hash"])
+def test_error_says_what_is_too_weak_in_the_certificate_of_the_client(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ca_key: str, options: dict[str, str], advice: str, has_memfd: bool
+) -> None:
+    if not has_memfd:
+        monkeypatch.delattr("os.memfd_create", raising=False)
+    cacert, cert, key = issued_files(tmp_path, ca_key, **options)
+    with pytest.raises(InvalidArgument, match=f"the certificate in cert: {re.escape(str(cert))} {advice}"):
+        LockdClient(cacert=cacert, cert=cert, key=key)
 
 
 def test_error_suggests_omitting_cacert_if_the_node_has_no_tls(authority: CertificateAuthority) -> None:

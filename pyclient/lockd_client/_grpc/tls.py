@@ -1,11 +1,13 @@
-"""Encrypts a connection, and verifies the server's certificate by the same rules as gRPC's own libraries.
+"""Encrypts a connection, and verifies the server's certificate.
 
-It works on buffers rather than on the socket. So no data hides from the selector, and nothing is ever written unasked,
-not even when a forked child discards its copy of a session.
+OpenSSL verifies the chain, and decides which algorithms are strong enough, with the defaults of this host's Python.
+Only the names in the certificate are checked here, by gRPC's rules.
+
+A session works on buffers rather than on the socket. So no data hides from the selector, and nothing is ever written
+unasked, not even when a forked child discards its copy of a session.
 """
 
 import ipaddress
-import re
 import ssl
 from typing import Any
 
@@ -13,19 +15,15 @@ from lockd_client._grpc.calls import Cause, ConnectionFailed
 
 RECORD_BYTES = 16 * 1024
 
-_CAUSES_BY_VERIFY_CODE = {9: Cause.NOT_YET_VALID, 10: Cause.EXPIRED}  # OpenSSL's X509_V_ERR_CERT_*
+# These are OpenSSL's X509_V_ERR_* codes, for which Python has no constants.
+_CAUSES_BY_VERIFY_CODE = {9: Cause.NOT_YET_VALID, 10: Cause.EXPIRED}
+_WEAKNESSES_BY_VERIFY_CODE = {66: "EE_KEY_TOO_SMALL", 67: "CA_KEY_TOO_SMALL", 68: "CA_MD_TOO_WEAK"}
+
 _CAUSES_BY_REASON = {
     "WRONG_VERSION_NUMBER": Cause.NOT_TLS,
     "RECORD_LAYER_FAILURE": Cause.NOT_TLS,  # OpenSSL 3.2 and later can report this instead.
     "TLSV1_ALERT_NO_APPLICATION_PROTOCOL": Cause.NOT_HTTP2,
 }
-# These find object identifiers in DER. A weak key is DSA, or on another curve than P-224, P-256, P-384 and P-521.
-_MD_SIGNATURE = re.compile(rb"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01[\x02-\x04]")  # MD2, MD4 or MD5
-_WEAK_KEY = re.compile(
-    rb"\x06\x07\x2a\x86\x48\xce(\x38\x04\x01|"
-    rb"\x3d\x02\x01(?!\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07|\x06\x05\x2b\x81\x04\x00[\x21-\x23]))"
-)
-_ED25519_KEY, _P521_KEY = bytes.fromhex("302a300506032b6570"), bytes.fromhex("06052b81040023")
 
 
 def new_context(cacert: str) -> ssl.SSLContext:
@@ -38,7 +36,6 @@ def new_context(cacert: str) -> ssl.SSLContext:
     context: ssl.SSLContext = standard(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False  # See is_issued_for().
     standard.__base__.verify_flags.__set__(context, context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN)
-    context.set_ciphers("ECDHE+AESGCM:@SECLEVEL=0")  # gRPC accepts SHA-1 and short RSA keys. See _is_supported().
     context.set_alpn_protocols(["h2"])
     context.load_verify_locations(cadata=cacert)
     return context
@@ -88,26 +85,16 @@ class TlsSession:
             return
         except ssl.SSLCertVerificationError as error:
             cause = _CAUSES_BY_VERIFY_CODE.get(error.verify_code, Cause.UNTRUSTED)
-            raise ConnectionFailed(cause, f"{error.reason}: {error.verify_message}") from None
+            weakness = _WEAKNESSES_BY_VERIFY_CODE.get(error.verify_code)
+            raise ConnectionFailed(cause, weakness or f"{error.reason}: {error.verify_message}") from None
         except ssl.SSLError as error:
             raise ConnectionFailed(_CAUSES_BY_REASON.get(error.reason, Cause.TLS_FAILED), _describe(error)) from None
 
-        if not _is_supported(self._session):
-            raise ConnectionFailed(Cause.TLS_FAILED, "a certificate has an unsupported kind of key or signature")
         if not is_issued_for(self._session.getpeercert() or {}, self._host):
             raise ConnectionFailed(Cause.WRONG_NAME, f"{self._host} is not in the certificate")
         if self._session.selected_alpn_protocol() != "h2":
             raise ConnectionFailed(Cause.NOT_HTTP2, "the server does not offer HTTP/2")
         self.is_established = True
-
-
-def _is_supported(session: Any) -> bool:
-    """Returns whether gRPC accepts the algorithms of the verified chain. The anchor's own signature does not count."""
-    certificates = session._sslobj.get_verified_chain()  # Python 3.13 is the first to have a public method for this.
-    chain = [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in certificates]
-    if _ED25519_KEY in chain[0] or (_P521_KEY in chain[0] and session.version() == "TLSv1.3"):
-        return False
-    return not any(map(_MD_SIGNATURE.search, chain[:-1])) and not any(map(_WEAK_KEY.search, chain))
 
 
 def is_issued_for(certificate: dict[str, Any], host: str) -> bool:

@@ -10,7 +10,7 @@ from google.protobuf.message import DecodeError, Message
 from lockd_client._compat import Self
 from lockd_client._grpc.calls import Cause, GrpcCall, Metadata, Status
 from lockd_client._grpc.channel import Channel
-from lockd_client._rpc.credentials import Credentials, Pem
+from lockd_client._rpc.credentials import WEAKNESSES, Credentials, Pem
 from lockd_client._rpc.retry import RECONNECT, Failure
 from lockd_client._runtime import greenlets, poller, process
 from lockd_client._runtime.process import monotonic
@@ -32,7 +32,7 @@ _TLS_REMEDIES = {
     Cause.EXPIRED: "its certificate has expired: renew it",
     Cause.NOT_YET_VALID: "its certificate is not valid yet: check the clocks",
     Cause.UNTRUSTED: "its certificate was not issued by a trusted CA: check cacert",
-    Cause.TLS_FAILED: "check cacert, cert and key",
+    Cause.TLS_FAILED: "check cacert, cert and key, and the server's TLS versions and ciphers",
 }
 
 
@@ -225,6 +225,9 @@ def failure_of(endpoint: str, status: Status, pem: Pem | None) -> Failure:
     elif status.cause is Cause.NOT_HTTP2:
         details = HTTP_PORT
         give_up_after = GIVE_UP_AFTER_S
+    elif status.cause is Cause.UNTRUSTED and details in WEAKNESSES:
+        details = f"TLS handshake failed: its certificate {WEAKNESSES[details]} ({details})"
+        give_up_after = 0.0
     elif status.cause in _TLS_REMEDIES:
         details = f"TLS handshake failed: {_TLS_REMEDIES[status.cause]} ({details})"
         give_up_after = 0.0

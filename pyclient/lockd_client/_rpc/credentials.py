@@ -22,6 +22,19 @@ RELOAD_S = 1.0
 """The interval at which the files are checked for changes while the client is connected."""
 FILE_BYTES_MAX = 1024 * 1024
 
+WEAKNESSES = {
+    "EE_KEY_TOO_SMALL": "has a key that is too weak for this host's OpenSSL: reissue it with a P-256 or RSA-3072 key",
+    "CA_KEY_TOO_SMALL": (
+        "comes from a CA whose key is too weak for this host's OpenSSL: replace that CA with one that has a P-256 or "
+        "RSA-3072 key"
+    ),
+    "CA_MD_TOO_WEAK": (
+        "or an intermediate CA's is signed with a hash that is too weak for this host's OpenSSL, such as SHA-1: "
+        "reissue it with SHA-256"
+    ),
+}
+"""What to say about a certificate that OpenSSL finds too weak, by OpenSSL's name for the reason."""
+
 T = TypeVar("T")
 
 
@@ -152,6 +165,8 @@ class Credentials:
         except ssl.SSLError as error:
             if error.reason == "KEY_VALUES_MISMATCH":
                 raise InvalidArgument(f"{key_name} is not the key of the certificate in {name}") from error
+            if error.reason in WEAKNESSES:
+                raise InvalidArgument(f"the certificate in {name} {WEAKNESSES[error.reason]}") from error
             raise InvalidArgument(f"{name} or {key_name} is not PEM, or the key has a password") from error
         except OSError as error:
             raise InvalidArgument(f"{name}: {error.strerror}") from error

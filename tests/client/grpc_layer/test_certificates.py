@@ -1,4 +1,8 @@
-"""Checks that the gRPC layer accepts and refuses the same certificates as grpcio's client."""
+"""Checks which certificates the gRPC layer accepts.
+
+Names, chains, purposes and dates get the same verdicts as in grpcio's client. Algorithms are for OpenSSL to judge, and
+these tests expect its security level 2, which is Python's default.
+"""
 
 import ssl
 from contextlib import suppress
@@ -20,7 +24,6 @@ from tests.client.grpc_layer.scripted_server import ScriptedServer
 
 pytestmark = pytest.mark.slow_but_first
 
-GRPCIO_VERSION = tuple(map(int, grpc.__version__.split(".")[:2]))
 FOR_SERVERS = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
 FOR_CLIENTS = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH])
 
@@ -71,25 +74,23 @@ def verdicts(secure_client, grpcio_server):
 
 
 @pytest.fixture
-def openssl_verdicts(secure_client, closed_later):
-    """Does the same as `verdicts` for a server that uses OpenSSL, as a proxy does."""
+def call_proxy(secure_client, closed_later):
+    """Returns a function that calls a server that uses OpenSSL, as a proxy does, and returns the layer's status."""
 
-    def is_accepted(kind, anchor, context):
-        server = closed_later(ScriptedServer())
-        client = secure_client(kind, server.port, anchor)
-        call = client.start()
-        with suppress(OSError, EOFError):
-            peer = server.accept(context).greet()
-            peer.send(frames.response(peer.request()))
-        return client.outcome(call).code == "OK"
-
-    def call(anchor, leaf, version=ssl.TLSVersion.TLSv1_3, ciphers="DEFAULT", protocols=("h2",)):
+    def call(anchor, *chain, version=ssl.TLSVersion.TLSv1_3, ciphers="DEFAULT", protocols=("h2",)):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.set_ciphers(f"{ciphers}:@SECLEVEL=0")
         context.maximum_version = version
         context.set_alpn_protocols(protocols)
-        files.load_chain(context, leaf.pem, leaf.key_pem, password="")
-        return {kind: is_accepted(kind, anchor, context) for kind in ("layer", "grpcio")}
+        files.load_chain(context, b"".join(each.pem for each in chain), chain[0].key_pem, password="")
+
+        server = closed_later(ScriptedServer())
+        client = secure_client("layer", server.port, anchor)
+        started = client.start()
+        with suppress(OSError, EOFError):
+            peer = server.accept(context).greet()
+            peer.send(frames.response(peer.request()))
+        return client.status(started)
 
     return call
 
@@ -180,14 +181,8 @@ AUTHORITIES: dict[str, Any] = {  # Each has the verdicts for a root and for an i
     "wrong key usage": ({"extensions": (IS_CA, key_usage("digital_signature"))}, False, False),
     "no basic constraints": ({"extensions": (SIGNS_CERTIFICATES,)}, True, False),
     "expired": ({"days": (-2, -1)}, False, False),
-    "RSA 768": ({"key": "RSA 768"}, True, True),
-    "RSA 1024": ({"key": "RSA 1024"}, True, True),
-    "DSA": ({"key": "DSA"}, False, False),
-    "P-192": ({"key": "P-192"}, False, False),
     "P-521": ({"key": "P-521"}, True, True),
     "Ed25519": ({"key": "Ed25519"}, True, True),
-    "SHA-1": ({"key": "RSA 2048", "weak_hash": "SHA-1"}, True, True),
-    "MD5": ({"key": "RSA 2048", "weak_hash": "MD5"}, True, False),
 }
 
 
@@ -225,12 +220,9 @@ LEAVES: dict[str, Any] = {
     "not yet valid": ({"days": (1, 2)}, False),
     "for servers": ({"extensions": (FOR_SERVERS,)}, True),
     "only for clients": ({"extensions": (FOR_CLIENTS,)}, False),
-    "RSA 1024": ({"key": "RSA 1024"}, True),
     "RSA 2048": ({"key": "RSA 2048"}, True),
     "P-256": ({"key": "P-256"}, True),
     "P-384": ({"key": "P-384"}, True),
-    "SHA-1": ({"weak_hash": "SHA-1"}, True),
-    "MD5": ({"weak_hash": "MD5"}, False),
 }
 
 
@@ -241,59 +233,76 @@ def test_server_certificate_gets_the_same_verdict_as_in_grpcio(verdicts, kind):
     assert verdicts(ca, issue(ca, **options)) == both(is_accepted)
 
 
-@pytest.mark.parametrize(
-    ("key", "with_tls_1_2", "with_tls_1_3"),
-    [
-        ("P-256", True, True),
-        ("P-384", True, True),
-        ("P-521", True, False),
-        ("Ed25519", False, False),
-        ("RSA 768", True, True),
-        ("RSA 1024", True, True),
-        ("RSA 2048", True, True),
-    ],
-)
-def test_key_of_a_proxy_gets_the_same_verdict_as_in_grpcio(openssl_verdicts, key, with_tls_1_2, with_tls_1_3):
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3], ids=lambda each: each.name)
+@pytest.mark.parametrize("key", ["Ed25519", "P-256", "P-384", "P-521", "RSA 2048"])
+def test_proxy_with_a_strong_key_is_accepted(call_proxy, key, version):
     ca = authority()
-    leaf = issue(ca, key=key)
-    found = openssl_verdicts(ca, leaf, ssl.TLSVersion.TLSv1_2)
-    assert found["layer"] == with_tls_1_2
-    if key not in ("P-384", "P-521") or GRPCIO_VERSION >= (1, 86):  # grpcio 1.73 refuses these with TLS 1.2.
-        assert found["grpcio"] == with_tls_1_2
-    assert openssl_verdicts(ca, leaf, ssl.TLSVersion.TLSv1_3) == both(with_tls_1_3)
-
-
-def test_certificate_whose_key_may_not_sign_handshakes_is_refused(openssl_verdicts):
-    ca = authority()
-    assert openssl_verdicts(ca, issue(ca, extensions=(SIGNS_CERTIFICATES,))) == both(False)
+    assert call_proxy(ca, issue(ca, key=key), version=version).code == "OK"
 
 
 @pytest.mark.parametrize(
-    ("cipher", "is_accepted"),
+    ("position", "options", "weakness"),
     [
-        ("ECDHE-RSA-AES128-GCM-SHA256", True),
-        ("ECDHE-RSA-AES256-GCM-SHA384", True),
-        ("ECDHE-RSA-CHACHA20-POLY1305", False),
-        ("ECDHE-RSA-AES128-SHA256", False),
-        ("ECDHE-RSA-AES128-SHA", False),
-        ("AES128-GCM-SHA256", False),
-        ("AECDH-AES128-SHA", False),
+        ("leaf", {"key": "RSA 1024"}, "EE_KEY_TOO_SMALL"),
+        ("leaf", {"weak_hash": "SHA-1"}, "CA_MD_TOO_WEAK"),
+        ("leaf", {"weak_hash": "MD5"}, "CA_MD_TOO_WEAK"),
+        ("intermediate", {"key": "RSA 1024"}, "CA_KEY_TOO_SMALL"),
+        ("intermediate", {"weak_hash": "SHA-1"}, "CA_MD_TOO_WEAK"),
+        ("root", {"key": "RSA 512"}, "CA_KEY_TOO_SMALL"),
+        ("root", {"key": "RSA 1024"}, "CA_KEY_TOO_SMALL"),
+        ("root", {"key": "DSA"}, "CA_KEY_TOO_SMALL"),
+        ("root", {"key": "P-192"}, "CA_KEY_TOO_SMALL"),
     ],
 )
-def test_tls_1_2_cipher_gets_the_same_verdict_as_in_grpcio(openssl_verdicts, cipher, is_accepted):
-    ca = authority()
-    assert openssl_verdicts(ca, issue(ca, key="RSA 2048"), ssl.TLSVersion.TLSv1_2, cipher) == both(is_accepted)
+def test_chain_with_a_weak_key_or_signature_is_refused(call_proxy, position, options, weakness):
+    chosen: Any = {name: {"key": "RSA 2048"} for name in ("root", "intermediate", "leaf")}
+    chosen[position] |= options
+    root = authority(**chosen["root"])
+    intermediate = authority(root, **chosen["intermediate"])
+    status = call_proxy(root, issue(intermediate, **chosen["leaf"]), intermediate)
+    assert (status.cause, status.details, status.sent) == (Cause.UNTRUSTED, weakness, False)
 
 
-def test_server_that_does_not_offer_http2_is_refused(openssl_verdicts):
+def test_root_ca_may_sign_itself_with_sha_1(call_proxy):
+    """A root is trusted because it is in `cacert`, so its own signature proves nothing."""
+    root = authority(key="RSA 2048", weak_hash="SHA-1")
+    assert call_proxy(root, issue(root)).code == "OK"
+
+
+def test_security_level_and_ciphers_are_the_defaults_of_the_host():
+    context, default = tls.new_context(authority().pem.decode()), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    assert context.security_level == default.security_level
+    assert context.minimum_version == default.minimum_version
+    assert context.get_ciphers() == default.get_ciphers()
+
+
+def test_certificate_whose_key_may_not_sign_handshakes_is_refused(call_proxy):
     ca = authority()
-    assert openssl_verdicts(ca, issue(ca), protocols=("http/1.1",)) == both(False)
+    assert call_proxy(ca, issue(ca, extensions=(SIGNS_CERTIFICATES,))).cause is Cause.UNTRUSTED
+
+
+@pytest.mark.parametrize(
+    ("cipher", "code"),
+    [
+        ("ECDHE-RSA-AES128-GCM-SHA256", "OK"),
+        ("ECDHE-RSA-CHACHA20-POLY1305", "OK"),
+        ("AECDH-AES128-SHA", "UNAVAILABLE"),
+        ("ECDHE-RSA-NULL-SHA", "UNAVAILABLE"),
+    ],
+)
+def test_tls_1_2_cipher_must_authenticate_and_encrypt(call_proxy, cipher, code):
+    ca = authority()
+    assert call_proxy(ca, issue(ca, key="RSA 2048"), version=ssl.TLSVersion.TLSv1_2, ciphers=cipher).code == code
+
+
+def test_server_that_does_not_offer_http2_is_refused(call_proxy):
+    ca = authority()
+    assert call_proxy(ca, issue(ca), protocols=("http/1.1",)).cause is Cause.NOT_HTTP2
 
 
 CLIENTS: dict[str, Any] = {
     "P-256": ({}, True),
-    "RSA 1024": ({"key": "RSA 1024"}, True),
-    "SHA-1": ({"weak_hash": "SHA-1"}, True),
+    "RSA 2048": ({"key": "RSA 2048"}, True),
     "expired": ({"days": (-2, -1)}, False),
     "only for servers": ({"extensions": (FOR_SERVERS,)}, False),
     "none": (None, False),
