@@ -14,8 +14,8 @@ class LockServiceStub(object):
     reason in the `lockd-reason` trailer. If the cluster requires an access token, send it as the metadata
     `authorization: Bearer TOKEN`.
 
-    Times are in milliseconds. The cluster clock, which responses give as `clock_ms`, is not Unix time. The machine
-    version, which some fields depend on, is `version_in_force` in the response to ClusterService.Status.
+    Times are in milliseconds. The cluster clock, which responses give as `clock_ms`, is not Unix time. Some fields
+    depend on the cluster's machine version; docs/operations/upgrading.md#older-releases lists them.
     """
 
     def __init__(self, channel):
@@ -180,8 +180,8 @@ class LockServiceServicer(object):
     reason in the `lockd-reason` trailer. If the cluster requires an access token, send it as the metadata
     `authorization: Bearer TOKEN`.
 
-    Times are in milliseconds. The cluster clock, which responses give as `clock_ms`, is not Unix time. The machine
-    version, which some fields depend on, is `version_in_force` in the response to ClusterService.Status.
+    Times are in milliseconds. The cluster clock, which responses give as `clock_ms`, is not Unix time. Some fields
+    depend on the cluster's machine version; docs/operations/upgrading.md#older-releases lists them.
     """
 
     def Lock(self, request, context):
@@ -569,8 +569,8 @@ class LockService(object):
     reason in the `lockd-reason` trailer. If the cluster requires an access token, send it as the metadata
     `authorization: Bearer TOKEN`.
 
-    Times are in milliseconds. The cluster clock, which responses give as `clock_ms`, is not Unix time. The machine
-    version, which some fields depend on, is `version_in_force` in the response to ClusterService.Status.
+    Times are in milliseconds. The cluster clock, which responses give as `clock_ms`, is not Unix time. Some fields
+    depend on the cluster's machine version; docs/operations/upgrading.md#older-releases lists them.
     """
 
     @staticmethod
