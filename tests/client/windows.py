@@ -13,7 +13,7 @@ import sys
 import time
 from types import SimpleNamespace
 
-LIBRARIES = "asyncio fasteners getpass grpc.aio kazoo.client redis tempfile urllib.request yaml"
+LIBRARIES = "asyncio fasteners getpass kazoo.client redis tempfile urllib.request yaml"
 UNIX_ONLY = {
     os: "O_CLOEXEC O_DIRECTORY O_NOFOLLOW ST_RDONLY fchmod fork geteuid getuid memfd_create register_at_fork statvfs",
     signal: "SIGALRM SIGCHLD SIGCONT SIGHUP SIGKILL SIGQUIT SIGTSTP SIGUSR1 SIGUSR2 pthread_kill pthread_sigmask",

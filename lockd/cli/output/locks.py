@@ -23,7 +23,7 @@ RENEWED_S = 0.2
 """A lease counts as renewed if it started at least this long after the grant."""
 
 SHARED = "SHARED"
-"""The value of `lockd_client.Mode.SHARED`. Importing that would load gRPC."""
+"""The value of `lockd_client.Mode.SHARED`. Importing that would slow the start of commands that use no client."""
 
 
 def describe_holder(holder: "Holder") -> str:

@@ -41,9 +41,7 @@ def slow(*values):
 )
 def test_run_adds_only_lockd_variables_to_the_commands_environment(sh, variables):
     def environment(run):
-        script = (
-            f"env -u LANG -u LC_ALL -u LC_CTYPE -u GRPC_ENABLE_FORK_SUPPORT -u GRPC_VERBOSITY {variables} {run} env"
-        )
+        script = f"env -u LANG -u LC_ALL -u LC_CTYPE {variables} {run} env"
         return sh.run(f"{script} | cat -v | grep -v ^LOCKD_ | sort")
 
     assert environment("lockd run a --slots 2 --") == environment("")

@@ -120,8 +120,8 @@ def test_run_waits_for_the_lock_by_default(node: FakeNode) -> None:
 
 @pytest.mark.slow
 def test_command_gets_the_lock_name_and_fencing_token_in_its_environment(node: FakeNode) -> None:
-    script = 'echo "$LOCKD_NAME $LOCKD_FENCE $GRPC_VERBOSITY"; cat'
-    assert ended(node, "a", "--", "sh", "-c", script, stdin="given") == (0, "a 1 \ngiven", "")
+    script = 'echo "$LOCKD_NAME $LOCKD_FENCE"; cat'
+    assert ended(node, "a", "--", "sh", "-c", script, stdin="given") == (0, "a 1\ngiven", "")
 
 
 @pytest.mark.slow
