@@ -17,7 +17,7 @@ import psutil
 
 BUSY_OVER_S = 1.0
 
-SHOWN = ("grpcio", "protobuf", "uvloop", "plyvel")
+SHOWN = ("grpcio", "h2", "protobuf", "uvloop", "plyvel")
 
 
 @dataclass(eq=False)
