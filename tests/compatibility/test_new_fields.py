@@ -20,8 +20,6 @@ from lockd.raft import codec
 from tests.compatibility import rules
 from tests.compatibility.released import NEWEST, RELEASES, ROOT, as_released
 
-pytestmark = pytest.mark.slow
-
 NEW_FIELDS: dict[str, int] = {}
 """Maps each new field or enum value to its version, as in `"Withdraw.unless_served": versions.BUSY_LOCKS`.
 

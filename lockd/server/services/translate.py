@@ -256,7 +256,7 @@ def release(message: pb.UnlockRequest, call: c.CallId, context: RequestContext) 
         token=message.token,
         name=message.name,
         session=message.session_id,
-        agent=message.agent,
+        agent=message.agent if message.session_id else "",
         force=message.force,
         reason=message.reason,
         owner=message.owner,
