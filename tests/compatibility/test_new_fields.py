@@ -29,11 +29,7 @@ A row can be deleted once its release has been recorded.
 NOT_REPLICATED = ("Past", "End")
 """These types belong to the history, which each node keeps for itself."""
 
-ADVICE = """Give each of these a row in NEW_FIELDS, with an unreleased version from lockd/machine/versions.py. Then:
-- keep it out of the log and the state until that version is in force: required_version() in lockd/machine/apply.py
-- limit its size: lockd/access/rules.py
-- count its memory: lockd/machine/sizes.py
-- make a backup that contains it require that version: lockd/backup/versions.py"""
+ADVICE = "List these in NEW_FIELDS with an unreleased version, and follow docs/internals/code.md#adding-a-field"
 
 PRINT_ENUM_VALUES = """
 import enum
