@@ -9,16 +9,19 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from pathlib import Path
-from typing import Any
 
 from tests.compatibility import command_line, distributions, protocols, python_api, settings
-from tests.compatibility.released import NEWEST, RELEASES, ROOT, as_released
+from tests.compatibility.recording import Recording
+from tests.compatibility.released import NEWEST, RELEASES, ROOT, as_released, releases
 from tests.compatibility.running import program_of
 
 CORRECTIONS = Path(__file__).with_name("corrections.txt")
 
 COMMANDS = RELEASES / "commands.json"
 """This file describes the newest release's command line, which includes that of every earlier one."""
+
+PYTHON = Recording(RELEASES / "python.txt", python_api.entries)
+SETTINGS = Recording(RELEASES / "settings.txt")
 
 
 def _printed(script: str, under: Sequence[str], *arguments: str) -> str:
@@ -28,14 +31,15 @@ def _printed(script: str, under: Sequence[str], *arguments: str) -> str:
 
 
 def keep(commit: str, code: Path) -> None:
-    """Writes the interface files of a release, whose code is in the folder `code`."""
+    """Records the interfaces of a release, whose code is in the folder `code`."""
     folder, under = RELEASES / commit, as_released(code)
-    protocols.image(code, folder / "protocols.binpb.gz")
-    (folder / "python.txt").write_text(_printed("surface.py", under))
+    PYTHON.add(commit, _printed("surface.py", under).splitlines(), releases())
+    SETTINGS.add(commit, _printed("settings.py", under, str(files_of(commit))).splitlines(), releases())
     if commit == NEWEST:
         COMMANDS.write_text(_printed("command_line.py", under))
+    protocols.image(code, folder / "protocols.binpb.gz")
+    # This comes last, because releases() takes it as proof that the rest is recorded.
     (folder / "distributions.json").write_text(json.dumps(distributions.described(code), indent=1) + "\n")
-    (folder / "settings.json").write_text(_printed("settings.py", under, str(files_of(commit))))
 
 
 def files_of(commit: str) -> Path:
@@ -43,8 +47,9 @@ def files_of(commit: str) -> Path:
     return program_of(commit, "settings")
 
 
-def _json(commit: str, name: str) -> Any:
-    return json.loads((RELEASES / commit / name).read_text())
+def settings_of(commit: str) -> settings.Settings:
+    """Returns the settings that a release derived from its cluster files."""
+    return settings.from_lines(SETTINGS.lines_of(commit))
 
 
 @cache
@@ -53,7 +58,7 @@ def _todays_surface() -> str:
 
 
 def _python(commit: str) -> Iterator[str]:
-    return python_api.broken((RELEASES / commit / "python.txt").read_text(), _todays_surface())
+    return python_api.broken("\n".join(PYTHON.lines_of(commit)), _todays_surface())
 
 
 def _protocols(commit: str) -> Iterator[str]:
@@ -66,11 +71,12 @@ def _commands(_commit: str) -> Iterator[str]:
 
 
 def _settings(commit: str) -> Iterator[str]:
-    return settings.broken(_json(commit, "settings.json"), settings.described(files_of(commit)))
+    return settings.broken(settings_of(commit), settings.described(files_of(commit)))
 
 
 def _distributions(commit: str) -> Iterator[str]:
-    return distributions.broken(_json(commit, "distributions.json"), distributions.described(ROOT))
+    released = json.loads((RELEASES / commit / "distributions.json").read_text())
+    return distributions.broken(released, distributions.described(ROOT))
 
 
 INTERFACES: dict[str, Callable[[str], Iterator[str]]] = {

@@ -4,12 +4,14 @@ griffe finds removed names and changed parameters. It ignores types, values and 
 """
 
 import ast
-from collections.abc import Iterator
+import re
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import griffe
 
-from tests.compatibility.surface import MARK
+from tests.compatibility.recording import Entry
+from tests.compatibility.surface import MARK, member_order
 
 KIND = griffe.BreakageKind
 WORDS = {
@@ -29,6 +31,21 @@ WIDER = {
     ("list", "Iterable"), ("tuple", "Sequence"), ("tuple", "Iterable"), ("dict", "Mapping"), ("int", "float"),
 }  # fmt: skip
 """Pairs of a type and a wider one: a parameter that accepts the second also accepts the first."""
+
+
+def entries(lines: Iterable[str]) -> Iterator[Entry]:
+    """Yields an entry for each line of a description, which keeps that line below its module and its class."""
+    module = name = ""
+    for line in filter(None, lines):
+        member = ""
+        if line.startswith(MARK):
+            module = line
+            name = ""
+        elif line.startswith(" "):
+            member = member_order(line.strip())
+        else:
+            name = re.split(r"\W", re.sub(r"^(class|def|async def) ", "", line))[0]
+        yield module, name, member, line
 
 
 def broken(released: str, today: str) -> Iterator[str]:

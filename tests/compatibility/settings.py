@@ -11,7 +11,8 @@ import json
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -67,6 +68,20 @@ def _places(value: Any, place: str) -> Iterator[tuple[str, Any]]:
         yield place, value
 
 
+def as_lines(settings: Settings) -> list[str]:
+    """Returns a line for each setting of each file."""
+    return [f"{file}: {place} = {json.dumps(value)}" for file in settings for place, value in settings[file].items()]
+
+
+def from_lines(lines: Iterable[str]) -> Settings:
+    settings: dict[str, dict[str, Any]] = defaultdict(dict)
+    for line in lines:
+        file, _, setting = line.partition(": ")
+        place, _, value = setting.partition(" = ")
+        settings[file][place] = json.loads(value)
+    return dict(settings)
+
+
 def broken(released: Settings, today: Settings) -> Iterator[str]:
     """Yields a sentence for each setting whose value differs from the one that the release derived."""
     for file, settings in released.items():
@@ -77,4 +92,4 @@ def broken(released: Settings, today: Settings) -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    print(json.dumps(described(Path(sys.argv[1])), indent=1))  # noqa: T201  # This is the script's output.
+    print(*as_lines(described(Path(sys.argv[1]))), sep="\n")  # noqa: T201  # This is the script's output.

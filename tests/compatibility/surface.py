@@ -132,7 +132,7 @@ def _class(name: str, described: type) -> Iterator[str]:
     bases = [base.__name__ for base in described.__mro__[1:] if base.__name__ not in EVERYWHERE]
     bases = [base for base in bases if not base.startswith("_")]
     yield f"class {name}({', '.join(bases)}):" if bases else f"class {name}:"
-    members = sorted({*_members(described), *_set_by_init(described)}, key=_name_of)
+    members = sorted({*_members(described), *_set_by_init(described)}, key=member_order)
     yield from (f"    {line}" for line in members or ["..."])
 
 
@@ -174,7 +174,8 @@ def _set_by_init(described: type) -> Iterator[str]:
                     yield from [f"{node.attr}: Any"] if is_own and _is_public(node.attr) else []
 
 
-def _name_of(line: str) -> str:
+def member_order(line: str) -> str:
+    """Returns the key that sorts the members of a class by name."""
     return re.sub(r"^(?:async )?def ", "", line)
 
 

@@ -2,7 +2,6 @@
 
 import copy
 import gzip
-import json
 import shutil
 from pathlib import Path
 from typing import Any
@@ -12,7 +11,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
 from lockd.cli import main
 from tests.compatibility import command_line, distributions, protocols, python_api, settings
-from tests.compatibility.interfaces import INTERFACES, compare
+from tests.compatibility.interfaces import INTERFACES, compare, settings_of
 from tests.compatibility.released import NEWEST, RELEASES, ROOT, SUPERSEDED, distinct_releases, releases
 
 RECORDED = [(commit, kind) for commit in releases() for kind in INTERFACES if kind != "commands" or commit == NEWEST]
@@ -172,7 +171,7 @@ def test_breaking_package_metadata_change_is_detected():
 @pytest.mark.parametrize("commit", releases())
 def test_config_compatibility_fixture_gives_every_setting_a_non_default_value(commit: str):
     """Every setting must differ from its default in all.yml, or a change of its meaning would go unnoticed."""
-    kept = json.loads((RELEASES / commit / "settings.json").read_text())
+    kept = settings_of(commit)
     same = {place for place, value in kept["least.yml"].items() if kept["all.yml"].get(place) == value}
     in_no_file = {"persistence", "http_is_default", "max_machine_version"}
     missing = same - in_no_file - {"me.id", "nodes[0].id"}  # The first node's ID is 1 in both files.
