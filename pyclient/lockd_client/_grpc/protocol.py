@@ -19,7 +19,7 @@ from hyperframe.exceptions import HyperframeError
 from hyperframe.frame import GoAwayFrame, SettingsFrame
 
 from lockd_client._grpc.calls import CODES, Cause, ConnectionFailed, GrpcCall, Status
-from lockd_client._grpc.header_logs import muted_header_logs
+from lockd_client._grpc.quiet_hpack import hpack
 from lockd_client._runtime.process import monotonic
 
 MESSAGE_BYTES_MAX = 16 * 1024 * 1024
@@ -74,6 +74,8 @@ class Protocol:
 
         # h2's validation would fail the whole connection if a status message began or ended with a space.
         self._h2 = H2Connection(H2Configuration(client_side=True, validate_inbound_headers=False))
+        self._h2.encoder = hpack.Encoder()
+        self._h2.decoder = hpack.Decoder(H2Connection.DEFAULT_MAX_HEADER_LIST_SIZE)
         self._h2.local_settings = Settings(client=True, initial_values=_SETTINGS)
         self._h2.max_inbound_frame_size = FRAME_BYTES_MAX
         self._h2.initiate_connection()
@@ -102,8 +104,7 @@ class Protocol:
         call.stream_id = self._h2.get_next_available_stream_id()
         self.is_draining = call.stream_id == STREAM_ID_MAX
         self.calls[call.stream_id] = call
-        with muted_header_logs:
-            self._h2.send_headers(call.stream_id, [*headers, *call.metadata])
+        self._h2.send_headers(call.stream_id, [*headers, *call.metadata])
         self._writers[call] = None
 
     def write(self, call: GrpcCall) -> None:
@@ -169,9 +170,8 @@ class Protocol:
         """Handles bytes from the server. Raises ConnectionFailed if they violate HTTP/2."""
         self._incoming += data
         try:
-            with muted_header_logs:
-                while frame := self._next_frame():
-                    self._on_frame(frame)
+            while frame := self._next_frame():
+                self._on_frame(frame)
         except (H2Error, HyperframeError, ValueError) as error:
             raise ConnectionFailed(Cause.NOT_HTTP2, f"the server violated HTTP/2: {error}") from None
         if self._h2.inbound_flow_control_window < CONNECTION_WINDOW // 2:
