@@ -32,7 +32,9 @@ class Dialer:
                 self._attempts.remove(attempt)
                 self._failures.append(attempt.failure or (Cause.CLOSED, "the server closed the connection"))
 
-        is_resolving = self._host.is_resolving  # It is read first, because another thread sets the addresses.
+        # The lookup's thread sets the addresses, and then clears this flag. If the flag were read after the addresses,
+        # a lookup that ended in between would seem to have found none.
+        is_resolving = self._host.is_resolving
         is_waiting = self._attempts or (is_resolving and not self._tried)
         if is_waiting and time < self.due:
             return None
