@@ -11,6 +11,7 @@ their own.
 import atexit
 import math
 import random
+import sys
 import weakref
 from collections import deque
 from collections.abc import Callable, Generator, Sequence
@@ -23,6 +24,7 @@ from google.protobuf.message import Message
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.links import Action, CancelCall, Close, KeepOnly, Log, Open, Replace, UnaryCall
 from lockd_client._engine.operation import Answer, Link, Operation
+from lockd_client._grpc.calls import Cause, describe_fault
 from lockd_client._rpc import channel_pool, methods
 from lockd_client._rpc.calls import Call
 from lockd_client._rpc.channel_pool import ChannelPool, Rpc, RpcError
@@ -37,6 +39,7 @@ from lockd_client._runtime.poller import Job
 from lockd_client._runtime.process import monotonic
 from lockd_client._runtime.signals import check_not_reentered, defer_signals, is_held_by_caller
 from lockd_client.clock import ensure_native_lock, grpc_timeout, now
+from lockd_client.errors import ClientClosed
 from lockd_client.proto import lockd_pb2
 
 BATCH_MIN_CALLERS = 3
@@ -45,6 +48,8 @@ EARLY_BATCH_MIN = 32
 """No smaller batch leaves early. In a burst, the callers are still arriving, so every batch seems to have half."""
 SLEEP_MAX_S = 1.0
 """The longest sleep while leases are held. Timers stop while the machine is suspended, but leases do not."""
+URGENT_AFTER_LOSS_S = 1.0
+"""After a loss, the switch interval is at its lowest for this long, so that callbacks and watchdogs get to run."""
 
 T = TypeVar("T")
 
@@ -77,6 +82,8 @@ class Transport:
         self._callbacks = CallbackPool(self.mutex, "lockd-callback", self._wake_waiters)
         self._log = BackgroundLog()
         self._job = Job(self.mutex, self._run_job)
+        self._shortest_ttl = math.inf  # the one that the switch interval is set for
+        self._after_loss = Job(self.mutex, self._adjust_switch_interval)
         self._wakes_at = math.inf  # the engine's alarm when the timer was set
         self._planned = math.inf  # when the timer should fire, on the monotonic clock
         self._from_finalizers: deque[Callable[[], object]] = deque()  # any thread may append, without the mutex
@@ -113,6 +120,8 @@ class Transport:
         """Submits a call and blocks until it has a result. The caller must have entered `defer_signals`."""
         process.notice_fork()
         process.warn_if_threads_do_not_run()
+        if sys.is_finalizing():  # The poller's thread can no longer run.
+            raise ClientClosed
         answered = greenlets.new_wait_lock()
         operation: Operation | None = None
         check_not_reentered(self.mutex)
@@ -270,12 +279,29 @@ class Transport:
         self._has_batch = False
         while engine.links.actions:
             for action in engine.take_actions():
-                self._perform(action)
+                try:
+                    self._perform(action)
+                except Exception as error:  # noqa: BLE001  # The other actions and the timer must not be lost.
+                    engine.fail_calls(describe_fault(error), now())
+                    poller.report(error)
         if self._alarm() < self._wakes_at:
             self._set_timer()
         if self._is_unreferenced and engine.links.all and not engine.has_work:
             self._job.run_soon()
-        self._wake_waiters()
+        if engine.leases.shortest_ttl.seconds != self._shortest_ttl or engine.leases.shortest_ttl.has_new_loss:
+            self._adjust_switch_interval()
+        if engine.is_ending:
+            self._wake_waiters()
+
+    def _adjust_switch_interval(self) -> None:
+        shortest = self.engine.leases.shortest_ttl
+        self._shortest_ttl = shortest.seconds
+        if shortest.has_new_loss:
+            shortest.has_new_loss = False
+            self._after_loss.cancel()
+            self._after_loss.run_at(monotonic() + URGENT_AFTER_LOSS_S)
+        is_urgent = self._after_loss.due < math.inf
+        poller.current().switch_interval.set_ttl(self, 0 if is_urgent else shortest.seconds)
 
     def _wake_waiters(self) -> None:
         if self.engine.is_ending:
@@ -291,7 +317,8 @@ class Transport:
                 stream.call.on_change = partial(self._on_stream_change, link, stream)
                 self._streams[link] = stream
             case Close(link):
-                self._streams.pop(link).cancel()
+                if link in self._streams:  # A fault may have kept it from opening.
+                    self._streams.pop(link).cancel()
             case Replace(endpoint):
                 self.channels.replace(endpoint)
             case KeepOnly(endpoint):
@@ -318,6 +345,8 @@ class Transport:
             if stream.is_readable:
                 self.engine.broken(link, channel_pool.ended(link.endpoint), now())
         except RpcError as error:
+            if stream.call.status and stream.call.status.cause is Cause.FAULT:
+                self.engine.fail_calls(error.failure.details, now())
             self.engine.broken(link, error.failure, now())
         self._write(link)
         self.process_actions()
@@ -382,9 +411,12 @@ class Transport:
             return None
         try:
             self._run_timers()
-        except BaseException:  # Nothing may be renewed any more.
+        except Exception as error:  # Some leases and calls may have lost their timers.
             engine.leases.lose_all()
-            self._wakes_at = self._planned = math.inf
+            engine.fail_calls(describe_fault(error), now())
+            self._wakes_at = -math.inf  # If the fault lasts, an earlier timer would only make the poller spin.
+            self._planned = monotonic() + SLEEP_MAX_S
+            self._job.run_at(self._planned)
             raise
         if self._is_unreferenced and not (engine.has_work or engine.is_closed or self._from_finalizers):
             self._disconnect()
@@ -412,6 +444,7 @@ class Transport:
         self.channels.close()
         self._wakes_at = self._planned = math.inf
         self._job.cancel()
+        poller.current().switch_interval.set_ttl(self, math.inf)  # A leaked lock without a TTL has no timer for this.
         if self._callbacks.needs_thread:
             self._set_timer()
 

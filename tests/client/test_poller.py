@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import itertools
 import signal
 import threading
 import weakref
@@ -13,7 +12,7 @@ from typing import Any
 import pytest
 
 from lockd_client import AsyncLockdClient, ClientClosed, LockdClient, now
-from lockd_client._runtime import backlog, poller
+from lockd_client._runtime import poller
 from lockd_client._runtime.poller import Job
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
@@ -86,7 +85,7 @@ def test_blocking_call_does_not_wait_for_an_event_loop_that_is_blocked(node):
     script = """
         import asyncio
         from lockd_client import AsyncLockdClient, LockdClient
-        from lockd_client._runtime import backlog, poller
+        from lockd_client._runtime import poller
         poller.REST_S = 3600
 
         async def main():
@@ -180,12 +179,12 @@ def test_job_that_fails_is_reported_and_does_not_stop_the_others(monkeypatch):
     def fail():
         raise ZeroDivisionError
 
-    monkeypatch.setattr(threading, "excepthook", lambda arguments: reported.append(arguments.exc_type))
+    monkeypatch.setattr(threading, "excepthook", lambda fault: reported.append((fault.exc_type, fault.thread.name)))
     with starved_thread():
         Job(threading.RLock(), fail).run_at(0.0)
         Job(threading.RLock(), ran.set).run_at(1.0)
     assert ran.wait(TIMEOUT_S)
-    assert reported == [ZeroDivisionError]
+    eventually(lambda: reported == [(ZeroDivisionError, "lockd-callback")])  # The hook may log, and so block.
 
 
 def test_job_whose_mutex_is_locked_runs_later_and_does_not_hold_up_the_others():
@@ -310,29 +309,6 @@ async def test_tasks_that_run_in_one_iteration_of_the_loop_share_messages(node):
             await asyncio.gather(*(work(str(number)) for number in range(8)))
     counts = [sum(each.HasField("lock") for each in message.operations) for message in node.messages]
     assert [count for count in counts if count] == [1, 1, 1, 5]
-
-
-def test_helpers_take_over_a_backlog_of_jobs_that_spend_their_time_waiting(monkeypatch, threads_of_clients):
-    """Jobs wait for the GIL if other threads compute. These can end only if four of them run at the same time."""
-    monkeypatch.setattr(backlog, "SLOW_S", 0.0)
-    monkeypatch.setattr(backlog, "thread_time", lambda: 0.0)
-    together, ended = threading.Barrier(4), list[int]()
-    with starved_thread():
-        Job(threading.RLock(), lambda: None).run_at(0.0)
-        for _ in range(4):
-            Job(threading.RLock(), lambda: ended.append(together.wait(TIMEOUT_S))).run_at(1.0)
-    eventually(lambda: len(ended) == 4)
-    eventually(lambda: not threads_of_clients())
-
-
-def test_backlog_of_jobs_that_compute_gets_no_helpers(monkeypatch):
-    monkeypatch.setattr(backlog, "SLOW_S", 0.0)
-    monkeypatch.setattr(backlog, "thread_time", itertools.count(step=3600).__next__)
-    names = list[str]()
-    with starved_thread():
-        for _ in range(4):
-            Job(threading.RLock(), lambda: names.append(threading.current_thread().name)).run_at(0.0)
-    eventually(lambda: names == ["lockd-client"] * 4)
 
 
 @pytest.mark.slow

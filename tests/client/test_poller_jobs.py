@@ -1,22 +1,20 @@
 """Checks that the poller loses no job and blocks no caller if a mutex is busy, a thread fails or a process forks."""
 
 import asyncio
-import itertools
 import socket
 import threading
-from collections import deque
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from contextvars import ContextVar
 from types import SimpleNamespace
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
 from lockd_client import LockdClient
 from lockd_client._async import polling
-from lockd_client._runtime import backlog, greenlets, poller
+from lockd_client._runtime import greenlets, poller
 from lockd_client._runtime.finalizers import in_essential_thread
 from lockd_client._runtime.poller import Job
 from lockd_client.proto import lockd_pb2
@@ -30,13 +28,6 @@ from tests.support.eventually import TIMEOUT_S, eventually
 def node():
     with FakeNode() as node:
         yield node
-
-
-@pytest.fixture
-def slow_backlog(monkeypatch):
-    """Makes helpers join in after the first step of every backlog."""
-    monkeypatch.setattr(backlog, "SLOW_S", 0.0)
-    monkeypatch.setattr(backlog, "thread_time", itertools.count(step=-1).__next__)
 
 
 @contextmanager
@@ -53,7 +44,7 @@ def watched_socket(job):
 
 def test_requested_job_whose_mutex_is_locked_runs_at_the_next_poll():
     ran, is_free = list[None](), iter([False, True])
-    mutex = SimpleNamespace(acquire=lambda timeout: next(is_free), release=lambda: None)
+    mutex: Any = SimpleNamespace(acquire=lambda timeout: next(is_free), release=lambda: None)
     job, serving = Job(mutex, lambda: ran.append(None)), poller.current()
     with serving.turn, watched_socket(job):
         job.run_soon()
@@ -117,16 +108,10 @@ def test_new_timer_starts_another_thread_after_an_exception_has_ended_the_first(
     assert ran.wait(TIMEOUT_S)
 
 
-def test_pollers_thread_and_its_helpers_never_let_a_finalizer_wait_for_a_response(slow_backlog):
-    together, marks = threading.Barrier(2), dict[str, bool]()
-
-    def record():
-        together.wait(TIMEOUT_S)
-        marks[threading.current_thread().name] = in_essential_thread()
-
-    Job(threading.RLock(), lambda: backlog.run_all(deque([lambda: None, record, record]))).run_at(0.0)
-    eventually(lambda: len(marks) == 2)
-    assert marks == {"lockd-client": True, "lockd-helper": True}
+def test_pollers_thread_never_lets_a_finalizer_wait_for_a_response():
+    marks = list[bool]()
+    Job(threading.RLock(), lambda: marks.append(in_essential_thread())).run_at(0.0)
+    eventually(lambda: marks == [True])
 
 
 def test_finalizer_that_interrupts_a_change_to_the_timers_gets_an_error_from_a_blocking_call(node):
@@ -147,44 +132,6 @@ def test_poller_that_renews_a_lock_is_not_replaced_when_threads_get_patched(node
         assert poller.prepare() is serving
         before = len(node.calls(lockd_pb2.RenewRequest))
         eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) > before)
-
-
-def test_backlog_is_finished_without_helpers_if_no_thread_can_be_started(slow_backlog, monkeypatch):
-    def refuse(target, name):
-        raise RuntimeError("can't start new thread")
-
-    ran = list[None]()
-    monkeypatch.setattr(backlog, "greenlets", SimpleNamespace(threads=greenlets.threads, start_thread=refuse))
-    steps = deque[Callable[[], object]]([lambda: ran.append(None)] * 4)
-    thread = threading.Thread(target=backlog.run_all, args=(steps,), daemon=True)
-    thread.start()
-    thread.join(TIMEOUT_S)
-    assert not thread.is_alive()
-    assert len(ran) == 4
-
-
-def test_backlog_returns_only_after_its_helpers_have_finished(slow_backlog, monkeypatch):
-    """The poller's turn, for which a fork waits, would otherwise end while a helper is still running a job."""
-    together, is_awaited, finished = threading.Barrier(2), threading.Event(), list[None]()
-    caller = threading.current_thread()
-
-    class Event(threading.Event):
-        def wait(self, timeout=None):
-            is_awaited.set()
-            return super().wait(timeout)
-
-    def step():
-        together.wait(TIMEOUT_S)
-        if threading.current_thread() is not caller:
-            is_awaited.wait(TIMEOUT_S)
-            finished.append(None)
-
-    threads = SimpleNamespace(Event=Event)
-    monkeypatch.setattr(
-        backlog, "greenlets", SimpleNamespace(threads=lambda: threads, start_thread=greenlets.start_thread)
-    )
-    backlog.run_all(deque([lambda: None, step, step]))
-    assert finished
 
 
 def test_background_thread_is_started_outside_the_callers_context(monkeypatch):

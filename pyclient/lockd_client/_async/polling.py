@@ -1,14 +1,20 @@
 """Makes the event loops that use a client do the poller's work (see `_runtime/poller.py`).
 
-That saves two thread switches for each call. More importantly, a task that computes and often yields releases the GIL
-so briefly that the poller's thread hardly ever gets it, and could not renew a lock.
+That saves two thread switches for each call. Also, a task that computes and often yields releases the GIL so briefly
+that the poller's thread hardly ever gets it, unless a lock is held. Other tasks would wait long for their responses.
+
+Only one loop at a time, the reader, waits for the sockets, because each response would wake all that did. Another loop
+takes over once the reader's tasks have made no call for TICK_S. Until then it polls every TICK_S, although the reader
+or the poller's thread normally delivers its responses much sooner.
 """
 
 import asyncio
 import math
 import weakref
+from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
+from functools import partial
 
 from lockd_client._runtime import poller
 from lockd_client._runtime.process import monotonic
@@ -16,27 +22,63 @@ from lockd_client._runtime.signals import defer_signals
 
 TICK_S = 0.25
 """A loop looks this often for timers that other threads have set."""
+WAITING_LOOPS_MAX = 100
+"""No loop takes over while this many wait for the sockets. Linux refuses more than 500.
+
+Only a loop's own thread can end its wait. So a former reader waits for good if it has stopped and was never closed.
+"""
+
+# This has the callback of each loop that waits for the sockets. Only that loop keeps it alive, until it is closed.
+_callbacks: weakref.WeakSet[Callable[[], None]] = weakref.WeakSet()
 
 
 class _LoopPoller:
     """Polls on one event loop. It must not refer to that loop, or the loop would never be collected."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+    reader: "_LoopPoller | None" = None
+
+    def __init__(self) -> None:
         self.poller = poller.current()
+        self.called_at = -math.inf  # when one of the loop's tasks last began to wait
         self._wakes_at = math.inf
-        self._is_reading = False
-        if self.poller.descriptor is not None:
-            with suppress(NotImplementedError):  # Such a loop polls only at its timer, and the thread does the rest.
-                Context().run(loop.add_reader, self.poller.descriptor, self._poll)
-                self._is_reading = True
+        self._callback: Callable[[], object] = lambda: None  # It returns the callback while the loop has it.
 
     def attend(self, loop: asyncio.AbstractEventLoop) -> None:
         """Makes sure that the loop polls in time."""
-        if self._is_reading:
-            self.poller.note_loop_activity()
-        due = self.poller.next_due()
+        time = monotonic()
+        if _LoopPoller.reader is self or self._take_over(loop, time):
+            self.poller.loop_active_at = time
+            due = self.poller.next_due()
+        else:
+            due = time + TICK_S if self.poller.has_work else math.inf
         if due < self._wakes_at:
             self._wake_by(loop, due)
+
+    def _take_over(self, loop: asyncio.AbstractEventLoop, time: float) -> bool:
+        """Makes this loop the reader if it may be, and returns whether it did.
+
+        Two loops can take over at the same moment. The first then finds that it is no longer the reader at its next
+        poll, and stops waiting for the sockets, like any former reader.
+        """
+        if self.poller.descriptor is None:
+            return False
+        if self._callback():
+            loop.remove_reader(self.poller.descriptor)
+
+        reader = _LoopPoller.reader
+        is_taken = reader and reader._callback() and reader.called_at > min(self.called_at, time - TICK_S)
+        if is_taken or len(_callbacks) >= WAITING_LOOPS_MAX:
+            return False
+
+        callback = partial(self._poll)  # Unlike a bound method, this equals no earlier callback.
+        try:
+            Context().run(loop.add_reader, self.poller.descriptor, callback)
+        except NotImplementedError:  # Such a loop polls only at its timer, and the thread does the rest.
+            return False
+        _callbacks.add(callback)
+        self._callback = weakref.ref(callback)
+        _LoopPoller.reader = self
+        return True
 
     def _wake_by(self, loop: asyncio.AbstractEventLoop, due: float) -> None:
         time = monotonic()
@@ -51,7 +93,7 @@ class _LoopPoller:
             return
         self._wakes_at = math.inf
         due = self.poller.next_due()
-        if due <= monotonic() or not self._is_reading:
+        if due <= monotonic() or _LoopPoller.reader is not self:
             self._poll()
         elif due < math.inf:
             self._wake_by(asyncio.get_running_loop(), due)
@@ -69,5 +111,9 @@ _LOOPS: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _LoopPoller] = weak
 def attend(loop: asyncio.AbstractEventLoop) -> None:
     """Makes the running loop poll from now on. Call this before a task waits for a response."""
     if (loop_poller := _LOOPS.get(loop)) is None or loop_poller.poller.is_set_aside:
-        loop_poller = _LOOPS[loop] = _LoopPoller(loop)
+        loop_poller = _LOOPS[loop] = _LoopPoller()
+    loop_poller.called_at = monotonic()
     loop_poller.attend(loop)
+    if _LoopPoller.reader is not loop_poller:  # Like a blocking caller, the task should not depend on another loop.
+        with suppress(RuntimeError):  # The process has reached its thread limit.
+            loop_poller.poller.note_blocking_call()

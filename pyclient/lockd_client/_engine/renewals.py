@@ -10,6 +10,7 @@ from typing import Any
 
 from lockd_client._engine.leases import Lease
 from lockd_client._engine.operation import Answer, Operation, ignore_result
+from lockd_client._engine.shortest_ttl import ShortestTtl
 from lockd_client._rpc.calls import Call
 from lockd_client.clock import deadline_of
 from lockd_client.errors import SessionLost
@@ -45,6 +46,7 @@ class LeaseSchedule:
 
     def __init__(self) -> None:
         self.alarm = math.inf
+        self.shortest_ttl = ShortestTtl()
         self._leases: dict[Lease, float] = {}
         self._heap: list[tuple[float, int, Lease]] = []
         self._order = count()
@@ -60,6 +62,7 @@ class LeaseSchedule:
 
     def keep(self, lease: Lease) -> None:
         """Adds or reschedules a lease. Call this again whenever the lease's due time has changed."""
+        self.shortest_ttl.update(lease, is_scheduled=True)
         due = lease.due()
         if self._leases.get(lease) == due:
             return
@@ -73,6 +76,7 @@ class LeaseSchedule:
 
     def forget(self, lease: Lease) -> None:
         self._leases.pop(lease, None)
+        self.shortest_ttl.update(lease, is_scheduled=False)
 
     def next_due(self) -> float:
         while self._heap and self._leases.get(self._heap[0][2]) != self._heap[0][0]:
@@ -91,6 +95,7 @@ class LeaseSchedule:
 
     def take_all(self) -> list[Lease]:
         """Removes and returns all leases, so that none is renewed any more."""
+        self.shortest_ttl.clear()
         leases, self._leases, self._heap = list(self._leases), {}, []
         return leases
 
@@ -136,6 +141,7 @@ class LeaseRenewer(LeaseSchedule):
 
         Closing a lost session would release its holds without their lock delays, while their work may still go on.
         """
+        self.shortest_ttl.note_loss(lease)
         self.forget(lease)
         lease.lose()
 
@@ -146,6 +152,7 @@ class LeaseRenewer(LeaseSchedule):
 
     def close(self) -> None:
         """Reports the leases that relied on renewals as lost. The others still need `process_due()` to expire."""
+        self.shortest_ttl.close()
         if self._closes_silently:
             self.take_all()
         for lease in [lease for lease in self if lease.deadline < math.inf and not lease.outlasts_client]:

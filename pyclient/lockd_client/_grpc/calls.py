@@ -47,6 +47,7 @@ class Cause(Enum):
     NOT_YET_VALID = auto()
     UNTRUSTED = auto()
     TLS_FAILED = auto()  # The handshake failed for any other reason.
+    FAULT = auto()  # The client's own code raised an unexpected exception.
 
 
 class ConnectionFailed(Exception):
@@ -66,7 +67,7 @@ class Status:
         details: A message for people.
         trailers: The metadata with which the server ended the call.
         sent: False only if the server has certainly not processed the call.
-        cause: Why no connection could be opened, if that ended the call.
+        cause: Why no connection could be opened, or FAULT, if that ended the call.
     """
 
     code: str
@@ -79,6 +80,10 @@ class Status:
     def was_refused(self) -> bool:
         """Whether the call reached a server, which declined to process it."""
         return self.code == "UNAVAILABLE" and not self.sent and self.cause is None
+
+
+def describe_fault(error: Exception) -> str:
+    return f"the client itself failed with {error!r}"
 
 
 class GrpcCall:

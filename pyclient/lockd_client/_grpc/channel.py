@@ -1,12 +1,17 @@
-"""Carries calls to one host, and connects whenever a call needs it."""
+"""Carries calls to one host, and connects whenever a call needs it.
+
+A call is in `_waiting` until a connection has room for it, and then in that connection's `Protocol`. Whenever it gets a
+response or ends, it is put into `_changed`. The channel's job, `_run()`, reads the sockets and then tells the owners of
+those calls. Writing needs no job: whoever adds a request also writes it, in `_advance()`.
+"""
 
 import math
 import ssl
 import weakref
 from collections import deque
-from typing import Any
+from threading import RLock
 
-from lockd_client._grpc.calls import Cause, GrpcCall, Status
+from lockd_client._grpc.calls import Cause, GrpcCall, Status, describe_fault
 from lockd_client._grpc.connection import Connection
 from lockd_client._grpc.dialer import Dialer
 from lockd_client._grpc.protocol import Protocol
@@ -33,7 +38,7 @@ class Channel:
     the mutex held, and they may use the channel.
     """
 
-    def __init__(self, endpoint: str, mutex: Any) -> None:
+    def __init__(self, endpoint: str, mutex: RLock) -> None:
         self.mutex = mutex
         self.slow_handshakes = 0
         self._context: ssl.SSLContext | None = None
@@ -99,7 +104,9 @@ class Channel:
 
     def cancel_soon(self, call: GrpcCall) -> None:
         """Cancels a call. This needs no mutex, and is safe in any thread and at any moment, even in a finalizer."""
-        if call in self._calls:  # Its status would mislead, because a refused call has one until it is repeated.
+        # Without the mutex, the call's status does not show whether it has ended. If a server declines a call, the
+        # job gives it a status, and removes that again when it repeats the call. It stays in `_calls` throughout.
+        if call in self._calls:
             self._dropped.append(call)
             self._job.run_soon()
 
@@ -133,21 +140,32 @@ class Channel:
 
     def reset_after_fork(self) -> None:
         """Forgets the parent's calls and connections in a forked child, without writing anything."""
-        for call in self._calls:
-            call.responses.clear()
-            call.status = Status("CANCELLED", "the process was forked")
-        for connection in self._connections:
-            connection.abandon()
-        self._current = None
-        self._dialer = None
+        self._abandon(Status("CANCELLED", "the process was forked"), is_inherited=True)
         self._is_running = False
         self.mutex = greenlets.threads().RLock()  # An inherited watch needs it, and another thread may have held it.
         self._job.cancel()
-        for collection in (self._connections, self._waiting, self._calls, self._changed, self._dropped):
+        for collection in (self._calls, self._changed, self._dropped):
             collection.clear()
 
+    def _abandon(self, status: Status, *, is_inherited: bool) -> None:
+        """Ends all calls and connections without using the protocol, whose state cannot be trusted."""
+        for call in self._calls:
+            call.responses.clear()
+            call.status = status
+            self._changed[call] = None
+        self._waiting.clear()
+
+        for connection in self._connections:
+            connection.abandon(is_inherited=is_inherited)
+        self._connections.clear()
+        self._current = None
+        self._dialer = None
+
     def _run(self) -> None:
-        """Reads from all connections, and tells the calls' owners. Timers come after that, in case they are late."""
+        """Reads from all connections, and tells the calls' owners.
+
+        Deadlines are checked after the reading. If this process was paused, the responses may have arrived in time.
+        """
         self._is_running = True
         try:
             time = monotonic()
@@ -157,17 +175,23 @@ class Channel:
                     connection.send()
                 if time >= connection.due and not connection.is_closed:
                     connection.on_timeout(time)
+
             self._repeat_refused_calls()
             while self._dropped:
                 self.cancel(self._dropped.popleft())
             if time >= self._next_deadline:
                 self._end_overdue_calls(time)
+
             self._advance()
             self._notify()
+        except Exception as error:
+            # The poller has removed the job's timer, so the calls would otherwise outlast their deadlines.
+            self._abandon(Status("INTERNAL", describe_fault(error), cause=Cause.FAULT), is_inherited=False)
+            if self._changed:
+                self._job.run_at(monotonic())
+            raise
         finally:
             self._is_running = False
-            if self._changed:  # An owner has raised an exception, and the others must still be told.
-                self._job.run_at(monotonic())
 
     def _advance(self) -> None:
         """Starts the calls that can start, writes what can be written, and sets the timer."""
@@ -184,6 +208,7 @@ class Channel:
             self._advance()
             return
 
+        # The caller may be in the middle of an update, so only the job tells the owners. It does so at its end.
         if self._changed and not self._is_running:
             self._job.run_at(time)
         elif self._dialer is not None:
@@ -200,7 +225,9 @@ class Channel:
         if self._current is None and self._dialer is None and self._waiting:
             host = host_of(self._host, self._port)
             self._dialer = Dialer(host, self._connect, time)
-            self._job.run_at(self._dialer.due)  # Without a timer, the poller would miss the end of a quick lookup.
+            # The lookup's thread can finish before `_advance()` has set the timer. The poller ignores `run_soon()`
+            # while it has no socket and no timer, so it would miss that. The timer is therefore set first.
+            self._job.run_at(self._dialer.due)
             host.refresh(self._job.run_soon)
         if self._dialer is not None and (outcome := self._dialer.advance(time)):
             self._dialer = None

@@ -1,15 +1,16 @@
 """Carries the protocol's bytes over one non-blocking socket, and notices when that connection is dead or unused."""
 
+import _socket
 import errno
 import os
 import socket
 from contextlib import suppress
+from typing import cast
 
 from lockd_client._grpc.calls import Cause, ConnectionFailed, Status
 from lockd_client._grpc.protocol import Protocol
 from lockd_client._grpc.resolver import Address
 from lockd_client._grpc.tls import TlsSession
-from lockd_client._runtime import greenlets
 from lockd_client._runtime.poller import NO_SIGPIPE, Job
 from lockd_client._runtime.process import monotonic
 
@@ -46,7 +47,7 @@ class Connection:
         self._is_pinged = False
 
         family, socket_address = address
-        self._socket: socket.socket = greenlets.sockets().SocketType(family)  # PySocks replaces `socket.socket`.
+        self._socket = cast("socket.socket", _socket.socket(family))  # PySocks and Mocket patch the module `socket`.
         try:
             self._socket.setblocking(False)
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -108,15 +109,16 @@ class Connection:
             return
         self.is_closed = True
         self.protocol.close(status)
-        self._job.forget(self._socket)
         with suppress(OSError, ConnectionFailed):
             if self.protocol.is_ready and self._fill():
                 self._write()
             self._socket.shutdown(socket.SHUT_RDWR)  # A child that was forked without hooks may still have a copy.
-        self._socket.close()
+        self.abandon(is_inherited=False)
 
-    def abandon(self) -> None:
-        """Closes a forked child's copy of the socket, which leaves the parent's connection as it is."""
+    def abandon(self, *, is_inherited: bool) -> None:
+        """Closes the socket without writing to it. In a forked child, that leaves the parent's connection as it is."""
+        if not is_inherited and self._socket.fileno() >= 0:
+            self._job.forget(self._socket)
         self.is_closed = True
         with suppress(OSError):
             self._socket.close()

@@ -1,33 +1,44 @@
 """Waits for the sockets and timers of all clients in the process, and runs their jobs.
 
-Whoever is awake does this work. One background thread does it for blocking clients. An event loop that uses a client
-does it too (see `_async/polling.py`), because a loop that yields often keeps other threads from getting the GIL. While
-a loop is at work, the thread only looks in every REST_S, and so takes over if that loop is blocked or has ended.
+One background thread does this work. An event loop that uses a client does it too (see `_async/polling.py`), which
+saves two thread switches for each call. While a loop is at work, the thread only looks in every REST_S, and so takes
+over if that loop is blocked or has ended. `switch_interval.py` makes sure that either of them gets the GIL.
 
 The thread runs only while a job has a socket or a timer. A forked child starts with a new poller.
+
+There are three kinds of locks, which are always taken in this order:
+
+1. `Poller.turn` is held by whoever runs jobs.
+2. A job's `mutex` protects one client. A caller that holds it never takes the turn.
+3. `Poller._mutex` protects the poller's own collections, and is held only briefly.
 """
 
 import math
 import os
 import selectors
 import socket
-from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from heapq import heappop, heappush
-from typing import Any
+from threading import RLock
 
-from lockd_client._runtime import backlog, greenlets, process
+from lockd_client._runtime import greenlets, process
 from lockd_client._runtime.finalizers import mark_essential_thread
 from lockd_client._runtime.process import monotonic
 from lockd_client._runtime.signals import is_held_by_caller
+from lockd_client._runtime.switch_interval import SwitchInterval
 
 REST_S = 0.02
 BLOCKING_CALLS_S = 0.5
 """The thread does not rest for this long after a blocking call, whose caller should not depend on an event loop."""
 MUTEX_WAIT_S = 0.05
 """A job whose mutex stays locked for this long is put off, so that it does not hold up the others."""
+URGENT_AFTER_S = 0.05
+"""Once a wait and the jobs after it have taken this long, the poller may be starved of the GIL, and asks for it sooner.
+
+A poller that serves many calls never waits that long, so their threads do not pay for the lowest switch interval.
+"""
 SLEEP_MAX_S = 60.0
 STOP_WAIT_S = 0.1
 NO_SIGPIPE: int = getattr(socket, "MSG_NOSIGNAL", 0)
@@ -41,10 +52,11 @@ class Job:
     has been released. The callers of these methods must hold the mutex, unless a method says otherwise.
     """
 
-    def __init__(self, mutex: Any, function: Callable[[], Callable[[], object] | None]) -> None:
+    def __init__(self, mutex: RLock, function: Callable[[], Callable[[], object] | None]) -> None:
         self.mutex = mutex
         self.function = function
         self.due = math.inf
+        """The time of the job's timer. The poller resets it to infinity just before it runs the job for that timer."""
 
     def watch(self, sock: socket.socket, *, is_writing: bool) -> None:
         """Runs the job whenever a socket is readable, or with `is_writing`, writable."""
@@ -84,7 +96,9 @@ class Poller:
         self.turn = threads.RLock()
         """Whoever runs jobs holds this lock."""
         self.is_set_aside = False
+        """Whether another poller has replaced this one, which must no longer touch its descriptors."""
         self.has_fork_hooks = hasattr(os, "register_at_fork") and not greenlets.is_gevent()
+        self.switch_interval = SwitchInterval(self._mutex)
         self._timers: dict[int, Job] = {}  # by ID, so that the heap's outdated entries keep no job alive
         self._heap: list[tuple[float, int]] = []
         self._requested: dict[Job, None] = {}
@@ -93,7 +107,10 @@ class Poller:
         """This is set while there is no thread."""
         self.is_stopped.set()
         self._wakes_at = -math.inf  # when the thread's wait ends, if it is waiting
-        self._loop_active_at = self._blocking_call_at = -math.inf
+        self._urgent_at = math.inf
+        self.loop_active_at = -math.inf
+        """When an event loop that waits for `descriptor` was last at work. The thread rests for REST_S after that."""
+        self._blocking_call_at = -math.inf
         self._rest = threads.Event()
         self._is_resting = False
 
@@ -165,67 +182,75 @@ class Poller:
 
     def note_blocking_call(self) -> None:
         """Makes the thread serve a caller that is about to block. Raises RuntimeError if no thread can be started."""
-        self._blocking_call_at = monotonic()
+        self._blocking_call_at = monotonic()  # `_wait()` explains why this comes first.
         if self._is_resting:
             self._rest.set()
         if self.is_stopped.is_set():
             with self._mutex:
                 self._ensure_thread()
 
-    def note_loop_activity(self) -> None:
-        """Lets the thread rest, because an event loop is waiting for `descriptor`."""
-        self._loop_active_at = monotonic()
-
     def next_due(self) -> float:
         """Returns the time by which `poll()` must be called even if no socket is ready."""
         if self._requested:
             return -math.inf
         with self._mutex:
-            while self._heap and not self._is_valid(self._heap[0]):
+            while self._heap and not self._job_of(self._heap[0]):
                 heappop(self._heap)
             return self._heap[0][0] if self._heap else math.inf
 
-    def poll(self) -> None:
+    def poll(self, waiting_since: float = math.inf) -> None:
         """Runs the jobs that are ready or due. Timers come last, in case a response makes them needless."""
         if not self.turn.acquire(timeout=MUTEX_WAIT_S):
             return
         try:
             time = monotonic()
-            ready = [key.data for key, _ in self._select(self._sockets, 0) if key.data is not None]
-            backlog.run_all(deque(partial(self._run, job) for job in ready))
-            if self._requested:
-                backlog.run_all(deque(partial(self._run_requested, job) for job in list(self._requested)))
+            self._urgent_at = min(waiting_since, time) + URGENT_AFTER_S
+            if time >= self._urgent_at:
+                self._set_urgent(is_urgent=True)
+
+            for key, _ in self._select(self._sockets, 0):
+                if key.data is not None:
+                    self._run(key.data)
+
+            for job in list(self._requested):
+                self._requested.pop(job, None)  # If another thread requests the job from now on, it runs once more.
+                if not self._run(job):
+                    self._requested[job] = None
+
             if self._heap and self._heap[0][0] <= time:
                 self._run_timers(time)
         finally:
+            if self.switch_interval.is_urgent:
+                self._set_urgent(is_urgent=False)
             self.turn.release()
 
     # ---- running jobs
 
-    def _is_valid(self, entry: tuple[float, int]) -> bool:
+    def _set_urgent(self, *, is_urgent: bool) -> None:
+        self._urgent_at = math.inf
+        self.switch_interval.is_urgent = is_urgent
+        self.switch_interval.apply()
+
+    def _job_of(self, entry: tuple[float, int]) -> Job | None:
+        """Returns the job of an entry of the heap, unless its timer has been cancelled or moved since."""
         job = self._timers.get(entry[1])
-        return job is not None and job.due == entry[0]
+        return job if job is not None and job.due == entry[0] else None
 
     def _run_timers(self, time: float) -> None:
         entries = []
         with self._mutex:
             while self._heap and self._heap[0][0] <= time:
                 entries.append(heappop(self._heap))
-        backlog.run_all(deque(partial(self._run_timer, entry) for entry in entries))
 
-    def _run_timer(self, entry: tuple[float, int]) -> None:
-        job = self._timers.get(entry[1])
-        if job is not None and job.due == entry[0] and not self._run(job, is_due=True):
-            with self._mutex:
-                heappush(self._heap, entry)
-
-    def _run_requested(self, job: Job) -> None:
-        self._requested.pop(job, None)
-        if not self._run(job):
-            self._requested[job] = None
+        for entry in entries:
+            if (job := self._job_of(entry)) and not self._run(job, is_due=True):
+                with self._mutex:
+                    heappush(self._heap, entry)
 
     def _run(self, job: Job, *, is_due: bool = False) -> bool:
         """Runs a job, or returns False if its mutex is not available."""
+        if monotonic() >= self._urgent_at:
+            self._set_urgent(is_urgent=True)
         if self.is_set_aside or not job.mutex.acquire(timeout=MUTEX_WAIT_S):
             return False
         try:
@@ -239,7 +264,7 @@ class Poller:
             if follow_up is not None:
                 follow_up()
         except Exception as error:  # noqa: BLE001  # A fault in one client must not stop the renewals of the others.
-            greenlets.report(error)
+            report(error)
         return True
 
     def _select(self, selector: selectors.BaseSelector, timeout: float) -> list[tuple[selectors.SelectorKey, int]]:
@@ -262,6 +287,7 @@ class Poller:
             self.is_stopped.clear()
 
     def _wake(self) -> None:
+        """Ends the thread's wait. A thread that is not waiting needs no system call: it looks before it waits again."""
         if self._wakes_at > -math.inf:
             self._wakes_at = -math.inf
             with suppress(OSError):  # The buffer is full, so a wake-up is already pending.
@@ -270,37 +296,56 @@ class Poller:
     def _work(self) -> None:
         mark_essential_thread()
         try:
-            while not self.is_set_aside and self._wait():  # A greenlet survives a fork.
-                self.poll()
+            while not self.is_set_aside:  # A greenlet survives a fork.
+                waiting_since = monotonic()
+                if not self._wait(waiting_since):
+                    return
+                self.poll(waiting_since)
         except BaseException:
             self.is_stopped.set()  # The next timer or call starts another.
             raise
 
-    def _wait(self) -> bool:
+    def _wait(self, time: float) -> bool:
         """Waits until there may be work. Returns False if the thread should end."""
-        time = monotonic()
-        self._is_resting = True  # It is set first, so that no blocking call goes unnoticed.
-        if time < self._loop_active_at + REST_S and time > self._blocking_call_at + BLOCKING_CALLS_S:
+        # A blocking call can begin just as the thread decides to rest. The thread sets its flag and then reads the time
+        # of the last call, while the caller sets that time and then reads the flag. So at least one of them sees the
+        # other: either the thread does not rest, or the caller ends the rest.
+        self._is_resting = True
+        if time < self.loop_active_at + REST_S and time > self._blocking_call_at + BLOCKING_CALLS_S:
             self._rest.wait(REST_S)
             self._rest.clear()
             self._is_resting = False
             return True
         self._is_resting = False
 
-        self._wakes_at = math.inf  # It is set first, so that no new timer goes unnoticed.
+        # Another thread can add work after this one has looked for it, but before it waits. That thread sends a wake-up
+        # only if `_wakes_at` is later than its work. So `_wakes_at` is made infinite before the look: earlier work is
+        # found by the look, and later work sends a wake-up, which stays in the socket until the wait begins.
+        self._wakes_at = math.inf
         with self._mutex:
             due = self.next_due()
+            # The thread ends under the mutex that `add_timer()` takes. So a new timer either keeps this thread running,
+            # or finds `is_stopped` set and starts another.
             if not self.has_work:
                 self._requested.clear()
                 self._wakes_at = -math.inf
                 self.is_stopped.set()
                 return False
             self._wakes_at = max(due, time)
+
         for key, _ in self._select(self._outer, min(max(0.0, due - time), SLEEP_MAX_S)):
             if key.fd == self._wakeups.fileno() and not self.is_set_aside:
                 self._wakeups.recv(4096)
         self._wakes_at = -math.inf
         return True
+
+
+def report(error: Exception) -> None:
+    """Passes a fault of the client to `threading.excepthook`. That happens in a new thread, since hooks often log."""
+    try:
+        greenlets.start_thread(partial(greenlets.report, error), "lockd-callback")
+    except RuntimeError:  # The process has reached its thread limit.
+        greenlets.report(error)
 
 
 _pollers: dict[None, Poller] = {}  # A dictionary lets threads agree on one poller without a lock.
