@@ -75,7 +75,7 @@ class Job:
     def cancel(self) -> None:
         """Cancels the timer."""
         self.due = math.inf
-        if poller := _pollers.get(None):
+        if poller := _poller:
             poller.remove_timer(self)
 
     def run_soon(self) -> None:
@@ -83,7 +83,7 @@ class Job:
 
         This needs no mutex, and is safe in any thread and at any moment, even in a finalizer.
         """
-        if poller := _pollers.get(None):
+        if poller := _poller:
             poller.add_request(self)
 
 
@@ -348,55 +348,71 @@ def report(error: Exception) -> None:
         greenlets.report(error)
 
 
-_pollers: dict[None, Poller] = {}  # A dictionary lets threads agree on one poller without a lock.
-_all_pollers: list[Poller] = []
+_poller: Poller | None = None
+_all_pollers: list[Poller] = []  # including those that were set aside, here or in a parent process
 
 
 def current() -> Poller:
     """Returns this process's poller. It is created on first use, by when gevent or eventlet has done its patching."""
-    if (poller := _pollers.get(None)) is not None:
-        return poller
-    created = Poller()
-    _all_pollers.append(created)
+    global _poller
+    if (poller := _poller) is None:
+        # Threads that get here at the same time each create a poller, and all use the first in the list. A lock would
+        # not be safe here, because a fork could copy it while it is held, and eventlet would replace it.
+        _all_pollers.append(_new_poller())
+        poller = _poller = next(each for each in _all_pollers if not each.is_set_aside)
+    return poller
+
+
+def _new_poller() -> Poller:
+    poller = Poller()
+
+    # Python closes the descriptors of the objects that it frees at exit. But a daemon closes all descriptors when it
+    # starts, and then opens files that get the same numbers. Freeing a poller would close those files before they are
+    # flushed. An epoll object cannot be detached from its descriptor, so the poller gets a reference that never goes.
     with suppress(ImportError, AttributeError):
         import ctypes  # noqa: TID251  # Nothing else keeps an object from being freed at exit.
 
-        # Its descriptors are never closed. An event loop may know their numbers, or a daemon may have reused them.
-        ctypes.pythonapi.Py_IncRef(ctypes.py_object(created))
-    poller = _pollers.setdefault(None, created)
-    if poller is created and poller.has_fork_hooks:
-        # No job may be inside OpenSSL at a fork. These hooks are built-ins, because Python would discard the exception
-        # of a signal handler that ran within a hook.
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(poller))
+
+    # A job may be inside OpenSSL, and hold one of its locks, when another thread forks. The child would inherit that
+    # lock and never get it, so a fork waits for the turn. These hooks are built-ins, because Python would discard the
+    # exception of a signal handler that ran within a hook.
+    if poller.has_fork_hooks:
         os.register_at_fork(before=poller.turn.acquire, after_in_parent=poller.turn.release)
     return poller
 
 
 def prepare() -> Poller:
     """Returns a poller that works, before a call is started. Raises OSError if the process has no free descriptors."""
-    if (poller := current()).is_outdated:
-        poller.is_set_aside = True
-        _pollers.clear()
+    if current().is_outdated:
+        _set_aside()
     return current()
+
+
+def _set_aside() -> None:
+    global _poller
+    for each in _all_pollers:
+        each.is_set_aside = True
+    _poller = None
 
 
 def wait_until_stopped() -> None:
     """Waits briefly for the thread to end, if it has no work. The program may close all descriptors next, or exit."""
-    if (poller := _pollers.get(None)) and not poller.has_work:
+    if (poller := _poller) and not poller.has_work:
         poller.note_blocking_call()
         poller.is_stopped.wait(STOP_WAIT_S)
 
 
 def is_used_by_caller() -> bool:
     """Returns whether the caller has interrupted the poller's own work, so that no response could reach it."""
-    poller = _pollers.get(None)
+    poller = _poller
     return poller is not None and (is_held_by_caller(poller.turn) or is_held_by_caller(poller._mutex))
 
 
 def _in_child() -> None:
     """Sets the parent's poller aside. Its selector is shared with the parent, so nothing may be unregistered."""
-    _pollers.clear()
+    _set_aside()
     for each in _all_pollers:
-        each.is_set_aside = True
         if each.has_fork_hooks:
             each.turn._at_fork_reinit()  # Its hooks also run when this process forks.
 
