@@ -15,7 +15,7 @@ class LockServiceStub(object):
     `authorization: Bearer TOKEN`.
 
     Times are in milliseconds. The cluster clock, which responses give as `clock_ms`, is not Unix time. Some fields
-    depend on the cluster's machine version; docs/operations/upgrading.md#older-releases lists them.
+    depend on the cluster's machine version; docs/reference/protocol.md lists them.
     """
 
     def __init__(self, channel):
@@ -181,7 +181,7 @@ class LockServiceServicer(object):
     `authorization: Bearer TOKEN`.
 
     Times are in milliseconds. The cluster clock, which responses give as `clock_ms`, is not Unix time. Some fields
-    depend on the cluster's machine version; docs/operations/upgrading.md#older-releases lists them.
+    depend on the cluster's machine version; docs/reference/protocol.md lists them.
     """
 
     def Lock(self, request, context):
@@ -570,7 +570,7 @@ class LockService(object):
     `authorization: Bearer TOKEN`.
 
     Times are in milliseconds. The cluster clock, which responses give as `clock_ms`, is not Unix time. Some fields
-    depend on the cluster's machine version; docs/operations/upgrading.md#older-releases lists them.
+    depend on the cluster's machine version; docs/reference/protocol.md lists them.
     """
 
     @staticmethod
