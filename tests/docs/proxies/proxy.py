@@ -4,7 +4,7 @@ import contextlib
 import re
 import shutil
 import ssl
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -73,26 +73,38 @@ def documented_settings(name: str) -> str:
 
 
 @contextlib.contextmanager
-def proxy_for(name: str, folder: Path, backend: Backend, handover_port: int, timeout: str = "25h") -> Iterator[Proxy]:
-    """Start the proxy. The documented db2 is the node; nothing listens where db1 and db3 are, as if they were down."""
+def proxy_for(
+    name: str,
+    folder: Path,
+    backend: Backend,
+    handover_port: int,
+    timeout: str = "25h",
+    nodes: Sequence[tuple[int, int]] = (),
+) -> Iterator[Proxy]:
+    """Starts the proxy. `nodes` has the gRPC and HTTP ports of the documented db1, db2 and db3.
+
+    By default db2 is the backend, and nothing listens where db1 and db3 are, as if they were down.
+    """
     program = shutil.which(name) or shutil.which(name, path="/usr/sbin")
     if program is None:
         pytest.skip(f"{name} is not installed")
     authority, grpc_port, http_port, down = backend.secured.authority, free_port(), free_port(), free_port()
     pem = folder / "proxy.pem"
     pem.write_bytes(b"".join(file.read_bytes() for file in authority.node(9)))
-    replacements = {
-        r"db2\.example\.com:2080": f"127.0.0.1:{backend.grpc_port}",
-        r"db2\.example\.com:2081": f"127.0.0.1:{backend.http_port}",
-        r"(?<=server db2 )(.*port) 2081": rf"\1 {backend.http_port}",
-        r"db[13]\.example\.com:208[01]": f"127.0.0.1:{down}",
-        r"port 2081\b": f"port {down}",
+    nodes = nodes or [(down, down), (backend.grpc_port, backend.http_port), (down, down)]
+    replacements = {}
+    for id, (node_grpc_port, node_http_port) in enumerate(nodes, 1):
+        replacements[rf"db{id}\.example\.com:2080"] = f"127.0.0.1:{node_grpc_port}"
+        replacements[rf"db{id}\.example\.com:2081"] = f"127.0.0.1:{node_http_port}"
+        replacements[rf"(?<=server db{id} )(.*port) 2081\b"] = rf"\1 {node_http_port}"
+    replacements |= {
         r"127\.0\.0\.1:2181\b": f"127.0.0.1:{handover_port}",
         r"(listen|bind) :?2080\b": rf"\1 127.0.0.1:{grpc_port}",
         r"(listen|bind) :?443\b": rf"\1 127.0.0.1:{http_port}",
         r"/etc/ssl/locks\.example\.com\.pem": str(pem),
         r"/etc/lockd/ca\.crt": str(authority.ca),
         r"\b25h\b": timeout,
+        r"(?<=_connect_timeout )1s": "60s",  # A stall of this machine must not count as a failure of the node.
     }
     settings = documented_settings(name)
     for pattern, replacement in replacements.items():

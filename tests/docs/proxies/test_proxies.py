@@ -16,7 +16,7 @@ from tests.gateway.console.browsing import browser, looking
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 
-pytestmark = pytest.mark.needs("nginx and HAProxy")
+pytestmark = pytest.mark.external
 
 
 @pytest.fixture(scope="module")
@@ -97,6 +97,7 @@ def visit(page: Page, url: str) -> list[str]:
     return failed
 
 
+@pytest.mark.long("drives a browser through a proxy")
 def test_web_console_works_behind_a_proxy_with_a_url_prefix(proxy: Proxy, backend: Backend, chromium: Browser) -> None:
     name = f"{proxy.name}/by hand"
     with looking(chromium, f"{proxy.url}/console", ignore_https_errors=True) as page:
@@ -121,6 +122,7 @@ def test_workflow_openapi_document_is_served_behind_a_proxy_with_a_url_prefix(pr
     assert proxy.http.get("/handover/openapi.json").json()["paths"].keys() >= {"/v1/handovers", "/v1/status"}
 
 
+@pytest.mark.long("drives a browser through a proxy")
 @pytest.mark.parametrize("proxy", ["nginx"], indirect=True)
 def test_workflow_web_ui_works_behind_a_proxy_with_a_url_prefix(proxy: Proxy, chromium: Browser) -> None:
     with looking(chromium, f"{proxy.url}/handover/", ignore_https_errors=True) as page:
