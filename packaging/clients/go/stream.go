@@ -271,9 +271,10 @@ func failureIn(result *lockdpb.Result) *failure {
 }
 
 // streamFailure classifies the error that ended a stream, for the calls that had not sent anything on it.
+// Unimplemented is no refusal, because gRPC reports it for the 404 of a proxy that has no route to a node.
 func streamFailure(ended *status.Status, reasons []string) *failure {
 	switch ended.Code() {
-	case codes.Unauthenticated, codes.PermissionDenied, codes.Unimplemented:
+	case codes.Unauthenticated, codes.PermissionDenied:
 		return failureOf(ended.Code(), append(reasons, "")[0], ended.Message())
 	}
 	return unanswered(ended.Message(), false)

@@ -17,7 +17,8 @@ export const FINAL = new Set(['TOO_OLD', 'ANSWERED', 'WITHDRAWN', 'CANCELLED', '
 
 const codes = (...names) => new Set(names.map((name) => grpc.status[name]))
 const RETRYABLE = codes('UNAVAILABLE', 'DEADLINE_EXCEEDED', 'CANCELLED', 'ABORTED', 'UNKNOWN', 'INTERNAL')
-const STREAM_REFUSED = codes('UNAUTHENTICATED', 'PERMISSION_DENIED', 'UNIMPLEMENTED')
+/** UNIMPLEMENTED is no refusal, because gRPC reports it for the 404 of a proxy that has no route to a node. */
+const STREAM_REFUSED = codes('UNAUTHENTICATED', 'PERMISSION_DENIED')
 
 const PROTO = ['../../../lockd/proto/lockd.proto', './lockd.proto'] // A clone's file is newer than the copy.
   .map((path) => fileURLToPath(new URL(path, import.meta.url)))

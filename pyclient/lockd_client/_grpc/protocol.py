@@ -25,6 +25,11 @@ from lockd_client._runtime.process import monotonic
 MESSAGE_BYTES_MAX = 16 * 1024 * 1024
 STREAM_WINDOW = 4 * 1024 * 1024
 """A server can send this many bytes to a call whose responses are not being read."""
+ACKNOWLEDGE_BYTES = 64 * 1024
+"""A call's window is refilled whenever this much has been read, which also shows the server that the client is alive.
+
+A node pings a client that has been silent for ten seconds. On a slow link, that ping would time out behind the data.
+"""
 CONNECTION_WINDOW = 1 << 30
 """This window is refilled whether or not responses are read, so that one call never holds up another."""
 FRAME_BYTES_MAX = 256 * 1024
@@ -44,8 +49,8 @@ _CODES_BY_HTTP_STATUS = {
     b"400": "INTERNAL",
     b"401": "UNAUTHENTICATED",
     b"403": "PERMISSION_DENIED",
-    b"404": "UNIMPLEMENTED",
-    **dict.fromkeys((b"429", b"502", b"503", b"504"), "UNAVAILABLE"),
+    # gRPC maps 404 to UNIMPLEMENTED. But a node never sends it, and a proxy does while it has no route to a node.
+    **dict.fromkeys((b"404", b"429", b"502", b"503", b"504"), "UNAVAILABLE"),
 }
 _CODES_BY_RESET: dict[object, str] = {
     ErrorCodes.CANCEL: "CANCELLED",
@@ -179,7 +184,7 @@ class Protocol:
 
     def acknowledge(self, call: GrpcCall) -> bool:
         """Lets the server send more to a call whose responses have all been read. Returns whether that was needed."""
-        if call.responses or call.unacknowledged < STREAM_WINDOW // 2 or call.status is not None:
+        if call.responses or call.unacknowledged < ACKNOWLEDGE_BYTES or call.status is not None:
             return False
         if self._is_open(call):  # The frame that is being handled may have ended the stream.
             self._h2.increment_flow_control_window(call.unacknowledged, call.stream_id)

@@ -170,7 +170,7 @@ def code_for(connect, server):
 
 @pytest.mark.parametrize("has_body", [True, False], ids=["with a body", "without a body"])
 def test_plain_http_status_is_mapped_to_a_code(code_for, has_body):
-    expected = {400: "INTERNAL", 401: "UNAUTHENTICATED", 403: "PERMISSION_DENIED", 404: "UNIMPLEMENTED"}
+    expected = {400: "INTERNAL", 401: "UNAUTHENTICATED", 403: "PERMISSION_DENIED"}
     expected |= dict.fromkeys((429, 502, 503, 504), "UNAVAILABLE")
     expected |= dict.fromkeys((204, 301, 405, 408, 413, 415, 500, 501), "UNKNOWN")
 

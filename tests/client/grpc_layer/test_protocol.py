@@ -196,6 +196,22 @@ def test_web_page_is_not_parsed_as_messages():
     assert results[0][1] == Status("UNKNOWN", "the server responded with text/html, not gRPC")
 
 
+def test_404_of_a_proxy_means_that_no_node_is_available():
+    _, results = outcome(frames.headers(1, {":status": "404", "content-type": "text/plain"}))
+    assert results[0][1] == Status("UNAVAILABLE", "the server responded with HTTP status 404")
+
+
+def test_download_at_1_mbit_per_second_is_acknowledged_every_second():
+    """A node pings a silent client, and closes the connection if the ping waits too long behind the data."""
+    protocol, (_, download, _) = started()
+    protocol.receive(frames.headers(3))
+    for _ in range(5):
+        protocol.receive(frames.message(3, bytes(125_000)))
+        download.responses.clear()
+        protocol.acknowledge(download)
+        assert protocol.data_to_send(with_requests=False)[3:4] == bytes([WINDOW_UPDATE])
+
+
 def test_connection_takes_no_call_after_its_last_stream_id(monkeypatch):
     monkeypatch.setattr(protocol_module, "STREAM_ID_MAX", 5)
     assert not started()[0].has_room

@@ -40,10 +40,15 @@ def running(folder: Path, size: int, **options: Any) -> Iterator[Cluster]:
 
 
 class FakeNode(fake_node.FakeNode):
-    """A fake node that also serves HTTP. There, a failure without a reason closes the connection."""
+    """A fake node that also serves HTTP. There, a failure without a reason closes the connection.
+
+    While `has_route` is false, it responds as a proxy without a route does: with 404, which gRPC calls UNIMPLEMENTED.
+    """
 
     def __init__(self, node_id: int = 1, **options: Any) -> None:
         self.machine_version = 7
+        self.has_route = True
+        self.unrouted = 0  # the number of requests that have got a 404
         super().__init__(node_id, port=free_port(beside=HTTP_OFFSET), cluster_id="original", **options)
         self._gateway = _Gateway(self)
         threading.Thread(target=self._gateway.serve_forever, args=(0.02,), daemon=True).start()
@@ -52,6 +57,12 @@ class FakeNode(fake_node.FakeNode):
         status = super().Status(request, context)
         status.machine_version = status.version_in_force = self.machine_version
         return status
+
+    def Stream(self, requests: Any, context: Any) -> Iterator[lockd_pb2.StreamResponse]:
+        if not self.has_route:
+            self.unrouted += 1
+            context.abort(grpc.StatusCode.UNIMPLEMENTED, "unexpected HTTP status 404")
+        yield from super().Stream(requests, context)
 
     def break_connections(self) -> None:
         """Ends all streams, and all HTTP requests that are waiting for a lock."""
@@ -88,6 +99,10 @@ class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         method = self.path.removeprefix("/v1/").title()
         body = self.rfile.read(int(self.headers.get("Content-Length", 0))) or b"{}"
+        if not self.server.node.has_route:
+            self.server.node.unrouted += 1
+            self.respond(404, "404 page not found")
+            return
         request = json_format.Parse(body, getattr(lockd_pb2, f"{method}Request")())
         self.respond(200, messages.to_json(getattr(self.server.node, method)(request, self)))
 

@@ -166,9 +166,10 @@ module Lockd
       end
     end
 
+    # GRPC::Unimplemented is no refusal, because gRPC raises it for the 404 of a proxy that has no route to a node.
     def read
       @call.execute.each { |response| @guard.synchronize { deliver(response.results) } }
-    rescue GRPC::Unauthenticated, GRPC::PermissionDenied, GRPC::Unimplemented => e
+    rescue GRPC::Unauthenticated, GRPC::PermissionDenied => e
       close(Failure.new(e.details, reason: e.metadata['lockd-reason'] || '', can_retry: false))
     rescue GRPC::BadStatus, GRPC::Core::CallError => e
       close(Failure.new(e.respond_to?(:details) ? e.details : e.message))

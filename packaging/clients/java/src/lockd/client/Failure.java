@@ -18,8 +18,8 @@ final class Failure extends Exception {
             Set.of("TOO_OLD", "ANSWERED", "WITHDRAWN", "CANCELLED", "INVALID_ARGUMENT", "ID_REUSED");
     private static final Set<Code> RETRYABLE = EnumSet.of(
             Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED, Code.ABORTED, Code.UNKNOWN, Code.INTERNAL);
-    private static final Set<Code> STREAM_REFUSED =
-            EnumSet.of(Code.UNAUTHENTICATED, Code.PERMISSION_DENIED, Code.UNIMPLEMENTED);
+    /** UNIMPLEMENTED is no refusal, because gRPC reports it for the 404 of a proxy that has no route to a node. */
+    private static final Set<Code> STREAM_REFUSED = EnumSet.of(Code.UNAUTHENTICATED, Code.PERMISSION_DENIED);
     private static final Metadata.Key<String> REASON =
             Metadata.Key.of("lockd-reason", Metadata.ASCII_STRING_MARSHALLER);
 
