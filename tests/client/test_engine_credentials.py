@@ -143,6 +143,25 @@ def test_calls_fail_once_no_node_can_be_reached_by_tls(bench: Renewing) -> None:
     assert "TLS handshake failed" in str(operation.result)
 
 
+@pytest.mark.parametrize("give_up_after", [0, 2], ids=["another certificate", "closed connection"])
+def test_call_outlasts_failed_tls_handshakes_once_the_client_has_had_a_response(give_up_after: float) -> None:
+    """A proxy whose nodes are down closes new connections, or presents its default certificate."""
+    bench = Bench("a:1")
+    first = bench.submit(calls.is_locked("a"))
+    bench.open()
+    bench.engine.abandon(first, bench.time)
+    bench.break_off(bench.link)
+
+    operation = bench.submit(calls.is_locked("a"))
+    broken = Failure(endpoint="a:1", code="UNAVAILABLE", details="TLS", sent=False, give_up_after=give_up_after)
+    for _ in range(8):
+        bench.pass_time(1)
+        bench.engine.broken(bench.link, broken, bench.time)
+        assert operation.result is None
+    bench.pass_time(2)
+    assert isinstance(operation.result, Unavailable)
+
+
 def test_call_is_retried_if_one_node_fails_tls_and_another_is_down(bench: Renewing) -> None:
     operation = bench.submit(calls.is_locked("a"))
     broken = Failure(endpoint="localhost:1", code="UNAVAILABLE", details="TLS", sent=False, give_up_after=0)

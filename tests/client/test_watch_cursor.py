@@ -22,6 +22,15 @@ def test_watch_timeout_counts_from_the_disconnect() -> None:
     assert isinstance(watch.failed(BROKE, 3610), Unavailable)
 
 
+def test_failed_tls_handshakes_end_a_running_watch_only_at_its_timeout() -> None:
+    watch = cursor()
+    watch.new_events(lockd_pb2.WatchResponse(revision=4), "a:1")
+    failed_handshake = Failure(endpoint="a:1", code="UNAVAILABLE", sent=False, give_up_after=0)
+    assert watch.failed(failed_handshake, 3600) is None
+    assert watch.failed(failed_handshake, 3609) is None
+    assert isinstance(watch.failed(failed_handshake, 3610), Unavailable)
+
+
 def test_watch_that_never_connected_fails_after_its_timeout() -> None:
     watch = cursor()
     assert watch.failed(BROKE, 9) is None

@@ -47,13 +47,14 @@ _REFUSALS = {
 """The exit code for each gRPC status that needs no explanation beyond the service's own message."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Connection:
     """An open channel to a workflow service. A call that fails makes the command exit with a matching code."""
 
     access: Access
     endpoint: str
     _channels: "ChannelPool" = field(repr=False)
+    _has_had_reply: bool = field(default=False, init=False)
 
     def unary(self, method: str, request: Callable[P, "Message"], reply: type[Reply]) -> Callable[P, Reply]:
         """Returns a function that calls a method with the fields of its request, and returns the reply."""
@@ -79,7 +80,7 @@ class Connection:
                 (only,) = self._replies(method, request, reply, is_unary=True, timeout=timeout)
             except RpcError as error:
                 failure = error.failure
-                is_transient = failure.code == "UNAVAILABLE" and failure.give_up_after and failure.reason != "OUTAGE"
+                is_transient = self._is_outage(failure) and failure.reason != "OUTAGE"
                 if not failure.sent and not is_given("timeout"):  # Nothing is listening, or not yet.
                     end = min(end, began + STARTUP_WAIT_S)
                 if not is_transient or time.monotonic() + RETRY_PAUSE_S > end:
@@ -107,7 +108,7 @@ class Connection:
                 failure = as_lost_connection(error.failure)
                 failing_since = failing_since or time.monotonic()
                 has_timed_out = time.monotonic() - failing_since > max(self.access.timeout, RESTART_WAIT_S)
-                if failure.code != "UNAVAILABLE" or not failure.give_up_after or has_timed_out:
+                if not self._is_outage(failure) or has_timed_out:
                     self._exit(failure)
                 time.sleep(RETRY_PAUSE_S)
             else:
@@ -120,7 +121,12 @@ class Connection:
         path = f"/{self.access.service.protocol}/{method}"
         with self._channels.open(self.endpoint, path, request, reply, **options) as rpc:
             while (each := read(rpc)) is not None:
+                self._has_had_reply = True
                 yield each
+
+    def _is_outage(self, failure: "Failure") -> bool:
+        """Returns whether the service is unavailable. Until it has replied, a TLS error means wrong settings."""
+        return failure.code == "UNAVAILABLE" and (self._has_had_reply or failure.give_up_after > 0)
 
     def _exit(self, failure: "Failure") -> NoReturn:
         """Exits with the message and the exit code that belong to a failed call."""

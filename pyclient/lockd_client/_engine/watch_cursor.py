@@ -29,7 +29,8 @@ class WatchCursor:
     """The state of one watch: the next revision to request, and the node to request it from.
 
     If `from_revision` is 0, the watch starts at the first response, and misses the events before it. The watch fails
-    `timeout` seconds after its last working connection broke.
+    `timeout` seconds after its last working connection broke, and no sooner for a failed TLS handshake, because its
+    client has already had a response.
     """
 
     def __init__(self, prefix: str, from_revision: int, route: EndpointPicker, timeout: float, time: float) -> None:
@@ -79,8 +80,8 @@ class WatchCursor:
         if failure.reason == RECONNECT:
             self.picker.reconnecting(time)
         else:
-            self.picker.failed(failure.endpoint, time, failure.give_up_after)
+            self.picker.failed(failure.endpoint, time)
         error = self._attempt_log.failed(as_lost_connection(failure), self.picker.endpoints)
-        if error is None and (time - self._without_since >= self._timeout or self.picker.has_failed_permanently(time)):
+        if error is None and time - self._without_since >= self._timeout:
             return self._attempt_log.exhausted()
         return error
