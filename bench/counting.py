@@ -384,8 +384,8 @@ async def count(shape: Shape) -> dict[str, dict[str, float]]:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lockd-bench-")))
         cluster = Cluster(stack, folder, shape.nodes)
-        sockets = SimpleNamespace(SocketType=partial(ClientSocket, cluster), socketpair=socket.socketpair)
-        stack.enter_context(patch("lockd_client._runtime.greenlets.sockets", lambda: sockets))
+        sockets = SimpleNamespace(socket=partial(ClientSocket, cluster))
+        stack.enter_context(patch("lockd_client._grpc.connection._socket", sockets))
         leader = await cluster.leader()
         if shape.is_backlog:
             entries = await cluster.start(f"node {leader}", work_off_backlog(cluster, leader))
