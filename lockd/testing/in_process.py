@@ -17,6 +17,7 @@ from lockd.config import RedisSettings
 from lockd.logs.setup import GRPC_LOGGER, drop_disconnect_errors
 from lockd.testing.capture import Capture
 from lockd.testing.clients import Clients, running_loop
+from lockd.testing.forks import fork_safe_settings, warning_at_unsafe_fork
 from lockd.testing.manual_clock import ManualClock
 from lockd.testing.node import IdleState, NodeThread
 from lockd.testing.proxy import HOST, TcpProxy
@@ -110,9 +111,11 @@ class InProcessLockd:
             stack.enter_context(_logs_go_to_logging())
             self._all_clients = Clients(self._clock, self._patience, self._reaches)
             self._node = NodeThread(self._clock, self._patience, self._all_clients.skip_backoff, self._redis)
-            self._node.start()
+            with fork_safe_settings():
+                self._node.start()
             self._started = self._clock.now
             stack.callback(self._node.stop)
+            stack.enter_context(warning_at_unsafe_fork(self._node.main_proxy.node_port))
             self._proxies[self._node.main_proxy.endpoint] = self._node.main_proxy
             stack.enter_context(_environment(LOCKD_ENDPOINTS=self.endpoint, LOCKD_CONFIG=os.devnull))
             if self._captures:
