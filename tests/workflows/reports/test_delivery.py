@@ -1,5 +1,6 @@
 """Tests that queued reports are sent in order and by one sender, and are kept until the broker has confirmed them."""
 
+import threading
 from contextlib import nullcontext
 from unittest.mock import Mock
 
@@ -41,7 +42,7 @@ def test_sender_keeps_the_order_and_skips_a_report_that_another_has_just_leased(
         assert outbox.lease(outbox.due()[1])
         return nullcontext(lambda item: sent.append(item.content["number"]))
 
-    ReportSender(database, CommonSettings(jobs_uri=""))._drain(outbox, connect)
+    ReportSender(database, CommonSettings(jobs_uri=""))._drain(outbox, connect, threading.Semaphore())
     assert sent == [0, 2]
 
 

@@ -1,11 +1,13 @@
-"""Tests that a mail which the server is slow to confirm is sent once, and holds up nothing else."""
+"""Tests that a mail which the server is slow to confirm is sent once, and that a hung server is reported."""
 
 import smtplib
+import socket
 import threading
 from unittest.mock import Mock
 
 import pytest
 from sqlalchemy import select, update
+from structlog.testing import capture_logs
 
 from lockd.workflows.jobs import tables
 from lockd.workflows.jobs.claims import Delivery, enqueue_deliveries
@@ -124,3 +126,47 @@ def test_slow_mail_that_is_refused_for_now_is_sent_again(database, mailbox, monk
         mailbox.refusals.clear()
         eventually(lambda: not waiting(database))
     assert mailbox.recipients == [BOB]
+
+
+def warnings(logs):
+    return [line["event"] for line in logs if line["log_level"] == "warning"]
+
+
+def test_hung_server_gets_three_connections_and_the_queue_goes_on_once_one_is_free(database, mailbox, monkeypatch):
+    """The server never confirms the mails to Ada."""
+    polls = Mock(wraps=Outbox.due)
+    monkeypatch.setattr(Outbox, "due", lambda outbox: polls(outbox))
+    mailbox.delays[BOB] = threading.Event()
+    enqueue(database, ADA, ADA, BOB, ADA, ADA)
+    with capture_logs() as logs, sending(database, smtp_server=mailbox.address, mail_from=SENDER):
+        eventually(lambda: len(mailbox.recipients) >= 3)
+        earlier = polls.call_count
+        eventually(lambda: polls.call_count > earlier + 2)
+        assert mailbox.commands.count("EHLO") == 3
+        assert warnings(logs).count("the mail server is slow to accept a report") == 3
+
+        mailbox.delays[BOB].set()
+        eventually(lambda: len(mailbox.recipients) >= 4)
+        mailbox.delays[ADA].set()
+        eventually(lambda: not waiting(database))
+    assert sorted(mailbox.recipients) == [ADA, ADA, ADA, ADA, BOB]
+
+
+def test_server_that_never_greets_is_reported_before_the_connection_times_out(database, monkeypatch):
+    monkeypatch.setattr(sender, "SLOW_S", 0.05)
+    monkeypatch.setattr(mail, "TIMEOUT_S", 3600)
+    enqueue(database, ADA)
+    server = socket.create_server(("127.0.0.1", 0))
+    address = f"127.0.0.1:{server.getsockname()[1]}"
+    with capture_logs() as logs, sending(database, smtp_server=address, mail_from=SENDER), server:
+        eventually(lambda: warnings(logs) == ["the mail server is slow to accept a connection"])
+
+
+def test_failed_connections_do_not_use_up_the_limit(database, mailbox, monkeypatch):
+    connect = Mock(wraps=mail.connect, side_effect=ConnectionRefusedError)
+    monkeypatch.setattr(mail, "connect", connect)
+    enqueue(database, BOB)
+    with sending(database, smtp_server=mailbox.address, mail_from=SENDER):
+        eventually(lambda: connect.call_count > sender.CONNECTIONS_MAX)
+        connect.side_effect = None
+        eventually(lambda: not waiting(database))
