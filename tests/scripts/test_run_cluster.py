@@ -1,6 +1,7 @@
 """Tests scripts/run_cluster with a fake daemon that listens or fails on demand."""
 
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -73,6 +74,12 @@ class Script:
         assert self.process is not None
         return psutil.Process(self.process.pid).children()
 
+    def kill_node(self, id: int) -> None:
+        """Kills a node as the script suggests, and waits until the script reports that."""
+        [pid] = re.findall(rf"kill -9 (\d+) +# node {id}\n", self.output())
+        os.kill(int(pid), signal.SIGKILL)
+        eventually(lambda: f"Node {id} was killed by signal 9." in self.output())
+
     def code(self) -> int:
         assert self.process is not None
         return self.process.wait(TIMEOUT_S)
@@ -124,10 +131,11 @@ def test_killing_the_parent_of_the_cluster_script_stops_all_nodes(script):
 
 
 @pytest.mark.slow
-def test_cluster_script_prints_example_command_and_console_url(script):
+def test_cluster_script_prints_the_endpoints_example_commands_and_console_url(script):
     script.start()
     script.wait_until_ready()
-    assert f"    ./lockd list --endpoint 127.0.0.1:{script.ports[0]}\n" in script.output()
+    endpoints = ",".join(f"127.0.0.1:{port}" for port in script.ports[:3])
+    assert f"    export LOCKD_ENDPOINTS={endpoints}\n    ./lockd status\n" in script.output()
     assert f"    http://127.0.0.1:{script.ports[6]}/ui/\n" in script.output()
 
 
@@ -142,11 +150,11 @@ def test_port_in_use_error_names_the_node_and_the_process(script, place, node):
 
 
 @pytest.mark.slow
-def test_cluster_script_stops_the_other_nodes_and_prints_the_log_of_a_node_that_fails(script):
+def test_cluster_script_stops_the_other_nodes_and_prints_the_log_of_a_node_that_fails_to_start(script):
     (script.state / "node2.fails").touch()
     script.start()
     assert script.code() == 1
-    assert "node 2 ended by itself with exit code 1" in script.output()
+    assert "Node 2 has ended with exit code 1" in script.output()
     assert "    no disk" in script.output()
     survivors = [
         each for each in psutil.process_iter(["cmdline"]) if str(script.python) in (each.info["cmdline"] or ())
@@ -154,6 +162,46 @@ def test_cluster_script_stops_the_other_nodes_and_prints_the_log_of_a_node_that_
     for node in survivors:
         node.kill()
     assert not survivors
+
+
+@pytest.mark.slow
+def test_other_nodes_keep_running_after_one_is_killed(script):
+    script.start()
+    script.wait_until_ready()
+    script.kill_node(2)
+    command = f"    ./lockd serve --cluster {script.cluster} --id 2 --data-dir {script.state / 'node2'}\n"
+    eventually(lambda: command in script.output())
+    script.kill_node(1)
+    [survivor] = script.children()
+    assert not has_ended(survivor)
+
+    script.process.terminate()
+    assert script.code() == 0
+    assert has_ended(survivor)
+    assert script.output().count("Node 2 was killed") == 1
+    assert "All nodes have stopped." in script.output()
+
+
+@pytest.mark.slow
+def test_cluster_script_fails_once_all_nodes_have_ended(script):
+    script.start()
+    script.wait_until_ready()
+    for id in (1, 2, 3):
+        script.kill_node(id)
+    assert script.code() == 1
+    assert "all the nodes that it started have ended" in script.output()
+
+
+@pytest.mark.slow
+def test_cluster_script_says_that_a_node_which_the_user_restarted_is_still_running(script):
+    script.start()
+    script.wait_until_ready()
+    script.kill_node(2)
+    with socket.create_server(("127.0.0.1", script.ports[1])):
+        script.process.terminate()
+        assert script.code() == 0
+    assert f"Node 2 is still running, as process {os.getpid()} (" in script.output()
+    assert "All nodes have stopped." not in script.output()
 
 
 @pytest.mark.slow
