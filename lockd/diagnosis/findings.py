@@ -190,6 +190,8 @@ def _connection_advice(error: str) -> str:
             "if that has expired: see docs/operations/security.md#renewing. If both are valid, pass the current CA "
             "certificate with --cacert."
         )
+    if "too weak" in error:
+        return "Replace that certificate, on the node or on the proxy in front of it: see docs/operations/security.md."
     if "this client's certificate" in error:
         return (
             "If this client's certificate has expired or is from another CA, get a new one (lockd certs client NAME "

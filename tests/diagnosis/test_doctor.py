@@ -49,6 +49,13 @@ def test_doctor_advises_renewal_for_an_expired_certificate(cause: Cause, command
     assert command in first_advice
 
 
+def test_doctor_advises_replacing_a_certificate_that_is_too_weak():
+    refusal = calls.Status("UNAVAILABLE", "EE_KEY_TOO_SMALL", sent=False, cause=Cause.UNTRUSTED)
+    (finding,) = findings.diagnose((StatusResult("db1:2080", None, failure_of("db1:2080", refusal, None).details),))
+    assert "has a key that is too weak" in finding.what
+    assert finding.do.startswith("Replace that certificate")
+
+
 def test_doctor_reports_nodes_waiting_to_be_added():
     members = tuple(
         Member(node_id=id, part="votes" if id == 1 else "waits", address="", connected=True) for id in PLACES
