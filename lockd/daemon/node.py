@@ -439,6 +439,7 @@ class Node:
                 poll_at = loop.time() + POLL_INTERVAL_S
                 self._reloader.poll()
                 self._displacement.poll()
+                self.services.cluster.data_dir_warning = self._displacement.message(replica.me)
                 self.services.disk.poll()
                 leaderless.poll(loop.time(), votes=replica.has_joined)
                 if self._tls:

@@ -113,7 +113,7 @@ def expiring(answers: tuple[StatusResult, ...], cluster: Path | None) -> list[st
 
 
 def reported_warnings(statuses: Iterable["Status"]) -> dict[str, str]:
-    """Returns the nodes' warnings of what will soon fill up or expire, as a map from each message to its kind."""
+    """Returns the nodes' warnings about limits, certificates and disks, as a map from each message to its kind."""
     return {escaped(each.message): escaped(each.kind) for status in statuses for each in status.warnings}
 
 

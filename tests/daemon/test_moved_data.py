@@ -1,6 +1,7 @@
 """Tests that a node reports a data directory that its writes no longer reach, and no other."""
 
 import errno
+import json
 import os
 import shutil
 from collections.abc import Callable, Iterator
@@ -9,13 +10,16 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from click.testing import CliRunner
 from structlog.testing import capture_logs
 
+from lockd.cli import main
 from lockd.metrics.disk import DisplacementWarning
 from lockd.persistence import leveldb
 from lockd.persistence.leveldb import LevelStore
 from lockd.persistence.open_store import open_store
 from tests.support.cluster import running
+from tests.support.eventually import eventually
 
 REPORT = "the data directory was deleted, moved or replaced"
 
@@ -135,3 +139,21 @@ def test_node_reports_that_its_data_was_moved_and_keeps_serving(tmp_path):
         cluster.wait_for_log(1, REPORT)
         with cluster.client() as client:
             assert client.Lock("after")
+
+
+@pytest.mark.slow
+def test_doctor_reports_a_moved_data_directory_until_it_is_back(tmp_path):
+    with running(tmp_path, 1) as cluster, cluster.client() as client:
+        data = cluster.nodes[1].data
+        renamed = rename(data)
+        eventually(lambda: client.status().warnings)
+        result = CliRunner().invoke(main, ["doctor", "--json", "--endpoint", cluster.nodes[1].endpoint])
+        assert result.exit_code == 1
+        [finding] = [each for each in json.loads(result.stdout)["findings"] if "data directory of" in each["what"]]
+        assert finding["about"] == "disks"
+        assert finding["what"].endswith(f"node 1 was deleted, moved or replaced, so its writes no longer reach {data}")
+        assert finding["do"].startswith("Run `lockd backup` now")
+        assert not client.status().problems  # Those make clients doubt a node, and `lockd status --wait` fail.
+
+        renamed.rename(data)
+        eventually(lambda: not client.status().warnings)

@@ -71,6 +71,7 @@ class ClusterService:
         self._policy = policy
         self._refusals = refusals
         self.has_next_peer_secret = False
+        self.data_dir_warning = ""
         self.capacity = Capacity(f"node {replica.me}")
         self.expiring_clients = ExpiringClients()
 
@@ -171,7 +172,10 @@ class ClusterService:
             pb.Problem(kind="limits", node_id=me, message=each.message(f"node {me}"))
             for each in self.capacity.nearly_full
         ]
-        return [*full, *map(self._expiry, self.expiring_clients.current()[:CERTIFICATES_MAX])]
+        displaced = (
+            [pb.Problem(kind="disks", node_id=me, message=self.data_dir_warning)] if self.data_dir_warning else []
+        )
+        return [*displaced, *full, *map(self._expiry, self.expiring_clients.current()[:CERTIFICATES_MAX])]
 
     def _expiry(self, client: ExpiringClient) -> pb.Problem:
         return pb.Problem(kind="certificates", node_id=self._replica.me, message=client.message)
