@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple, Self
 
 from lockd.escape import escaped
 from lockd.run.descriptions import describe_work
-from lockd.run.loss_reason import describe_loss
+from lockd.run.loss_reason import Ending, describe_lease, describe_loss
 from lockd.run.messages import Console, Messages
 from lockd.run.minimum_hold import MinimumHold
 from lockd.run.nesting import Nesting
@@ -148,8 +148,13 @@ class Execution:
         else:
             needs_reason = answer in (Answer.LOST, Answer.LOST_LATER)
         may_remain = planned.release is Release.NEVER
-        loss = describe_loss(self._client, names, token, may_remain=may_remain) if needs_reason else ""
-        outcome = decide(facts._replace(at=log_time(), answer=answer, error=error, loss=loss))
+        loss = describe_loss(self._client, names, token, may_remain=may_remain) if needs_reason else Ending("")
+        why_lost = ""
+        if facts.termination and not loss.is_explained:
+            why_lost = facts.termination.why
+        elif needs_reason and not loss.is_explained:
+            why_lost = describe_lease(self._lock, token)
+        outcome = decide(facts._replace(at=log_time(), answer=answer, error=error, loss=loss.text, why_lost=why_lost))
         self._say(outcome.notes[len(planned.notes) :])
         return outcome
 

@@ -48,6 +48,8 @@ class Termination(NamedTuple):
     """This is false if the work belongs to another user, and so went on until it exited by itself."""
     pause: float = 0.0
     """The seconds for which the supervisor did not run, if that may have cost the lock."""
+    why: str = ""
+    """What the client knew about the lock at that time, such as the errors of its renewals."""
 
 
 class Release(Enum):
@@ -129,6 +131,8 @@ class Facts(NamedTuple):
     """Why the release failed."""
     loss: str = ""
     """How the hold ended, if it was lost."""
+    why_lost: str = ""
+    """What the client can add to that, or to the termination."""
 
 
 class Outcome(NamedTuple):
@@ -167,7 +171,7 @@ def failure_of(facts: Facts, outcome: Outcome) -> Failure | None:
 
 
 def decide(facts: Facts) -> Outcome:
-    """Returns the outcome of a run. The release never depends on `answer`, `error` or `loss`."""
+    """Returns the outcome of a run. The release never depends on `answer`, `error`, `loss` or `why_lost`."""
     if facts.termination:
         outcome = _after_termination(facts, facts.termination)
     elif facts.exceeded_limit or facts.crashed_by or facts.lost_helper:
@@ -194,6 +198,7 @@ def _after_termination(facts: Facts, termination: Termination) -> Outcome:
             f". `lockd run` did not run for {duration(termination.pause)}, usually because it or its host was "
             "suspended or overloaded. To survive such a pause, set --ttl to more than twice its length"
         )
+    text += _why_lost(facts)
     return Outcome(release, os.EX_TEMPFAIL, error=f"{termination.at}: {text}")
 
 
@@ -254,12 +259,17 @@ def _with_answer(facts: Facts, outcome: Outcome) -> Outcome:
     if outcome.release is Release.AS_SUCCESS:
         return outcome._replace(code=os.EX_TEMPFAIL, error=f"{facts.at}: {_not_recorded(facts)}")
     if facts.answer is Answer.LOST:
-        return outcome._replace(code=os.EX_TEMPFAIL, error=f"{facts.at}: {facts.loss}, before {facts.what} exited")
+        text = f"{facts.loss}, before {facts.what} exited{_why_lost(facts)}"
+        return outcome._replace(code=os.EX_TEMPFAIL, error=f"{facts.at}: {text}")
     if facts.answer is Answer.LOST_LATER:
-        note = f"{facts.loss}, before --at-least was over. Someone else may hold it now"
+        note = f"{facts.loss}, before --at-least was over. Someone else may hold it now{_why_lost(facts)}"
     else:
         note = f"{facts.names} was not released, and will expire: {facts.error}"
     return outcome._replace(notes=(*outcome.notes, f"{facts.at}: {note}"))
+
+
+def _why_lost(facts: Facts) -> str:
+    return f". {facts.why_lost}" if facts.why_lost else ""
 
 
 def _plain_release(facts: Facts) -> Release:
@@ -307,7 +317,7 @@ def _submission_warning(facts: Facts) -> list[str]:
 
 
 def _not_recorded(facts: Facts) -> str:
-    why = facts.loss or facts.error
+    why = (facts.loss or facts.error) + _why_lost(facts)
     if facts.answer is not Answer.UNKNOWN:
         return f"{facts.what} succeeded, but its success was not recorded, so it may run again: {why}"
     return (

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from lockd.escape import escaped
+from lockd.run.loss_reason import describe_lease
 from lockd.run.messages import Messages
 from lockd.run.notices import Notices
 from lockd.run.outcome import Cause, Termination
@@ -151,7 +152,7 @@ class Supervisor:
         elif child.is_killed or (child.is_terminated and self._is_broken):
             if before is None or before.cause is Cause.EXPIRING:
                 cause = Cause.EXPIRED if before and not self._is_broken else Cause.TAKEN
-                self.termination = Termination(cause, what, log_time(), pause=pause)
+                self.termination = self._terminated(cause, what, pause)
             if not child.may_kill and self.termination and self.termination.is_killed:
                 self.termination = found = self.termination._replace(is_killed=False)
                 self._say(
@@ -159,11 +160,17 @@ class Supervisor:
                     "killed and keeps running. Someone else may hold the lock now"
                 )
         elif child.is_terminated and before is None:
-            self.termination = found = Termination(Cause.EXPIRING, what, log_time(), pause=pause)
+            self.termination = found = self._terminated(Cause.EXPIRING, what, pause)
             self._say(
                 f"{found.at}: {self.names()} could not be renewed and expires in {duration(self.lock.remaining())}: "
                 f"sending SIGTERM to {found.what}, then SIGKILL"
             )
+
+    def _terminated(self, cause: Cause, what: str, pause: float) -> Termination:
+        """Records what the client knows now, because a renewal may still succeed while the work is stopping."""
+        why = describe_lease(self.lock, self.lock.token, only_errors=pause > 0)
+        earlier = self.termination.why if self.termination else ""
+        return Termination(cause, what, log_time(), pause=pause, why=why or earlier)
 
     def _measure_pause(self) -> float:
         """Returns for how long this process did not run, if a recent pause has used up much of the lease, or 0."""

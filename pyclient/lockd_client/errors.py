@@ -247,8 +247,10 @@ class LockTimeout(LockdError):
 
 
 class LockLost(LockdError):
-    """The lock was lost: its lease ended or an admin broke it. Another holder may have changed the protected resource
-    since then.
+    """The lock was lost. Another holder may have changed the protected resource since then.
+
+    The message names the lock, and says what the client knows of the cause. If renewals failed, `endpoints` lists the
+    nodes that were tried, and `last_error` has the last error of each.
 
     If `take_over()` is given a ticket that has been used, has expired, is for another identity or another lock, or is
     the token of a lock in use, `reason` is `INVALID_TICKET`. If the lock was lost because its client was closed, the
@@ -264,19 +266,19 @@ class LockLost(LockdError):
     broken_by = ""
     broken_by_identity = ""
     broken_because = ""
-    _pause = ""
+    _names = ""
+    _explanation = ""
+    """Full sentences that say why the lock was lost, including `endpoints` and `last_error`."""
+    _advice = ""
 
-    def _explanation(self) -> str:
-        """Says who broke the lock, or for how long its holder paused. It is empty if neither is known."""
-        if not (self.broken_by or self.broken_by_identity or self.broken_because):
-            return self._pause
-        identity = f" as {self.broken_by_identity}" if self.broken_by and self.broken_by_identity else ""
-        why = f" ({self.broken_because})" if self.broken_because else ""
-        return f"It was broken by {self.broken_by or self.broken_by_identity or 'an admin'}{identity}{why}."
+    def __str__(self) -> str:
+        if not self._names:
+            return super().__str__()
+        lost = f"The lock {self._names!r} was lost."
+        risk = "Another holder may have changed the protected resource since then."
+        return " ".join(filter(None, [lost, self._explanation, risk, self._advice]))
 
     def _opening(self) -> str:
-        if how := self._explanation():
-            return f"The lock was lost. {how} Another holder may have changed the protected resource since then."
         if self.reason == "INVALID_TICKET":
             return (
                 "The lock was not taken over, because its ticket has already been used or has expired, is for "
@@ -292,9 +294,16 @@ class _LostByClose(LockLost, ClientClosed):
 
 
 class SessionLost(LockdError):
-    """The session has ended, so its locks are released and its waits are cancelled. Open a new session."""
+    """The session has ended, so its locks are released and its waits are cancelled. Open a new session.
+
+    The message says what the client knows of the cause, like that of `LockLost`.
+    """
 
     default_reason = "SESSION_ENDED"
+    _explanation = ""
+
+    def _detail_sentences(self) -> list[str]:
+        return [self._explanation] if self._explanation else super()._detail_sentences()
 
 
 class NotOwned(LockdError):

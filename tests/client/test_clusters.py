@@ -1,6 +1,7 @@
 """Tests a client whose endpoints lead to more than one cluster, or to a restored or a new one."""
 
 import asyncio
+import logging
 from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Any
@@ -82,7 +83,7 @@ class World(Bench):
     def _do_actions(self) -> bool:
         actions = self.engine.take_actions()
         for action in actions:
-            if isinstance(action, Log):
+            if isinstance(action, Log) and action.level >= logging.WARNING:
                 self.warnings.append(action.message)
             elif isinstance(action, UnaryCall):
                 self.probed.append(action.endpoint)

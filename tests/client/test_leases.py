@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from lockd_client._engine import losses
 from lockd_client._engine.leases import Lease
 from lockd_client._engine.renewals import LeaseSchedule
 from lockd_client.clock import CLOCK_RATE_BOUND, MARGIN_S, deadline_of
@@ -70,8 +71,9 @@ def test_lost_lease_stays_lost_and_notifies_listeners_once() -> None:
     held.listen(told.append)
     unheard = held.listen(told.append)
     unheard()
-    held.lose()
-    held.lose()
+    held.lose(losses.NOT_HELD)
+    held.lose(losses.CLIENT_CLOSED)
+    assert held.loss is losses.NOT_HELD
     assert told == [State.LOST]
     assert held.has_expired(0.0)
     assert held.remaining(0.0) == 0.0

@@ -41,16 +41,34 @@ def test_success_lost_in_a_pause_names_the_pause(cluster, client_clock):
     assert reported_pause(lost.value) == 400
 
 
-@pytest.mark.parametrize("options", [{}, {"auto_renew": False}, {"progress_within": 1}])
-def test_lock_lost_while_its_process_runs_does_not_blame_a_pause(lockd_server, lockd_client, options):
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ({}, r"No renewal succeeded for 5\.\d s, and the TTL is 6 s\. Tried \S+\. Last error: "),
+        ({"auto_renew": False}, "Its TTL of 6 s ran out, and it was not renewed because auto_renew is off"),
+        ({"progress_within": 1}, r"progress\(\) was not called for 5\.\d s, and progress_within is 1 s"),
+    ],
+)
+def test_lock_lost_while_its_process_runs_names_its_cause_and_no_pause(lockd_server, lockd_client, options, cause):
     lock = lockd_client.lock("a", ttl=6, **options)
     lock.acquire()
     if not options:
         lockd_server.partition(lockd_client)
     lockd_server.advance(10)
     assert lock.lost.wait(TIMEOUT_S)
-    with pytest.raises(LockLost, match="its lease ended or an admin broke it"):
+    with pytest.raises(LockLost, match=cause) as lost:
         lock.check()
+    assert "did not run" not in str(lost.value)
+
+
+@pytest.mark.parametrize(
+    "create", [lambda client: client.semaphore("a", slots=2, ttl=6), lambda client: client.elect("a", ttl=6)]
+)
+def test_lost_semaphore_or_election_names_the_node_that_was_tried(lockd_server, lockd_client, create):
+    with pytest.raises(LockLost, match="The lock 'a' was lost. No renewal succeeded") as lost, create(lockd_client):
+        lockd_server.partition(lockd_client)
+        lockd_server.advance(10)
+    assert lost.value.endpoints == tuple(lockd_client.endpoints)
 
 
 def test_deadlock_with_a_replaced_lock_object_gives_advice_that_works(lockd_server, lockd_client):

@@ -1,5 +1,6 @@
 """Tests, step by step, that the engine's later calls see the effect of a release that nobody waits for."""
 
+import logging
 import math
 
 import pytest
@@ -50,7 +51,7 @@ def reconnect(bench):
 
 
 def warnings(bench):
-    return [action.message for action in bench.actions(Log)]
+    return [action.message for action in bench.actions(Log) if action.level >= logging.WARNING]
 
 
 def test_next_lock_request_shares_the_message_of_the_release(bench):

@@ -16,6 +16,7 @@ from typing import Any
 from unittest.mock import Mock
 
 from lockd.run.execution import Command, Execution
+from lockd.run.loss_reason import Ending
 from lockd.run.messages import Console
 from lockd.run.options import RunOptions
 from lockd.run.signals import Signals
@@ -203,6 +204,8 @@ class FakeHold:
         """Whether the cluster has ended the hold. The client finds that out only by asking."""
         self.failures: list[tuple[str, int, bool]] = []
         self.extended_to = 0.0
+        self.trouble = ""
+        """What the client says about the lease."""
 
         self.names = [("a", False)]
         self.token = TOKEN
@@ -337,7 +340,9 @@ class SimulatedRun:
             "lockd.run.execution.Child": self._fork,
             "lockd.run.execution.Signals": SimulatedSignals,
             "lockd.run.execution.describe_work": str,
-            "lockd.run.execution.describe_loss": lambda _client, names, *_, **__: f"{names[0]} was taken away",
+            "lockd.run.execution.describe_loss": lambda _client, names, *_, **__: Ending(f"{names[0]} was taken away"),
+            "lockd.run.execution.describe_lease": lambda hold, *_, **__: hold.trouble,
+            "lockd.run.supervisor.describe_lease": lambda hold, *_, **__: hold.trouble,
         }.items():
             monkeypatch.setattr(name, stand_in)
 

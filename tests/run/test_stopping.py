@@ -57,6 +57,15 @@ def test_clean_exit_after_the_sigterm_of_an_expiring_lease_is_no_success(run, op
     assert run.said.endswith("job was terminated because a could not be renewed")
 
 
+def test_message_keeps_the_errors_of_renewals_that_recover_while_the_command_stops(run):
+    run.child.ignored = {SIGTERM}
+    run.hold.stop_renewals()
+    run.hold.trouble = "Tried db1"
+    run.at(52, setattr, run.hold, "trouble", "")
+    assert run.execute() == 75
+    assert run.said.endswith("job was killed. Tried db1")
+
+
 @pytest.mark.parametrize(("grace", "within"), [(None, 10), (5, 10), (20, 10), (None, 1)])
 def test_break_is_confirmed_after_the_command_is_dead_and_before_the_cluster_gives_up(run, grace, within):
     run.child.ignored = {SIGTERM}

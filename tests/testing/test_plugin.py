@@ -31,7 +31,7 @@ def test_plugin_provides_fixtures_without_a_conftest(run):
         """
     )
     result.assert_outcomes(failed=1)
-    result.stdout.fnmatch_lines(["*LockLost: The lock was lost: its lease ended*"])
+    result.stdout.fnmatch_lines(["*LockLost: The lock * was lost. *"])
 
 
 def test_pytest_fixtures_give_each_test_a_fresh_server_and_fresh_clients(run):

@@ -172,7 +172,8 @@ class JobRun:
         with self._halted:
             halts = self._halts - self._ignored
         if halts:
-            raise Stopped("; ".join(halt.value for halt in halts))
+            loss = self._locks.loss
+            raise Stopped("; ".join(loss if halt is Halt.LOST and loss else halt.value for halt in halts))
         try:
             self._locks.check()
         except LocksLost as error:

@@ -63,9 +63,11 @@ class JobLocks:
         self._holds: list[_Held] = []
         self._doubtful: set[str] = set()  # names whose last acquire or release had an unknown outcome
         self._session: Session = client.open_session(ttl=TTL_S, owner=owner)
-        self._session.on_lost(on_lost)
         self._closing = threading.Lock()
         self._is_closed = False
+        self.loss = ""
+        """The client's message about the first lock that was lost. It is set before `on_lost` is called."""
+        self._session.on_lost(self._report_loss)
         self._last_checked = time.monotonic()
 
     @property
@@ -187,6 +189,7 @@ class JobLocks:
     def _report_loss(self) -> None:
         """Calls `on_lost`, unless close() has ended the lock. Its caller knows better why the job stops."""
         if not self._is_closed:
+            self.loss = self.loss or next(filter(None, map(_describe_loss, self._holds.copy())), "")
             self._on_lost()
 
     def _reconcile(self) -> None:
@@ -236,11 +239,22 @@ class JobLocks:
         except LockdError:
             self._doubtful |= names
             raise
-        lock.on_lost(self._report_loss)
         self._holds.append(_Held(lock, names))
+        lock.on_lost(self._report_loss)
         return True
+
+
+def _describe_loss(held: _Held) -> str:
+    """Returns the client's message if it knows that the locks are lost, or else an empty string."""
+    try:
+        held.lock.check()
+    except LockLost as error:
+        return str(error)
+    except LockdError:  # The job's thread has just released them.
+        pass
+    return ""
 
 
 def _lost(held: _Held) -> LocksLost:
     names = ", ".join(held.modes)
-    return LocksLost(f"{names} may have been lost: its lease was not renewed in time, or an admin broke it")
+    return LocksLost(_describe_loss(held) or f"The lock {names!r} was lost. A node said that the hold had ended.")

@@ -8,9 +8,11 @@ own. The state becomes SUSPENDED when a third of the TTL is left, by which time 
 import math
 from collections import deque
 from collections.abc import Callable
-from itertools import count
+from dataclasses import replace
+from itertools import count, islice
 from typing import Any
 
+from lockd_client._engine.losses import NO_SETBACKS, Loss
 from lockd_client._rpc import calls
 from lockd_client._rpc.calls import Call
 from lockd_client.values import RenewAnswer, State
@@ -21,6 +23,10 @@ CleanupCalls = Callable[[], list[Call[Any]]]
 RENEWALS_PER_TTL = 3
 RETRIES_PER_TTL = 10
 """A failed renewal is retried after the TTL divided by this number."""
+PAUSE_SHARE = 1 / 6
+"""A timer that is late by this fraction of the TTL is mentioned if the lease is then lost."""
+NAMES_MAX = 5
+"""The log names at most this many of a session's locks."""
 
 
 class Lease:
@@ -38,8 +44,16 @@ class Lease:
     """Describes the locks or the session whose objects were garbage-collected, until the renewer has warned of them."""
     outlasts_client = False
     """Whether its holder does not count on renewals, so that it stays valid after the client is closed."""
-    was_closed = False
-    """Whether it was lost because the client was closed."""
+    loss: Loss | None = None
+    """Why the lease was lost, once `is_lost` is set."""
+    setbacks = NO_SETBACKS
+    """What has gone wrong since the last renewal."""
+    asked = ""
+    """The endpoint that was sent a renewal which has not succeeded yet, if a link was open then."""
+    is_logged_as_failing = False
+    """Whether the log has said that its renewals are failing, and not yet that they have recovered."""
+    why_not_renewed = "auto_renew is off"
+    """Why `renews` is False."""
     _was_rejected = False  # A renewal was rejected while `is_replacing` was set.
     _renewed_token = 0  # The last renewal was for this token.
 
@@ -70,9 +84,12 @@ class Lease:
         self._ending: deque[tuple[float, CleanupCalls]] = deque()  # each with the time when it is due
         self._progress_within = progress_within
         self._progressed = sent
+        self.renewed_at = sent  # when the last successful renewal was sent, or else when the lease was granted
+        self._attended_at = sent  # when its timer last ran, or a renewal ended or became possible again
         self._notified_state = State.CONNECTED
         self._listeners: dict[int, Listener] = {}
         self._hold_checks: dict[int, Callable[[], None]] = {}
+        self._names: dict[int, Callable[[], str]] = {}
         self._listener_ids = count()
 
     @property
@@ -98,13 +115,42 @@ class Lease:
             return State.LOST
         return State.SUSPENDED if self.renews and time >= self.deadline - self._third else State.CONNECTED
 
-    def neglected_for(self, time: float) -> float:
-        """Returns how late this lease's timer is if it has expired because no timer ran, or else 0.
+    def describe(self) -> str:
+        """Names the lock, or the session and its locks, for the log."""
+        names = [repr(get_names()) for get_names in islice(self._names.values(), NAMES_MAX)]
+        if not self.session_id:
+            return " ".join(["the lock", *names])
+        more = f" and {len(self._names) - NAMES_MAX} more" if len(self._names) > NAMES_MAX else ""
+        return f"session {self.session_id}" + (f" (which holds {', '.join(names)}{more})" if names else "")
 
-        In a process that runs, a lease that cannot be renewed is reported as SUSPENDED well before its deadline.
+    def explain(self, time: float) -> Loss:
+        """Returns why the lease was lost, or else why it is running out. Any thread may call this.
+
+        After a pause, the holder may ask before the timers have run.
         """
-        was_surprised = time >= self.deadline and self._notified_state is State.CONNECTED
-        return time - self.due() if was_surprised and self.renews and not self.is_inherited else 0.0
+        if self.loss is not None:
+            return self.loss
+        if not self.renews:
+            return Loss(f"Its TTL of {self.ttl:g} s ran out, and it was not renewed because {self.why_not_renewed}.")
+        setbacks = replace(self.setbacks, pause=self._longest_pause(time))
+        if self.is_stalled:
+            setbacks = replace(setbacks, without_progress=time - self._progressed)
+        return setbacks.as_loss(
+            ttl=self.ttl,
+            unrenewed=time - self.renewed_at,
+            progress_within=self._progress_within,
+            unanswered="" if setbacks.pause else self.asked,  # After a pause, the response may be waiting to be read.
+        )
+
+    def attend(self, time: float) -> None:
+        """Records that the client is dealing with the lease, and whether that is much too late."""
+        if (pause := self._longest_pause(time)) > self.setbacks.pause:
+            self.setbacks = replace(self.setbacks, pause=pause)
+        self._attended_at = time
+
+    def _longest_pause(self, time: float) -> float:
+        late = time - max(self.due(), self._attended_at, self.renewed_at)
+        return max(self.setbacks.pause, late if late >= PAUSE_SHARE * self.ttl else 0.0)
 
     def is_expiring(self, time: float) -> bool:
         """Returns whether less than a third of the TTL is left, which is too little to hand to a caller."""
@@ -151,11 +197,17 @@ class Lease:
     def extend(self, answer: RenewAnswer) -> None:
         """Moves the deadline forward. Unlike `renewed()`, this also revives a lease that no caller has seen yet."""
         self.used_replaced_token = False
+        self.setbacks = NO_SETBACKS
+        self.asked = ""
+        self.renewed_at = max(self.renewed_at, answer.sent)
         self.deadline = max(self.deadline, answer.deadline)
         self.next_renewal = max(self.next_renewal, answer.sent + self._third)
 
     def progress(self, time: float) -> None:
         """Records that the holder's work is progressing, so that renewals continue."""
+        if self.is_stalled:
+            self.attend(time)
+            self.setbacks = replace(self.setbacks, without_progress=time - self._progressed)
         self._progressed = time
         self.is_stalled = False
 
@@ -168,9 +220,10 @@ class Lease:
     def postpone(self, time: float) -> None:
         self.next_renewal = time + self.ttl / RETRIES_PER_TTL
 
-    def lose(self) -> None:
+    def lose(self, loss: Loss) -> None:
         """Marks the lease as lost, and notifies the listeners the first time."""
         if not self.is_lost:
+            self.loss = loss
             self.is_lost = True
             self._notify(State.LOST)
 
@@ -181,20 +234,25 @@ class Lease:
             self._notified_state = state
             self._notify(state)
 
-    def listen(self, listener: Listener, check_hold: Callable[[], None] | None = None) -> Callable[[], None]:
+    def listen(
+        self, listener: Listener, check_hold: Callable[[], None] | None = None, names: Callable[[], str] | None = None
+    ) -> Callable[[], None]:
         """Registers a listener for state changes, and returns a function that removes it.
 
-        `check_hold` is called when one of a session's holds has been taken away. Both are called with the engine
-        locked, so they must not block.
+        `check_hold` is called when one of a session's holds has been taken away, and `names` when the log needs the
+        names of the listener's locks. All are called with the engine locked, so they must not block.
         """
         key = next(self._listener_ids)
         self._listeners[key] = listener
         if check_hold is not None:
             self._hold_checks[key] = check_hold
+        if names is not None:
+            self._names[key] = names
 
         def remove() -> None:
             self._listeners.pop(key, None)
             self._hold_checks.pop(key, None)
+            self._names.pop(key, None)
 
         return remove
 
@@ -208,8 +266,10 @@ class Lease:
 
         A finalizer calls this, so it must be safe in any thread and at any moment.
         """
-        if self.renews and what:
-            self.unreferenced += (what,)
+        if self.renews:
+            self.why_not_renewed = "its object was garbage-collected"
+            if what:
+                self.unreferenced += (what,)
         self.renews = False
         self.outlasts_client = False
 

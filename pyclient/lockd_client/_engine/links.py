@@ -14,6 +14,7 @@ client tries another node, but sets the link aside instead of closing it. A late
 lease, and the link carries calls again unless another one has opened meanwhile.
 """
 
+import logging
 import math
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
@@ -161,6 +162,7 @@ class Links:
             or time < self._refresh_at
         ):
             return
+        self._debug(f"replacing the connection to {link.endpoint}, because the credentials have changed")
         self.standby = self._open(link.endpoint, time)
 
     def ping_for_waiters(self, link: Link, time: float) -> None:
@@ -210,6 +212,7 @@ class Links:
         link.probes.clear()
         if link.state is LinkState.OPENING:
             link.state = LinkState.OPEN
+            self._debug(f"connected to {link.endpoint}{_describe_node(status)}")
             if link is self.standby:
                 self._move(link)
         if status is None:
@@ -224,7 +227,7 @@ class Links:
             link.is_under_review = False
             self.picker.sort(self.placement.rank)
             if address := self.placement.better_member(status):
-                self._switch(link, address, time)
+                self._switch(link, address, "idle clients spread over the nodes", time)
         return link.leaderless < LEADERLESS_MAX or self.picker.is_only(link.endpoint)
 
     def settle(self, link: Link) -> None:
@@ -241,7 +244,7 @@ class Links:
         if leader_address not in (link.endpoint, link.leader_address) and (is_slow or self.placement.is_busy(time)):
             link.leader_address = ""
             self.placement.follows_leader()
-            self._switch(link, leader_address, time)
+            self._switch(link, leader_address, "the latter is the leader", time)
 
     def review(self, link: Link, time: float) -> None:
         """Asks for the members now and then, so that an idle client can move to one. Call this periodically.
@@ -257,15 +260,17 @@ class Links:
         others = [endpoint for endpoint in self.picker.endpoints if endpoint != link.endpoint]
         if len(self.picker.endpoints) == 1:  # It is usually a load balancer, and the only way to the other nodes.
             return False
-        self._switch(link, others[int(self.picker.rng() * len(others)) % len(others)], time)
+        other = others[int(self.picker.rng() * len(others)) % len(others)]
+        self._switch(link, other, "the former has lost the leader, or its disk hangs", time)
         return True
 
-    def _switch(self, link: Link, address: str, time: float) -> None:
+    def _switch(self, link: Link, address: str, why: str, time: float) -> None:
         """Opens a link that will take over from the current one, unless another switch is under way."""
         if link is not self.current or link.state is not LinkState.OPEN or self.standby is not None:
             return
         endpoint = self.picker.switch_to(address, time)
         if endpoint is not None and endpoint != link.endpoint and self.credentials.may_send_to(endpoint):
+            self._debug(f"moving from {link.endpoint} to {endpoint}, because {why}")
             self.standby = self._open(endpoint, time)
 
     def silence_due(self) -> float:
@@ -303,6 +308,8 @@ class Links:
         Depending on the failure, the next link goes to another node, to the same node without a stream, or to the same
         node over a new connection.
         """
+        what = "could not connect to" if link.state is LinkState.OPENING else "lost the connection to"
+        self._debug(f"{what} {failure}")
         if failure.is_unresponsive:
             self.actions.append(Replace(link.endpoint))
         if failure.reason == RECONNECT:
@@ -343,6 +350,7 @@ class Links:
             return
         if self.current is not None:
             self.drop(self.current)  # It is still opening, so it has no calls.
+        self._debug(f"returning to {link.endpoint}, which has responded after all")
         self.current = self.aside.pop(link.endpoint)
         self._reconnect_to = ""
         link.closes_at, link.ping_sent = 0.0, time
@@ -388,6 +396,7 @@ class Links:
 
     def fail_over(self, link: Link, failure: Failure, time: float) -> list[Operation]:
         """Leaves a node that failed a call, and returns the calls to resend. With only one endpoint, the link stays."""
+        self._debug(f"a call failed at {failure}")
         self.picker.failed(link.endpoint, time)
         if self.picker.is_only(link.endpoint):
             return []
@@ -445,6 +454,7 @@ class Links:
             endpoint, is_stream=endpoint not in self._no_stream, time=time, credentials_version=credentials_version
         )
         self.all[link] = None
+        self._debug(f"connecting to {endpoint}")
         if link.is_stream:
             self.actions.append(Open(link))
         self.ask_status(link, time)
@@ -455,6 +465,18 @@ class Links:
         if previous is not None:
             previous.state = LinkState.DRAINING
             self.close_if_idle(previous)
+
+    def _debug(self, message: str) -> None:
+        self.actions.append(Log(logging.DEBUG, message))
+
+
+def _describe_node(status: lockd_pb2.StatusResponse | None) -> str:
+    if status is None:
+        return ""
+    if status.leader_id == status.node_id:
+        return f" (node {status.node_id}, the leader)"
+    role = f"a follower of node {status.leader_id}" if status.leader_id else "without a leader"
+    return f" (node {status.node_id}, {role})"
 
 
 def _can_move_waits(link: Link, time: float) -> bool:

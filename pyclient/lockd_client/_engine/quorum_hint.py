@@ -1,6 +1,8 @@
 """Explains failed calls when the cluster has no leader, using the last Status response."""
 
-from lockd_client._rpc.retry import NO_LEADER
+from dataclasses import replace
+
+from lockd_client._rpc.retry import NO_LEADER, Failure
 from lockd_client.errors import LockdError, OutcomeUnknown, Unavailable
 from lockd_client.proto import lockd_pb2
 
@@ -26,6 +28,17 @@ class QuorumHint:
         self._grace = grace_message(status)
         self._members = 1 + len(status.peers)
         self._reachable = 1 + sum(peer.connected for peer in status.peers)
+
+    def annotate(self, failure: Failure, since: float) -> Failure:
+        """Adds to a failure that its node has reported no leader since the time `since`, if it has.
+
+        Such a node keeps a renewal until it finds a leader, so the attempt looks as if the node were silent.
+        """
+        is_relevant = failure.endpoint == self._endpoint and (failure.is_timeout or failure.reason == NO_LEADER)
+        if self._has_leader or self._time < since or not is_relevant:
+            return failure
+        state = self._grace or f"it last reported no leader, and reached {self._reachable} of {self._members} nodes"
+        return replace(failure, details=f"{failure.details} ({state})")
 
     def explain(self, error: LockdError, since: float) -> None:
         """Adds the grace period or the number of reachable nodes to a call's error, if a node has reported no leader

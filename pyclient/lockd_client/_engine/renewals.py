@@ -1,17 +1,22 @@
 """Renews a client's leases on schedule, and reports those that are lost."""
 
+import logging
 import math
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import Any
 
+from lockd_client._engine import losses
 from lockd_client._engine.leases import Lease
+from lockd_client._engine.losses import Loss
 from lockd_client._engine.operation import Answer, Operation, ignore_result
 from lockd_client._engine.shortest_ttl import ShortestTtl
 from lockd_client._rpc.calls import Call
+from lockd_client._rpc.retry import Failure
 from lockd_client.clock import deadline_of
 from lockd_client.errors import SessionLost
 from lockd_client.proto import lockd_pb2
@@ -101,11 +106,15 @@ class LeaseSchedule:
 
 
 class LeaseRenewer(LeaseSchedule):
-    """Renews the scheduled leases. `submit` starts a call, and takes a callback for its end."""
+    """Renews the scheduled leases. `submit` starts a call, and takes a callback for its end.
 
-    def __init__(self, submit: Submit, warn: Callable[[str], None]) -> None:
+    `log` takes a level and a message.
+    """
+
+    def __init__(self, submit: Submit, log: Callable[[int, str], None]) -> None:
         super().__init__()
-        self._submit, self._warn = submit, warn
+        self._submit = submit
+        self._log = log
         self._warned: deque[str] = deque(maxlen=WARNED_MAX)
         self._closes_silently = False
         self.taken: dict[int, TakenHold] = {}
@@ -128,7 +137,7 @@ class LeaseRenewer(LeaseSchedule):
                 hold.notice = notice
         for lease in list(self._leases) if sessions else ():
             if lease.token in self.taken:
-                self.lose(lease)
+                self.lose(lease, losses.taken_away(self.taken[lease.token].notice))
             elif lease.session_id and lease.session_id in sessions:
                 for hold in sessions[lease.session_id]:
                     hold.session_deadline = lease.deadline
@@ -136,19 +145,30 @@ class LeaseRenewer(LeaseSchedule):
         while len(self.taken) > TAKEN_MAX:
             del self.taken[next(iter(self.taken))]
 
-    def lose(self, lease: Lease) -> None:
+    def lose(self, lease: Lease, loss: Loss = losses.SIMULATED) -> None:
         """Marks a lease as lost, and leaves it to expire.
 
         Closing a lost session would release its holds without their lock delays, while their work may still go on.
         """
         self.shortest_ttl.note_loss(lease)
+        is_intended = not lease.renews or loss in (losses.CLIENT_CLOSED, losses.SESSION_CLOSED)
+        if not (lease.is_lost or is_intended):
+            self.log_loss(lease.describe(), loss)
         self.forget(lease)
-        lease.lose()
+        lease.lose(loss)
+
+    def expire(self, lease: Lease, time: float) -> None:
+        """Marks a lease as lost because its deadline has passed."""
+        self.lose(lease, lease.explain(time))
+
+    def log_loss(self, what: str, loss: Loss) -> None:
+        """Logs a loss, of which a program that only watches `lost` or `on_lost()` gets no error."""
+        self._log(logging.INFO, f"{what} was lost. {loss}")
 
     def lose_all(self) -> None:
         """Reports every lease that can expire as lost, because its timers have failed."""
         for lease in [lease for lease in self if lease.deadline < math.inf]:
-            self.lose(lease)
+            self.lose(lease, losses.TIMERS_FAILED)
 
     def close(self) -> None:
         """Reports the leases that relied on renewals as lost. The others still need `process_due()` to expire."""
@@ -156,8 +176,7 @@ class LeaseRenewer(LeaseSchedule):
         if self._closes_silently:
             self.take_all()
         for lease in [lease for lease in self if lease.deadline < math.inf and not lease.outlasts_client]:
-            lease.was_closed = True
-            self.lose(lease)
+            self.lose(lease, losses.CLIENT_CLOSED)
 
     def silence_close(self) -> None:
         """Forgets all leases without telling their holders, and makes `close()` do the same with any later ones."""
@@ -167,6 +186,8 @@ class LeaseRenewer(LeaseSchedule):
     def leave_to_expire(self) -> None:
         """Stops all renewals, but lets each lease count until its deadline, even after `close()`."""
         for lease in self:
+            if lease.renews:
+                lease.why_not_renewed = "the process was exiting"
             lease.renews = False
             lease.outlasts_client = True
 
@@ -176,8 +197,9 @@ class LeaseRenewer(LeaseSchedule):
             if lease.unreferenced:
                 self._warn_of_unreferenced(lease)
             if lease.has_expired(time):
-                self.lose(lease)
+                self.expire(lease, time)
                 continue
+            lease.attend(time)
             lease.notify(time)
             for call in lease.release_abandoned(time):
                 self._in_background(call.issued_at(lease.opened), time)
@@ -192,9 +214,10 @@ class LeaseRenewer(LeaseSchedule):
         for what in unreferenced:
             if what not in self._warned:
                 self._warned.append(what)
-                self._warn(
+                self._log(
+                    logging.WARNING,
                     f"{what} will expire within {lease.ttl:g} s, because its object was garbage-collected while it was "
-                    "in use: keep a reference to the object, or use it in a with block"
+                    "in use: keep a reference to the object, or use it in a with block",
                 )
 
     def _in_background(self, call: Call[Any], time: float) -> None:
@@ -203,13 +226,29 @@ class LeaseRenewer(LeaseSchedule):
 
     def _renew(self, lease: Lease, time: float) -> None:
         def done(operation: Operation) -> None:
+            lease.attend(operation.ended)  # Once it is not being renewed, the lease counts as due since the call began.
             lease.is_renewing = False
             if lease in self:
                 self._ended(lease, operation)
 
         lease.is_renewing = True
         self.keep(lease)
-        self._submit(lease.renewal(time), done, time)
+        operation = self._submit(lease.renewal(time), done, time)
+        operation.on_failure = partial(self._attempt_failed, lease)
+        lease.asked = operation.link.endpoint if operation.link else ""
+
+    def _attempt_failed(self, lease: Lease, failure: Failure, time: float) -> None:
+        """Records why an attempt at a renewal has failed, unless it was too late to matter."""
+        if lease not in self or lease.has_expired(time):
+            return
+        lease.setbacks = lease.setbacks.with_failure(failure, time)
+        if lease.setbacks.failures >= losses.FAILURES_BEFORE_LOGGING and not lease.is_logged_as_failing:
+            lease.is_logged_as_failing = True
+            self._log(
+                logging.INFO,
+                f"renewals of {lease.describe()} are failing, and it expires in {lease.remaining(time):.1f} s: "
+                f"{lease.setbacks.last_error}",
+            )
 
     def _ended(self, lease: Lease, operation: Operation) -> None:
         """Handles the end of a renewal call.
@@ -217,14 +256,21 @@ class LeaseRenewer(LeaseSchedule):
         The deadline is checked first, so a late response cannot revive a lease.
         """
         time, result = operation.ended, operation.result
-        if lease.has_expired(time) or isinstance(result, SessionLost):
-            self.lose(lease)
+        if lease.has_expired(time):
+            self.expire(lease, time)
+            return
+        if isinstance(result, SessionLost):
+            self.lose(lease, losses.rejected_by(lease.setbacks.last_endpoint, is_session=True))
             return
         if isinstance(result, Answer):
             answer = operation.call.decode(result.message, result.sent)
             if not (lease.renewed(answer, time) or lease.note_rejection_if_token_changed(time)):
-                self.lose(lease)
+                endpoint = operation.link.endpoint if operation.link else ""
+                self.lose(lease, losses.rejected_by(endpoint, is_session=False))
                 return
+            if answer.renewed and lease.is_logged_as_failing:
+                lease.is_logged_as_failing = False
+                self._log(logging.INFO, f"renewals of {lease.describe()} have recovered")
             if lease.session_id and (missed := [token for token in result.message.taken if token not in self.taken]):
                 self.handle_notices(
                     [lockd_pb2.Notice(token=token, session_id=lease.session_id) for token in missed], time

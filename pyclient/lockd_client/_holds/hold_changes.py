@@ -121,8 +121,8 @@ class ChangeableLockState(RecordingLockState):
         return response, replacement
 
     def _on_settled(self, engine: Engine, lease: Lease, target: Items | None, outcome: Settlement) -> None:
-        if outcome.is_lost:
-            self._lose(engine, lease)
+        if outcome.loss is not None:
+            self._lose(engine, lease, outcome.loss)
         elif outcome.token and target is None:
             self._detach(engine)
         elif outcome.token and target is not None:

@@ -317,7 +317,7 @@ class _Lock(_WithCallbacks):
             return
         if agent == holder and (wait or holding.spec.reentrant):
             advice = "leave its block" if self._is_block else _RELEASE_FIRST
-            raise holding.lost_error(token, f"Before you acquire {self._first_name()!r} again, {advice}.")
+            raise holding.lost_error(token, advice=f"Before you acquire {self._first_name()!r} again, {advice}.")
         if not self._is_block and self._warned_token != token:
             self._warned_token = token
             logging.getLogger("lockd_client").warning(

@@ -6,6 +6,7 @@ them in its own way.
 
 import math
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from datetime import timedelta
 from enum import Enum, auto
 from functools import partial
@@ -13,8 +14,10 @@ from itertools import count
 from typing import Any
 
 from lockd_client._arguments import rename, seconds
+from lockd_client._engine import losses
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.leases import Lease
+from lockd_client._engine.losses import Loss
 from lockd_client._engine.renewals import TakenHold
 from lockd_client._holds.lock_calls import TRIES_MAX, Grant, acquire_call, should_retry
 from lockd_client._holds.lock_items import (
@@ -117,7 +120,7 @@ class LockState(LeaseOwner, TruthTestCheck):
     _items: Items | None = None  # What is held, if that is not what `spec` asked for.
     _scheduled: ScheduledRun | None = None  # The run that a scheduled job is asking for.
     _slots: HeldSlots = NO_SLOTS
-    _is_lost_by_close = False
+    _loss: Loss | None = None  # Why the latest hold was lost. It outlasts the hold, whose release raises the error.
     _taken: Mapping[int, TakenHold] = {}  # This is the engine's record, once a hold has been granted.
 
     def __init__(
@@ -176,10 +179,40 @@ class LockState(LeaseOwner, TruthTestCheck):
     def remaining(self) -> float:
         return 0.0 if self.lease is None or self._has_ended else self.lease.remaining(now())
 
-    def lost_error(self, token: int, details: str) -> LockLost:
-        """Returns the error for the lost hold with this token, which says who broke it if a node has told that."""
-        error = _LostByClose(details) if self._is_lost_by_close else LockLost(details)
-        error._pause = self.describe_pause()
+    def explain_loss(self, token: int) -> Loss:
+        """Returns what the client knows about the hold with this token, which is lost.
+
+        If the client knows nothing against the hold, the caller must have had the news from a node.
+        """
+        lease = self.lease
+        if taken := self._taken.get(token):
+            return losses.taken_away(taken.notice)
+        if self._loss is not None:
+            return self._loss
+        if lease is not None and lease.has_expired(now()):
+            return self._explain_lease(lease)
+        return losses.NOT_HELD
+
+    def explain_trouble(self, token: int) -> Loss:
+        """Works like `explain_loss()`, but also for a hold whose renewal is overdue. It is empty for a healthy one."""
+        lease = self.lease
+        if lease is None or self.state() is State.LOST:
+            return self.explain_loss(token)
+        return lease.explain(now()) if now() >= lease.next_renewal or lease.setbacks.failures else Loss("")
+
+    def _explain_lease(self, lease: Lease) -> Loss:
+        loss = lease.explain(now())
+        if lease.session_id and not self._in_managed_session and loss is not losses.CLIENT_CLOSED:
+            return replace(loss, facts=f"Its session has ended. {loss.facts}")
+        return loss
+
+    def lost_error(self, token: int, names: str = "", *, advice: str = "") -> LockLost:
+        """Returns the error for the lost hold with this token. Pass its `names` if it has been forgotten."""
+        kind = _LostByClose if self._loss is losses.CLIENT_CLOSED else LockLost
+        error = self.explain_loss(token).as_error(kind)
+        error._names = names or self._names()
+        error._advice = advice
+        error.args = (f"{error._names}: {error._explanation}",)  # Celery and asyncio log only an error's repr().
         if (taken := self._taken.get(token)) and (notice := taken.notice):
             error.broken_by = notice.by
             error.broken_by_identity = notice.by_identity
@@ -330,7 +363,8 @@ class LockState(LeaseOwner, TruthTestCheck):
         )
         if not lease.renews:
             lease.outlasts_client = True
-        if not lease.is_expiring(now()):
+        time = lease.renewed_at = now()  # The request may have been sent long before it was granted.
+        if not lease.is_expiring(time):
             return lease
         renewal = renew_if_short(lease)
         if retry_window is not None:
@@ -343,14 +377,14 @@ class LockState(LeaseOwner, TruthTestCheck):
         if engine.is_closed and not lease.outlasts_client:
             raise ClientClosed
         if lease.is_lost:
-            raise SessionLost
+            raise lease.explain(now()).as_error(SessionLost)
         if grant.token in engine.leases.taken:
             if self.spec.reentrant:
-                raise self.lost_error(grant.token, self._names())
+                raise self.lost_error(grant.token)
             return False
         if self.count and self.token != grant.token:  # The earlier hold has ended unnoticed.
             self._mark_ended(lease)
-            raise self.lost_error(self.token, self._names())
+            raise self.lost_error(self.token)
         return True
 
     def _start_holding(self, engine: Engine, grant: Grant, lease: Lease, session: SessionState | None) -> None:
@@ -372,9 +406,10 @@ class LockState(LeaseOwner, TruthTestCheck):
         if self.lease is not lease:
             self.lease = lease
             self._was_lost = False
+            self._loss = None
             self._first_token = grant.token
             check = None if session is None else partial(self._check_not_taken, engine)
-            self._unwatch = lease.listen(partial(self.on_lease_state, lease), check)
+            self._unwatch = lease.listen(partial(self.on_lease_state, lease), check, self._names)
         if self.monitor is not None and self.count == 1:
             self._follow()
 
@@ -449,7 +484,7 @@ class LockState(LeaseOwner, TruthTestCheck):
     def _give_up_in_background(self, engine: Engine, lease: Lease) -> None:
         """Reports an expired lease as lost, and releases one acquisition. The engine must be locked."""
         if lease.has_expired(now()):  # If only the hold has ended, its session lives on.
-            engine.leases.lose(lease)
+            engine.leases.expire(lease, now())
         self._unlock_in_background(engine, lease, was_used=True)
 
     def _unlock_in_background(self, engine: Engine, lease: Lease, *, was_used: bool) -> None:
@@ -497,7 +532,7 @@ class LockState(LeaseOwner, TruthTestCheck):
             if lease is None or self.token != token:
                 return 0
             if lease.has_expired(now()):
-                engine.leases.lose(lease)
+                engine.leases.expire(lease, now())
             for _ in range(acquisitions):
                 self._unlock_in_background(engine, lease, was_used=True)
             self._forget(engine)
@@ -570,8 +605,8 @@ class LockState(LeaseOwner, TruthTestCheck):
             return self.monitor
 
     def on_lease_state(self, lease: Lease, state: State) -> None:
-        if lease.was_closed and not self._was_lost:
-            self._is_lost_by_close = True
+        if lease.is_lost and not self._was_lost:
+            self._loss = self._explain_lease(lease)
         if state is State.LOST and self.monitor is not None:
             self.monitor.stop()
         super().on_lease_state(lease, state)
@@ -584,12 +619,12 @@ class LockState(LeaseOwner, TruthTestCheck):
     def _on_token_ended(self, engine: Engine, token: int) -> None:
         """Reports the hold as lost if the cluster no longer knows its token. The engine must be locked."""
         if self.lease is not None and token == self.token and self.replacement is None:
-            self._lose(engine, self.lease)
+            self._lose(engine, self.lease, self.explain_loss(token))
 
     def _check_not_taken(self, engine: Engine) -> None:
         """Reports the hold as lost if a notice has named its token. The engine must be locked."""
         if self.lease is not None and self.token in engine.leases.taken:
-            self._lose(engine, self.lease)
+            self._lose(engine, self.lease, self.explain_loss(self.token))
 
     def _await_replacement(self) -> Flow[None]:
         """Finds out which token counts after an interrupted conversion, unless the lock is lost anyway."""
@@ -607,21 +642,24 @@ class LockState(LeaseOwner, TruthTestCheck):
         if lease is None:
             raise NotOwned("It was detached.") if self.is_detached else NotOwned
         if self._has_ended or lease.has_expired(now()):
-            raise self.lost_error(self.token, self._names())
+            raise self.lost_error(self.token)
         return lease
 
-    def _mark_ended(self, lease: Lease) -> None:
+    def _mark_ended(self, lease: Lease, loss: Loss = losses.NOT_HELD) -> None:
         """Reports the hold as lost, without ending its session. The engine must be locked."""
         if not self._has_ended:
+            self._loss = self._loss or loss
             self._has_ended = True
             self.on_lease_state(lease, State.LOST)
 
-    def _lose(self, engine: Engine, lease: Lease) -> None:
+    def _lose(self, engine: Engine, lease: Lease, loss: Loss) -> None:
         """Reports the hold as lost, and stops renewing it if it has its own lease. The engine must be locked."""
-        if lease.session_id:
-            self._mark_ended(lease)
-        else:
-            engine.leases.lose(lease)
+        if not lease.session_id:
+            engine.leases.lose(lease, loss)
+            return
+        if not self._was_lost:
+            engine.leases.log_loss(f"the lock {self._names()!r}", loss)
+        self._mark_ended(lease, loss)
 
     def _release_calls(self) -> list[Call[Any]]:
         """Reports an abandoned hold as lost, and returns the calls that release it. The engine must be locked."""

@@ -44,7 +44,7 @@ class MinimumHoldState(ChangeableLockState):
                 if is_held:
                     engine.leases.keep(lease)
             if not is_held:
-                raise self.lost_error(token, self._names())
+                raise self.lost_error(token)
         except BaseException as error:
             self.roll_back(0, token)
             if isinstance(error, LockdError):

@@ -16,8 +16,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
+from lockd_client._engine import losses
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.leases import Lease
+from lockd_client._engine.losses import Loss
 from lockd_client._engine.operation import Answer, Operation
 from lockd_client._engine.request_ids import cancel
 from lockd_client._holds.lock_items import HeldSlots, Items, slots_in
@@ -38,16 +40,17 @@ class Settlement:
     Attributes:
         token: The new fencing token, or 0 if the request was not granted.
         slots: The slots of the new hold, or None if the response does not list them.
-        is_lost: Whether the hold has ended, or its token can no longer be found out.
+        loss: Set if the hold has ended, or its token can no longer be found out.
     """
 
     token: int = 0
     slots: HeldSlots | None = None
-    is_lost: bool = False
+    loss: Loss | None = None
 
 
 UNCHANGED = Settlement()
-LOST = Settlement(is_lost=True)
+LOST = Settlement(loss=losses.NOT_HELD)
+UNKNOWN = Settlement(loss=losses.TOKEN_UNKNOWN)
 
 
 def settlement_of(response: lockd_pb2.LockResponse) -> Settlement:
@@ -126,7 +129,7 @@ class Replacement:
             self._mark_abandoned()
             self.settle(settlement_of(self._response))
         else:  # The engine would have abandoned a request that may have taken effect, unless it was closed.
-            self.settle(LOST if isinstance(error, ClientClosed) else UNCHANGED)
+            self.settle(UNKNOWN if isinstance(error, ClientClosed) else UNCHANGED)
 
     def find_outcome(self, driver: Driver) -> Flow[None]:
         """Settles an abandoned request now. This does nothing if its caller is still waiting for the response."""
@@ -164,7 +167,7 @@ class Replacement:
         if isinstance(result, Answer):
             outcome = _after_cancel(result.message)
         else:  # The cluster remembers a granted request while its hold lasts, so TOO_OLD means that there is none.
-            outcome = UNCHANGED if isinstance(result, RequestTooOld) else LOST
+            outcome = UNCHANGED if isinstance(result, RequestTooOld) else UNKNOWN
         self.settle(outcome)
         if outcome.token and not self.is_released and any(isinstance(item, Slots) for item in self.target or ()):
             # Only the response to the request itself lists the slot numbers.

@@ -1,4 +1,4 @@
-"""Logs the client's warnings from a separate thread, so that a blocked logging handler delays no renewal."""
+"""Logs the client's messages from a separate thread, so that a blocked logging handler delays no renewal."""
 
 import atexit
 import logging
@@ -16,7 +16,7 @@ _logger = logging.getLogger("lockd_client")
 
 
 class BackgroundLog:
-    """Passes one client's warnings to the logger in order. While a handler is stuck, only the newest ones are kept.
+    """Passes one client's messages to the logger in order. While a handler is stuck, only the newest ones are kept.
 
     Create it in a thread of the application, and again after a fork.
     """
@@ -28,9 +28,14 @@ class BackgroundLog:
         _ALL.add(self)
 
     def log(self, level: int, message: str) -> None:
-        """Logs a message without waiting for any handler."""
-        with self._changed:
-            self._pool.submit(partial(_log, level, message), self)
+        """Logs a message without waiting for any handler. No thread is started for a detail that is not wanted.
+
+        The poller calls this, so it avoids `isEnabledFor()`, which takes a lock, and any method of a subclass.
+        """
+        write = _warn if level >= logging.WARNING else _log
+        if level >= min(logging.WARNING, logging.Logger.getEffectiveLevel(_logger)):
+            with self._changed:
+                self._pool.submit(partial(write, level, message), self)
 
     def handle(self, record: logging.LogRecord) -> None:
         """Passes a record to the logger that it names, without waiting for any handler."""
@@ -38,11 +43,16 @@ class BackgroundLog:
             self._pool.submit(partial(_handle, record), self)
 
     def flush(self) -> None:
-        """Waits up to FLUSH_S for the handlers to receive all warnings."""
+        """Waits up to FLUSH_S for the handlers to receive all messages."""
         if self._process == os.getpid():
             with self._changed:
                 self._pool.start_thread()
                 self._changed.wait_for(lambda: self._pool.is_idle, FLUSH_S)
+
+
+def _warn(level: int, message: str) -> None:
+    """Logs a warning. This is a function of its own, because a full queue drops older calls of the same function."""
+    _log(level, message)
 
 
 def _log(level: int, message: str) -> None:

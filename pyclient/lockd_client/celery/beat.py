@@ -118,8 +118,8 @@ class SingleScheduler(PersistentScheduler):  # type: ignore[misc]  # Celery has 
             try:
                 self._lock.progress()
                 return
-            except LockLost:
-                _log.warning("beat: The lock was lost, so this beat is now a standby.")
+            except LockLost as error:
+                _log.warning("beat: The lock was lost, so this beat is now a standby. %s", error._explanation)
                 self._resign()
         self._is_active = self._lock.acquire(blocking=False)
         if self._is_active:

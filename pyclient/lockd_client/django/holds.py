@@ -13,7 +13,6 @@ from lockd_client import (
     Lock,
     LockdClient,
     LockdError,
-    LockLost,
     LockTimeout,
     PermissionDenied,
     Tree,
@@ -61,7 +60,7 @@ class Hold:
         name = self.lock.names[0][0]
         if not self.client.check_token(name, self.lock.token):
             self.lock.check()  # A node may have said meanwhile who broke the lock.
-            raise LockLost(name)
+            raise self.lock._holding.lost_error(self.lock.token)
 
 
 def acquire(name: str, ttl: float | timedelta, options: LockOptions, held: Set[Hold]) -> Hold:

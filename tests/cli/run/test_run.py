@@ -201,7 +201,8 @@ def test_command_gets_sigterm_then_sigkill_if_renewal_fails(node: FakeNode, tmp_
         assert process.popen.wait(TIMEOUT_S) == 75
         said = process.popen.communicate()[1]
         assert re.search(rf"lockd: {STAMP}: a could not be renewed and expires in [\d.]+s: sending SIGTERM to sh", said)
-        assert re.search(rf"lockd: {STAMP}: a was lost because it could not be renewed; sh was killed\n$", said)
+        assert re.search(rf"lockd: {STAMP}: a was lost because it could not be renewed; sh was killed\. ", said)
+        assert re.search(rf"No renewal succeeded for [\d.]+ s, and the TTL is 2 s\. Tried \S+:{node.port}\. ", said)
         assert told.read_text() == "told\n"
         eventually(lambda: not is_alive(below))
 
@@ -265,7 +266,7 @@ def test_run_exits_75_if_lock_loss_is_detected_after_the_command_ends(node: Fake
         node.lose(node.holds["a"].token)
         _, stderr = process.popen.communicate("\n", timeout=TIMEOUT_S)
         assert process.popen.returncode == 75
-        assert re.fullmatch(rf"lockd: {STAMP}: the lock a was lost, before sh exited\n", stderr)
+        assert re.fullmatch(rf"lockd: {STAMP}: the lock a was lost, before sh exited\. A node said .*\n", stderr)
 
 
 # ---- the terminal

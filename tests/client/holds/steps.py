@@ -70,8 +70,8 @@ def play(flow: Flow[Any], *responses: object) -> Any:
 class Driver:
     """A transport whose engine is not connected, so that its background calls stay unanswered."""
 
-    def __init__(self, clock: ClientClock) -> None:
-        settings = Settings(endpoints=("a:1",))
+    def __init__(self, clock: ClientClock, endpoints: tuple[str, ...] = ("a:1",)) -> None:
+        settings = Settings(endpoints=endpoints)
         self.engine = Engine(settings.endpoints, Credentials(settings), timeout=10, rng=lambda: 1.0)
         self.clock = clock
         self.before: list[Callable[[], object]] = []

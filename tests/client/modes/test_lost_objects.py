@@ -196,7 +196,7 @@ def test_lock_lost_names_nobody_after_an_expiry(client, lockd_server):
     lock.acquire()
     lockd_server.lose(lock)
     assert lock.time_to_stop() is None
-    with pytest.raises(LockLost, match="its lease ended") as lost:
+    with pytest.raises(LockLost, match="simulated this") as lost:
         lock.check()
     assert not lost.value.broken_by
 

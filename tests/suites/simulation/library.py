@@ -6,6 +6,7 @@ randomness, its gRPC channels, and what needs a thread or a real event loop are 
 
 import contextlib
 import itertools
+import logging
 from collections.abc import AsyncGenerator, Iterator
 from functools import partial
 from typing import Any
@@ -56,7 +57,7 @@ def simulated_library(world: World, network: Network) -> Iterator[None]:
         patch.object(transport.AioTransport, "_shutdown_hook", _no_shutdown_hook),  # A simulated loop never ends.
         patch.object(transport.AioTransport, "expect_releases", _do_nothing),
         patch.object(transport.AioTransport, "disconnect_when_idle", _do_nothing),  # Collection ignores the seed.
-        patch.object(BackgroundLog, "log", lambda _log, _level, message: world.current.warnings.append(message)),
+        patch.object(BackgroundLog, "log", staticmethod(partial(_keep_warning, world))),
         patch("gc.collect", _do_nothing),  # The client calls it after a deadlock, and it would scan all the nodes.
     ):
         try:
@@ -68,6 +69,11 @@ def simulated_library(world: World, network: Network) -> Iterator[None]:
 
 async def _no_shutdown_hook(_transport: object) -> AsyncGenerator[None]:
     yield
+
+
+def _keep_warning(world: World, level: int, message: str) -> None:
+    if level >= logging.WARNING:
+        world.current.warnings.append(message)
 
 
 def _do_nothing(*_args: object) -> None:

@@ -126,7 +126,7 @@ def test_job_retrying_a_failed_lock_request_detects_that_a_lock_it_held_was_forc
         take(job_locks, a=False)
     deaf.is_deaf = False
     client.break_hold(client.holders("b")[0].token, reason="a test")
-    with pytest.raises(LocksLost, match="b may have been lost"):
+    with pytest.raises(LocksLost, match="The lock 'b' was lost"):
         take(job_locks, a=False)
 
 

@@ -7,7 +7,8 @@ import pytest
 from lockd.workflows.jobs import State, Submission, locks, worker
 from lockd.workflows.jobs.claims import Claim, JobRef, last_token
 from lockd.workflows.jobs.slots import Slots
-from lockd.workflows.steps import Step, Workflow
+from lockd.workflows.steps import Step, Stopped, Workflow
+from tests.support.eventually import eventually
 from tests.workflows.jobs.progress import take
 
 pytestmark = pytest.mark.slow
@@ -68,3 +69,19 @@ def test_step_is_not_recorded_after_a_loss_that_the_client_has_not_reported(work
     stored = local_jobs.get(KIND, job.id)
     assert stored.state is State.QUEUED
     assert stored.done == ()
+
+
+def test_interrupted_job_says_which_lock_was_lost_and_why(work, lockd_server):
+    stops = []
+
+    def copy(run):
+        run.lock(exclusive=["db"])
+        admin = lockd_server.client()
+        admin.break_hold(admin.holders("db")[0].token, reason="maintenance", owner="ann")
+        eventually(run.is_halted)
+        with pytest.raises(Stopped) as stopped:
+            run.check()
+        stops.append(str(stopped.value))
+
+    work(copy)
+    assert stops[0].startswith("The lock 'db' was lost. It was broken by ann (maintenance).")
