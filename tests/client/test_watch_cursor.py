@@ -3,7 +3,7 @@
 from lockd_client._engine.endpoint_picker import EndpointPicker
 from lockd_client._engine.watch_cursor import WatchCursor
 from lockd_client._rpc.retry import Failure
-from lockd_client.errors import Unavailable
+from lockd_client.errors import CallFailed, Unavailable
 from lockd_client.proto import lockd_pb2
 
 BROKE = Failure(endpoint="a:1", code="UNAVAILABLE")
@@ -29,6 +29,16 @@ def test_failed_tls_handshakes_end_a_running_watch_only_at_its_timeout() -> None
     assert watch.failed(failed_handshake, 3600) is None
     assert watch.failed(failed_handshake, 3609) is None
     assert isinstance(watch.failed(failed_handshake, 3610), Unavailable)
+
+
+def test_unimplemented_ends_a_watch_only_before_its_first_response() -> None:
+    no_route = Failure(endpoint="a:1", code="UNIMPLEMENTED")
+    assert isinstance(cursor().failed(no_route, 0), CallFailed)
+    watch = cursor()
+    watch.new_events(lockd_pb2.WatchResponse(revision=4), "a:1")
+    assert watch.failed(no_route, 3600) is None
+    assert watch.failed(no_route, 3609) is None
+    assert isinstance(watch.failed(no_route, 3610), Unavailable)
 
 
 def test_watch_that_never_connected_fails_after_its_timeout() -> None:

@@ -117,6 +117,7 @@ class Links:
         self.aside: dict[str, Link] = {}  # those that have been set aside, by endpoint
         self.keys = count(1)
         self.quorum_hint = QuorumHint()
+        self.stream_endpoints: set[str] = set()  # those that have responded on a stream
         self._no_stream: set[str] = set()
         self._reconnect_to = ""  # overrides the picker for the next link
         self._reload_at = 0.0
@@ -218,6 +219,8 @@ class Links:
         if status is None:
             return True
         link.status = status
+        if link.is_stream:
+            self.stream_endpoints.add(link.endpoint)
         self.quorum_hint.update(link.endpoint, status, time)
         link.leaderless = 0 if status.leader_id else link.leaderless + 1
         if status.leader_address:

@@ -40,6 +40,7 @@ class WatchCursor:
         self._timeout = timeout
         self._without_since = time
         self._is_connected = self._expects_progress = False
+        self._has_responded = False
         self._attempt_log = AttemptLog(Repeat.READ)
 
     def request(self) -> lockd_pb2.WatchRequest:
@@ -62,6 +63,7 @@ class WatchCursor:
         """Advances past a response, and returns those of its events that have not been seen before."""
         self.picker.succeeded(endpoint)
         self._is_connected, self._expects_progress = True, response.progress
+        self._has_responded = True
         self._attempt_log = AttemptLog(Repeat.READ)
         events = [event_of(event) for event in response.events if event.revision >= self._next]
         last = max((event.revision for event in events), default=0)
@@ -75,6 +77,8 @@ class WatchCursor:
         """
         if self._is_connected:
             self._is_connected, self._without_since = False, time
+        if self._has_responded:
+            failure = failure.of_known_method()
         if failure.reason == Compacted.default_reason:
             return Compacted(str(failure), endpoints=(failure.endpoint,))
         if failure.reason == RECONNECT:

@@ -6,7 +6,7 @@ that and on the kind of call (Repeat). The final error depends on whether any at
 
 import math
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from lockd_client._arguments import restate
@@ -94,6 +94,13 @@ class Failure:
     def may_clear_up(self) -> bool:
         """Whether this is a rejection for a limit or for credentials, so that a later retry may succeed."""
         return self.is_refusal and self.code in ("RESOURCE_EXHAUSTED", "UNAUTHENTICATED", "PERMISSION_DENIED")
+
+    def of_known_method(self) -> "Failure":
+        """Returns what this failure means for a method that has worked before.
+
+        UNIMPLEMENTED is then an outage, because some proxies report their 404 like that while they have no route.
+        """
+        return replace(self, code="UNAVAILABLE") if self.code == "UNIMPLEMENTED" and not self.reason else self
 
     def for_calls_in_flight(self) -> "Failure":
         """Returns the failure of the calls that were in flight when their stream ended with this failure."""

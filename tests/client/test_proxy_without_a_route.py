@@ -1,0 +1,38 @@
+"""A proxy that knows gRPC reports its 404 as UNIMPLEMENTED, which is an outage if the endpoint has served streams."""
+
+import math
+
+from lockd_client._engine.operation import Answer
+from lockd_client._rpc.retry import Failure
+from lockd_client.proto import lockd_pb2
+from tests.client.engine_bench import GRANTED, QUEUED, Bench
+
+NO_ROUTE = Failure(endpoint="a:1", code="UNIMPLEMENTED")
+
+
+def test_wait_continues_on_a_stream_after_its_proxy_had_no_route() -> None:
+    bench = Bench("a:1")
+    waiting = bench.lock(wait=math.inf)
+    link = bench.open()
+    (first,) = (each for each in bench.out() if each.HasField("lock"))
+    bench.say(link, lockd_pb2.Result(id=first.id, lock=QUEUED))
+    bench.break_off(link)
+
+    for _ in range(3):
+        bench.pass_time(1)
+        bench.engine.broken(bench.link, NO_ROUTE, bench.time)
+    bench.pass_time(1)
+    assert bench.link.is_stream
+
+    link = bench.open()
+    (again,) = (each for each in bench.out() if each.HasField("lock"))
+    assert again.lock.request == first.lock.request
+    bench.say(link, lockd_pb2.Result(id=again.id, lock=GRANTED))
+    assert isinstance(waiting.result, Answer)
+
+
+def test_client_makes_unary_calls_to_an_endpoint_that_has_never_served_a_stream() -> None:
+    bench = Bench("a:1")
+    bench.lock()
+    bench.engine.broken(bench.link, NO_ROUTE, bench.time)
+    assert not bench.link.is_stream
