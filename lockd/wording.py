@@ -1,6 +1,5 @@
-"""Formats durations, times, counts, errors and shell commands for the messages of the command line and the nodes."""
+"""Formats durations, times, counts and shell commands for the messages of the command line and the nodes."""
 
-import re
 import shlex
 import time
 from collections.abc import Iterable
@@ -9,7 +8,6 @@ from datetime import datetime
 from lockd.escape import escaped
 
 _TENTHS_BELOW_S = 10.0
-_CONNECTING = re.compile(r"UNAVAILABLE: failed to connect: ([\w ]+)")
 
 
 def duration(seconds: float) -> str:
@@ -57,11 +55,6 @@ def no_quorum(up: int, total: int) -> str:
 def nodes_up(up: int, total: int) -> str:
     """Says how many nodes are running, as in `1 of 3 nodes is up`."""
     return f"1 of {counted(total, 'node')} is up" if up == 1 else f"{up} of {total} nodes are up"
-
-
-def shorten_grpc_error(error: str) -> str:
-    """Shortens the client's message for a failed connection to its cause, such as `connection refused`."""
-    return _CONNECTING.sub(lambda found: found[1].lower(), error)
 
 
 def shell_word(text: str) -> str:

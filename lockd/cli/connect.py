@@ -15,7 +15,7 @@ from lockd.cli.diagnosis.cluster_ids import client_warnings_shown, warn_if_clust
 from lockd.cli.imports import import_quickly
 from lockd.cli.output.hints import arguments_of, explain_range, see
 from lockd.escape import escaped
-from lockd.wording import no_quorum, shorten_grpc_error
+from lockd.wording import no_quorum
 
 if TYPE_CHECKING:
     from lockd_client import LockdClient, LockdError
@@ -114,12 +114,12 @@ def _fail(error: "LockdError") -> NoReturn:
     }
     if isinstance(error, client.ClusterMismatch):
         what = f"Nothing was changed: {see('doctor')}, and remove or repair the endpoints that do not belong"
-        exits.fail(f"{escaped(shorten_grpc_error(error.last_error))}\n{what}", exits.UNAVAILABLE)
+        exits.fail(f"{escaped(error.last_error)}\n{what}", exits.UNAVAILABLE)
     code, what = outcomes.get(type(error), (exits.SOFTWARE, "the call failed on the node"))
     tried = f" (tried {', '.join(error.endpoints)})" if len(error.endpoints) > 1 else ""
     if isinstance(error, client.Unavailable) and error.reason not in ("NO_LEADER", "NODE_FULL"):
         what = f"no node answered, and {what}"
-    message = f"{what}{tried}: {escaped(shorten_grpc_error(error.last_error))}"
+    message = f"{what}{tried}: {escaped(error.last_error)}"
     if error.reason == "QUOTA_REACHED":  # The node's message needs no additions.
         message = f"refused, and nothing was changed: {escaped(error.last_error.partition(': QUOTA_REACHED: ')[2])}"
     if isinstance(error, (client.OutcomeUnknown, client.Unavailable)):

@@ -4,7 +4,6 @@ import os
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 
-from lockd.wording import shorten_grpc_error
 from lockd_client import (
     AsyncLockdClient,
     LockdError,
@@ -34,9 +33,9 @@ def describe_error(error: LockdError) -> str:
     """Describes an error of the client for the scheduler's log."""
     explanation = _EXPLANATIONS.get(type(error))
     if explanation is None or error.reason == "NO_LEADER":
-        return shorten_grpc_error(str(error))
+        return str(error)
     tried = f" Tried {', '.join(error.endpoints)}." if error.endpoints else ""
-    cause = f" Last error: {shorten_grpc_error(error.last_error)}" if error.last_error else ""
+    cause = f" Last error: {error.last_error}" if error.last_error else ""
     return explanation + tried + cause
 
 

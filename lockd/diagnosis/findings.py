@@ -26,7 +26,7 @@ from lockd.diagnosis.tolerance import LAG_ENTRIES, behind, voters_of
 from lockd.escape import escaped
 from lockd.machine.versions import LIMIT_VARIABLE, VERSIONS
 from lockd.raft.safeguards.problems import REPAIR, UNDECIDED, ProblemKind, name_nodes
-from lockd.wording import counted, duration, shell_command, shell_word, shorten_grpc_error
+from lockd.wording import counted, duration, shell_command, shell_word
 
 if TYPE_CHECKING:
     from lockd_client import Member, Peer, Status
@@ -158,7 +158,7 @@ def nodes(answers: tuple[StatusResult, ...], suggest: Suggest = shell_command) -
     has_leader = any(status.leader_id for status in statuses)
     for answer in answers:
         if answer.status is None:
-            error = escaped(shorten_grpc_error(answer.error))
+            error = escaped(answer.error)
             do = _connection_advice(error)
             if has_leader and not all(peer.connected for status in statuses for peer in status.peers):
                 do += f" {IF_HOST_IS_LOST}"

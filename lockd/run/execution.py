@@ -19,7 +19,7 @@ from lockd.run.scripts import find_launches
 from lockd.run.signals import Signals
 from lockd.run.supervisor import Supervisor
 from lockd.supervision.child import BY_SIGNAL, Child, exit_code
-from lockd.wording import log_time, shorten_grpc_error
+from lockd.wording import log_time
 
 if TYPE_CHECKING:
     from lockd_client import Lock, LockdClient
@@ -237,7 +237,7 @@ class Execution:
                     return ""
                 return _LOST_FIRST
             except LockdError as error:
-                problem = escaped(shorten_grpc_error(error.last_error or str(error)))
+                problem = escaped(error.last_error or str(error))
                 if not (failure.has_had_turn and isinstance(error, (OutcomeUnknown, Unavailable))):
                     break
             if self._signals.was_told_to_stop and not is_final:
@@ -273,7 +273,7 @@ class Execution:
         except SuccessNotRecorded as error:
             if isinstance(error.__cause__, LockLost) and not error.is_unknown:
                 return Answer.LOST, ""
-            return Answer.UNKNOWN if error.is_unknown else Answer.FAILED, escaped(shorten_grpc_error(error.last_error))
+            return Answer.UNKNOWN if error.is_unknown else Answer.FAILED, escaped(error.last_error)
         except LockLost:
             return if_lost, ""
         except LockdError as error:

@@ -14,7 +14,7 @@ from lockd.cli.output.hints import see
 from lockd.cli.output.locks import as_json
 from lockd.cli.params import DURATION
 from lockd.escape import escaped
-from lockd.wording import duration, shorten_grpc_error
+from lockd.wording import duration
 
 if TYPE_CHECKING:
     from lockd_client import LockdClient
@@ -104,6 +104,6 @@ def _find(client: "LockdClient", until: float, *, from_any_node: bool) -> _Runni
         if refusal := next((answer.refusal for answer in answers if answer.refusal), None):
             raise refusal
         if time.monotonic() >= until:
-            errors = [escaped(shorten_grpc_error(answer.error)) for answer in answers if answer.status is None]
+            errors = [escaped(answer.error) for answer in answers if answer.status is None]
             exits.fail("\n".join([what, *errors]), exits.UNAVAILABLE)
         time.sleep(PAUSE_S)

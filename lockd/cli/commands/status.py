@@ -39,7 +39,6 @@ from lockd.diagnosis.health import (
 )
 from lockd.diagnosis.tolerance import behind
 from lockd.escape import escaped
-from lockd.wording import shorten_grpc_error
 
 if TYPE_CHECKING:
     from lockd_client import Status
@@ -121,7 +120,7 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
     messages = dict.fromkeys(escaped(each.message) for each in reported_problems(statuses))
     for line in filter(None, [several_clusters(answers), *messages]):
         print_stderr(f"lockd: {line}")
-    unreachable = [escaped(shorten_grpc_error(answer.error)) for answer in answers if answer.status is None]
+    unreachable = [escaped(answer.error) for answer in answers if answer.status is None]
     if not any(answer.status is not None and answer.status.leader_id for answer in answers):
         exits.fail("\n".join([why_no_leader(answers), *unreachable]), exits.UNAVAILABLE)
     used_up = [*(finding.what for finding in quotas(statuses)), *reported_warnings(statuses)]

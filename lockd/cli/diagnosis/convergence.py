@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING
 from lockd.cli.output.hints import command_line
 from lockd.diagnosis.health import StatusResult, reported_problems, several_clusters, uncounted_voters, waiting_nodes
 from lockd.escape import escaped
-from lockd.wording import shorten_grpc_error
 
 if TYPE_CHECKING:
     from lockd_client import Status
@@ -24,7 +23,7 @@ class Convergence:
     def missing(self, answers: tuple[StatusResult, ...]) -> list[str]:
         """Returns the reasons why the cluster has not converged. The list is empty once it has."""
         statuses = {answer.status.node_id: answer.status for answer in answers if answer.status is not None}
-        missing = [f"{escaped(shorten_grpc_error(answer.error))}" for answer in answers if answer.status is None]
+        missing = [escaped(answer.error) for answer in answers if answer.status is None]
         missing += filter(None, [several_clusters(answers)])
         missing += [escaped(problem.message) for problem in reported_problems(statuses.values())]
         leader = next((status for status in statuses.values() if status.leader_id == status.node_id), None)

@@ -14,7 +14,6 @@ from lockd.cli.connect import PERMISSION_HINT
 from lockd.cli.output.hints import is_given, see
 from lockd.cli.workflows.services import Access
 from lockd.escape import escaped
-from lockd.wording import shorten_grpc_error
 from lockd.workflows.passwords import has_password
 
 if TYPE_CHECKING:
@@ -145,9 +144,7 @@ class Connection:
             case "UNAVAILABLE" if failure.reason:
                 exits.fail(f"nothing was changed: {details}", exits.UNAVAILABLE)
             case "UNAVAILABLE":
-                why = escaped(shorten_grpc_error(f"{failure.code}: {failure.details}")).removeprefix(
-                    f"{failure.code}: "
-                )
+                why = escaped(failure.summary).removeprefix(f"{failure.code}: ")
                 why = why.replace("(2080 by default)", f"({self.access.service.port} by default)")  # for an HTTP port
                 start = f"\nTo start one on this machine:\n  lockd {name} serve" if "refused" in why else ""
                 exits.fail(f"no {name} service answers at {self.endpoint}: {why}{start}", exits.UNAVAILABLE)

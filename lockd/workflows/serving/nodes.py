@@ -8,7 +8,6 @@ import os
 from typing import Any
 
 from lockd.serving.errors import Reason, Refused
-from lockd.wording import shorten_grpc_error
 from lockd.workflows.settings import LockdSettings
 from lockd_client._async.responses import read
 from lockd_client._config.endpoints import is_loopback
@@ -58,7 +57,7 @@ class LockdNodes:
                 return reply
             if reply.code == "UNAUTHENTICATED":
                 raise Refused(Reason.UNAUTHENTICATED, f"lockd rejected the token: {reply.details}")
-            last_error = _describe(reply)
+            last_error = str(reply)
         raise Refused(Reason.OUTAGE, f"cannot verify the token, because lockd does not answer: {last_error}")
 
     async def diagnose(self, secret: str | None) -> pb.DiagnoseResponse | None:
@@ -82,7 +81,7 @@ class LockdNodes:
                     if reply.nodes[0].leader_id:
                         break
                 elif reply.code != "UNIMPLEMENTED":
-                    errors.append(_describe(reply))
+                    errors.append(str(reply))
         finally:
             for call in calls:
                 call.cancel()
@@ -105,10 +104,6 @@ class LockdNodes:
                 return error.failure
         assert reply is not None  # A unary call without a response fails.
         return reply
-
-
-def _describe(failure: Failure) -> str:
-    return f"{failure.endpoint}: " + shorten_grpc_error(f"{failure.code}: {failure.details}")
 
 
 def _bearer(secret: str) -> Metadata:

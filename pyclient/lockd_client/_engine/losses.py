@@ -113,8 +113,7 @@ class Setbacks:
         """Adds a failed attempt. The engine reports a broken link twice, for a call on it and for a waiting call."""
         others = [each for each in self.errors if each[0] != failure.endpoint]
         failures = self.failures + (time != self.failed_at)
-        error = str(failure).removeprefix(f"{failure.endpoint}: ")
-        return replace(self, errors=(*others, (failure.endpoint, error)), failures=failures, failed_at=time)
+        return replace(self, errors=(*others, (failure.endpoint, failure.summary)), failures=failures, failed_at=time)
 
     def as_loss(self, *, ttl: float, unrenewed: float, progress_within: float, unanswered: str) -> Loss:
         """Explains a lease that has not been renewed for `unrenewed` seconds.

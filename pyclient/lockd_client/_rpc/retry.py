@@ -41,6 +41,7 @@ MISMATCH = "CLUSTER_MISMATCH"  # the node belongs to another cluster than the cl
 NODE_FULL = "NODE_FULL"  # the node keeps its last connections for calls that do not wait
 _NO_EFFECT = frozenset({NO_LEADER, NODE_FULL, "STOPPING", RECONNECT, MISMATCH})
 """The reasons by which a node says that a call had no effect and may be retried."""
+_NOT_CONNECTED = "failed to connect: "
 _NODE_LIMITS = ("streams_max:", "watchers_max:", "waits_per_caller_max:", "calls_per_caller_max:")
 """A rejection starts with one of these words if each node counts that limit for itself."""
 
@@ -107,9 +108,16 @@ class Failure:
         details = f"{self.reason or self.code}: {self.details}"
         return Failure(endpoint=self.endpoint, code="CANCELLED", details=details)
 
+    @property
+    def summary(self) -> str:
+        """Describes the failure without its endpoint. A failure to connect is just its cause: `connection refused`."""
+        if self.details.startswith(_NOT_CONNECTED):
+            return self.details.removeprefix(_NOT_CONNECTED).lower()
+        word = self.reason or self.code
+        return f"{word}: {self.details}" if self.details else word
+
     def __str__(self) -> str:
-        word = self.reason if self.reason and self.reason != self.code else self.code
-        return f"{self.endpoint}: {word}: {self.details}" if self.details else f"{self.endpoint}: {word}"
+        return f"{self.endpoint}: {self.summary}"
 
 
 class _Verdict(Enum):

@@ -210,7 +210,7 @@ def test_error_lists_why_each_configured_lock_backend_failed_when_none_is_reacha
     assert isinstance(raised.value, Unavailable)
     for number, kind in enumerate(("lockd", "redis", "zookeeper"), 1):
         assert f"entry {number} ({kind}): " in text
-    assert f"127.0.0.1:{ports[0]}: UNAVAILABLE" in text
+    assert f"127.0.0.1:{ports[0]}: connection refused" in text
     assert f"{ports[1]}. Connection refused" in text
     assert "no session within 3 s" in text
     assert "secret" not in text
