@@ -7,6 +7,8 @@
 
 All durations are in seconds. The module does not rely on fork hooks, which servers such as uWSGI do not run: every call
 opens its own connection, request ids come from the operating system, and a hold knows which process acquired it.
+
+While a lock is held, the module lowers Python's switch interval, unless the program has set its own.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ import ssl
 import sys
 import threading
 import time
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from typing import Any, Callable, Iterator, Sequence
 from urllib.parse import SplitResult, urlsplit
@@ -54,6 +56,7 @@ _NOT_AFTER_MS = 240_000  # A new request id is accepted for this long.
 _TRIES = 3  # A request that does not wait gets this many tries if it is withdrawn or granted too late to use.
 _MAX_SLOTS = 4096
 _MAX_NAME_BYTES = 512
+_URGENT_FOR = 0.5  # An attempt at a renewal, or `on_lost`, gets the lowest switch interval for about this long.
 
 # These reasons mean that the attempt changed nothing, and can be repeated on another node.
 _NOT_EXECUTED = {"NO_LEADER", "STOPPING", "RECONNECT", "NODE_FULL", "CLUSTER_MISMATCH"}
@@ -276,7 +279,12 @@ class Hold:
         if self._until - _now() < self._ttl / 3:  # After a long wait, the allowance for clock drift uses up the lease.
             self._until, self._renew_at = self._extend(transport.timeout)
         self.check()
-        _in_background(lambda: self._watch(on_lost))
+        try:
+            _switch_interval().claim(self, self._ttl)
+            _in_background(lambda: self._watch(on_lost))
+        except BaseException:
+            _switch_interval().drop(self)
+            raise
 
     @property
     def held(self) -> bool:
@@ -308,6 +316,7 @@ class Hold:
                 return
             self.check()
             self._state = "released"
+            _switch_interval().drop(self)
             self._changed.notify()
         try:
             response = self._transport.send(
@@ -336,15 +345,21 @@ class Hold:
         """Starts renewals until the hold ends. Each has its own thread, so that a slow one cannot delay `on_lost`."""
         with self._changed:
             while self.held:
-                if _now() >= self._renew_at:
+                is_due = _now() >= self._renew_at
+                _switch_interval().claim(self, 0 if is_due else self._ttl)
+                if is_due:
                     try:
                         _in_background(self._renew)
                         self._renew_at = math.inf
                     except RuntimeError:  # The process cannot start another thread at the moment.
                         self._renew_at = _now() + self._ttl / 10
-                self._changed.wait(_clamp(min(self._until, self._renew_at) - _now(), 0, _MAX_SLEEP))
+                longest = _URGENT_FOR if is_due else _MAX_SLEEP
+                self._changed.wait(_clamp(min(self._until, self._renew_at) - _now(), 0, longest))
         if self._state == "lost" and on_lost:
-            on_lost(self)
+            with _switch_interval().urgent_for_a_moment():
+                _switch_interval().drop(self)
+                on_lost(self)
+        _switch_interval().drop(self)
 
     def _renew(self) -> None:
         try:
@@ -561,7 +576,8 @@ class _Transport:
     def _attempt(self, index: int, call: _Call, patience: float) -> dict[str, Any]:
         """Asks a node for its status, and then sends the call on the same connection."""
         url = self._urls[index]
-        with closing(self._connection(url, patience)) as connection:
+        urgency = _switch_interval().urgent_for_a_moment() if call.method == "renew" else nullcontext()
+        with urgency, closing(self._connection(url, patience)) as connection:
             status = self._status(url, connection)
             self._cluster.admit(url, status, call)
             call.prepare(status)
@@ -609,6 +625,79 @@ class _Transport:
         if not status.get("clusterId"):
             raise Unavailable("the node has no cluster ID: it is still joining, or older than lockd 0.5")
         return status
+
+
+class _SwitchInterval:
+    """Lowers Python's switch interval, so that the threads that renew locks get the GIL in time.
+
+    A thread demands the GIL once it has waited for that interval without being woken, but each release of the GIL wakes
+    it. So a loop that makes a short system call every millisecond or two could keep it waiting for a minute. A short
+    interval slows down threads that compute, so it depends on the TTL, and is at its lowest only during a renewal.
+    """
+
+    DEFAULT_US = 5000
+    US_PER_SECOND_OF_TTL = 11
+    LEVELS_US = (13, 21, 31, 53, 103, 153, 203, 307)  # Any other interval is the program's own, and is left alone.
+
+    def __init__(self) -> None:
+        self._mutex = threading.RLock()
+        self._ttls: dict[object, float] = {}
+        self._is_lowered = False
+
+    def claim(self, owner: object, ttl: float) -> None:
+        """Keeps the interval low enough for a lock with this TTL, until `drop` is called."""
+        with self._mutex:
+            self._ttls[owner] = ttl
+            self.apply()
+
+    def drop(self, owner: object) -> None:
+        with self._mutex:
+            self._ttls.pop(owner, None)
+            self.apply()
+
+    @contextmanager
+    def urgent_for_a_moment(self) -> Iterator[None]:
+        """Keeps the interval at its lowest until the block ends, but not for long if the block hangs."""
+        owner = object()
+        timer = threading.Timer(_URGENT_FOR, self.drop, [owner])
+        timer.daemon = True
+        self.claim(owner, 0)
+        try:
+            with suppress(RuntimeError):  # The process cannot start another thread at the moment.
+                timer.start()
+            yield
+        finally:
+            timer.cancel()
+            self.drop(owner)
+
+    def apply(self) -> None:
+        present = round(sys.getswitchinterval() * 1e6)
+        is_ours = present in self.LEVELS_US or (present == self.DEFAULT_US and not self._is_lowered)
+        if not self._ttls:
+            self._is_lowered = False
+            if present in self.LEVELS_US:
+                sys.setswitchinterval(self.DEFAULT_US * 1e-6)
+        elif is_ours and _threads_compete_for_gil():
+            limit = self.US_PER_SECOND_OF_TTL * min(self._ttls.values())
+            self._is_lowered = True
+            sys.setswitchinterval(max([us for us in self.LEVELS_US if us <= limit], default=self.LEVELS_US[0]) * 1e-6)
+
+
+_switch_intervals: dict[int, _SwitchInterval] = {}  # A forked child needs its own, so they are kept by process ID.
+
+
+def _switch_interval() -> _SwitchInterval:
+    return _switch_intervals.setdefault(os.getpid(), _SwitchInterval())
+
+
+if hasattr(os, "register_at_fork"):  # A child holds none of its parent's locks, so it gets the default interval back.
+    os.register_at_fork(after_in_child=lambda: _switch_interval().apply())
+
+
+def _threads_compete_for_gil() -> bool:
+    """Returns False in a free-threaded Python, and if gevent or eventlet has replaced threads with greenlets."""
+    is_native = threading.get_ident.__module__ == "_thread"
+    return is_native and getattr(sys, "_is_gil_enabled", lambda: True)()
 
 
 def _enable_keepalive(sock: socket.socket) -> None:

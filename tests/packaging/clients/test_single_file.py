@@ -234,3 +234,68 @@ def test_a_wait_outlasts_an_outage_that_is_longer_than_the_timeout() -> None:
             eventually(lambda: len(node.calls(lockd_pb2.StatusRequest)) > 3)
             node.leader_id = 1
         assert "job" in node.holds
+
+
+INTERVALS = """
+import sys, threading, time
+def interval():
+    return round(sys.getswitchinterval() * 1e6)
+def wait_for(expected):
+    while interval() != expected:
+        time.sleep(0.01)
+"""
+
+
+def test_switch_interval_is_lowered_only_in_the_process_that_holds_a_lock(cluster: Cluster) -> None:
+    code = """
+        with client.lock("interval", ttl=3600):
+            assert interval() == 307
+            if os.fork() == 0:
+                os._exit(interval() != 5000)
+            assert os.wait()[1] == 0
+        assert interval() == 5000
+    """
+    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
+
+
+def test_switch_interval_of_the_program_is_left_alone(cluster: Cluster) -> None:
+    code = """
+        with client.lock("own interval", ttl=3600):
+            sys.setswitchinterval(0.001)
+        with client.lock("own interval", ttl=3600):
+            assert interval() == 1000
+        assert interval() == 1000
+    """
+    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
+
+
+def test_renewal_that_hangs_has_the_lowest_switch_interval_only_for_a_moment(cluster: Cluster) -> None:
+    code = """
+        hold = client.acquire("hanging renewal", ttl=3600)
+        seen = []
+        def hang(*_):
+            seen.append(interval())
+            threading.Event().wait()
+        client._transport._status = hang
+        lockd_http._URGENT_FOR = 2
+        hold._renew_at = 0
+        while not seen:
+            time.sleep(0.01)
+        assert seen == [13]
+        wait_for(307)
+    """
+    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
+
+
+def test_switch_interval_is_restored_after_a_loss_although_the_callback_hangs(cluster: Cluster) -> None:
+    code = """
+        called = threading.Event()
+        def hang(_):
+            called.set()
+            threading.Event().wait()
+        client.acquire("hanging callback", ttl=3600, on_lost=hang)
+        client.close()
+        called.wait()
+        wait_for(5000)
+    """
+    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
