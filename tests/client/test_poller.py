@@ -6,12 +6,13 @@ import signal
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack, closing
+from contextlib import AsyncExitStack, ExitStack, closing, contextmanager
 from typing import Any
 
 import pytest
 
 from lockd_client import AsyncLockdClient, ClientClosed, LockdClient, now
+from lockd_client._async import polling
 from lockd_client._runtime import poller
 from lockd_client._runtime.poller import Job
 from lockd_client.proto import lockd_pb2
@@ -131,6 +132,59 @@ def test_both_clients_work_on_a_system_that_has_only_select(node):
             asyncio.run(main())
     """
     assert run(script, node).split() == ["True"] * 6
+
+
+def waits_for_sockets(loop):
+    return poller.current().descriptor in loop._selector.get_map()
+
+
+@contextmanager
+def stopped_loops(count):
+    with ExitStack() as stack:
+        yield [stack.enter_context(closing(asyncio.SelectorEventLoop())) for _ in range(count)]
+
+
+def test_only_one_of_several_event_loops_at_work_waits_for_the_sockets(node, monkeypatch):
+    """Each response would otherwise wake them all."""
+    monkeypatch.setattr(polling._LoopPoller, "reader", None)
+    monkeypatch.setattr(polling, "TICK_S", 3600)
+    client = AsyncLockdClient(node.endpoint)
+    with stopped_loops(3) as loops:
+        for loop in loops:
+            loop.run_until_complete(client.status())
+        assert list(map(waits_for_sockets, loops)) == [True, False, False]
+        loops[0].close()
+        loops[1].run_until_complete(client.close())
+
+
+def test_event_loop_takes_over_from_an_idle_one_which_then_stops_waiting_for_the_sockets(node, monkeypatch):
+    monkeypatch.setattr(polling._LoopPoller, "reader", None)
+    monkeypatch.setattr(polling, "TICK_S", 0.01)
+    client = AsyncLockdClient(node.endpoint)
+    with stopped_loops(2) as (idle, busy), starved_thread():
+        idle.run_until_complete(client.status())
+        while not waits_for_sockets(busy):
+            busy.run_until_complete(client.status())
+        idle.run_until_complete(async_eventually(lambda: not waits_for_sockets(idle)))
+        assert waits_for_sockets(busy)
+        busy.run_until_complete(client.close())
+
+
+def test_event_loops_that_were_never_closed_do_not_all_keep_waiting_for_the_sockets(node, monkeypatch):
+    """Linux lets only 500 do that. A later loop still gets its responses while the thread is starved."""
+    monkeypatch.setattr(polling, "_callbacks", weakref.WeakSet())
+    monkeypatch.setattr(polling, "WAITING_LOOPS_MAX", 2)
+    monkeypatch.setattr(polling, "TICK_S", 0.01)
+    client = AsyncLockdClient(node.endpoint)
+    with stopped_loops(4) as loops, starved_thread():
+        for loop in loops:
+            monkeypatch.setattr(polling._LoopPoller, "reader", None)
+            loop.run_until_complete(client.status())
+        assert list(map(waits_for_sockets, loops)) == [True, True, False, False]
+        loops[0].close()
+        loops[-1].run_until_complete(client.status())
+        assert waits_for_sockets(loops[-1])
+        loops[-1].run_until_complete(client.close())
 
 
 def test_event_loop_that_has_used_a_client_can_be_collected(node):

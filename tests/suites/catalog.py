@@ -99,6 +99,12 @@ SUITES = [
         "--seed",
     ),
     Suite(
+        "busy-loops",
+        "Batch programs that starve other threads keep their locks. Needs an idle machine.",
+        8,
+        ("tests.suites.busy_loops.run",),
+    ),
+    Suite(
         "slurm",
         "The batch recipes survive Slurm's cancellations and requeues. Needs root.",
         6,

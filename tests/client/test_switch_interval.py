@@ -1,0 +1,239 @@
+"""Checks when the client lowers Python's switch interval. `make suite NAME=busy-loops` shows that this is enough."""
+
+import gc
+import sys
+import threading
+
+import pytest
+
+from lockd_client import AsyncLockdClient, LockdClient, _transport
+from lockd_client._runtime import poller, switch_interval
+from lockd_client._runtime.poller import Job
+from lockd_client._runtime.switch_interval import DEFAULT_US, LEVELS_US, SwitchInterval
+from lockd_client.proto import lockd_pb2
+from tests.client.fake_node import FakeNode
+from tests.client.programs import PATCH, run
+from tests.support.eventually import TIMEOUT_S, eventually
+
+LOWEST_US = LEVELS_US[0]
+HIGHEST_US = LEVELS_US[-1]
+
+
+def interval_us():
+    """Returns the interval while the poller is not at work."""
+    with poller.current().turn:
+        return round(sys.getswitchinterval() * 1e6)
+
+
+@pytest.fixture(autouse=True)
+def default_interval(monkeypatch):
+    """Hides the locks that earlier tests have left."""
+    serving = poller.current()
+    eventually(lambda: 0 not in list(serving.switch_interval._ttls.values()))
+    monkeypatch.setattr(serving.switch_interval, "_ttls", {})
+    serving.switch_interval.apply()
+    yield
+    sys.setswitchinterval(DEFAULT_US * 1e-6)
+
+
+@pytest.fixture
+def node():
+    with FakeNode() as node:
+        yield node
+
+
+@pytest.fixture
+def client(client_clock, node):
+    with LockdClient(node.endpoint) as client:
+        yield client
+
+
+def test_interval_is_not_changed_without_a_lock(client):
+    assert not client.is_locked("a")
+    assert client.Lock("a", ttl=30)  # Nothing renews this one.
+    assert interval_us() == DEFAULT_US
+
+
+@pytest.mark.parametrize(("ttl", "expected_us"), [(2, 17), (3, 29), (10, 97), (30, 297), (3600, 297), (0, 297)])
+def test_interval_follows_the_ttl_and_is_restored_by_the_release(client, ttl, expected_us):
+    with client.lock("a", ttl=ttl):
+        assert interval_us() == expected_us
+    assert interval_us() == DEFAULT_US
+
+
+async def test_asyncio_client_lowers_the_interval_too(client_clock, node):
+    async with AsyncLockdClient(node.endpoint) as client:
+        async with client.lock("a"):
+            assert interval_us() == HIGHEST_US
+        assert interval_us() == DEFAULT_US
+
+
+def test_interval_is_lowered_for_a_session(client):
+    with client.open_session(ttl=30):
+        assert interval_us() == HIGHEST_US
+    assert interval_us() == DEFAULT_US
+
+
+def test_shortest_ttl_of_all_clients_decides(client, node):
+    with LockdClient(node.endpoint) as other, client.lock("a", ttl=30):
+        with client.lock("b", ttl=10), other.lock("c", ttl=3):
+            assert interval_us() == 29
+        assert interval_us() == HIGHEST_US
+
+
+def test_interval_that_the_program_has_set_before_is_left_alone(client):
+    sys.setswitchinterval(0.001)
+    with client.lock("a"):
+        assert interval_us() == 1000
+    assert interval_us() == 1000
+
+
+@pytest.mark.parametrize("own_us", [10, 300, DEFAULT_US])
+def test_interval_that_the_program_sets_meanwhile_is_left_alone(client, own_us):
+    with client.lock("a"):
+        with poller.current().turn:
+            sys.setswitchinterval((own_us + 0.5) * 1e-6)
+        with client.lock("b", ttl=3):
+            assert interval_us() == own_us
+    assert interval_us() == own_us
+
+
+@pytest.mark.parametrize("level_us", LEVELS_US)
+def test_interval_that_a_library_has_saved_and_put_back_is_still_restored(level_us):
+    """Python truncates the interval to microseconds, so some numbers would come back changed."""
+    with poller.current().turn:
+        sys.setswitchinterval(level_us * 1e-6)
+        sys.setswitchinterval(sys.getswitchinterval())
+        switch_interval.restore()
+    assert interval_us() == DEFAULT_US
+
+
+def test_interval_is_left_alone_without_a_gil(client, monkeypatch):
+    monkeypatch.setattr(sys, "_is_gil_enabled", lambda: False, raising=False)
+    with client.lock("a"):
+        assert interval_us() == DEFAULT_US
+
+
+def test_overdue_poller_runs_its_jobs_with_the_lowest_interval(client):
+    seen = list[float]()
+    with client.lock("a"), poller.current().turn:
+        Job(threading.RLock(), lambda: seen.append(interval_us())).run_at(0.0)
+        poller.current().poll(waiting_since=poller.monotonic() - 1)
+        assert seen == [LOWEST_US]
+        assert interval_us() == HIGHEST_US
+
+
+def test_poller_asks_for_the_lowest_interval_only_once_its_jobs_have_taken_long(client, monkeypatch):
+    seen, times = list[float](), [poller.monotonic()]
+
+    def work():
+        seen.append(interval_us())
+        times.append(times[-1] + 1)
+
+    with client.lock("a"), poller.current().turn, monkeypatch.context() as patch:
+        Job(threading.RLock(), work).run_at(0.0)
+        Job(threading.RLock(), work).run_at(1.0)
+        patch.setattr(poller, "monotonic", lambda: times[-1])
+        poller.current().poll()
+    assert seen == [HIGHEST_US, LOWEST_US]
+
+
+def test_pollers_thread_counts_its_wait_towards_being_overdue(client):
+    seen = list[float]()
+    with client.lock("a"):
+        later = poller.monotonic() + 4 * poller.URGENT_AFTER_S
+
+        def record_after_a_pause():
+            seen.append(interval_us())
+            job.run_at(poller.monotonic() + 4 * poller.URGENT_AFTER_S)
+
+        job = Job(threading.RLock(), record_after_a_pause)
+        job.run_at(later)
+        try:
+            eventually(lambda: LOWEST_US in seen)
+        finally:
+            with job.mutex:
+                job.cancel()
+
+
+def test_overdue_poller_leaves_the_interval_alone_without_a_lock():
+    interval = SwitchInterval(threading.RLock())
+    interval.is_urgent = True
+    with poller.current().turn:
+        interval.apply()
+        assert interval_us() == DEFAULT_US
+
+
+def test_renewal_that_gets_no_response_does_not_keep_the_lowest_interval(client_clock, node, client):
+    with client.lock("a", ttl=3600):
+        answer = threading.Event()
+        node.before += [lambda _: answer.wait(TIMEOUT_S)]
+        client_clock.advance(1300)
+        eventually(lambda: node.calls(lockd_pb2.RenewRequest))
+        assert interval_us() == HIGHEST_US
+        answer.set()
+
+
+def test_callbacks_of_a_lost_lock_get_the_lowest_interval_for_a_moment(client_clock, client, monkeypatch):
+    monkeypatch.setattr(_transport, "URGENT_AFTER_LOSS_S", 3600)
+    lock = client.lock("a", ttl=30)
+    lock.acquire()
+    client_clock.advance(60)
+    assert lock.lost.wait(TIMEOUT_S)
+    assert interval_us() == LOWEST_US
+    with client._transport.mutex:
+        client._transport._after_loss.run_at(0.0)
+    eventually(lambda: interval_us() == DEFAULT_US)
+
+
+def test_interval_is_restored_when_a_leaked_lock_is_no_longer_renewed(client_clock, client):
+    client.lock("a", ttl=3600).acquire()
+    gc.collect()
+    client_clock.advance(1300)
+    eventually(lambda: interval_us() == DEFAULT_US)
+
+
+@pytest.mark.parametrize("ttl", [30, 0])
+def test_closing_the_client_restores_the_interval(client, ttl):
+    lock = client.lock("a", ttl=ttl)
+    lock.acquire()
+    client.close()
+    assert interval_us() == DEFAULT_US
+
+
+def test_interval_is_restored_when_a_client_is_dropped_with_a_lock_that_has_no_ttl(node):
+    LockdClient(node.endpoint).lock("a", ttl=0).acquire()
+    gc.collect()
+    eventually(lambda: interval_us() == DEFAULT_US)
+
+
+@pytest.mark.slow
+def test_forked_child_gets_the_default_interval_and_lowers_it_for_its_own_lock(node):
+    script = """
+        import os, sys
+        from lockd_client import LockdClient
+        client = LockdClient()
+        with client.lock("a", ttl=3600):
+            if os.fork() == 0:
+                print(sys.getswitchinterval())
+                with client.lock("b", ttl=3600):
+                    print(sys.getswitchinterval() < 0.001)
+                print(sys.getswitchinterval(), flush=True)
+                os._exit(0)
+            os.wait()
+            print(sys.getswitchinterval() < 0.001)
+    """
+    assert run(script, node).split() == ["0.005", "True", "0.005", "True"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("library", "is_lowered"), [("gevent", False), ("eventlet", True)])
+def test_interval_is_lowered_only_if_the_poller_has_a_native_thread(node, library, is_lowered):
+    script = f"""
+{PATCH[library]}
+import sys
+from lockd_client import LockdClient
+with LockdClient() as client, client.lock("a", ttl=3600):
+    print(sys.getswitchinterval() < 0.005)
+"""
+    assert run(script, node) == f"{is_lowered}\n"
