@@ -1,7 +1,4 @@
-"""Provides the parts of Python 3.11's standard library that the client needs on Python 3.10.
-
-`asyncio.timeout()` is in `_runtime/timeouts.py`, so that importing this module does not import asyncio.
-"""
+"""Provides the parts of Python 3.11's standard library that the client needs on Python 3.10."""
 
 import sys
 

@@ -8,10 +8,10 @@ import grpc
 import pytest
 
 from lockd_client import AsyncLockdClient, LockLost, LockTimeout, NotOwned, OutcomeUnknown, SessionLost
-from lockd_client._runtime import timeouts
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State
+from tests.support import timeouts
 from tests.support.client_time import ClientClock
 from tests.support.eventually import TIMEOUT_S, async_eventually
 

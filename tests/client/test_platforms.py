@@ -1,6 +1,5 @@
 """Tests the client on an imitation of Windows, and the parts of it that differ with an old Python."""
 
-import asyncio
 import importlib
 import pkgutil
 import subprocess
@@ -11,7 +10,6 @@ import pytest
 
 import lockd_client
 from lockd_client import Mode, handover, services
-from lockd_client._runtime import timeouts
 from tests.client.secured import TOKEN
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -81,15 +79,6 @@ def test_every_module_can_be_imported():
 
 def test_string_enums_print_as_their_values():
     assert str(Mode.SHARED) == f"{Mode.SHARED}" == "SHARED"
-
-
-def test_asyncio_timeout_helper_raises_the_builtin_timeout_error():
-    async def wait_forever():
-        async with timeouts.timeout(0):
-            await asyncio.Event().wait()
-
-    with pytest.raises(TimeoutError):
-        asyncio.run(wait_forever())
 
 
 @pytest.mark.parametrize("name", ["Conflict", "NoAnswer", "NotFound", "NotTaken", "ServiceError"])

@@ -10,9 +10,9 @@ import pytest
 from lockd_client import AsyncLockdClient, LockdClient, LockdError, Mode, OutcomeUnknown
 from lockd_client._engine import links, operation
 from lockd_client._grpc import connection
-from lockd_client._runtime import timeouts
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
+from tests.support import timeouts
 from tests.support.client_time import ClientClock
 from tests.support.eventually import TIMEOUT_S, async_eventually, eventually
 from tests.support.proxy import Proxy

@@ -2,14 +2,12 @@
 
 import asyncio
 import inspect
-import math
 import threading
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Literal
 
-from lockd_client._runtime import process, timeouts
-from lockd_client.errors import LockdError
+from lockd_client._runtime import process
 
 POLL_S = 0.5
 """A task that waits for a TaskMutex checks this often whether it should go on waiting."""
@@ -98,26 +96,17 @@ def report(error: Exception) -> None:
     asyncio.get_running_loop().call_exception_handler({"message": "a callback of a lock failed", "exception": error})
 
 
-async def _polling(future: asyncio.Future[None], poll: Callable[[], None]) -> None:
-    """Waits for a future, and calls `poll` every POLL_S until then. Its exception ends the wait."""
-    timer: asyncio.TimerHandle
-
-    def run() -> None:
-        nonlocal timer
-        try:
-            if not future.done():
-                poll()
-        except LockdError as error:
-            if not future.done():
-                future.set_exception(error)
-        else:
-            timer = future.get_loop().call_later(POLL_S, run)
-
-    timer = future.get_loop().call_later(POLL_S, run)
-    try:
-        await future
-    finally:
-        timer.cancel()
+async def _wait_for(future: asyncio.Future[None], seconds: float, poll: Callable[[], None]) -> None:
+    """Waits for a future, and calls `poll` every POLL_S until then. Raises TimeoutError after `seconds`."""
+    loop = future.get_loop()
+    end = loop.time() + seconds
+    while True:
+        await asyncio.wait([future], timeout=min(end - loop.time(), POLL_S))
+        if future.done():
+            return
+        if loop.time() >= end:
+            raise TimeoutError
+        poll()
 
 
 class Event(asyncio.Event):
@@ -195,8 +184,7 @@ class TaskMutex:
                 return True
             self._waiters.append(waiter)
         try:
-            async with timeouts.timeout(None if math.isinf(wait) else wait):
-                await _polling(waiter[1], meanwhile)
+            await _wait_for(waiter[1], wait, meanwhile)
         except BaseException as error:
             with _guard:
                 if waiter in self._waiters:

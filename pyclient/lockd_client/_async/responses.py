@@ -6,7 +6,7 @@ from functools import partial
 
 from lockd_client._async import any_loop, polling
 from lockd_client._rpc.channel_pool import ResponseT, Rpc
-from lockd_client._runtime import process, timeouts
+from lockd_client._runtime import process
 from lockd_client._runtime.signals import defer_signals
 
 
@@ -29,8 +29,5 @@ async def read(rpc: Rpc[ResponseT], timeout: float = math.inf) -> ResponseT | No
                 raise TimeoutError
             rpc.on_next_change(partial(any_loop.resolve, changed))
         polling.attend(loop)
-        try:
-            async with timeouts.timeout(None if end == math.inf else end - loop.time()):
-                await changed
-        except TimeoutError:
-            is_overdue = True
+        await asyncio.wait([changed], timeout=None if end == math.inf else end - loop.time())
+        is_overdue = not changed.done()
