@@ -26,7 +26,7 @@ from lockd_client._engine.links import Action, CancelCall, Close, KeepOnly, Log,
 from lockd_client._engine.operation import Answer, Link, Operation
 from lockd_client._grpc.calls import Cause, describe_fault
 from lockd_client._rpc import channel_pool, methods
-from lockd_client._rpc.calls import Call
+from lockd_client._rpc.calls import Call, single_call
 from lockd_client._rpc.channel_pool import ChannelPool, Rpc, RpcError
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._rpc.methods import Method
@@ -110,11 +110,7 @@ class Transport:
 
     def ask(self, call: Call[T]) -> T:
         """Makes one call and returns its result. If it is interrupted, `call.on_abandon` decides what happens."""
-        with defer_signals:
-            try:
-                return self._submit_and_wait(call, call)
-            finally:
-                self._pending_calls.pop(call, None)
+        return self.run(single_call(call))
 
     def _submit_and_wait(self, call: Call[T], key: object) -> T:
         """Submits a call and blocks until it has a result. The caller must have entered `defer_signals`."""

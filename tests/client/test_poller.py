@@ -91,7 +91,7 @@ def test_blocking_call_does_not_wait_for_an_event_loop_that_is_blocked(node):
 
         async def main():
             async with AsyncLockdClient() as client:
-                while not poller.current()._is_resting:
+                while not poller.current()._rest._cond._waiters:
                     await client.status()
                 print(LockdClient(timeout=3600).is_locked("a"))
 

@@ -1,6 +1,7 @@
 """Checks when the client lowers Python's switch interval. `make suite NAME=busy-loops` shows that this is enough."""
 
 import gc
+import math
 import sys
 import threading
 
@@ -9,7 +10,7 @@ import pytest
 from lockd_client import AsyncLockdClient, LockdClient, _transport
 from lockd_client._runtime import poller, switch_interval
 from lockd_client._runtime.poller import Job
-from lockd_client._runtime.switch_interval import DEFAULT_US, LEVELS_US, SwitchInterval
+from lockd_client._runtime.switch_interval import DEFAULT_US, LEVELS_US
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.client.programs import PATCH, run
@@ -29,9 +30,9 @@ def interval_us():
 def default_interval(monkeypatch):
     """Hides the locks that earlier tests have left."""
     serving = poller.current()
-    eventually(lambda: 0 not in list(serving.switch_interval._ttls.values()))
-    monkeypatch.setattr(serving.switch_interval, "_ttls", {})
-    serving.switch_interval.apply()
+    eventually(lambda: 0 not in list(serving.switch_interval.ttls.values()))
+    monkeypatch.setattr(serving.switch_interval, "ttls", {})
+    serving.switch_interval.set_ttl(None, math.inf)
     yield
     sys.setswitchinterval(DEFAULT_US * 1e-6)
 
@@ -157,11 +158,11 @@ def test_pollers_thread_counts_its_wait_towards_being_overdue(client):
 
 
 def test_overdue_poller_leaves_the_interval_alone_without_a_lock():
-    interval = SwitchInterval(threading.RLock())
-    interval.is_urgent = True
+    seen = list[float]()
     with poller.current().turn:
-        interval.apply()
-        assert interval_us() == DEFAULT_US
+        Job(threading.RLock(), lambda: seen.append(interval_us())).run_at(0.0)
+        poller.current().poll(waiting_since=poller.monotonic() - 1)
+    assert seen == [DEFAULT_US]
 
 
 def test_renewal_that_gets_no_response_does_not_keep_the_lowest_interval(client_clock, node, client):

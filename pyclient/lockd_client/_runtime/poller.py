@@ -107,12 +107,11 @@ class Poller:
         """This is set while there is no thread."""
         self.is_stopped.set()
         self._wakes_at = -math.inf  # when the thread's wait ends, if it is waiting
-        self._urgent_at = math.inf
+        self._urgent_at = math.inf  # It is infinite once the present poll has asked for the lowest interval.
         self.loop_active_at = -math.inf
         """When an event loop that waits for `descriptor` was last at work. The thread rests for REST_S after that."""
         self._blocking_call_at = -math.inf
         self._rest = threads.Event()
-        self._is_resting = False
 
         # An event loop waits for all sockets at once, through the selector's own descriptor. So it never has to know
         # when a socket is closed. The thread does the same, through a second selector that also has its wake-ups.
@@ -183,7 +182,7 @@ class Poller:
     def note_blocking_call(self) -> None:
         """Makes the thread serve a caller that is about to block. Raises RuntimeError if no thread can be started."""
         self._blocking_call_at = monotonic()  # `_wait()` explains why this comes first.
-        if self._is_resting:
+        if not self._rest.is_set():
             self._rest.set()
         if self.is_stopped.is_set():
             with self._mutex:
@@ -205,8 +204,7 @@ class Poller:
         try:
             time = monotonic()
             self._urgent_at = min(waiting_since, time) + URGENT_AFTER_S
-            if time >= self._urgent_at:
-                self._set_urgent(is_urgent=True)
+            self._hurry_if_overdue()
 
             for key, _ in self._select(self._sockets, 0):
                 if key.data is not None:
@@ -220,16 +218,17 @@ class Poller:
             if self._heap and self._heap[0][0] <= time:
                 self._run_timers(time)
         finally:
-            if self.switch_interval.is_urgent:
-                self._set_urgent(is_urgent=False)
+            if self._urgent_at == math.inf:
+                self.switch_interval.set_ttl(self, math.inf)
             self.turn.release()
 
     # ---- running jobs
 
-    def _set_urgent(self, *, is_urgent: bool) -> None:
-        self._urgent_at = math.inf
-        self.switch_interval.is_urgent = is_urgent
-        self.switch_interval.apply()
+    def _hurry_if_overdue(self) -> None:
+        """Asks for the lowest switch interval until the end of this poll, if it is late and any lock is held."""
+        if self.switch_interval.ttls and monotonic() >= self._urgent_at:
+            self._urgent_at = math.inf
+            self.switch_interval.set_ttl(self, 0)
 
     def _job_of(self, entry: tuple[float, int]) -> Job | None:
         """Returns the job of an entry of the heap, unless its timer has been cancelled or moved since."""
@@ -249,8 +248,7 @@ class Poller:
 
     def _run(self, job: Job, *, is_due: bool = False) -> bool:
         """Runs a job, or returns False if its mutex is not available."""
-        if monotonic() >= self._urgent_at:
-            self._set_urgent(is_urgent=True)
+        self._hurry_if_overdue()
         if self.is_set_aside or not job.mutex.acquire(timeout=MUTEX_WAIT_S):
             return False
         try:
@@ -307,16 +305,13 @@ class Poller:
 
     def _wait(self, time: float) -> bool:
         """Waits until there may be work. Returns False if the thread should end."""
-        # A blocking call can begin just as the thread decides to rest. The thread sets its flag and then reads the time
-        # of the last call, while the caller sets that time and then reads the flag. So at least one of them sees the
-        # other: either the thread does not rest, or the caller ends the rest.
-        self._is_resting = True
+        # A blocking call can begin just after the thread has decided to rest. The caller records the time first, and
+        # then sets `_rest`, which ends the rest even if it has yet to begin. If the thread clears `_rest` after that,
+        # it finds the new time when it next gets here.
         if time < self.loop_active_at + REST_S and time > self._blocking_call_at + BLOCKING_CALLS_S:
             self._rest.wait(REST_S)
             self._rest.clear()
-            self._is_resting = False
             return True
-        self._is_resting = False
 
         # Another thread can add work after this one has looked for it, but before it waits. That thread sends a wake-up
         # only if `_wakes_at` is later than its work. So `_wakes_at` is made infinite before the look: earlier work is

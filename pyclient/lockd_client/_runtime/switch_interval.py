@@ -29,29 +29,24 @@ class SwitchInterval:
     """Sets the interval for the shortest TTL that any client has, unless the program has chosen its own."""
 
     def __init__(self, mutex: RLock) -> None:
-        self.is_urgent = False
-        """Whether `apply()` chooses the lowest interval while any lock is held."""
+        self.ttls: dict[object, float] = {}  # by owner
         self._mutex = mutex
-        self._ttls: dict[object, float] = {}
         self._is_lowered = False
 
     def set_ttl(self, owner: object, ttl: float) -> None:
-        """Records the shortest TTL of an owner's locks, which is infinite if it has none."""
+        """Records the shortest TTL of an owner's locks. It is infinite without any, and 0 for the lowest interval."""
         with self._mutex:
-            self._ttls[owner] = ttl
+            self.ttls[owner] = ttl
             if ttl == math.inf:
-                del self._ttls[owner]
-            self.apply()
+                del self.ttls[owner]
 
-    def apply(self) -> None:
-        with self._mutex:
             present = round(sys.getswitchinterval() * 1e6)
             is_ours = present in LEVELS_US or (present == DEFAULT_US and not self._is_lowered)
-            if not self._ttls:
+            if not self.ttls:
                 self._is_lowered = False
                 restore()
             elif is_ours and _threads_compete_for_gil():
-                limit = 0 if self.is_urgent else min(self._ttls.values()) * US_PER_SECOND_OF_TTL
+                limit = min(self.ttls.values()) * US_PER_SECOND_OF_TTL
                 level = max([level for level in LEVELS_US if level <= limit], default=LEVELS_US[0])
                 self._is_lowered = True
                 sys.setswitchinterval(level * 1e-6)
