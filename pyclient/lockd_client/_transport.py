@@ -14,8 +14,8 @@ import random
 import sys
 import weakref
 from collections import deque
-from collections.abc import Callable, Generator, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, TypeVar
 
@@ -64,12 +64,9 @@ class Transport:
         ensure_native_lock()
         self.before_due: Callable[[Engine], None] = lambda _: None
         """This is called with the locked engine whenever a timer is due."""
-        self.while_ending: Callable[[], None] = lambda: None
-        """While the engine `is_ending`, this is called with it locked, after every use and after the last callback."""
         self._credentials = credentials
         self.engine = Engine(endpoints, credentials, timeout=timeout, rng=random.random)
         """Its users must hold `mutex`, and call `process_actions()` afterwards. `locked_engine()` does both."""
-        self._locked_engine = _LockedEngine(self)
         self._begin()
         _OPEN.add(self)
 
@@ -79,6 +76,8 @@ class Transport:
         self.channels = ChannelPool(self._credentials, self.mutex)
         self.channels.is_closed = self.engine.is_closed
         self._changed = threads.Condition(self.mutex)
+        self.ending_checks: set[Callable[[], None]] = set()
+        """Tasks wait with these, as threads do with `_changed`. Both are told only while the engine `is_ending`."""
         self._callbacks = CallbackPool(self.mutex, "lockd-callback", self._wake_waiters)
         self._log = BackgroundLog()
         self._job = Job(self.mutex, self._run_job)
@@ -162,12 +161,21 @@ class Transport:
             finally:
                 self._pending_calls.pop(flow, None)
 
-    def locked_engine(self) -> AbstractContextManager[Engine]:
-        """Returns a context manager that locks and yields the engine, and performs the engine's actions on exit.
+    @contextmanager
+    def locked_engine(self) -> Iterator[Engine]:
+        """Locks and yields the engine, and performs its actions afterwards.
 
-        The code in the block must not wait for anything.
+        The code in the block must not wait for anything. Signal handlers are deferred until its end.
         """
-        return self._locked_engine
+        process.notice_fork()
+        check_not_reentered(self.mutex)
+        with defer_signals:
+            with self.mutex:
+                yield self.engine
+                # A release that nobody waits for can share a message with the caller's next request.
+                self._process_or_defer(is_deferred=self._has_batch or bool(self.engine.releases))
+            if self._from_finalizers:
+                self._finish_for_finalizers()
 
     @property
     def is_idle(self) -> bool:
@@ -302,7 +310,8 @@ class Transport:
     def _wake_waiters(self) -> None:
         if self.engine.is_ending:
             self._changed.notify_all()
-            self.while_ending()
+            for check in self.ending_checks.copy():
+                check()
 
     def _perform(self, action: Action) -> None:
         match action:
@@ -452,33 +461,6 @@ class Transport:
             except IndexError:  # Another thread has taken the rest.
                 return
             work()
-
-
-class _LockedEngine:
-    """The context manager that `Transport.locked_engine()` returns. Signal handlers wait until its block has ended."""
-
-    def __init__(self, transport: Transport) -> None:
-        self._transport = transport
-
-    def __enter__(self) -> Engine:
-        process.notice_fork()
-        check_not_reentered(self._transport.mutex)
-        defer_signals.__enter__()
-        self._transport.mutex.acquire()
-        return self._transport.engine
-
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        transport = self._transport
-        try:
-            try:
-                if kind is None:  # A release that nobody waits for can share a message with the caller's next request.
-                    transport._process_or_defer(is_deferred=transport._has_batch or bool(transport.engine.releases))
-            finally:
-                transport.mutex.release()
-            if transport._from_finalizers:
-                transport._finish_for_finalizers()
-        finally:
-            defer_signals.__exit__()
 
 
 def _cannot_wait() -> bool:
