@@ -66,6 +66,13 @@ def test_backup_benchmark_backs_up_and_restores_a_generated_state(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long_bench
+def test_busy_threads_benchmark_prints_its_table(tmp_path):
+    text = printed("busy_threads", "--rounds", "1", "--seconds", "2", "--baseline", "HEAD", "--folder", str(tmp_path))
+    assert float(rows(text)["gunicorn with 32 threads, saturated"][-1]) > 0, text
+    assert list(tmp_path.iterdir()) == []
+
+
 def test_benchmark_refuses_a_count_of_zero():
     command = [sys.executable, "-m", "bench.one_lock", "--rounds", "0"]
     run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)

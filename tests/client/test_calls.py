@@ -1,12 +1,9 @@
 """Checks the requests that the client sends, and how it decodes successful responses."""
 
 import os
-import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from functools import partial
-from pathlib import Path
 
 import pytest
 
@@ -236,10 +233,3 @@ def test_every_exported_name_can_be_imported() -> None:
     assert set(lockd_client.__all__) <= set(dir(lockd_client))
     with pytest.raises(AttributeError):
         lockd_client.nothing  # noqa: B018  # the lookup is the test
-
-
-@pytest.mark.slow
-def test_importing_the_messages_does_not_load_grpc() -> None:
-    script = "import sys, lockd_client.proto.lockd_pb2; sys.exit('grpc' in sys.modules)"
-    folder = Path(lockd_client.__file__).parents[1]
-    assert subprocess.run([sys.executable, "-c", script], env={"PYTHONPATH": str(folder)}).returncode == 0

@@ -34,7 +34,7 @@ def short_keepalive(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def stall_free_system_clock(system_clock: None) -> Iterator[None]:
-    """Hides stalls from the client. Unlike under `stall_free_clock`, the client still passes its timeouts to gRPC."""
+    """Hides stalls from the client. Unlike under `stall_free_clock`, the channel still gets its timeouts."""
     clock = ClientClock()
     with clock.running(), patch("lockd_client.clock._SYSTEM.read", clock.read):
         yield

@@ -128,7 +128,7 @@ def client_clock() -> Iterator[ClientClock]:
 def stall_free_clock(client_clock: ClientClock) -> Iterator[None]:
     """Makes all clients in this process follow real time, except for stalls. Unlike a stopped clock, it ends backoffs.
 
-    As under any test clock, the client enforces its timeouts itself and passes none to gRPC.
+    As under any test clock, the client enforces its timeouts itself and passes none to the channel.
     """
     with client_clock.running():
         yield

@@ -1,0 +1,91 @@
+"""Compares this checkout's client with that of an earlier commit in programs whose threads compete for the GIL.
+
+The client lowers Python's switch interval while it holds a lock, and these programs pay most for that. Both clients use
+one node of this checkout, and take turns. The locks have the default TTL.
+"""
+
+import asyncio
+import os
+import socket
+import statistics
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+from bench import harness
+from bench.figures import caption, table, two_digits, with_range
+from bench.threaded_programs import PROGRAMS, Counter
+from tests.compatibility.released import NEWEST, ROOT
+from tests.support.cluster import running
+
+GUNICORN = "gunicorn with 32 threads, saturated"
+CONNECTIONS = 64
+
+
+def rate_of_program(program: str, environment: dict[str, str], seconds: float) -> float:
+    command = [sys.executable, "-m", "bench.threaded_programs", program, str(seconds)]
+    return float(subprocess.check_output(command, cwd=ROOT, env=environment))
+
+
+def rate_of_gunicorn(environment: dict[str, str], seconds: float) -> float:
+    listener = socket.create_server(("127.0.0.1", 0))
+    port = listener.getsockname()[1]
+    options = ["--bind", f"fd://{listener.fileno()}", "--threads", "32", "--log-level", "error"]
+    command = [sys.executable, "-m", "gunicorn", *options, "bench.threaded_programs:application"]
+    with listener, subprocess.Popen(command, cwd=ROOT, env=environment, pass_fds=[listener.fileno()]) as server:
+        try:
+            asyncio.run(saturate(port, Counter(0)))  # The worker may still be starting.
+            return asyncio.run(saturate(port, Counter(seconds))) / seconds
+        finally:
+            server.terminate()
+
+
+async def saturate(port: int, counter: Counter) -> int:
+    """Sends requests over many connections, and returns the number of responses."""
+
+    async def request_in_turn() -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        with closing(writer):
+            while counter.goes_on():
+                writer.write(b"GET / HTTP/1.1\r\nHost: bench\r\n\r\n")
+                response = await reader.readuntil(b"\r\n\r\n")
+                assert response.startswith(b"HTTP/1.1 200"), response
+
+    await asyncio.gather(*(request_in_turn() for _ in range(CONNECTIONS)))
+    return len(counter.steps)
+
+
+def rate(program: str, checkout: Path, endpoint: str, seconds: float) -> float:
+    environment = os.environ | {"LOCKD_ENDPOINTS": endpoint, "PYTHONPATH": str(checkout / "pyclient")}
+    if program == GUNICORN:
+        return rate_of_gunicorn(environment, seconds)
+    return rate_of_program(program, environment, seconds)
+
+
+def main() -> None:
+    parser = harness.parser(__doc__)
+    parser.add_argument("--baseline", metavar="COMMIT", default=NEWEST, help="default: the latest release")
+    parser.add_argument("--only", metavar="TEXT", default="", help="run the programs whose titles contain this")
+    parser.add_argument("--rounds", type=harness.count, default=7, help="default: 7")
+    parser.add_argument("--seconds", type=harness.seconds, default=2.0, help="for each run; default: 2")
+    options = parser.parse_args()
+
+    rows = []
+    with harness.workspace(options.folder) as folder, running(folder / "cluster", size=1) as cluster:
+        checkouts = [ROOT, harness.code_of(options.baseline, folder)]
+        [endpoint] = cluster.endpoints()
+        for program in [each for each in (*PROGRAMS, GUNICORN) if options.only in each]:
+            rates: list[list[float]] = [[], []]
+            for number in range(options.rounds):
+                for side in (0, 1) if number % 2 else (1, 0):
+                    rates[side].append(rate(program, checkouts[side], endpoint, options.seconds))
+            ratios = [ours / theirs for ours, theirs in zip(*rates, strict=True)]
+            rows.append([program, *(two_digits(statistics.median(each)) for each in rates), with_range(ratios, 2)])
+
+        print(table(["steps per second", "this checkout", options.baseline, "ratio"], rows), end="\n\n")
+        print(caption("busy-threads", f"--baseline {options.baseline}", folder))
+
+
+if __name__ == "__main__":
+    main()
