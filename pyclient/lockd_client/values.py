@@ -689,7 +689,7 @@ class Status:
             is empty if the node does not know.
         restored_token: Holds with a fencing token up to this one come from the backup that the cluster was restored
             from. It is 0 unless the node took part in the restore.
-        warnings: What will soon fill up or expire, with the kind ``limits`` or ``certificates``.
+        warnings: What needs attention soon, with the kind ``limits``, ``certificates`` or ``disks``.
     """
 
     node_id: int

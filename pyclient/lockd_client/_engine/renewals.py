@@ -150,7 +150,8 @@ class LeaseRenewer(LeaseSchedule):
 
         Closing a lost session would release its holds without their lock delays, while their work may still go on.
         """
-        self.shortest_ttl.note_loss(lease)
+        if loss is not losses.SESSION_CLOSED:
+            self.shortest_ttl.note_loss(lease)
         is_intended = not lease.renews or loss in (losses.CLIENT_CLOSED, losses.SESSION_CLOSED)
         if not (lease.is_lost or is_intended):
             self.log_loss(lease.describe(), loss)
