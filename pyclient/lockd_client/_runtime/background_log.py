@@ -7,7 +7,7 @@ import weakref
 from functools import partial
 
 from lockd_client._runtime import greenlets
-from lockd_client._runtime.callbacks import CallbackPool
+from lockd_client._runtime.callbacks import Callback, CallbackPool
 
 FLUSH_S = 1.0
 """The time that the handlers get to catch up when a client is closed or the process ends."""
@@ -34,13 +34,12 @@ class BackgroundLog:
         """
         write = _warn if level >= logging.WARNING else _log
         if level >= min(logging.WARNING, logging.Logger.getEffectiveLevel(_logger)):
-            with self._changed:
-                self._pool.submit(partial(write, level, message), self)
+            self.submit(partial(write, level, message))
 
-    def handle(self, record: logging.LogRecord) -> None:
-        """Passes a record to the logger that it names, without waiting for any handler."""
+    def submit(self, write: Callback) -> None:
+        """Calls a function that logs, after those that were submitted before it."""
         with self._changed:
-            self._pool.submit(partial(_handle, record), self)
+            self._pool.submit(write, self)
 
     def flush(self) -> None:
         """Waits up to FLUSH_S for the handlers to receive all messages."""
@@ -57,24 +56,6 @@ def _warn(level: int, message: str) -> None:
 
 def _log(level: int, message: str) -> None:
     _logger.log(level, "%s", message)
-
-
-def _handle(record: logging.LogRecord) -> None:
-    logging.getLogger(record.name).handle(record)
-
-
-class BackgroundLogger(logging.Logger):
-    """Stands in for a logger, for a library that logs in the thread that keeps its locks alive."""
-
-    def __init__(self, logger: logging.Logger) -> None:
-        super().__init__(logger.name)
-        self._target, self._background = logger, BackgroundLog()
-
-    def isEnabledFor(self, level: int) -> bool:
-        return self._target.isEnabledFor(level)
-
-    def handle(self, record: logging.LogRecord) -> None:
-        self._background.handle(record)
 
 
 _ALL: weakref.WeakSet[BackgroundLog] = weakref.WeakSet()

@@ -5,6 +5,7 @@ import logging
 import math
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
@@ -18,7 +19,7 @@ from kazoo.exceptions import (  # type: ignore[import-untyped]  # the same
 from kazoo.retry import KazooRetry  # type: ignore[import-untyped]  # the same
 
 from lockd_client._rpc.calls import default_owner
-from lockd_client._runtime.background_log import BackgroundLogger
+from lockd_client._runtime.background_log import BackgroundLog
 from lockd_client.distributed_lock.servers import PROBE_S, Hold, Refused, Unreachable
 from lockd_client.errors import LockLost
 
@@ -112,7 +113,7 @@ def _started(arguments: Mapping[str, Any]) -> KazooClient:
     ZooKeeper starts a session before it authenticates the client. A failure after that point is therefore a rejection,
     and the next backend in the list must not be tried.
     """
-    client = KazooClient(**arguments, logger=BackgroundLogger(_LOG))
+    client = KazooClient(**arguments, logger=_BackgroundLogger())
     states: list[str] = []
     client.add_listener(states.append)
     _LOG.setLevel(logging.CRITICAL)  # the exception reports an unreachable server
@@ -151,3 +152,21 @@ def with_port(hosts: str, port: int) -> str:
 
 def _has_port(host: str) -> bool:
     return ":" in host.rpartition("]")[2]
+
+
+class _BackgroundLogger(logging.Logger):
+    """Stands in for the module's logger, because kazoo logs in the thread that keeps its locks alive."""
+
+    def __init__(self) -> None:
+        super().__init__(_LOG.name)
+        self._background = BackgroundLog()
+
+    def isEnabledFor(self, level: int) -> bool:
+        return _LOG.isEnabledFor(level)
+
+    def handle(self, record: logging.LogRecord) -> None:
+        self._background.submit(partial(_handle, record))
+
+
+def _handle(record: logging.LogRecord) -> None:
+    _LOG.handle(record)
