@@ -10,6 +10,7 @@ import pytest
 from lockd_client import AsyncLockdClient, LockdClient, _transport
 from lockd_client._runtime import poller, switch_interval
 from lockd_client._runtime.poller import Job
+from lockd_client._runtime.process import monotonic
 from lockd_client._runtime.switch_interval import DEFAULT_US, LEVELS_US
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
@@ -119,13 +120,13 @@ def test_overdue_poller_runs_its_jobs_with_the_lowest_interval(client):
     seen = list[float]()
     with client.lock("a"), poller.current().turn:
         Job(threading.RLock(), lambda: seen.append(interval_us())).run_at(0.0)
-        poller.current().poll(waiting_since=poller.monotonic() - 1)
+        poller.current().poll(waiting_since=monotonic() - 1)
         assert seen == [LOWEST_US]
         assert interval_us() == HIGHEST_US
 
 
 def test_poller_asks_for_the_lowest_interval_only_once_its_jobs_have_taken_long(client, monkeypatch):
-    seen, times = list[float](), [poller.monotonic()]
+    seen, times = list[float](), [monotonic()]
 
     def work():
         seen.append(interval_us())
@@ -142,11 +143,11 @@ def test_poller_asks_for_the_lowest_interval_only_once_its_jobs_have_taken_long(
 def test_pollers_thread_counts_its_wait_towards_being_overdue(client):
     seen = list[float]()
     with client.lock("a"):
-        later = poller.monotonic() + 4 * poller.URGENT_AFTER_S
+        later = monotonic() + 4 * poller.URGENT_AFTER_S
 
         def record_after_a_pause():
             seen.append(interval_us())
-            job.run_at(poller.monotonic() + 4 * poller.URGENT_AFTER_S)
+            job.run_at(monotonic() + 4 * poller.URGENT_AFTER_S)
 
         job = Job(threading.RLock(), record_after_a_pause)
         job.run_at(later)
@@ -161,7 +162,7 @@ def test_overdue_poller_leaves_the_interval_alone_without_a_lock():
     seen = list[float]()
     with poller.current().turn:
         Job(threading.RLock(), lambda: seen.append(interval_us())).run_at(0.0)
-        poller.current().poll(waiting_since=poller.monotonic() - 1)
+        poller.current().poll(waiting_since=monotonic() - 1)
     assert seen == [DEFAULT_US]
 
 

@@ -51,8 +51,13 @@ class _LoopPoller:
             due = self.poller.next_due()
         else:
             due = time + TICK_S if self.poller.has_work else math.inf
+
         if due < self._wakes_at:
-            self._wake_by(loop, due)
+            self._wakes_at = min(due, time + TICK_S)
+            if due <= time:
+                loop.call_soon(self._on_timer, self._wakes_at, context=Context())
+            else:
+                loop.call_later(self._wakes_at - time, self._on_timer, self._wakes_at, context=Context())
 
     def _take_over(self, loop: asyncio.AbstractEventLoop, time: float) -> bool:
         """Makes this loop the reader if it may be, and returns whether it did.
@@ -80,23 +85,10 @@ class _LoopPoller:
         _LoopPoller.reader = self
         return True
 
-    def _wake_by(self, loop: asyncio.AbstractEventLoop, due: float) -> None:
-        time = monotonic()
-        self._wakes_at = min(due, time + TICK_S)
-        if due <= time:
-            loop.call_soon(self._on_timer, self._wakes_at, context=Context())
-        else:
-            loop.call_later(self._wakes_at - time, self._on_timer, self._wakes_at, context=Context())
-
     def _on_timer(self, planned: float) -> None:
-        if planned != self._wakes_at or self.poller.is_set_aside:  # An earlier timer has replaced this one.
-            return
-        self._wakes_at = math.inf
-        due = self.poller.next_due()
-        if due <= monotonic() or _LoopPoller.reader is not self:
+        if planned == self._wakes_at:  # Otherwise an earlier timer has replaced this one.
+            self._wakes_at = math.inf
             self._poll()
-        elif due < math.inf:
-            self._wake_by(asyncio.get_running_loop(), due)
 
     def _poll(self) -> None:
         if not self.poller.is_set_aside:
