@@ -108,7 +108,7 @@ def holders_lose_their_locks(_folder: Path) -> str:
 
 
 def calls_are_linearizable(_folder: Path) -> str:
-    """Lock, Unlock, IsLocked and List are linearizable while the leader is killed, frozen and cut off."""
+    """Locks, waits, leases and lock objects keep their guarantees while the leader is killed, frozen and cut off."""
     return run_suite("tests.suites.linearizability.run", "--seeds", "1", "--minutes", "0")
 
 

@@ -68,9 +68,16 @@ SUITES = [
     ),
     Suite(
         "linearizability",
-        "Calls stay linearizable while real nodes are killed, frozen and cut off.",
-        22,
+        "Calls stay linearizable and holders keep their locks while real nodes fail.",
+        24,
         ("tests.suites.linearizability.run",),
+        "--first",
+    ),
+    Suite(
+        "planted-bugs",
+        "The linearizability check finds each bug that is planted in a real cluster.",
+        10,
+        ("tests.suites.linearizability.run --plant each --minutes 0",),
         "--first",
     ),
     Suite(

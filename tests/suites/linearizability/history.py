@@ -4,8 +4,12 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 
+class Violation(AssertionError):
+    """The history shows that lockd has broken a guarantee."""
+
+
 class Holder(NamedTuple):
-    """A holder of one lock, as IsLocked and List report it."""
+    """A holder of one lock, as IsLocked, Get and List report it."""
 
     name: str
     mode: str
@@ -16,9 +20,24 @@ class Holder(NamedTuple):
         return f"{self.name} {self.mode} by {self.owner} with token {self.token or 'unknown'}"
 
 
+class Waiter(NamedTuple):
+    """A request in the queue of one lock, as Get reports it."""
+
+    mode: str
+    owner: str
+    arrival: int = 0
+    """A number that tells the successive requests of one lock object apart."""
+
+    def __str__(self) -> str:
+        return f"{self.mode} by {self.owner}"
+
+
 @dataclass(frozen=True)
 class Lock:
-    """A request for one or more locks, which does not wait. Each request has a different owner."""
+    """A request for one or more locks. Each request has a different owner.
+
+    If the client has cancelled the request, the outcome is CANCELLED, and the call lasts until Cancel has returned.
+    """
 
     owner: str
     modes: dict[str, str]
@@ -26,11 +45,18 @@ class Lock:
     ttl_s: float
     outcome: str
     token: int = 0
+    wait_s: float = 0
+    waited_s: float = 0
+    """How long the last attempt waited for its grant, according to the response."""
+    session: int = 0
 
     def __str__(self) -> str:
         wants = ", ".join(f"{name} {mode}" for name, mode in self.modes.items())
+        lease = f"session={self.session}" if self.session else f"ttl={self.ttl_s:g}"
+        wait = f", wait={self.wait_s:g}" if self.wait_s else ""
         token = f" with token {self.token}" if self.token else ""
-        return f"Lock({wants}, owner={self.owner}, ttl={self.ttl_s:g}) -> {self.outcome}{token}"
+        waited = f" after {self.waited_s:g} s" if self.waited_s else ""
+        return f"Lock({wants}, owner={self.owner}, {lease}{wait}) -> {self.outcome}{token}{waited}"
 
 
 @dataclass(frozen=True)
@@ -40,6 +66,43 @@ class Unlock:
 
     def __str__(self) -> str:
         return f"Unlock(token={self.token}) -> {self.outcome}"
+
+
+@dataclass(frozen=True)
+class Renew:
+    token: int
+    ttl_s: float
+    outcome: str
+
+    def __str__(self) -> str:
+        return f"Renew(token={self.token}, ttl={self.ttl_s:g}) -> {self.outcome}"
+
+
+@dataclass(frozen=True)
+class OpenSession:
+    session: int
+    ttl_s: float
+
+    def __str__(self) -> str:
+        return f"OpenSession(ttl={self.ttl_s:g}) -> session {self.session}"
+
+
+@dataclass(frozen=True)
+class KeepAlive:
+    session: int
+    ttl_s: float
+    outcome: str
+
+    def __str__(self) -> str:
+        return f"KeepAlive(session={self.session}) -> {self.outcome}"
+
+
+@dataclass(frozen=True)
+class CloseSession:
+    session: int
+
+    def __str__(self) -> str:
+        return f"CloseSession(session={self.session})"
 
 
 @dataclass(frozen=True)
@@ -53,6 +116,16 @@ class IsLocked:
 
 
 @dataclass(frozen=True)
+class Get:
+    name: str
+    holders: list[Holder]
+    waiters: list[Waiter]
+
+    def __str__(self) -> str:
+        return f"Get({self.name}) -> [{', '.join(map(str, self.holders))}], queue [{', '.join(map(str, self.waiters))}]"
+
+
+@dataclass(frozen=True)
 class List:
     holders: list[Holder]
 
@@ -60,7 +133,7 @@ class List:
         return f"List() -> [{', '.join(map(str, self.holders))}]"
 
 
-Operation = Lock | Unlock | IsLocked | List
+Operation = Lock | Unlock | Renew | OpenSession | KeepAlive | CloseSession | IsLocked | Get | List
 
 
 @dataclass(frozen=True, eq=False)
@@ -77,3 +150,23 @@ class Call:
         retries = f" (attempt {len(self.nodes)})" if len(self.nodes) > 1 else ""
         route = f"node {self.nodes[-1]}" if self.nodes else "stream"
         return f"{self.sent:8.3f} to {self.answered:7.3f}  {route}  {self.operation}{retries}"
+
+
+@dataclass(frozen=True)
+class Belief:
+    """The time during which a lock object told the code in its `with` block that it had the lock."""
+
+    holder: Holder
+    ttl_s: float
+    began: float
+    until: float
+    left: float
+    """When the `with` statement ended, which includes the release."""
+    is_lost: bool = False
+    is_cut_off: bool = False
+    """Whether the test took this holder's network away."""
+    is_async: bool = False
+
+    def __str__(self) -> str:
+        end = "lost" if self.is_lost else "released"
+        return f"{self.began:8.3f} to {self.until:7.3f}  object  {self.holder}, ttl={self.ttl_s:g}, {end}"

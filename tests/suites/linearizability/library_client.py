@@ -6,7 +6,7 @@ from random import Random
 from lockd_client import LockdClient, LockdError, RequestId, values
 from tests.integration.raw import NOT_AFTER_MS
 from tests.suites.linearizability.client import Client
-from tests.suites.linearizability.history import Call, Holder, IsLocked, List, Lock, Operation, Unlock
+from tests.suites.linearizability.history import Call, Holder, IsLocked, List, Lock, Operation, Renew, Unlock
 from tests.support.eventually import TIMEOUT_S
 
 
@@ -15,8 +15,8 @@ class LibraryClient(Client):
 
     largest_set = 1
 
-    def __init__(self, name: str, endpoints: Sequence[str], rng: Random, began: float) -> None:
-        super().__init__(name, rng, began)
+    def __init__(self, name: str, group: str, endpoints: Sequence[str], rng: Random, began: float) -> None:
+        super().__init__(name, group, rng, began)
         self._library = LockdClient(endpoints=endpoints, timeout=TIMEOUT_S)
         self._clock_ms = 0
 
@@ -42,6 +42,12 @@ class LibraryClient(Client):
         answer = self._library.unlock(token)
         self._record(sent, Unlock(token, answer.outcome.value))
 
+    def renew(self, token: int, ttl_s: float) -> bool:
+        sent = self._begin()
+        is_renewed = self._library.renew(token, ttl_s).renewed
+        self._record(sent, Renew(token, ttl_s, "RENEWED" if is_renewed else "NOT_HELD"))
+        return is_renewed
+
     def holders_of(self, name: str) -> list[Holder]:
         sent = self._begin()
         holders = _holders(self._library.holders(name))
@@ -50,7 +56,7 @@ class LibraryClient(Client):
 
     def list_all(self) -> list[Holder]:
         sent = self._begin()
-        holders = _holders(self._library.list())
+        holders = _holders(self._library.list(self.group))
         self._record(sent, List(holders))
         return holders
 
@@ -61,10 +67,10 @@ class LibraryClient(Client):
     def _begin(self) -> float:
         """Pauses before a call, and returns the time at which the call begins."""
         self._pause()
-        return self._now()
+        return self.now()
 
     def _record(self, sent: float, operation: Operation) -> None:
-        self.calls.append(Call(sent, self._now(), operation, nodes=()))
+        self.calls.append(Call(sent, self.now(), operation, nodes=()))
 
 
 def _holders(holders: Iterable[values.Holder]) -> list[Holder]:

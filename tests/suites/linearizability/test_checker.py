@@ -1,13 +1,29 @@
 """Tests the checker and its model on small histories. `make integration` runs them against real nodes."""
 
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from tests.suites.linearizability.checker import NotLinearizable, check
-from tests.suites.linearizability.counts import missing
-from tests.suites.linearizability.history import Call, Holder, IsLocked, List, Lock, Operation, Unlock
+from tests.suites.linearizability import checker
+from tests.suites.linearizability.checker import NotLinearizable, Undecided, check
+from tests.suites.linearizability.counts import count_calls, missing
+from tests.suites.linearizability.history import (
+    Call,
+    CloseSession,
+    Get,
+    Holder,
+    IsLocked,
+    KeepAlive,
+    List,
+    Lock,
+    OpenSession,
+    Operation,
+    Renew,
+    Unlock,
+    Waiter,
+)
 
 EXCLUSIVE = {"a": "EXCLUSIVE"}
 SHARED = {"a": "SHARED"}
@@ -26,6 +42,23 @@ RELEASE = Unlock(1, "RELEASED")
 NOT_HELD = Unlock(1, "NOT_HELD")
 HELD = IsLocked("a", True, [ANN])
 FREE = IsLocked("a", False, [])
+
+RENEWAL = Renew(1, 30, "RENEWED")
+WAIT = Lock("bob", EXCLUSIVE, 0, "GRANTED", 2, wait_s=20)
+NEXT_WAIT = Lock("cat", EXCLUSIVE, 0, "GRANTED", 3, wait_s=20)
+TIMEOUT = replace(WAIT, outcome="TIMED_OUT", token=0)
+CANCELLED = replace(WAIT, outcome="CANCELLED", token=0)
+BOB = Holder("a", "EXCLUSIVE", "bob", 2)
+BOB_WAITS = Get("a", [ANN], [Waiter("EXCLUSIVE", "bob")])
+BOTH_WAIT = Get("a", [ANN], [Waiter("EXCLUSIVE", "bob"), Waiter("EXCLUSIVE", "cat")])
+CAT_WAITS_FIRST = Get("a", [ANN], BOTH_WAIT.waiters[::-1])
+
+OPEN = OpenSession(7, 30)
+KEPT = KeepAlive(7, 30, "RENEWED")
+NOT_KEPT = KeepAlive(7, 30, "SESSION_ENDED")
+SESSION_GRANT = replace(GRANT, session=7)
+SESSION_WAIT = replace(WAIT, session=7)
+ENDED_WAIT = replace(SESSION_WAIT, outcome="SESSION_ENDED", token=0)
 
 
 def in_turn(*operations: Operation, start: float = 1) -> list[Call]:
@@ -47,6 +80,29 @@ VALID = {
     "expiry before a retry": [Call(0, 40, LOST), *in_turn(HELD)],
     "withdrawn request that held its lock": [Call(0, 9, WITHDRAWN), *in_turn(REFUSAL, HELD, NEXT_GRANT)],
     "withdrawn request that held nothing": in_turn(NEXT_GRANT, WITHDRAWN),
+    "renewal of a late lease": [Call(0, 1, LEASE), *in_turn(RENEWAL, HELD, start=40)],
+    "renewal after the expiry": [Call(0, 1, LEASE), Call(29, 30, Renew(1, 30, "NOT_HELD"))],
+    "renewal counted from its request": [Call(0, 1, LEASE), Call(10, 19, RENEWAL), Call(39, 39.8, FREE)],
+    "wait for a free lock": in_turn(WAIT),
+    "wait until a release": [Call(0, 1, GRANT), Call(2, 9, WAIT), *in_turn(BOB_WAITS, RELEASE, start=3)],
+    "wait until an expiry": [Call(0, 1, LEASE), Call(20, 30, WAIT)],
+    "wait that times out": [Call(0, 1, GRANT), Call(2, 22, TIMEOUT), *in_turn(RELEASE, FREE, start=30)],
+    "cancelled wait": [Call(0, 1, GRANT), Call(2, 5, CANCELLED), Call(3, 4, BOB_WAITS), Call(6, 7, HELD)],
+    "cancelled wait that was granted": [Call(0, 9, CANCELLED), Call(1, 2, List([BOB])), Call(10, 11, FREE)],
+    "waiters in an order that nobody saw": [
+        Call(0, 1, GRANT),
+        Call(2, 9, NEXT_WAIT),
+        Call(3, 9, WAIT),
+        *in_turn(RELEASE, Unlock(2, "RELEASED"), start=5),
+    ],
+    "shared request behind a waiter": [
+        Call(0, 1, SHARED_GRANT),
+        Call(2, 30, TIMEOUT),
+        Call(3, 4, Lock("cat", SHARED, 0, "HELD_BY_OTHER")),
+    ],
+    "closed session": in_turn(OPEN, SESSION_GRANT, KEPT, HELD, CloseSession(7), FREE, NOT_KEPT, CloseSession(7)),
+    "expired session": [*in_turn(OPEN, SESSION_GRANT), *in_turn(FREE, NOT_KEPT, start=31)],
+    "wait that ends with its session": [*in_turn(OPEN, GRANT), Call(3, 31, ENDED_WAIT), Call(4, 5, BOB_WAITS)],
 }
 
 INVALID = {
@@ -72,6 +128,47 @@ INVALID = {
     "withdrawn hold that stays": in_turn(WITHDRAWN, REFUSAL),
     "withdrawn hold that returns": [Call(0, 9, WITHDRAWN), *in_turn(HELD, FREE, HELD)],
     "unexpected outcome": in_turn(Lock("ann", EXCLUSIVE, 0, "TIMED_OUT")),
+    "expiry in spite of a renewal": [Call(0, 1, LEASE), Call(10, 11, RENEWAL), Call(39, 39.6, FREE)],
+    "renewal that shortens a lease": [*in_turn(LEASE, Renew(1, 2, "RENEWED")), Call(9, 10, FREE)],
+    "renewal of an ended hold": in_turn(LEASE, RELEASE, RENEWAL),
+    "early refusal of a renewal": in_turn(LEASE, Renew(1, 30, "NOT_HELD")),
+    "wait granted beside a holder": in_turn(GRANT, WAIT),
+    "lease counted from before its wait": [Call(0, 9, replace(LEASE, wait_s=20, waited_s=8)), Call(35, 36, FREE)],
+    "early timeout": [Call(0, 1, GRANT), Call(2, 21, TIMEOUT)],
+    "timeout of a wait for a free lock": [Call(0, 30, TIMEOUT)],
+    "refusal of a request that may wait": in_turn(GRANT, replace(REFUSAL, wait_s=20)),
+    "grant after a timeout": [Call(0, 1, GRANT), Call(2, 22, TIMEOUT), *in_turn(RELEASE, List([BOB]), start=30)],
+    "grant after a cancellation": in_turn(GRANT, CANCELLED, RELEASE, List([BOB])),
+    "waiter that stays after a cancellation": in_turn(GRANT, CANCELLED, BOB_WAITS),
+    "waiter that is granted twice": in_turn(WAIT, Unlock(2, "RELEASED"), List([BOB._replace(token=3)])),
+    "waiters that swap places": [
+        Call(0, 1, GRANT),
+        Call(2, 9, WAIT),
+        Call(2, 9, NEXT_WAIT),
+        *in_turn(BOTH_WAIT, CAT_WAITS_FIRST, start=3),
+    ],
+    "waiter that overtakes another": [
+        Call(0, 1, GRANT),
+        Call(2, 19, NEXT_WAIT),
+        *in_turn(CAT_WAITS_FIRST, RELEASE, start=3),
+        Call(2, 9, WAIT),
+    ],
+    "request that overtakes a waiter": [
+        Call(0, 1, GRANT),
+        Call(2, 9, replace(WAIT, token=3)),
+        *in_turn(BOB_WAITS, RELEASE, Lock("cat", EXCLUSIVE, 0, "GRANTED", 2), start=3),
+    ],
+    "early end of a session": in_turn(OPEN, NOT_KEPT),
+    "end of a session in spite of a keep-alive": [Call(0, 1, OPEN), Call(10, 11, KEPT), Call(39, 39.6, NOT_KEPT)],
+    "hold that ends before its session": [*in_turn(OPEN, SESSION_GRANT), *in_turn(FREE, KEPT, start=40)],
+    "hold that outlasts its session": in_turn(OPEN, SESSION_GRANT, CloseSession(7), HELD),
+    "grant in a closed session": in_turn(OPEN, CloseSession(7), SESSION_GRANT),
+    "waiter that is granted after its session": [
+        *in_turn(OPEN, GRANT),
+        Call(3, 19, SESSION_WAIT),
+        *in_turn(BOB_WAITS, CloseSession(7), start=4),
+    ],
+    "wait that ends before its session": in_turn(OPEN, GRANT, ENDED_WAIT),
 }
 
 
@@ -106,21 +203,49 @@ def test_failure_shows_only_the_calls_that_cannot_be_ordered():
     ]
 
 
-def test_history_of_reads_alone_is_incomplete():
-    lacking = ["grants", "refusals", "releases", "expiries", "retried writes", "calls on streams"]
-    assert missing(in_turn(FREE, List([]))) == lacking
+def test_search_that_needs_too_much_memory_is_undecided(monkeypatch):
+    monkeypatch.setattr(checker, "CANDIDATES_MAX", 100)
+    waits = [Call(2, 30 + number, replace(TIMEOUT, owner=str(number))) for number in range(8)]
+    with pytest.raises(Undecided):
+        check([Call(0, 1, GRANT), *waits])
 
 
-def test_history_with_every_kind_of_event_is_complete():
-    later = in_turn(HELD, REFUSAL, NOT_HELD, NEXT_GRANT, Unlock(2, "RELEASED"), List([]), start=30)
-    assert missing([Call(0, 1, LEASE, (1, 2)), Call(2, 3, HELD, ()), *later]) == []
+def test_search_that_needs_too_much_time_is_undecided(monkeypatch):
+    monkeypatch.setattr(checker, "CANDIDATES_MAX", 100)
+    history = in_turn(*[FREE] * 100)
+    check(history)
+    monkeypatch.setattr(checker, "STEPS_PER_CALL", 0)
+    with pytest.raises(Undecided):
+        check(history)
 
 
-def test_second_unlock_does_not_count_as_an_expiry():
-    assert "expiries" in missing(in_turn(LEASE, RELEASE, NOT_HELD))
+def test_history_of_reads_alone_lacks_every_other_kind_of_event():
+    counts = count_calls(in_turn(FREE, List([])))
+    assert set(counts) - set(missing(counts)) == {"IsLocked calls", "List calls", "withdrawals"}
 
 
-@pytest.mark.parametrize("file", ["history.py", "model.py", "checker.py"])
+@pytest.mark.parametrize(
+    ("kind", "with_it", "without_it"),
+    [
+        ("expiries", in_turn(LEASE, NOT_HELD), in_turn(LEASE, RELEASE, NOT_HELD)),
+        ("waits granted", in_turn(BOB_WAITS, WAIT), in_turn(WAIT)),
+        ("waits cancelled", in_turn(BOB_WAITS, CANCELLED), in_turn(CANCELLED)),
+        (
+            "waits moved to another node",
+            [Call(0, 1, BOB_WAITS), Call(0, 9, replace(WAIT, waited_s=1), (1, 2))],
+            [Call(0, 1, BOB_WAITS), Call(0, 9, replace(WAIT, waited_s=1), (1, 1))],
+        ),
+        ("pairs of waiters granted in order", in_turn(BOTH_WAIT, WAIT, NEXT_WAIT), in_turn(BOTH_WAIT, WAIT)),
+        ("renewals racing with their expiry", [Call(0, 1, LEASE), Call(29, 30, RENEWAL)], in_turn(LEASE, RENEWAL)),
+        ("renewals across a change of leader", in_turn(OPEN, KEPT, start=49), in_turn(OPEN, KEPT, start=51)),
+    ],
+)
+def test_event_is_counted_only_if_the_history_shows_it(kind, with_it, without_it):
+    assert count_calls(with_it, elections=[50])[kind] == 1
+    assert kind in missing(count_calls(without_it, elections=[50]))
+
+
+@pytest.mark.parametrize("file", ["history.py", "model.py", "checker.py", "beliefs.py", "health.py"])
 def test_model_and_checker_import_nothing_of_lockd(file):
     source = Path(__file__).with_name(file).read_text()
     imported = re.findall(r"^(?:from|import) ((?:lockd|tests)\S*)", source, re.MULTILINE)

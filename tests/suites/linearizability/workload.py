@@ -1,135 +1,209 @@
-"""Runs clients that compete for a few locks, and readers of those locks, each in a thread of its own."""
+"""Runs the clients of each group of locks and the programs with lock objects, each in a thread of its own."""
 
+import asyncio
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from random import Random
+from typing import Any
 
 from tests.integration.raw import Raw
+from tests.suites.faults.network import Network
+from tests.suites.linearizability import turns
 from tests.suites.linearizability.client import Client
-from tests.suites.linearizability.history import Call
+from tests.suites.linearizability.health import Conditions, Span
+from tests.suites.linearizability.history import Belief, Call
 from tests.suites.linearizability.library_client import LibraryClient
+from tests.suites.linearizability.lock_objects import BUSY, CUT_OFF, LASTING, Habit, Program
 from tests.suites.linearizability.stub_client import StubClient
+from tests.suites.linearizability.turns import LEASES, OBJECTS, TRIES, WAITS
 from tests.support.cluster import Cluster
-from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
+from tests.support.proxy import Proxy
 
-NAMES = ("a", "b", "c")
-MODES = ("EXCLUSIVE", "SHARED")
-STUB_WRITERS = 4
-LIBRARY_WRITERS = 2
-TTL_S = 2.0
-"""This is the shortest TTL that a cluster allows by default."""
-SECOND_UNLOCK_CHANCE = 0.1
+THREADS_MAX = 64
+STALL_POLL_S = 0.05
 
 QUICK_RECONNECTS = (("grpc.initial_reconnect_backoff_ms", 100), ("grpc.max_reconnect_backoff_ms", 200))
 """With these options, calls reach a restarted node while it is still catching up."""
 
 
 class Workload:
-    """Controls the clients of one run. A reader of each kind starts at each node, and the one with stubs stays."""
+    """Controls the clients of one run."""
 
     def __init__(self, nodes: Mapping[int, Raw], endpoints: Mapping[int, str], seed: int) -> None:
         self.began = time.monotonic()
+        self.pool = ThreadPoolExecutor(THREADS_MAX)
+        self.clients: list[Client] = []
+        self.writers: list[Client] = []
+        """The clients that never wait, and that move to another node when theirs fails."""
+        self._probes: list[Client] = []
+        self._programs: list[Program] = []
+        self._stalls: list[Span] = []
         self._nodes = nodes
         self._endpoints = endpoints
         self._seed = seed
-        self.writers = [self._stub_client(f"w{number}", nodes) for number in range(STUB_WRITERS)]
-        self.writers += [self._library_client(f"lw{number}", *endpoints.values()) for number in range(LIBRARY_WRITERS)]
-        self.readers = [self._stub_client(f"r{id}", {id: node}) for id, node in nodes.items()]
-        self.readers += [self._library_client(f"lr{id}", endpoint) for id, endpoint in endpoints.items()]
-        self.clients = self.writers + self.readers
-        self.pool = ThreadPoolExecutor(len(self.clients))
         self._futures: list[Future[None]] = []
+        self._program_futures: list[Future[None]] = []
         self._is_finishing = False
 
-    def _stub_client(self, name: str, nodes: Mapping[int, Raw]) -> Client:
-        return StubClient(name, nodes, Random(f"{name}/{self._seed}"), self.began)
+    def stub_client(self, group: str, *ids: int) -> StubClient:
+        """Returns a new client of these nodes, or of all. Its calls join the group's history."""
+        name = f"s{len(self.clients)}"
+        client = StubClient(
+            name, group, {id: self._nodes[id] for id in ids or self._nodes}, self._rng(name), self.began
+        )
+        self.clients.append(client)
+        return client
 
-    def _library_client(self, name: str, *endpoints: str) -> Client:
-        return LibraryClient(name, endpoints, Random(f"{name}/{self._seed}"), self.began)
+    def library_client(self, group: str, *ids: int) -> Client:
+        """Does what `stub_client` does, for a client that uses the library's streams."""
+        name = f"l{len(self.clients)}"
+        endpoints = [self._endpoints[id] for id in ids or self._nodes]
+        client = LibraryClient(name, group, endpoints, self._rng(name), self.began)
+        self.clients.append(client)
+        return client
 
-    def add_clients_of(self, id: int) -> list[Client]:
-        """Returns a new client of each kind for one node. The caller makes their calls, which join the history."""
-        added = [
-            self._stub_client(f"n{id}", {id: self._nodes[id]}),
-            self._library_client(f"ln{id}", self._endpoints[id]),
-        ]
-        self.clients += added
-        return added
+    def start(self, proxies: Sequence[Proxy]) -> None:
+        """Starts all clients. The two proxies are for the programs that get cut off."""
+        self._futures.append(self.pool.submit(self._watch_for_stalls))
+        self._start_tries()
+        self._start_waits()
+        self._start_leases()
+        self._start_lock_objects(proxies)
 
-    def start(self) -> None:
-        first, *others = self.writers
-        self._futures.append(self.pool.submit(self._repeat, self._let_lock_expire, first))
-        self._futures += [self.pool.submit(self._repeat, _lock_and_unlock, writer) for writer in others]
-        self._futures += [self.pool.submit(self._repeat, _read, reader) for reader in self.readers]
+    def _start_tries(self) -> None:
+        self.writers += [self.stub_client(TRIES) for _ in range(4)] + [self.library_client(TRIES) for _ in range(2)]
+        self._probes += [self.stub_client(TRIES, id) for id in self._nodes]
+        self._repeat(turns.let_lock_expire, self.writers[0])
+        self._repeat(turns.lock_and_unlock, *self.writers[1:])
+        self._repeat(turns.read_holders, *self._probes, *(self.library_client(TRIES, id) for id in self._nodes))
 
-    def history(self) -> list[Call]:
-        """Returns the calls that have been answered so far."""
-        return sorted((call for client in self.clients for call in client.calls), key=lambda call: call.sent)
+    def _start_waits(self) -> None:
+        self._repeat(turns.wait_and_unlock, *(self.stub_client(WAITS) for _ in range(3)))
+        self._repeat(turns.wait_in_session, *(self.stub_client(WAITS) for _ in range(2)))
+        self._repeat(turns.lock_and_unlock, self.library_client(WAITS))
+        self._repeat(turns.read_queue, *(self.stub_client(WAITS) for _ in range(2)))
+
+    def _start_leases(self) -> None:
+        self._repeat(turns.renew_until_late, self.stub_client(LEASES), self.library_client(LEASES))
+        self._repeat(turns.keep_alive_until_late, *(self.stub_client(LEASES) for _ in range(2)))
+        self._repeat(turns.wait_until_session_ends, self.stub_client(LEASES))
+        self._repeat(turns.wait_and_unlock, self.stub_client(LEASES))
+        self._repeat(lambda client: client.list_all(), self.stub_client(LEASES))
+
+    def _start_lock_objects(self, proxies: Sequence[Proxy]) -> None:
+        for kind, proxy in zip(("blocking", "asyncio"), proxies, strict=True):
+            own_locks = [habit._replace(name=f"{habit.name}/{kind}") for habit in LASTING]
+            for habit in (BUSY, BUSY, *own_locks):
+                self._start_program(kind, habit)
+            self._start_program(kind, CUT_OFF, proxy)
+        self._repeat(lambda client: client.get(BUSY.name), self.stub_client(OBJECTS))
+        self._repeat(lambda client: client.list_all(), self.stub_client(OBJECTS))
+
+    def _start_program(self, kind: str, habit: Habit, proxy: Proxy | None = None) -> None:
+        name = f"{kind}{len(self._programs)}"
+        rng = self._rng(name)
+        endpoints = [proxy.endpoint] if proxy else rng.sample([*self._endpoints.values()], len(self._endpoints))
+        program = Program(name, habit, endpoints, rng, self.began, proxy)
+        self._programs.append(program)
+        run = program.run_blocking if kind == "blocking" else lambda: asyncio.run(program.run_async())
+        self._program_futures.append(self.pool.submit(run))
+
+    def histories(self) -> dict[str, list[Call]]:
+        """Returns the calls that have been answered so far, for each group."""
+        histories: dict[str, list[Call]] = {}
+        for client in self.clients:
+            histories.setdefault(client.group, []).extend(client.calls)
+        return {group: sorted(calls, key=lambda call: call.sent) for group, calls in histories.items()}
+
+    def beliefs(self) -> list[Belief]:
+        """Returns the beliefs of the `with` statements that have ended so far."""
+        return sorted((belief for program in self._programs for belief in program.beliefs), key=lambda each: each.began)
+
+    def conditions(self) -> Conditions:
+        return Conditions([[call.answered for call in probe.calls] for probe in self._probes], [*self._stalls])
 
     def wait_for(self, clients: Sequence[Client]) -> None:
-        """Waits until each of these clients has had another response. It raises the error of any client that failed."""
+        """Waits until each of these clients has had another response."""
         before = {client: len(client.calls) for client in clients}
 
         def every_client_was_answered() -> bool:
-            for future in self._futures:
-                if future.done():
-                    future.result()
+            self.raise_errors()
             return all(len(client.calls) > before[client] for client in clients)
 
         eventually(every_client_was_answered)
 
+    def wait_for_every_node(self) -> None:
+        self.wait_for([client for client in self.clients if client.group == TRIES])
+
+    def raise_errors(self) -> None:
+        """Raises the error of any client that has failed."""
+        for future in self._futures + self._program_futures:
+            if future.done():
+                future.result()
+
     def finish(self) -> None:
-        """Waits until the clients have ended their turns, so that no call with an unknown outcome is left."""
-        self._is_finishing = True
+        """Waits until the clients have ended their turns, so that no call with an unknown outcome is left.
+
+        The programs go first, because they are judged by what the readers see until the end of their holds.
+        """
+        self._end_programs()
+        for future in self._program_futures:
+            future.result(TIMEOUT_S)
+        self.wait_for(self._probes)
+        self._end_turns()
         for future in self._futures:
             future.result(TIMEOUT_S)
 
     def abort(self) -> None:
+        self._end_programs()
+        self._end_turns()
         for client in self.clients:
             client.abort()
 
-    def _repeat(self, turn: Callable[[Client], None], client: Client) -> None:
+    def _end_programs(self) -> None:
+        for program in self._programs:
+            program.is_finishing = True
+
+    def _end_turns(self) -> None:
+        self._is_finishing = True
+        for client in self.clients:
+            client.is_finishing = True
+
+    def _rng(self, name: str) -> Random:
+        return Random(f"{name}/{self._seed}")
+
+    def _repeat(self, turn: Callable[[Any], object], *clients: Client) -> None:
+        def repeat(client: Client) -> None:
+            while not client.is_finishing:
+                turn(client)
+
+        self._futures += [self.pool.submit(repeat, client) for client in clients]
+
+    def _watch_for_stalls(self) -> None:
+        """Records each time that this process, in which all lock objects live, was kept from running."""
+        woke = time.monotonic() - self.began
         while not self._is_finishing:
-            turn(client)
-
-    def _let_lock_expire(self, client: Client) -> None:
-        """Takes a lock, polls it until it has expired, and then tries to release it."""
-        name = client.rng.choice(NAMES)
-        token = client.lock({name: client.rng.choice(MODES)}, TTL_S)
-        if not token:
-            return
-        is_held = True
-        while is_held and not self._is_finishing:
-            is_held = any(holder.token == token for holder in client.holders_of(name))
-        client.unlock(token)
-
-
-def _lock_and_unlock(client: Client) -> None:
-    """Takes a lock or a set of two, with or without a TTL, and releases it."""
-    rng = client.rng
-    names = rng.sample(NAMES, rng.choice([1, 1, client.largest_set]))
-    token = client.lock({name: rng.choice(MODES) for name in names}, rng.choice([0, TTL_S]))
-    if not token:
-        return
-    client.unlock(token)
-    if rng.random() < SECOND_UNLOCK_CHANCE:
-        client.unlock(token)
-
-
-def _read(client: Client) -> None:
-    client.holders_of(client.rng.choice(NAMES))
-    client.list_all()
+            due = woke + STALL_POLL_S
+            sleep_in_real_time(STALL_POLL_S)
+            woke = time.monotonic() - self.began
+            if woke - due > STALL_POLL_S:
+                self._stalls.append(Span(due, woke))
 
 
 @contextmanager
-def running_workload(cluster: Cluster, seed: int) -> Iterator[Workload]:
+def running_workload(cluster: Cluster, network: Network, seed: int) -> Iterator[Workload]:
     """Runs the clients during the block. Their history is complete only after `Workload.finish()`."""
     with ExitStack() as stack:
         nodes = {id: stack.enter_context(Raw(node.endpoint, *QUICK_RECONNECTS)) for id, node in cluster.nodes.items()}
+        proxies = []
+        for node in [*cluster.nodes.values()][:2]:
+            with network.nodes[node.id].entered():
+                proxies.append(stack.enter_context(Proxy(node.port, host=node.host)))
         workload = Workload(nodes, {id: node.endpoint for id, node in cluster.nodes.items()}, seed)
         stack.enter_context(workload.pool)
         stack.callback(workload.abort)
-        workload.start()
+        workload.start(proxies)
         yield workload
