@@ -729,7 +729,8 @@ def _read(connection: http.client.HTTPConnection, expected: str) -> dict[str, An
         return body
     reason = body.get("reason", "")
     message = body.get("detail") or f"unexpected response: HTTP {response.status} {response.reason}"
-    if reason in _NOT_EXECUTED:
+    is_proxy_outage = response.status in (404, 429) and not reason  # It has no route, or limits the rate of requests.
+    if reason in _NOT_EXECUTED or is_proxy_outage:
         raise Unavailable(message)
     if 400 <= response.status < 500 and response.status != 408 and reason != "SUPERSEDED":
         raise Refused(message, reason)
