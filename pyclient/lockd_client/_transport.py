@@ -406,8 +406,8 @@ class Transport:
     def _run_job(self) -> Callable[[], object] | None:
         """Sends the batched calls, and runs the timers. It returns any work that must be done outside the mutex."""
         engine = self.engine
-        is_due = self._job.due == math.inf
-        if is_due:
+        has_timer_fired = self._job.due == math.inf  # The poller resets `due` when the timer fires.
+        if has_timer_fired:
             engine.note_lag(monotonic() - self._planned, now())  # Busy threads or tasks can delay the poller.
             self._wakes_at = -math.inf
         elif self._is_batch_growing:
@@ -425,7 +425,7 @@ class Transport:
             raise
         if self._is_unreferenced and not (engine.has_work or engine.is_closed or self._from_finalizers):
             self._disconnect()
-        elif is_due:
+        elif has_timer_fired:
             self._reset_timer()
 
         self._callbacks.start_thread()

@@ -34,8 +34,8 @@ _CANCELLED = "the client closed the connection"
 class Channel:
     """The calls and connections to one `host:port`. Callers must hold `mutex`, unless a method says otherwise.
 
-    No method blocks, or calls a call's `on_change`, except that `close()` does the latter. The poller calls them with
-    the mutex held, and they may use the channel.
+    No method blocks, or calls a call's `on_change`, except that `close()` does the latter. The poller runs the
+    `on_change` callbacks with the mutex held, and they may use the channel.
     """
 
     def __init__(self, endpoint: str, mutex: RLock) -> None:
@@ -104,8 +104,8 @@ class Channel:
 
     def cancel_soon(self, call: GrpcCall) -> None:
         """Cancels a call. This needs no mutex, and is safe in any thread and at any moment, even in a finalizer."""
-        # Without the mutex, the call's status does not show whether it has ended. If a server declines a call, the
-        # job gives it a status, and removes that again when it repeats the call. It stays in `_calls` throughout.
+        # If a server declines a call, the job gives it a status, which `_repeat_refused_calls()` then resets to None.
+        # Another thread can look in between. So without the mutex, only `_calls` shows whether a call is active.
         if call in self._calls:
             self._dropped.append(call)
             self._job.run_soon()
@@ -185,7 +185,7 @@ class Channel:
             self._advance()
             self._notify()
         except Exception as error:
-            # The poller has removed the job's timer, so the calls would otherwise outlast their deadlines.
+            # The poller may have removed the job's timer, so the calls could otherwise outlast their deadlines.
             self._abandon(Status("INTERNAL", describe_fault(error), cause=Cause.FAULT), is_inherited=False)
             if self._changed:
                 self._job.run_at(monotonic())

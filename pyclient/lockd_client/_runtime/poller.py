@@ -313,9 +313,10 @@ class Poller:
             self._rest.clear()
             return True
 
-        # Another thread can add work after this one has looked for it, but before it waits. That thread sends a wake-up
-        # only if `_wakes_at` is later than its work. So `_wakes_at` is made infinite before the look: earlier work is
-        # found by the look, and later work sends a wake-up, which stays in the socket until the wait begins.
+        # Another thread can add a timer after `next_due()` has returned, but before the wait begins. `add_timer()`
+        # sends a wake-up only if the timer is due before `_wakes_at`, so that is set to infinity first. `next_due()`
+        # then sees any timer that was added before this assignment. One that is added after it sends a wake-up if it
+        # needs one, which stays in the socket until the wait begins. The same goes for `add_request()`.
         self._wakes_at = math.inf
         with self._mutex:
             due = self.next_due()
