@@ -8,7 +8,6 @@ own. The state becomes SUSPENDED when a third of the TTL is left, by which time 
 import math
 from collections import deque
 from collections.abc import Callable
-from dataclasses import replace
 from itertools import count, islice
 from typing import Any
 
@@ -132,9 +131,9 @@ class Lease:
             return self.loss
         if not self.renews:
             return Loss(f"Its TTL of {self.ttl:g} s ran out, and it was not renewed because {self.why_not_renewed}.")
-        setbacks = replace(self.setbacks, pause=self._longest_pause(time))
+        setbacks = self.setbacks._replace(pause=self._longest_pause(time))
         if self.is_stalled:
-            setbacks = replace(setbacks, without_progress=time - self._progressed)
+            setbacks = setbacks._replace(without_progress=time - self._progressed)
         return setbacks.as_loss(
             ttl=self.ttl,
             unrenewed=time - self.renewed_at,
@@ -145,7 +144,7 @@ class Lease:
     def attend(self, time: float) -> None:
         """Records that the client is dealing with the lease, and whether that is much too late."""
         if (pause := self._longest_pause(time)) > self.setbacks.pause:
-            self.setbacks = replace(self.setbacks, pause=pause)
+            self.setbacks = self.setbacks._replace(pause=pause)
         self._attended_at = time
 
     def _longest_pause(self, time: float) -> float:
@@ -207,7 +206,7 @@ class Lease:
         """Records that the holder's work is progressing, so that renewals continue."""
         if self.is_stalled:
             self.attend(time)
-            self.setbacks = replace(self.setbacks, without_progress=time - self._progressed)
+            self.setbacks = self.setbacks._replace(without_progress=time - self._progressed)
         self._progressed = time
         self.is_stalled = False
 

@@ -4,8 +4,8 @@ A description states only what the client has observed, or what a node has told 
 when a pause left too little time to get past a dead node, so each gets a sentence and none is chosen as the cause.
 """
 
-from dataclasses import dataclass, replace
-from typing import TypeVar
+from dataclasses import dataclass
+from typing import NamedTuple, TypeVar
 
 from lockd_client._rpc.retry import Failure
 from lockd_client.errors import LockLost, SessionLost
@@ -79,8 +79,7 @@ def taken_away(notice: lockd_pb2.Notice | None) -> Loss:
     return Loss(f"It was broken by {notice.by or notice.by_identity or 'an admin'}{identity}{why}.")
 
 
-@dataclass(frozen=True, slots=True)
-class Setbacks:
+class Setbacks(NamedTuple):
     """Records what has kept a lease from being renewed since its last renewal. Any thread may read it.
 
     Attributes:
@@ -113,7 +112,9 @@ class Setbacks:
         """Adds a failed attempt. The engine reports a broken link twice, for a call on it and for a waiting call."""
         others = [each for each in self.errors if each[0] != failure.endpoint]
         failures = self.failures + (time != self.failed_at)
-        return replace(self, errors=(*others, (failure.endpoint, failure.summary)), failures=failures, failed_at=time)
+        return Setbacks(
+            (*others, (failure.endpoint, failure.summary)), failures, time, self.pause, self.without_progress
+        )
 
     def as_loss(self, *, ttl: float, unrenewed: float, progress_within: float, unanswered: str) -> Loss:
         """Explains a lease that has not been renewed for `unrenewed` seconds.
@@ -134,7 +135,7 @@ class Setbacks:
         return Loss(
             " ".join(facts),
             endpoints=tuple(endpoint for endpoint, _ in errors),
-            last_error=replace(self, errors=errors).last_error,
+            last_error=self._replace(errors=errors).last_error,
             advice=_PAUSE_ADVICE if self.pause else "",
         )
 

@@ -135,9 +135,10 @@ def test_error_omits_an_outage_that_the_lock_survived(driver):
     assert "did not run" in str(error_of(lock))
 
 
-def test_pause_with_a_renewal_in_flight_does_not_blame_the_node(driver):
+@pytest.mark.parametrize("node", [answering(), silent], ids=["connected", "connecting"])
+def test_pause_during_a_renewal_does_not_blame_the_node(driver, node):
     lock = driver.held()
-    run(driver, 11, answering())
+    run(driver, 11, node)
     driver.clock.advance(100)
     driver.engine.due(now())
     assert "did not run for at least 91.0 s" in str(error_of(lock))
