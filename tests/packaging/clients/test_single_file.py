@@ -278,7 +278,7 @@ def test_renewal_that_hangs_has_the_lowest_switch_interval_only_for_a_moment(clu
             threading.Event().wait()
         client._transport._status = hang
         lockd_http._URGENT_FOR = 2
-        hold._renew_at = 0
+        threading.Thread(target=hold._renew, daemon=True).start()
         while not seen:
             time.sleep(0.01)
         assert seen == [13]
