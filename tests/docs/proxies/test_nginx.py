@@ -6,7 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-import grpc
+import grpcfrom typing import Any
+
 import pytest
 
 from lockd_client._config.settings import ClientArguments, resolve
@@ -31,7 +32,7 @@ def stack() -> Iterator[ExitStack]:
         yield stack
 
 
-def start_call(nginx: Proxy, backend: Backend, stack: ExitStack, method: methods.Method, request: object) -> Rpc:
+def start_call(nginx: Proxy, backend: Backend, stack: ExitStack, method: Any, request: Any) -> Rpc[Any]:
     """Makes a single attempt at a streaming call, because a client's retries would hide a failure."""
     endpoint = f"127.0.0.1:{nginx.grpc_port}"
     settings = resolve(ClientArguments(endpoints=[endpoint], **backend.credentials), {})
