@@ -17,7 +17,8 @@ const _ = grpc.SupportPackageIsVersion7
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type LockServiceClient interface {
-	// Acquires a lock or a set of locks. If they are not free, the call waits for up to `wait_ms`.
+	// Acquires a lock or a set of locks. If they are not free, the call waits for up to `wait_ms`. You hold them only if
+	// `acquired` is true. Most calls need only `name`, `ttl_ms` and `wait_ms`.
 	Lock(ctx context.Context, in *LockRequest, opts ...grpc.CallOption) (*LockResponse, error)
 	// Releases a hold. If there is no such hold, nothing changes. To take a lock from a holder that may still be working,
 	// set `stop_ms`.
@@ -77,7 +78,7 @@ type LockServiceClient interface {
 	// briefly.
 	History(ctx context.Context, in *HistoryRequest, opts ...grpc.CallOption) (*HistoryResponse, error)
 	// Reports on contention during a period: which locks were waited for, who was in the way, and what went wrong. Like
-	// the next three calls, it is computed from the node's own history.
+	// Timeline, Blockers and Activity, it is computed from the node's own history.
 	Report(ctx context.Context, in *ReportRequest, opts ...grpc.CallOption) (*ReportResponse, error)
 	// Returns the holds and waits of a period as rows of bars, with one row for each lock or each owner.
 	Timeline(ctx context.Context, in *TimelineRequest, opts ...grpc.CallOption) (*TimelineResponse, error)
@@ -412,7 +413,8 @@ func (x *lockServiceStreamClient) Recv() (*StreamResponse, error) {
 // All implementations must embed UnimplementedLockServiceServer
 // for forward compatibility
 type LockServiceServer interface {
-	// Acquires a lock or a set of locks. If they are not free, the call waits for up to `wait_ms`.
+	// Acquires a lock or a set of locks. If they are not free, the call waits for up to `wait_ms`. You hold them only if
+	// `acquired` is true. Most calls need only `name`, `ttl_ms` and `wait_ms`.
 	Lock(context.Context, *LockRequest) (*LockResponse, error)
 	// Releases a hold. If there is no such hold, nothing changes. To take a lock from a holder that may still be working,
 	// set `stop_ms`.
@@ -472,7 +474,7 @@ type LockServiceServer interface {
 	// briefly.
 	History(context.Context, *HistoryRequest) (*HistoryResponse, error)
 	// Reports on contention during a period: which locks were waited for, who was in the way, and what went wrong. Like
-	// the next three calls, it is computed from the node's own history.
+	// Timeline, Blockers and Activity, it is computed from the node's own history.
 	Report(context.Context, *ReportRequest) (*ReportResponse, error)
 	// Returns the holds and waits of a period as rows of bars, with one row for each lock or each owner.
 	Timeline(context.Context, *TimelineRequest) (*TimelineResponse, error)
