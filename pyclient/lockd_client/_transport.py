@@ -77,12 +77,12 @@ class Transport:
         self.channels.is_closed = self.engine.is_closed
         self._changed = threads.Condition(self.mutex)
         self.ending_checks: set[Callable[[], None]] = set()
-        """Tasks wait with these, as threads do with `_changed`. Both are told only while the engine `is_ending`."""
+        """Tasks wait with these, as threads do with `_changed`. A waiter must set the engine's `is_ending` first."""
         self._callbacks = CallbackPool(self.mutex, "lockd-callback", self._wake_waiters)
         self._log = BackgroundLog()
         self._job = Job(self.mutex, self._run_job)
         self._shortest_ttl = math.inf  # the one that the switch interval is set for
-        self._after_loss = Job(self.mutex, self._adjust_switch_interval)
+        self._interval_job = Job(self.mutex, self._adjust_switch_interval)
         self._wakes_at = math.inf  # the engine's alarm when the timer was set
         self._planned = math.inf  # when the timer should fire, on the monotonic clock
         self._from_finalizers: deque[Callable[[], object]] = deque()  # any thread may append, without the mutex
@@ -90,7 +90,6 @@ class Transport:
         self._unary: dict[int, Rpc[Any]] = {}
         self._pending_calls: dict[object, Operation] = {}  # by caller, until it has read the result
         self._has_batch = self._is_batch_growing = False
-        self._expects_releases = False
 
     def _reset_after_fork(self) -> None:
         self.engine.reset_after_fork()
@@ -212,9 +211,7 @@ class Transport:
 
     def expect_releases(self) -> None:
         """Makes a worker of `multiprocessing` wait for its releases too, although it ends without `atexit` handlers."""
-        if not self._expects_releases:
-            self._expects_releases = True
-            process.at_worker_exit(_finish_all_releases)
+        process.at_worker_exit(_finish_all_releases)
 
     def finish_releases(self) -> None:
         """Waits for the releases that their callers did not wait for, but no longer than those callers would have."""
@@ -243,6 +240,9 @@ class Transport:
     def close_engine(self) -> None:
         """Does the same as `close()`, but does not wait for the log. The engine must be locked."""
         self.engine.close(now())
+        if self._interval_job.due < math.inf:  # Its timer would keep the poller's thread running.
+            self._interval_job.cancel()
+            self._adjust_switch_interval()
         self.process_actions()
         self.channels.is_closed = True
         self.channels.close()
@@ -298,20 +298,21 @@ class Transport:
             self._wake_waiters()
 
     def _adjust_switch_interval(self) -> None:
+        """Passes on the shortest TTL. After a loss it passes 0 instead, until the timer of its job has fired."""
         shortest = self.engine.leases.shortest_ttl
+        shortest.on_leak = lambda: self._interval_job.run_soon()  # A forked child has another job.
+        if shortest.refresh():
+            self._interval_job.cancel()
+            self._interval_job.run_at(monotonic() + URGENT_AFTER_LOSS_S)
+
         self._shortest_ttl = shortest.seconds
-        if shortest.has_new_loss:
-            shortest.has_new_loss = False
-            self._after_loss.cancel()
-            self._after_loss.run_at(monotonic() + URGENT_AFTER_LOSS_S)
-        is_urgent = self._after_loss.due < math.inf
+        is_urgent = self._interval_job.due < math.inf
         poller.current().switch_interval.set_ttl(self, 0 if is_urgent else shortest.seconds)
 
     def _wake_waiters(self) -> None:
-        if self.engine.is_ending:
-            self._changed.notify_all()
-            for check in self.ending_checks.copy():
-                check()
+        self._changed.notify_all()
+        for check in self.ending_checks.copy():
+            check()
 
     def _perform(self, action: Action) -> None:
         match action:

@@ -184,15 +184,35 @@ def test_callbacks_of_a_lost_lock_get_the_lowest_interval_for_a_moment(client_cl
     assert lock.lost.wait(TIMEOUT_S)
     assert interval_us() == LOWEST_US
     with client._transport.mutex:
-        client._transport._after_loss.run_at(0.0)
+        client._transport._interval_job.run_at(0.0)
     eventually(lambda: interval_us() == DEFAULT_US)
 
 
-def test_interval_is_restored_when_a_leaked_lock_is_no_longer_renewed(client_clock, client):
-    client.lock("a", ttl=3600).acquire()
+def test_closing_the_client_after_a_loss_restores_the_interval_and_leaves_no_timer(client_clock, client, monkeypatch):
+    monkeypatch.setattr(_transport, "URGENT_AFTER_LOSS_S", 3600)
+    lock = client.lock("a", ttl=30)
+    lock.acquire()
+    client_clock.advance(60)
+    assert lock.lost.wait(TIMEOUT_S)
+    client.close()
+    assert interval_us() == DEFAULT_US
+    assert client._transport._interval_job.due == math.inf
+
+
+@pytest.mark.parametrize("options", [{"ttl": 3600}, {"ttl": 0}, {"ttl": 3600, "auto_renew": False}])
+def test_interval_is_restored_as_soon_as_a_lock_is_leaked(client, options):
+    client.lock("a", **options).acquire()
     gc.collect()
-    client_clock.advance(1300)
     eventually(lambda: interval_us() == DEFAULT_US)
+
+
+def test_session_of_reentrant_locks_lowers_the_interval_only_while_one_is_held(client):
+    for _ in range(2):
+        with client.lock("a", reentrant=True):
+            with client.lock("b", reentrant=True):
+                pass
+            assert interval_us() == HIGHEST_US
+        assert interval_us() == DEFAULT_US
 
 
 @pytest.mark.parametrize("ttl", [30, 0])

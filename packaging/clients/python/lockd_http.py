@@ -25,8 +25,9 @@ import ssl
 import sys
 import threading
 import time
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
+from types import ModuleType, SimpleNamespace
 from typing import Any, Callable, Iterator, Sequence
 from urllib.parse import SplitResult, urlsplit
 
@@ -56,7 +57,12 @@ _NOT_AFTER_MS = 240_000  # A new request id is accepted for this long.
 _TRIES = 3  # A request that does not wait gets this many tries if it is withdrawn or granted too late to use.
 _MAX_SLOTS = 4096
 _MAX_NAME_BYTES = 512
-_URGENT_FOR = 0.5  # An attempt at a renewal, or `on_lost`, gets the lowest switch interval for about this long.
+
+_DEFAULT_INTERVAL_US = 5000
+_INTERVALS_US = (11, 17, 29, 47, 97, 149, 197, 297)  # Any other switch interval is the program's, and is left alone.
+_INTERVAL_US_PER_SECOND_OF_TTL = 10
+_STARVED_AFTER = 0.02  # A thread that wakes this late has had to wait for the GIL.
+_URGENT_FOR = 0.5  # Its renewal then gets the lowest switch interval for this long, and so does `on_lost`.
 
 # These reasons mean that the attempt changed nothing, and can be repeated on another node.
 _NOT_EXECUTED = {"NO_LEADER", "STOPPING", "RECONNECT", "NODE_FULL", "CLUSTER_MISMATCH"}
@@ -280,10 +286,10 @@ class Hold:
             self._until, self._renew_at = self._extend(transport.timeout)
         self.check()
         try:
-            _switch_interval().claim(self, self._ttl)
+            _set_ttl(self, self._ttl)
             _in_background(lambda: self._watch(on_lost))
         except BaseException:
-            _switch_interval().drop(self)
+            _set_ttl(self, math.inf)
             raise
 
     @property
@@ -316,7 +322,7 @@ class Hold:
                 return
             self.check()
             self._state = "released"
-            _switch_interval().drop(self)
+            _set_ttl(self, math.inf)
             self._changed.notify()
         try:
             response = self._transport.send(
@@ -344,22 +350,34 @@ class Hold:
     def _watch(self, on_lost: Callable[[Hold], object] | None) -> None:
         """Starts renewals until the hold ends. Each has its own thread, so that a slow one cannot delay `on_lost`."""
         with self._changed:
+            wake_at = math.inf
             while self.held:
-                is_due = _now() >= self._renew_at
-                _switch_interval().claim(self, 0 if is_due else self._ttl)
-                if is_due:
+                # If this thread had to wait for the GIL, a renewal would do so after each of its many system calls.
+                is_renewing = _now() >= self._renew_at or self._renew_at == math.inf
+                _set_ttl(self, 0 if is_renewing and _now() > wake_at + _STARVED_AFTER else self._ttl)
+                if _now() >= self._renew_at:
                     try:
                         _in_background(self._renew)
                         self._renew_at = math.inf
                     except RuntimeError:  # The process cannot start another thread at the moment.
                         self._renew_at = _now() + self._ttl / 10
-                longest = _URGENT_FOR if is_due else _MAX_SLEEP
-                self._changed.wait(_clamp(min(self._until, self._renew_at) - _now(), 0, longest))
-        if self._state == "lost" and on_lost:
-            with _switch_interval().urgent_for_a_moment():
-                _switch_interval().drop(self)
+                wake_at = min(self._until, self._renew_at, _now() + (_URGENT_FOR if is_renewing else _MAX_SLEEP))
+                self._changed.wait(max(0.0, wake_at - _now()))
+
+        try:
+            if self._state == "lost" and on_lost:
+                self._hurry_for_a_moment()
                 on_lost(self)
-        _switch_interval().drop(self)
+        finally:
+            _set_ttl(self, math.inf)
+
+    def _hurry_for_a_moment(self) -> None:
+        """Makes the switch interval its lowest, and ends that in the background in case `on_lost` hangs."""
+        _set_ttl(self, 0)
+        timer = threading.Timer(_URGENT_FOR, _set_ttl, [self, math.inf])
+        timer.daemon = True
+        with suppress(RuntimeError):  # The process cannot start another thread at the moment.
+            timer.start()
 
     def _renew(self) -> None:
         try:
@@ -576,8 +594,7 @@ class _Transport:
     def _attempt(self, index: int, call: _Call, patience: float) -> dict[str, Any]:
         """Asks a node for its status, and then sends the call on the same connection."""
         url = self._urls[index]
-        urgency = _switch_interval().urgent_for_a_moment() if call.method == "renew" else nullcontext()
-        with urgency, closing(self._connection(url, patience)) as connection:
+        with closing(self._connection(url, patience)) as connection:
             status = self._status(url, connection)
             self._cluster.admit(url, status, call)
             call.prepare(status)
@@ -627,71 +644,37 @@ class _Transport:
         return status
 
 
-class _SwitchInterval:
-    """Lowers Python's switch interval, so that the threads that renew locks get the GIL in time.
+def _set_ttl(owner: object, ttl: float) -> None:
+    """Sets Python's switch interval for the shortest TTL of all owners. 0 asks for the lowest, and infinity for none.
 
     A thread demands the GIL once it has waited for that interval without being woken, but each release of the GIL wakes
-    it. So a loop that makes a short system call every millisecond or two could keep it waiting for a minute. A short
-    interval slows down threads that compute, so it depends on the TTL, and is at its lowest only during a renewal.
+    it. So a loop that makes a short system call every millisecond or two could keep a renewal waiting for a minute.
+
+    The state is shared with other copies of this file and with lockd_client, so that none restores the interval while
+    another has a lock. It is kept by process ID, because a forked child has none of its parent's locks.
     """
+    shared = vars(sys.modules.setdefault("_lockd_switch_interval", ModuleType("_lockd_switch_interval")))
+    state = shared.setdefault(f"process_{os.getpid()}", SimpleNamespace(ttls={}, is_lowered=False))
+    with vars(state).setdefault("mutex", threading.RLock()):
+        state.ttls[owner] = ttl
+        if ttl == math.inf:
+            del state.ttls[owner]
 
-    DEFAULT_US = 5000
-    US_PER_SECOND_OF_TTL = 11
-    LEVELS_US = (13, 21, 31, 53, 103, 153, 203, 307)  # Any other interval is the program's own, and is left alone.
-
-    def __init__(self) -> None:
-        self._mutex = threading.RLock()
-        self._ttls: dict[object, float] = {}
-        self._is_lowered = False
-
-    def claim(self, owner: object, ttl: float) -> None:
-        """Keeps the interval low enough for a lock with this TTL, until `drop` is called."""
-        with self._mutex:
-            self._ttls[owner] = ttl
-            self.apply()
-
-    def drop(self, owner: object) -> None:
-        with self._mutex:
-            self._ttls.pop(owner, None)
-            self.apply()
-
-    @contextmanager
-    def urgent_for_a_moment(self) -> Iterator[None]:
-        """Keeps the interval at its lowest until the block ends, but not for long if the block hangs."""
-        owner = object()
-        timer = threading.Timer(_URGENT_FOR, self.drop, [owner])
-        timer.daemon = True
-        self.claim(owner, 0)
-        try:
-            with suppress(RuntimeError):  # The process cannot start another thread at the moment.
-                timer.start()
-            yield
-        finally:
-            timer.cancel()
-            self.drop(owner)
-
-    def apply(self) -> None:
         present = round(sys.getswitchinterval() * 1e6)
-        is_ours = present in self.LEVELS_US or (present == self.DEFAULT_US and not self._is_lowered)
-        if not self._ttls:
-            self._is_lowered = False
-            if present in self.LEVELS_US:
-                sys.setswitchinterval(self.DEFAULT_US * 1e-6)
+        is_ours = present in _INTERVALS_US or (present == _DEFAULT_INTERVAL_US and not state.is_lowered)
+        shortest = min(state.ttls.values(), default=math.inf)
+        if shortest == math.inf:
+            state.is_lowered = False
+            if present in _INTERVALS_US:
+                sys.setswitchinterval(_DEFAULT_INTERVAL_US * 1e-6)
         elif is_ours and _threads_compete_for_gil():
-            limit = self.US_PER_SECOND_OF_TTL * min(self._ttls.values())
-            self._is_lowered = True
-            sys.setswitchinterval(max([us for us in self.LEVELS_US if us <= limit], default=self.LEVELS_US[0]) * 1e-6)
+            fitting = [each for each in _INTERVALS_US if each <= shortest * _INTERVAL_US_PER_SECOND_OF_TTL]
+            state.is_lowered = True
+            sys.setswitchinterval(max(fitting, default=_INTERVALS_US[0]) * 1e-6)
 
 
-_switch_intervals: dict[int, _SwitchInterval] = {}  # A forked child needs its own, so they are kept by process ID.
-
-
-def _switch_interval() -> _SwitchInterval:
-    return _switch_intervals.setdefault(os.getpid(), _SwitchInterval())
-
-
-if hasattr(os, "register_at_fork"):  # A child holds none of its parent's locks, so it gets the default interval back.
-    os.register_at_fork(after_in_child=lambda: _switch_interval().apply())
+if hasattr(os, "register_at_fork"):  # This gives a child the default interval back.
+    os.register_at_fork(after_in_child=lambda: _set_ttl(None, math.inf))
 
 
 def _threads_compete_for_gil() -> bool:

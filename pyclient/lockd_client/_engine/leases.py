@@ -53,6 +53,10 @@ class Lease:
     """Whether the log has said that its renewals are failing, and not yet that they have recovered."""
     why_not_renewed = "auto_renew is off"
     """Why `renews` is False."""
+    is_managed = False
+    """Whether it belongs to a session that the client keeps for re-entrant locks, even while none is held."""
+    on_leak: "Callable[[Lease], None] | None" = None
+    """This is called by `stop_renewing()`, so it must be safe in any thread and at any moment."""
     _was_rejected = False  # A renewal was rejected while `is_replacing` was set.
     _renewed_token = 0  # The last renewal was for this token.
 
@@ -271,6 +275,8 @@ class Lease:
                 self.unreferenced += (what,)
         self.renews = False
         self.outlasts_client = False
+        if self.on_leak is not None:
+            self.on_leak(self)
 
     def abandon(self, what: str, ends: CleanupCalls) -> None:
         """Schedules the release of a hold in this session whose lock object was garbage-collected.

@@ -10,8 +10,10 @@ needs another turn after each system call, so it asks for the lowest interval fo
 """
 
 import math
+import os
 import sys
 from threading import RLock
+from types import ModuleType, SimpleNamespace
 
 from lockd_client._runtime import greenlets, process
 
@@ -25,13 +27,18 @@ has saved it, changed it and put it back.
 US_PER_SECOND_OF_TTL = 10
 
 
+# A program can also hold locks through copies of the single-file client, which cannot import this package. None of them
+# may restore the interval while another has a lock, so they all keep their state in this module, by process ID.
+_SHARED = vars(sys.modules.setdefault("_lockd_switch_interval", ModuleType("_lockd_switch_interval")))
+
+
 class SwitchInterval:
     """Sets the interval for the shortest TTL that any client has, unless the program has chosen its own."""
 
     def __init__(self, mutex: RLock) -> None:
-        self.ttls: dict[object, float] = {}  # by owner
+        self._state = _SHARED.setdefault(f"process_{os.getpid()}", SimpleNamespace(ttls={}, is_lowered=False))
+        self.ttls: dict[object, float] = self._state.ttls  # by owner
         self._mutex = mutex
-        self._is_lowered = False
 
     def set_ttl(self, owner: object, ttl: float) -> None:
         """Records the shortest TTL of an owner's locks. It is infinite without any, and 0 for the lowest interval."""
@@ -41,14 +48,14 @@ class SwitchInterval:
                 del self.ttls[owner]
 
             present = round(sys.getswitchinterval() * 1e6)
-            is_ours = present in LEVELS_US or (present == DEFAULT_US and not self._is_lowered)
-            if not self.ttls:
-                self._is_lowered = False
+            is_ours = present in LEVELS_US or (present == DEFAULT_US and not self._state.is_lowered)
+            limit = min(self.ttls.values(), default=math.inf) * US_PER_SECOND_OF_TTL
+            if limit == math.inf:
+                self._state.is_lowered = False
                 restore()
             elif is_ours and _threads_compete_for_gil():
-                limit = min(self.ttls.values()) * US_PER_SECOND_OF_TTL
                 level = max([level for level in LEVELS_US if level <= limit], default=LEVELS_US[0])
-                self._is_lowered = True
+                self._state.is_lowered = True
                 sys.setswitchinterval(level * 1e-6)
 
 

@@ -249,7 +249,7 @@ def wait_for(expected):
 def test_switch_interval_is_lowered_only_in_the_process_that_holds_a_lock(cluster: Cluster) -> None:
     code = """
         with client.lock("interval", ttl=3600):
-            assert interval() == 307
+            assert interval() == 297
             if os.fork() == 0:
                 os._exit(interval() != 5000)
             assert os.wait()[1] == 0
@@ -269,22 +269,40 @@ def test_switch_interval_of_the_program_is_left_alone(cluster: Cluster) -> None:
     run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
 
 
-def test_renewal_that_hangs_has_the_lowest_switch_interval_only_for_a_moment(cluster: Cluster) -> None:
+def test_renewal_has_the_lowest_switch_interval_only_while_the_threads_are_starved(cluster: Cluster) -> None:
     code = """
         hold = client.acquire("hanging renewal", ttl=3600)
-        seen = []
+        lockd_http._STARVED_AFTER = 3600
+        is_renewing = threading.Event()
         def hang(*_):
-            seen.append(interval())
+            is_renewing.set()
             threading.Event().wait()
         client._transport._status = hang
-        lockd_http._URGENT_FOR = 2
-        threading.Thread(target=hold._renew, daemon=True).start()
-        while not seen:
-            time.sleep(0.01)
-        assert seen == [13]
-        wait_for(307)
+        hold._renew_at = 0
+        is_renewing.wait()
+        assert interval() == 297
+        lockd_http._STARVED_AFTER = 0
+        wait_for(11)
+        lockd_http._STARVED_AFTER = 3600
+        wait_for(297)
     """
     run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
+
+
+def test_switch_interval_stays_low_while_either_python_client_has_a_lock(cluster: Cluster) -> None:
+    code = f"""
+        from lockd_client import LockdClient
+        full = LockdClient(endpoints={cluster.endpoints()!r})
+        locks = [client.lock("single file", ttl=3600), full.lock("full client", ttl=3600)]
+        for first, second in locks, locks[::-1]:
+            first.acquire()
+            second.acquire()
+            first.release()
+            assert interval() <= 297
+            second.release()
+            wait_for(5000)
+    """
+    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints(), python=sys.executable)
 
 
 def test_switch_interval_is_restored_after_a_loss_although_the_callback_hangs(cluster: Cluster) -> None:
