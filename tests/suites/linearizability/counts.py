@@ -22,8 +22,8 @@ RACE_SHARE = 0.1
 """A renewal races with its expiry if it is sent within this share of the TTL before or after that."""
 
 ACROSS_ELECTIONS = "renewals across a change of leader"
-OPTIONAL = ("withdrawals", Health.LONG_OUTAGE.value, Health.STALL.value)
-"""A run is no worse without these."""
+OPTIONAL = ("withdrawals", Health.UNDISTURBED.value, Health.LONG_OUTAGE.value, Health.STALL.value)
+"""Withdrawals depend on a race, and the others on the machine's load, so a run need not have any."""
 
 
 def count_calls(history: Sequence[Call], elections: Sequence[float] = ()) -> dict[str, int]:

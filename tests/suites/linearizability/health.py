@@ -5,6 +5,7 @@ any node fails. Outages are measured, as gaps between the responses that a reade
 slow disks and slow elections.
 """
 
+import math
 from collections.abc import Iterable, Sequence
 from enum import Enum
 from itertools import pairwise
@@ -69,8 +70,8 @@ def check_health(beliefs: Iterable[Belief], conditions: Conditions) -> None:
 
 
 def _gaps(times: Iterable[float]) -> list[Span]:
-    """Returns the outages between the start of the run and the last of these responses."""
-    ends = [0.0, *sorted(times)]
+    """Returns the outages between these responses. The time after the last one may still turn out to be one."""
+    ends = [0.0, *sorted(times), math.inf]
     return [Span(before, after) for before, after in pairwise(ends) if after - before > GAP_S]
 
 

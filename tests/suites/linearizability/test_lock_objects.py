@@ -103,6 +103,10 @@ def test_holder_that_was_not_healthy_is_left_out_and_counted(lost, during, reaso
     assert count_beliefs([lost], [], during)[reason.value] == 1
 
 
+def test_holder_does_not_count_as_healthy_until_every_node_has_answered_after_its_hold():
+    assert conditions(Span(89.9, 100), nodes=1).health_of(replace(loss(2), is_lost=False)) is Health.LONG_OUTAGE
+
+
 def test_holder_that_needed_no_renewal_does_not_count_as_healthy():
     assert count_beliefs([belief(ANN, 0, 29), belief(BOB, 30, 61)], [], conditions())[Health.UNDISTURBED.value] == 1
 

@@ -15,7 +15,7 @@ from tests.suites.linearizability.beliefs import check_beliefs, check_order
 from tests.suites.linearizability.checker import check
 from tests.suites.linearizability.counts import ACROSS_ELECTIONS, count_beliefs, count_calls, missing
 from tests.suites.linearizability.endings import call_replaced_leader, let_last_leases_expire
-from tests.suites.linearizability.health import HEALTHY, check_health
+from tests.suites.linearizability.health import Health, check_health
 from tests.suites.linearizability.turns import OBJECTS, TTL_S
 from tests.suites.linearizability.workload import Workload, running_workload
 from tests.support.cluster import Cluster
@@ -29,8 +29,8 @@ COMPACT_ENTRIES = 100
 """The log is so short that a node often has to catch up from a snapshot."""
 
 FULL_RUN_S = 60.0
-KINDS_OF_HEALTH = [health.value for health in HEALTHY]
-"""A run that is shorter than FULL_RUN_S needs only one of these, because one stall can leave out all of the other."""
+THROUGH_OUTAGES = Health.SHORT_OUTAGE.value
+"""In a run shorter than FULL_RUN_S, any healthy holder will do, because one stall can leave out all of this kind."""
 
 
 class WorkloadOperator(Operator):
@@ -72,7 +72,7 @@ def run_trial(network: Network, folder: Path, seed: int, seconds: float, node_wr
     checked_s = time.monotonic() - workload.began - took_s
     assert not left, f"these holds have not expired under a new leader: {', '.join(map(str, left))}"
     counts = _count(workload, _elections(cluster, workload.began))
-    lacking = missing(counts, but=KINDS_OF_HEALTH if seconds < FULL_RUN_S else ())
+    lacking = missing(counts, but=[THROUGH_OUTAGES] if seconds < FULL_RUN_S else ())
     assert not lacking, f"the run proves nothing, because it had no {' and no '.join(lacking)}"
     for id, node in cluster.nodes.items():
         assert "Traceback" not in node.log.read_text(), f"node {id} logged a traceback"
@@ -92,7 +92,7 @@ def _wait_for_every_kind(workload: Workload) -> None:
 
     def is_complete() -> bool:
         workload.raise_errors()
-        return not missing(_count(workload), but=(ACROSS_ELECTIONS, *KINDS_OF_HEALTH))
+        return not missing(_count(workload), but=(ACROSS_ELECTIONS, THROUGH_OUTAGES))
 
     with suppress(AssertionError):  # This is reported at the end, unless a check finds the cause.
         eventually(is_complete, every_s=0.5)
