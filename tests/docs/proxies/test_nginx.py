@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
+from typing import Any
 
-import grpcfrom typing import Any
-
+import grpc
 import pytest
 
 from lockd_client._config.settings import ClientArguments, resolve
