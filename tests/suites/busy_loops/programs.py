@@ -138,9 +138,13 @@ def celery_task(run: Run) -> None:
     from celery.contrib.testing.worker import start_worker
 
     app = Celery(broker="memory://", backend="cache+memory://")
-    task = app.task(name="batch")(lambda: exists(1.0, run))
+
+    @app.task(name="batch")
+    def batch() -> None:
+        exists(1.0, run)
+
     with start_worker(app, perform_ping_check=False):
-        task.delay().get(interval=1)
+        batch.delay().get(interval=1)
 
 
 PROGRAMS: dict[str, Callable[[Run], None]] = {
