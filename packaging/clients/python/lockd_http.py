@@ -61,8 +61,9 @@ _MAX_NAME_BYTES = 512
 _DEFAULT_INTERVAL_US = 5000
 _INTERVALS_US = (11, 17, 29, 47, 97, 149, 197, 297)  # Any other switch interval is the program's, and is left alone.
 _INTERVAL_US_PER_SECOND_OF_TTL = 10
-_STARVED_AFTER = 0.02  # A thread that wakes this late has had to wait for the GIL.
-_URGENT_FOR = 0.5  # Its renewal then gets the lowest switch interval for this long, and so does `on_lost`.
+_STARVED_SHARE = 1 / 1500  # If a thread wakes late by this share of the TTL, its renewal gets the lowest interval.
+_RECHECK = 0.1  # That is checked this often during a renewal.
+_URGENT_FOR = 0.5  # `on_lost` gets the lowest interval for this long.
 
 # These reasons mean that the attempt changed nothing, and can be repeated on another node.
 _NOT_EXECUTED = {"NO_LEADER", "STOPPING", "RECONNECT", "NODE_FULL", "CLUSTER_MISMATCH"}
@@ -354,14 +355,14 @@ class Hold:
             while self.held:
                 # If this thread had to wait for the GIL, a renewal would do so after each of its many system calls.
                 is_renewing = _now() >= self._renew_at or self._renew_at == math.inf
-                _set_ttl(self, 0 if is_renewing and _now() > wake_at + _STARVED_AFTER else self._ttl)
+                _set_ttl(self, 0 if is_renewing and _now() > wake_at + self._ttl * _STARVED_SHARE else self._ttl)
                 if _now() >= self._renew_at:
                     try:
                         _in_background(self._renew)
                         self._renew_at = math.inf
                     except RuntimeError:  # The process cannot start another thread at the moment.
                         self._renew_at = _now() + self._ttl / 10
-                wake_at = min(self._until, self._renew_at, _now() + (_URGENT_FOR if is_renewing else _MAX_SLEEP))
+                wake_at = min(self._until, self._renew_at, _now() + (_RECHECK if is_renewing else _MAX_SLEEP))
                 self._changed.wait(max(0.0, wake_at - _now()))
 
         try:

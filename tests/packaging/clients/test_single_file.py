@@ -272,7 +272,7 @@ def test_switch_interval_of_the_program_is_left_alone(cluster: Cluster) -> None:
 def test_renewal_has_the_lowest_switch_interval_only_while_the_threads_are_starved(cluster: Cluster) -> None:
     code = """
         hold = client.acquire("hanging renewal", ttl=3600)
-        lockd_http._STARVED_AFTER = 3600
+        lockd_http._STARVED_SHARE = 1
         is_renewing = threading.Event()
         def hang(*_):
             is_renewing.set()
@@ -281,9 +281,9 @@ def test_renewal_has_the_lowest_switch_interval_only_while_the_threads_are_starv
         hold._renew_at = 0
         is_renewing.wait()
         assert interval() == 297
-        lockd_http._STARVED_AFTER = 0
+        lockd_http._STARVED_SHARE = 0
         wait_for(11)
-        lockd_http._STARVED_AFTER = 3600
+        lockd_http._STARVED_SHARE = 1
         wait_for(297)
     """
     run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
