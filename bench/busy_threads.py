@@ -84,7 +84,7 @@ def main() -> None:
             rows.append([program, *(two_digits(statistics.median(each)) for each in rates), with_range(ratios, 2)])
 
         print(table(["steps per second", "this checkout", options.baseline, "ratio"], rows), end="\n\n")
-        print(caption("busy-threads", f"--baseline {options.baseline}", folder))
+        print(caption("busy-threads", " ".join(sys.argv[1:]), folder))
 
 
 if __name__ == "__main__":
