@@ -3,6 +3,7 @@
 import asyncio
 import re
 import socket
+import ssl
 import threading
 import traceback
 from collections.abc import Callable
@@ -178,8 +179,14 @@ def test_error_says_what_is_too_weak_in_the_certificate_of_the_client(
     if not has_memfd:
         monkeypatch.delattr("os.memfd_create", raising=False)
     cacert, cert, key = issued_files(tmp_path, ca_key, **options)
-    with pytest.raises(InvalidArgument, match=f"the certificate in cert: {re.escape(str(cert))} {advice}"):
-        LockdClient(cacert=cacert, cert=cert, key=key)
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(cert, key)
+    except ssl.SSLError:
+        with pytest.raises(InvalidArgument, match=f"the certificate in cert: {re.escape(str(cert))} {advice}"):
+            LockdClient(cacert=cacert, cert=cert, key=key)
+    else:  # OpenSSL 3.6 leaves the signature for the server to judge, and the client adds no rule of its own.
+        assert "weak_hash" in options
+        LockdClient(cacert=cacert, cert=cert, key=key).close()
 
 
 def test_error_suggests_omitting_cacert_if_the_node_has_no_tls(authority: CertificateAuthority) -> None:
