@@ -120,6 +120,26 @@ def test_poller_never_calls_the_programs_factory_of_log_records(node, caplog):
     assert "lockd-client" not in threads
 
 
+def test_record_factory_that_fails_in_other_threads_causes_no_tracebacks(node, caplog, monkeypatch):
+    caplog.set_level(logging.DEBUG, "lockd_client")
+    plain, attempts, reported = logging.getLogRecordFactory(), list[None](), list[object]()
+    monkeypatch.setattr(threading, "excepthook", reported.append)
+
+    def factory(*arguments, **options):
+        if threading.current_thread().name == "lockd-log":
+            attempts.append(None)
+            raise LookupError
+        return plain(*arguments, **options)
+
+    logging.setLogRecordFactory(factory)
+    try:
+        with LockdClient(node.endpoint) as client, client.lock("a"):
+            eventually(lambda: len(attempts) > 1)
+    finally:
+        logging.setLogRecordFactory(plain)
+    assert not reported
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("call", ["LockdClient().is_locked('a')", "asyncio.run(AsyncLockdClient().is_locked('a'))"])
 def test_program_exits_although_a_finalizer_opens_a_client(node, call):

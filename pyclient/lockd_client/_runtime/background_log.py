@@ -4,6 +4,7 @@ import atexit
 import logging
 import os
 import weakref
+from contextlib import suppress
 from functools import partial
 
 from lockd_client._runtime import greenlets
@@ -32,9 +33,8 @@ class BackgroundLog:
 
         The poller calls this, so it avoids `isEnabledFor()`, which takes a lock, and any method of a subclass.
         """
-        write = _warn if level >= logging.WARNING else _log
         if level >= min(logging.WARNING, logging.Logger.getEffectiveLevel(_logger)):
-            self.submit(partial(write, level, message))
+            self.submit(partial(_warn if level >= logging.WARNING else _log_detail, level, message))
 
     def submit(self, write: Callback) -> None:
         """Calls a function that logs, after those that were submitted before it."""
@@ -51,11 +51,17 @@ class BackgroundLog:
 
 def _warn(level: int, message: str) -> None:
     """Logs a warning. This is a function of its own, because a full queue drops older calls of the same function."""
-    _log(level, message)
-
-
-def _log(level: int, message: str) -> None:
     _logger.log(level, "%s", message)
+
+
+def _log_detail(level: int, message: str) -> None:
+    """Logs a message below WARNING, or drops it if the program's logging code cannot run in this thread.
+
+    A record factory or a filter may read a context variable that only the program's own threads have. A traceback for
+    each connection would then be worse than the missing line.
+    """
+    with suppress(Exception):
+        _logger.log(level, "%s", message)
 
 
 _ALL: weakref.WeakSet[BackgroundLog] = weakref.WeakSet()
