@@ -95,6 +95,18 @@ def test_event_loop_looks_for_new_timers_long_before_the_next_known_one(monkeypa
     assert loop.call_later.call_args.args[0] == polling.TICK_S
 
 
+@pytest.mark.parametrize(("since_call", "delay"), [(0.0, poller.REST_S), (1.0, polling.TICK_S)])
+def test_event_loop_that_is_not_the_reader_polls_often_only_just_after_a_call(monkeypatch, since_call, delay):
+    """If one of its tasks computes, neither the reader nor the poller's thread gets the GIL to deliver a response."""
+    loop = Mock(asyncio.AbstractEventLoop)
+    monkeypatch.setattr(polling, "monotonic", lambda: 0.0)
+    loop_poller = polling._LoopPoller()
+    loop_poller.poller = Mock(descriptor=None, has_work=True)
+    loop_poller.called_at = -since_call
+    loop_poller.attend(loop)
+    assert loop.call_later.call_args.args[0] == delay
+
+
 def test_new_timer_starts_another_thread_after_an_exception_has_ended_the_first(monkeypatch):
     ended, ran = list[threading.Thread](), threading.Event()
 

@@ -158,12 +158,21 @@ def test_pollers_thread_counts_its_wait_towards_being_overdue(client):
                 job.cancel()
 
 
-def test_overdue_poller_leaves_the_interval_alone_without_a_lock():
-    seen = list[float]()
-    with poller.current().turn:
-        Job(threading.RLock(), lambda: seen.append(interval_us())).run_at(0.0)
-        poller.current().poll(waiting_since=monotonic() - 1)
-    assert seen == [DEFAULT_US]
+def test_poller_without_a_lock_lowers_the_interval_only_for_the_rest_of_a_backlog(monkeypatch):
+    """Each of a hundred clients' jobs waits for the GIL beside computing threads, and their calls would time out."""
+    seen, times = list[float](), [monotonic()]
+
+    def work():
+        seen.append(interval_us())
+        times.append(times[-1] + 0.6 * poller.BACKLOG_S)
+
+    with poller.current().turn, monkeypatch.context() as patch:
+        for moment in range(3):
+            Job(threading.RLock(), work).run_at(moment)
+        patch.setattr(poller, "monotonic", lambda: times[-1])
+        poller.current().poll(waiting_since=times[0] - 60)
+    assert seen == [DEFAULT_US, DEFAULT_US, LOWEST_US]
+    assert interval_us() == DEFAULT_US
 
 
 def test_renewal_that_gets_no_response_does_not_keep_the_lowest_interval(client_clock, node, client):

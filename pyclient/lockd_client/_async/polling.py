@@ -4,8 +4,8 @@ That saves two thread switches for each call. Also, a task that computes and oft
 that the poller's thread hardly ever gets it, unless a lock is held. Other tasks would wait long for their responses.
 
 Only one loop at a time, the reader, waits for the sockets, because each response would wake all that did. Another loop
-takes over once the reader's tasks have made no call for TICK_S. Until then it polls every TICK_S, although the reader
-or the poller's thread normally delivers its responses much sooner.
+takes over once the reader's tasks have made no call for TICK_S. Until then, the reader or the poller's thread normally
+delivers its responses. In case it starves them, it polls every REST_S just after a call, and later every TICK_S.
 """
 
 import asyncio
@@ -49,8 +49,10 @@ class _LoopPoller:
         if _LoopPoller.reader is self or self._take_over(loop, time):
             self.poller.loop_active_at = time
             due = self.poller.next_due()
+        elif self.poller.has_work:
+            due = time + (poller.REST_S if time < self.called_at + TICK_S else TICK_S)
         else:
-            due = time + TICK_S if self.poller.has_work else math.inf
+            due = math.inf
 
         if due < self._wakes_at:
             self._wakes_at = min(due, time + TICK_S)

@@ -39,6 +39,8 @@ URGENT_AFTER_S = 0.05
 
 A poller that serves many calls never waits that long, so their threads do not pay for the lowest switch interval.
 """
+BACKLOG_S = 0.25
+"""Without a lock, only jobs that have taken this long are overdue. The calls of many clients could then time out."""
 SLEEP_MAX_S = 60.0
 STOP_WAIT_S = 0.1
 NO_SIGPIPE: int = getattr(socket, "MSG_NOSIGNAL", 0)
@@ -203,7 +205,10 @@ class Poller:
             return
         try:
             time = monotonic()
-            self._urgent_at = min(waiting_since, time) + URGENT_AFTER_S
+            if self.switch_interval.ttls:
+                self._urgent_at = min(waiting_since, time) + URGENT_AFTER_S
+            else:
+                self._urgent_at = time + BACKLOG_S
             self._hurry_if_overdue()
 
             for key, _ in self._select(self._sockets, 0):
@@ -225,8 +230,8 @@ class Poller:
     # ---- running jobs
 
     def _hurry_if_overdue(self) -> None:
-        """Asks for the lowest switch interval until the end of this poll, if it is late and any lock is held."""
-        if self.switch_interval.ttls and monotonic() >= self._urgent_at:
+        """Asks for the lowest switch interval until the end of this poll, if it is late."""
+        if monotonic() >= self._urgent_at:
             self._urgent_at = math.inf
             self.switch_interval.set_ttl(self, 0)
 
