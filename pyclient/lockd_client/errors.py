@@ -267,7 +267,7 @@ class LockLost(LockdError):
     broken_by_identity = ""
     broken_because = ""
     _names = ""
-    _explanation = ""
+    _why_lost = ""
     """Full sentences that say why the lock was lost, including `endpoints` and `last_error`."""
     _advice = ""
 
@@ -276,7 +276,7 @@ class LockLost(LockdError):
             return super().__str__()
         lost = f"The lock {self._names!r} was lost."
         risk = "Another holder may have changed the protected resource since then."
-        return " ".join(filter(None, [lost, self._explanation, risk, self._advice]))
+        return " ".join(filter(None, [lost, self._why_lost, risk, self._advice]))
 
     def _opening(self) -> str:
         if self.reason == "INVALID_TICKET":
@@ -300,10 +300,10 @@ class SessionLost(LockdError):
     """
 
     default_reason = "SESSION_ENDED"
-    _explanation = ""
+    _why_lost = ""
 
     def _detail_sentences(self) -> list[str]:
-        return [self._explanation] if self._explanation else super()._detail_sentences()
+        return [self._why_lost] if self._why_lost else super()._detail_sentences()
 
 
 class NotOwned(LockdError):

@@ -46,7 +46,7 @@ class Loss:
 
     def as_error(self, kind: type[ErrorT]) -> ErrorT:
         error = kind(self.last_error or self.facts, endpoints=self.endpoints)
-        error._explanation = str(self)
+        error._why_lost = str(self)
         return error
 
 

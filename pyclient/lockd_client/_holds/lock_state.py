@@ -212,7 +212,7 @@ class LockState(LeaseOwner, TruthTestCheck):
         error = self.explain_loss(token).as_error(kind)
         error._names = names or self._names()
         error._advice = advice
-        error.args = (f"{error._names}: {error._explanation}",)  # Celery and asyncio log only an error's repr().
+        error.args = (f"{error._names}: {error._why_lost}",)  # Celery and asyncio log only an error's repr().
         if (taken := self._taken.get(token)) and (notice := taken.notice):
             error.broken_by = notice.by
             error.broken_by_identity = notice.by_identity

@@ -45,7 +45,7 @@ class RecordingLockState(LockState):
             is_lost = isinstance(error, LockLost)
             why = error.last_error or str(error)
             if isinstance(error, LockLost):
-                why = f"The lock {run.name!r} was lost first. {error._explanation}".rstrip()
+                why = f"The lock {run.name!r} was lost first. {error._why_lost}".rstrip()
             reason = "" if is_lost or isinstance(error, _DENIED) else OutcomeUnknown.default_reason
             raise SuccessNotRecorded(why, reason=reason, endpoints=error.endpoints) from error
 
