@@ -4,11 +4,12 @@ import gc
 import math
 import sys
 import threading
+from types import SimpleNamespace
 
 import pytest
 
 from lockd_client import AsyncLockdClient, LockdClient, _transport
-from lockd_client._runtime import poller, switch_interval
+from lockd_client._runtime import gil_waiters, greenlets, poller, switch_interval
 from lockd_client._runtime.poller import Job
 from lockd_client._runtime.process import monotonic
 from lockd_client._runtime.switch_interval import DEFAULT_US, LEVELS_US
@@ -18,7 +19,8 @@ from tests.client.programs import PATCH, run
 from tests.support.eventually import TIMEOUT_S, eventually
 
 LOWEST_US = LEVELS_US[0]
-HIGHEST_US = LEVELS_US[-1]
+HIGHEST_US = 297
+"""The interval for the default TTL. Only a crowd of threads gets a higher one."""
 
 
 def interval_us():
@@ -27,10 +29,16 @@ def interval_us():
         return round(sys.getswitchinterval() * 1e6)
 
 
+def followers():
+    return [thread for thread in threading.enumerate() if thread.name == "lockd-switch-interval"]
+
+
 @pytest.fixture(autouse=True)
 def default_interval(monkeypatch):
-    """Hides the locks that earlier tests have left."""
+    """Hides the locks and the threads that earlier tests have left."""
+    monkeypatch.setattr(switch_interval, "FEW_THREADS", math.inf)
     serving = poller.current()
+    eventually(lambda: not followers())
     eventually(lambda: 0 not in list(serving.switch_interval.ttls.values()))
     monkeypatch.setattr(serving.switch_interval, "ttls", {})
     serving.switch_interval.set_ttl(None, math.inf)
@@ -50,13 +58,38 @@ def client(client_clock, node):
         yield client
 
 
+@pytest.fixture
+def crowd(monkeypatch):
+    """Sets the number of threads that seem to be waiting for the GIL."""
+    crowd = SimpleNamespace(size=0)
+
+    def count_now():
+        threading.Event().wait(0.001)
+        return crowd.size or 0
+
+    monkeypatch.setattr(switch_interval, "FEW_THREADS", 0)
+    monkeypatch.setattr(gil_waiters, "count_since", lambda _: crowd.size)
+    monkeypatch.setattr(gil_waiters, "count_now", count_now)
+    yield crowd
+    crowd.size = 0
+    eventually(lambda: not followers())
+
+
+def interval_of_an_overdue_job():
+    seen = list[float]()
+    with poller.current().turn:
+        Job(threading.RLock(), lambda: seen.append(interval_us())).run_at(0.0)
+        poller.current().poll(waiting_since=monotonic() - 1)
+    return seen[0]
+
+
 def test_interval_is_not_changed_without_a_lock(client):
     assert not client.is_locked("a")
     assert client.Lock("a", ttl=30)  # Nothing renews this one.
     assert interval_us() == DEFAULT_US
 
 
-@pytest.mark.parametrize(("ttl", "expected_us"), [(2, 17), (3, 29), (10, 97), (30, 297), (3600, 297), (0, 297)])
+@pytest.mark.parametrize(("ttl", "expected_us"), [(2, 17), (3, 27), (10, 97), (30, 297), (3600, 297), (0, 297)])
 def test_interval_follows_the_ttl_and_is_restored_by_the_release(client, ttl, expected_us):
     with client.lock("a", ttl=ttl):
         assert interval_us() == expected_us
@@ -79,7 +112,7 @@ def test_interval_is_lowered_for_a_session(client):
 def test_shortest_ttl_of_all_clients_decides(client, node):
     with LockdClient(node.endpoint) as other, client.lock("a", ttl=30):
         with client.lock("b", ttl=10), other.lock("c", ttl=3):
-            assert interval_us() == 29
+            assert interval_us() == 27
         assert interval_us() == HIGHEST_US
 
 
@@ -108,6 +141,38 @@ def test_interval_that_a_library_has_saved_and_put_back_is_still_restored(level_
         sys.setswitchinterval(sys.getswitchinterval())
         switch_interval.restore()
     assert interval_us() == DEFAULT_US
+
+
+@pytest.mark.parametrize("own_us", [10, 20, 25, 30, 50, 100, 150, 200, 250, 300])
+def test_round_interval_is_not_taken_for_the_clients_own_after_python_has_truncated_it(client, own_us):
+    sys.setswitchinterval(own_us * 1e-6)
+    own = sys.getswitchinterval()
+    with client.lock("a"):
+        pass
+    assert sys.getswitchinterval() == own
+
+
+@pytest.mark.parametrize(("first", "second", "expected_us"), [(math.inf, 30, HIGHEST_US), (30, math.inf, DEFAULT_US)])
+def test_interval_follows_a_change_that_another_thread_makes_while_it_is_being_set(
+    monkeypatch, first, second, expected_us
+):
+    """The other thread must not have to wait, because a signal handler may be waiting for it."""
+    interval = poller.current().switch_interval
+    set_interval = sys.setswitchinterval
+
+    def set_after_another_thread(seconds):
+        monkeypatch.setattr(sys, "setswitchinterval", set_interval)
+        other = threading.Thread(target=interval.set_ttl, args=["owner", second], daemon=True)
+        other.start()
+        other.join()
+        set_interval(seconds)
+
+    with poller.current().turn:
+        interval.set_ttl("owner", second)
+        monkeypatch.setattr(sys, "setswitchinterval", set_after_another_thread)
+        interval.set_ttl("owner", first)
+        assert interval_us() == expected_us
+        interval.set_ttl("owner", math.inf)
 
 
 def test_interval_is_left_alone_without_a_gil(client, monkeypatch):
@@ -175,6 +240,67 @@ def test_poller_without_a_lock_lowers_the_interval_only_for_the_rest_of_a_backlo
     assert interval_us() == DEFAULT_US
 
 
+@pytest.mark.parametrize(("waiters", "expected_us"), [(None, HIGHEST_US), (0, LOWEST_US), (2, 97), (6, HIGHEST_US)])
+def test_overdue_poller_lowers_the_interval_only_as_far_as_the_waiting_threads_allow(
+    client, crowd, waiters, expected_us
+):
+    crowd.size = waiters
+    with client.lock("a"):
+        assert interval_of_an_overdue_job() == expected_us
+        assert interval_us() == HIGHEST_US
+        assert not followers()
+
+
+def test_poller_counts_the_waiting_threads_again_during_a_long_poll(client, crowd, monkeypatch):
+    seen, times = list[float](), [monotonic()]
+
+    def work():
+        seen.append(interval_us())
+        times.append(times[-1] + 1)
+        crowd.size = 2
+
+    with client.lock("a"), poller.current().turn, monkeypatch.context() as patch:
+        Job(threading.RLock(), work).run_at(0.0)
+        Job(threading.RLock(), work).run_at(1.0)
+        patch.setattr(poller, "monotonic", lambda: times[-1])
+        poller.current().poll(waiting_since=times[0] - 1)
+    assert seen == [LOWEST_US, 97]
+
+
+def test_interval_follows_a_crowd_and_falls_again_once_it_has_gone(client, crowd):
+    with client.lock("a"):
+        crowd.size = 64
+        assert interval_of_an_overdue_job() == 2993
+        assert interval_us() == 2993
+        eventually(lambda: len(followers()) == switch_interval.FOLLOWERS)
+
+        crowd.size = 1000
+        eventually(lambda: interval_us() == LEVELS_US[-1])
+        crowd.size = 0
+        eventually(lambda: not followers())
+        assert interval_us() == HIGHEST_US
+
+
+def test_crowd_is_noticed_without_any_call_and_forgotten_after_the_release(client, crowd):
+    with client.lock("a", ttl=3600):
+        assert client._transport._planned <= monotonic() + _transport.SLEEP_MAX_S
+        crowd.size = 64
+        eventually(lambda: interval_us() == 2993)
+    eventually(lambda: not followers())
+    assert interval_us() == DEFAULT_US
+
+
+def test_interval_does_not_stay_raised_if_no_thread_can_follow_the_crowd(client, crowd, monkeypatch):
+    def refuse(*_):
+        raise RuntimeError("can't start new thread")
+
+    with client.lock("a"), monkeypatch.context() as patch:
+        patch.setattr(greenlets, "start_thread", refuse)
+        crowd.size = 64
+        assert interval_of_an_overdue_job() == 2993
+        assert interval_us() == HIGHEST_US
+
+
 def test_renewal_that_gets_no_response_does_not_keep_the_lowest_interval(client_clock, node, client):
     with client.lock("a", ttl=3600):
         answer = threading.Event()
@@ -218,6 +344,7 @@ def test_interval_is_restored_as_soon_as_a_lock_is_leaked(client, options):
 def test_session_of_reentrant_locks_lowers_the_interval_only_while_one_is_held(client):
     for _ in range(2):
         with client.lock("a", reentrant=True):
+            assert interval_us() == HIGHEST_US
             with client.lock("b", reentrant=True):
                 pass
             assert interval_us() == HIGHEST_US
@@ -255,6 +382,20 @@ def test_forked_child_gets_the_default_interval_and_lowers_it_for_its_own_lock(n
             print(sys.getswitchinterval() < 0.001)
     """
     assert run(script, node).split() == ["0.005", "True", "0.005", "True"]
+
+
+@pytest.mark.slow
+def test_hook_for_uwsgi_restores_the_interval_and_calls_the_programs_hook(node):
+    """`tests/client/frameworks/` has the real server."""
+    script = """
+        import sys, types
+        uwsgi = types.SimpleNamespace(opt={}, has_threads=True, post_fork_hook=lambda: print(sys.getswitchinterval()))
+        sys.modules["uwsgi"] = uwsgi
+        from lockd_client import LockdClient
+        with LockdClient() as client, client.lock("a", ttl=3600):
+            uwsgi.post_fork_hook()
+    """
+    assert run(script, node) == "0.005\n"
 
 
 @pytest.mark.slow

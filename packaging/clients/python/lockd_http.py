@@ -5,7 +5,7 @@
     with client.lock("nightly-report") as hold:
         write_report(fencing_token=hold.token)
 
-All durations are in seconds. The module does not rely on fork hooks, which servers such as uWSGI do not run: every call
+All durations are in seconds. Locks do not rely on fork hooks, which servers such as uWSGI do not run: every call
 opens its own connection, request ids come from the operating system, and a hold knows which process acquired it.
 
 While a lock is held, the module lowers Python's switch interval, unless the program has set its own.
@@ -30,6 +30,9 @@ from dataclasses import dataclass
 from types import ModuleType, SimpleNamespace
 from typing import Any, Callable, Iterator, Sequence
 from urllib.parse import SplitResult, urlsplit
+
+if sys.platform == "linux":
+    from resource import RUSAGE_SELF, RUSAGE_THREAD, getrusage
 
 __all__ = [
     "Client",
@@ -59,8 +62,16 @@ _MAX_SLOTS = 4096
 _MAX_NAME_BYTES = 512
 
 _DEFAULT_INTERVAL_US = 5000
-_INTERVALS_US = (11, 17, 29, 47, 97, 149, 197, 297)  # Any other switch interval is the program's, and is left alone.
+# Any other switch interval than these is the program's, and is left alone.
+_INTERVALS_US = (11, 17, 27, 47, 97, 147, 197, 297, 491, 797, 1297, 1997, 2993, 4993)
 _INTERVAL_US_PER_SECOND_OF_TTL = 10
+_INTERVAL_TTL_MAX = 30  # A longer TTL counts as this one.
+_INTERVAL_US_PER_WAITER = 50
+_FEW_THREADS = 4  # A process with no more threads than this has no crowd that waits for the GIL.
+_PAUSE_FOR_COUNTING = 0.0002
+_LONG_WAIT_SWITCHES = 20  # A thread that has waited long for the GIL has made at least this many context switches.
+_FOLLOWERS = 3  # One thread alone often gets no turn while a crowd ends, and is then starved.
+_QUIET_TURNS = 10  # A crowd is followed until this many counts in a row have missed it.
 _STARVED_SHARE = 1 / 1500  # If a thread wakes late by this share of the TTL, its renewal gets the lowest interval.
 _RECHECK = 0.1  # That is checked this often during a renewal.
 _URGENT_FOR = 0.5  # `on_lost` gets the lowest interval for this long.
@@ -287,10 +298,10 @@ class Hold:
             self._until, self._renew_at = self._extend(transport.timeout)
         self.check()
         try:
-            _set_ttl(self, self._ttl)
+            _interval().set_ttl(self, self._ttl)
             _in_background(lambda: self._watch(on_lost))
         except BaseException:
-            _set_ttl(self, math.inf)
+            _interval().set_ttl(self, math.inf)
             raise
 
     @property
@@ -323,7 +334,7 @@ class Hold:
                 return
             self.check()
             self._state = "released"
-            _set_ttl(self, math.inf)
+            _interval().set_ttl(self, math.inf)
             self._changed.notify()
         try:
             response = self._transport.send(
@@ -351,11 +362,12 @@ class Hold:
     def _watch(self, on_lost: Callable[[Hold], object] | None) -> None:
         """Starts renewals until the hold ends. Each has its own thread, so that a slow one cannot delay `on_lost`."""
         with self._changed:
-            wake_at = math.inf
+            is_late = False
             while self.held:
                 # If this thread had to wait for the GIL, a renewal would do so after each of its many system calls.
                 is_renewing = _now() >= self._renew_at or self._renew_at == math.inf
-                _set_ttl(self, 0 if is_renewing and _now() > wake_at + self._ttl * _STARVED_SHARE else self._ttl)
+                if not (is_renewing and is_late):
+                    _interval().relax(self._changed)
                 if _now() >= self._renew_at:
                     try:
                         _in_background(self._renew)
@@ -363,22 +375,31 @@ class Hold:
                     except RuntimeError:  # The process cannot start another thread at the moment.
                         self._renew_at = _now() + self._ttl / 10
                 wake_at = min(self._until, self._renew_at, _now() + (_RECHECK if is_renewing else _MAX_SLEEP))
+                switches = _switches()
                 self._changed.wait(max(0.0, wake_at - _now()))
 
-        try:
-            if self._state == "lost" and on_lost:
-                self._hurry_for_a_moment()
-                on_lost(self)
-        finally:
-            _set_ttl(self, math.inf)
+                is_late = _now() > wake_at + min(self._ttl, _INTERVAL_TTL_MAX) * _STARVED_SHARE
+                if is_late:
+                    _interval().hurry(self._changed, switches)
 
-    def _hurry_for_a_moment(self) -> None:
-        """Makes the switch interval its lowest, and ends that in the background in case `on_lost` hangs."""
-        _set_ttl(self, 0)
-        timer = threading.Timer(_URGENT_FOR, _set_ttl, [self, math.inf])
+        try:
+            _interval().relax(self._changed)
+            if self._state == "lost" and on_lost:
+                self._report_loss(on_lost)
+        finally:
+            _interval().set_ttl(self, math.inf)
+
+    def _report_loss(self, on_lost: Callable[[Hold], object]) -> None:
+        """Calls `on_lost` with the lowest switch interval. A timer ends that, in case the callback hangs."""
+        _interval().set_ttl(self, 0)
+        timer = threading.Timer(_URGENT_FOR, _interval().set_ttl, [self, math.inf])
         timer.daemon = True
         with suppress(RuntimeError):  # The process cannot start another thread at the moment.
             timer.start()
+        try:
+            on_lost(self)
+        finally:
+            timer.cancel()
 
     def _renew(self) -> None:
         try:
@@ -645,37 +666,145 @@ class _Transport:
         return status
 
 
-def _set_ttl(owner: object, ttl: float) -> None:
-    """Sets Python's switch interval for the shortest TTL of all owners. 0 asks for the lowest, and infinity for none.
+class _SwitchInterval:
+    """Sets Python's switch interval so that renewals get the GIL in time, as `lockd_client` does.
 
     A thread demands the GIL once it has waited for that interval without being woken, but each release of the GIL wakes
     it. So a loop that makes a short system call every millisecond or two could keep a renewal waiting for a minute.
+    The interval is therefore in proportion to the shortest TTL, and at its lowest while a renewal is late.
 
-    The state is shared with other copies of this file and with lockd_client, so that none restores the interval while
-    another has a lock. It is kept by process ID, because a forked child has none of its parent's locks.
+    If a crowd of threads waits for the GIL, each wakes once per interval, and together they use up the CPU. So the
+    interval has a floor that grows with their number. It lasts only while threads follow the crowd, to see it end.
+
+    There is no mutex, because a signal handler could interrupt the thread that held it, and wait for another thread.
     """
-    shared = vars(sys.modules.setdefault("_lockd_switch_interval", ModuleType("_lockd_switch_interval")))
-    state = shared.setdefault(f"process_{os.getpid()}", SimpleNamespace(ttls={}, is_lowered=False))
-    with vars(state).setdefault("mutex", threading.RLock()):
-        state.ttls[owner] = ttl
-        if ttl == math.inf:
-            del state.ttls[owner]
 
+    def __init__(self, state: SimpleNamespace) -> None:
+        self._state = state
+        self._ttls: dict[object, float] = state.ttls  # by owner
+        self._floors: dict[object, float] = state.floors  # The threads that follow a crowd use the key `__name__`.
+
+    def set_ttl(self, owner: object, ttl: float) -> None:
+        """Records an owner's TTL. 0 asks for the lowest interval, and infinity for none."""
+        if ttl == math.inf:
+            self._ttls.pop(owner, None)
+        else:
+            self._ttls[owner] = min(ttl, _INTERVAL_TTL_MAX)
+        self._update()
+
+    def hurry(self, owner: object, since: tuple[int, int]) -> None:
+        """Sets the lowest interval that the threads allow which have waited along with the caller, until `relax()`."""
+        if self._is_crowd(self._floors.get(__name__, 0)) or not _threads_compete_for_gil():
+            return
+        waiters = _count_gil_waiters(since, _LONG_WAIT_SWITCHES) if threading.active_count() > _FEW_THREADS else 0
+        if waiters is not None:
+            self._floors[owner] = waiters * _INTERVAL_US_PER_WAITER
+            self.set_ttl(owner, 0)
+
+    def relax(self, owner: object) -> None:
+        """Undoes `hurry()`. If that has found a crowd, other threads follow it from now on."""
+        self._ttls.pop(owner, None)
+        floor = self._floors.get(owner, 0)
+        if self._is_crowd(floor) and __name__ not in self._floors:
+            self._floors[__name__] = floor
+            try:
+                _in_background(lambda: self._follow_crowd(_FOLLOWERS - 1))
+            except RuntimeError:  # The process cannot start another thread at the moment.
+                self._floors.pop(__name__, None)
+        self._floors.pop(owner, None)
+        self._update()
+
+    def _follow_crowd(self, others: int) -> None:
+        if others:
+            with suppress(RuntimeError):
+                _in_background(lambda: self._follow_crowd(others - 1))
+
+        quiet_turns = 0
+        while quiet_turns < _QUIET_TURNS:
+            before = _switches()
+            threading.Event().wait(_PAUSE_FOR_COUNTING)
+            waiters = _count_gil_waiters(before, own_min=1) or 0
+            floor = max(0, waiters - _FOLLOWERS) * _INTERVAL_US_PER_WAITER
+            self._floors[__name__] = floor
+            self._update()
+            quiet_turns = 0 if self._is_crowd(floor) else quiet_turns + 1
+        self._floors.pop(__name__, None)
+        self._update()
+
+    def _limit_us(self) -> float:
+        """Returns the interval that the locks ask for, or infinity."""
+        return min(self._ttls.copy().values(), default=math.inf) * _INTERVAL_US_PER_SECOND_OF_TTL
+
+    def _is_crowd(self, floor_us: float) -> bool:
+        return floor_us > self._limit_us()
+
+    def _update(self) -> None:
+        applied = None  # The work is repeated if another thread has changed a TTL or a floor meanwhile.
+        while (limit_us := max([self._limit_us(), *self._floors.copy().values()])) != applied:
+            self._apply(limit_us)
+            applied = limit_us
+
+    def _apply(self, limit_us: float) -> None:
+        # `is_lowered` is set before the interval is lowered, and cleared after it is restored. So even if two threads
+        # get here at once, they never leave it set beside the default, which would then count as the program's choice.
         present = round(sys.getswitchinterval() * 1e6)
-        is_ours = present in _INTERVALS_US or (present == _DEFAULT_INTERVAL_US and not state.is_lowered)
-        shortest = min(state.ttls.values(), default=math.inf)
-        if shortest == math.inf:
-            state.is_lowered = False
+        is_ours = present in _INTERVALS_US or (present == _DEFAULT_INTERVAL_US and not self._state.is_lowered)
+        if limit_us == math.inf:
             if present in _INTERVALS_US:
                 sys.setswitchinterval(_DEFAULT_INTERVAL_US * 1e-6)
+            self._state.is_lowered = False
         elif is_ours and _threads_compete_for_gil():
-            fitting = [each for each in _INTERVALS_US if each <= shortest * _INTERVAL_US_PER_SECOND_OF_TTL]
-            state.is_lowered = True
-            sys.setswitchinterval(max(fitting, default=_INTERVALS_US[0]) * 1e-6)
+            level = max([each for each in _INTERVALS_US if each <= limit_us], default=_INTERVALS_US[0])
+            self._state.is_lowered = True
+            sys.setswitchinterval(level * 1e-6)
 
 
-if hasattr(os, "register_at_fork"):  # This gives a child the default interval back.
-    os.register_at_fork(after_in_child=lambda: _set_ttl(None, math.inf))
+def _interval() -> _SwitchInterval:
+    """Returns the switch interval of this process. A forked child has its own, without its parent's locks.
+
+    The state is shared with other copies of this file and with lockd_client, so that none restores the interval while
+    another has a lock.
+    """
+    shared = vars(sys.modules.setdefault("_lockd_switch_interval", ModuleType("_lockd_switch_interval")))
+    new_state = SimpleNamespace(ttls={}, floors={}, is_lowered=False)
+    return _SwitchInterval(shared.setdefault(f"process_{os.getpid()}", new_state))
+
+
+def _switches() -> tuple[int, int]:
+    """Returns the voluntary context switches of the process, and those of the calling thread."""
+    if sys.platform != "linux":
+        return 0, 0
+    return getrusage(RUSAGE_SELF).ru_nvcsw, getrusage(RUSAGE_THREAD).ru_nvcsw
+
+
+def _count_gil_waiters(before: tuple[int, int], own_min: int) -> int | None:
+    """Returns how many others waited for the GIL along with the calling thread, or None if it has hardly waited.
+
+    All waiters wake equally often, and each wake-up counts as a context switch.
+    """
+    after = _switches()
+    own = after[1] - before[1]
+    others = after[0] - before[0] - own
+    return min(round(others / own), threading.active_count()) if own >= own_min else None
+
+
+def _restore_interval_in_children() -> None:
+    """Gives a forked child the default interval back. uWSGI skips Python's hooks, but has one of its own."""
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(after_in_child=lambda: _interval().set_ttl(None, math.inf))
+
+    uwsgi: Any = sys.modules.get("uwsgi")
+    if hasattr(uwsgi, "opt"):
+        previous = getattr(uwsgi, "post_fork_hook", lambda: None)
+
+        def hook() -> None:
+            _interval().set_ttl(None, math.inf)
+            previous()
+
+        uwsgi.post_fork_hook = hook
+
+
+_restore_interval_in_children()
 
 
 def _threads_compete_for_gil() -> bool:

@@ -23,7 +23,7 @@ from functools import partial
 from heapq import heappop, heappush
 from threading import RLock
 
-from lockd_client._runtime import greenlets, process
+from lockd_client._runtime import gil_waiters, greenlets, process
 from lockd_client._runtime.finalizers import mark_essential_thread
 from lockd_client._runtime.process import monotonic
 from lockd_client._runtime.signals import is_held_by_caller
@@ -100,7 +100,7 @@ class Poller:
         self.is_set_aside = False
         """Whether another poller has replaced this one, which must no longer touch its descriptors."""
         self.has_fork_hooks = hasattr(os, "register_at_fork") and not greenlets.is_gevent()
-        self.switch_interval = SwitchInterval(self._mutex)
+        self.switch_interval = SwitchInterval()
         self._timers: dict[int, Job] = {}  # by ID, so that the heap's outdated entries keep no job alive
         self._heap: list[tuple[float, int]] = []
         self._requested: dict[Job, None] = {}
@@ -109,7 +109,9 @@ class Poller:
         """This is set while there is no thread."""
         self.is_stopped.set()
         self._wakes_at = -math.inf  # when the thread's wait ends, if it is waiting
-        self._urgent_at = math.inf  # It is infinite once the present poll has asked for the lowest interval.
+        self._urgent_at = math.inf
+        self._is_hurrying = False
+        self._switches: gil_waiters.Switches | None = None  # those of the polling thread, from before its latest waits
         self.loop_active_at = -math.inf
         """When an event loop that waits for `descriptor` was last at work. The thread rests for REST_S after that."""
         self._blocking_call_at = -math.inf
@@ -199,12 +201,13 @@ class Poller:
                 heappop(self._heap)
             return self._heap[0][0] if self._heap else math.inf
 
-    def poll(self, waiting_since: float = math.inf) -> None:
+    def poll(self, waiting_since: float = math.inf, switches: gil_waiters.Switches | None = None) -> None:
         """Runs the jobs that are ready or due. Timers come last, in case a response makes them needless."""
         if not self.turn.acquire(timeout=MUTEX_WAIT_S):
             return
         try:
             time = monotonic()
+            self._switches = switches
             if self.switch_interval.ttls:
                 self._urgent_at = min(waiting_since, time) + URGENT_AFTER_S
             else:
@@ -223,8 +226,9 @@ class Poller:
             if self._heap and self._heap[0][0] <= time:
                 self._run_timers(time)
         finally:
-            if self._urgent_at == math.inf:
-                self.switch_interval.set_ttl(self, math.inf)
+            if self._is_hurrying:
+                self._is_hurrying = False
+                self.switch_interval.relax(self)
             self.turn.release()
 
     # ---- running jobs
@@ -232,8 +236,10 @@ class Poller:
     def _hurry_if_overdue(self) -> None:
         """Asks for the lowest switch interval until the end of this poll, if it is late."""
         if monotonic() >= self._urgent_at:
-            self._urgent_at = math.inf
-            self.switch_interval.set_ttl(self, 0)
+            self._is_hurrying = True
+            self.switch_interval.hurry(self, self._switches or gil_waiters.switches())
+            self._switches = gil_waiters.switches()
+            self._urgent_at = monotonic() + URGENT_AFTER_S  # The other threads may become more or fewer.
 
     def _job_of(self, entry: tuple[float, int]) -> Job | None:
         """Returns the job of an entry of the heap, unless its timer has been cancelled or moved since."""
@@ -298,12 +304,16 @@ class Poller:
 
     def _work(self) -> None:
         mark_essential_thread()
+        counted_at = -math.inf
         try:
             while not self.is_set_aside:  # A greenlet survives a fork.
                 waiting_since = monotonic()
+                if waiting_since > counted_at + URGENT_AFTER_S:  # A poller that serves many calls needs no count.
+                    counted_at = waiting_since
+                    switches = gil_waiters.switches()
                 if not self._wait(waiting_since):
                     return
-                self.poll(waiting_since)
+                self.poll(waiting_since, switches)
         except BaseException:
             self.is_stopped.set()  # The next timer or call starts another.
             raise

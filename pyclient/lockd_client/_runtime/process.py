@@ -40,6 +40,19 @@ def after_fork_for_each(objects: Iterable[T], reset: Callable[[T], object], *, c
     (_late_resets if can_wait else _resets).append(lambda: [reset(each) for each in list(objects)])
 
 
+def after_uwsgi_fork(function: Callable[[], object]) -> None:
+    """Makes uWSGI, if it runs this process, call a function in each new worker, and then the hook that it had."""
+    uwsgi: Any = sys.modules.get("uwsgi")
+    if hasattr(uwsgi, "opt"):
+        previous = getattr(uwsgi, "post_fork_hook", lambda: None)
+
+        def hook() -> None:
+            function()
+            previous()
+
+        uwsgi.post_fork_hook = hook
+
+
 def at_worker_exit(function: Callable[[], object]) -> None:
     """Registers a function, once, for the end of a `multiprocessing` worker, which runs no `atexit` handlers."""
     util, key = sys.modules.get("multiprocessing.util"), (os.getpid(), function)

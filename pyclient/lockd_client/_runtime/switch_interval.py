@@ -4,27 +4,39 @@ A thread that wants the GIL demands it once it has waited for the switch interva
 But it is woken whenever the GIL is released. A loop that makes a short system call every millisecond or two takes the
 GIL back each time, before a thread on another core can start. That thread's wait begins again, and can last a minute.
 
-The wait shrinks with the interval, but threads that compete for the GIL get slower. So there are two levels. While a
-lock is held, the interval is just low enough for the poller to get one turn in a small part of the TTL. The poller
-needs another turn after each system call, so it asks for the lowest interval for as long as it has overdue work.
+The wait shrinks with the interval. So while a lock is held, the interval is just low enough for the poller to get one
+turn in a small part of the TTL. The poller needs another turn after each system call, so it asks for the lowest
+interval for as long as it has overdue work. Without a lock, it does so only to work off a backlog.
+
+A low interval has the opposite effect if many threads wait for the GIL. Each of them wakes once per interval, and
+together they leave no CPU time for the thread that has it. So the interval has a floor that grows with their number.
+Such a crowd cannot starve the poller, because a release wakes only one of them. But a loop that follows it could. So
+the floor lasts only while some thread keeps asking for the GIL, and will notice at its next turn that they have gone.
 """
 
 import math
 import os
 import sys
-from threading import RLock
+from functools import partial
 from types import ModuleType, SimpleNamespace
 
-from lockd_client._runtime import greenlets, process
+from lockd_client._runtime import gil_waiters, greenlets, process
 
 DEFAULT_US = 5000
-LEVELS_US = (11, 17, 29, 47, 97, 149, 197, 297)
-"""The intervals that the client sets, in microseconds. The last one also serves longer TTLs, because of breaks.
+LEVELS_US = (11, 17, 27, 47, 97, 147, 197, 297, 491, 797, 1297, 1997, 2993, 4993)
+"""The intervals that the client sets, in microseconds.
 
 Nobody else would choose these numbers. So the client can tell its own interval from the program's, even after a library
-has saved it, changed it and put it back.
+has saved it, changed it and put it back. None is just below a round number, since Python truncates `30 * 1e-6` to 29.
 """
 US_PER_SECOND_OF_TTL = 10
+US_PER_WAITER = 50
+FEW_THREADS = 4
+"""A process with no more threads than this cannot have a crowd, so it gets the lowest interval without a count."""
+FOLLOWERS = 3
+"""This many threads follow a crowd. One alone often gets no turn while the crowd ends, and is then starved."""
+QUIET_TURNS = 10
+"""A crowd is followed until this many counts in a row have missed it."""
 
 
 # A program can also hold locks through copies of the single-file client, which cannot import this package. None of them
@@ -33,30 +45,92 @@ _SHARED = vars(sys.modules.setdefault("_lockd_switch_interval", ModuleType("_loc
 
 
 class SwitchInterval:
-    """Sets the interval for the shortest TTL that any client has, unless the program has chosen its own."""
+    """Sets the interval for the shortest TTL that any client has, unless the program has chosen its own.
 
-    def __init__(self, mutex: RLock) -> None:
-        self._state = _SHARED.setdefault(f"process_{os.getpid()}", SimpleNamespace(ttls={}, is_lowered=False))
+    It takes no mutex, because a signal handler could interrupt the thread that held it, and wait for another thread.
+    """
+
+    def __init__(self) -> None:
+        new_state = SimpleNamespace(ttls={}, floors={}, is_lowered=False)
+        self._state = _SHARED.setdefault(f"process_{os.getpid()}", new_state)
         self.ttls: dict[object, float] = self._state.ttls  # by owner
-        self._mutex = mutex
+        self._floors: dict[object, float] = self._state.floors  # The thread that follows a crowd uses the key `self`.
 
     def set_ttl(self, owner: object, ttl: float) -> None:
         """Records the shortest TTL of an owner's locks. It is infinite without any, and 0 for the lowest interval."""
-        with self._mutex:
+        if ttl == math.inf:
+            self.ttls.pop(owner, None)
+        else:
             self.ttls[owner] = ttl
-            if ttl == math.inf:
-                del self.ttls[owner]
+        self._update()
 
-            present = round(sys.getswitchinterval() * 1e6)
-            is_ours = present in LEVELS_US or (present == DEFAULT_US and not self._state.is_lowered)
-            limit = min(self.ttls.values(), default=math.inf) * US_PER_SECOND_OF_TTL
-            if limit == math.inf:
-                self._state.is_lowered = False
-                restore()
-            elif is_ours and _threads_compete_for_gil():
-                level = max([level for level in LEVELS_US if level <= limit], default=LEVELS_US[0])
-                self._state.is_lowered = True
-                sys.setswitchinterval(level * 1e-6)
+    def hurry(self, owner: object, since: gil_waiters.Switches) -> None:
+        """Sets the lowest interval that the threads allow which have waited along with the caller, until `relax()`."""
+        if self._is_crowd(self._floors.get(self, 0)) or not _threads_compete_for_gil():
+            return
+        waiters = gil_waiters.count_since(since) if greenlets.threads().active_count() > FEW_THREADS else 0
+        if waiters is not None:  # Otherwise nothing is in the way, and idle threads could be about to form a crowd.
+            self._floors[owner] = waiters * US_PER_WAITER
+            self.set_ttl(owner, 0)
+
+    def relax(self, owner: object) -> None:
+        """Undoes `hurry()`. If that has found a crowd, a thread of its own follows it from now on."""
+        self.ttls.pop(owner, None)
+        floor = self._floors.get(owner, 0)
+        if self._is_crowd(floor) and self not in self._floors:
+            self._floors[self] = floor
+            if not self._start_followers(FOLLOWERS):
+                del self._floors[self]
+        self._floors.pop(owner, None)
+        self._update()
+
+    def _start_followers(self, count: int) -> bool:
+        """Starts a thread that follows a crowd, and returns whether it could. That thread starts the others."""
+        try:
+            greenlets.start_thread(partial(self._follow_crowd, count - 1), "lockd-switch-interval")
+        except RuntimeError:  # The process has reached its thread limit.
+            return False
+        return True
+
+    def _follow_crowd(self, others: int) -> None:
+        if others:
+            self._start_followers(others)
+
+        quiet_turns = 0
+        while quiet_turns < QUIET_TURNS:
+            floor = max(0, gil_waiters.count_now() - FOLLOWERS) * US_PER_WAITER
+            self._floors[self] = floor
+            self._update()
+            quiet_turns = 0 if self._is_crowd(floor) else quiet_turns + 1
+        self._floors.pop(self, None)
+        self._update()
+
+    def _is_crowd(self, floor_us: float) -> bool:
+        """Returns whether a floor is above the interval that the locks ask for."""
+        return floor_us > min(self.ttls.copy().values(), default=math.inf) * US_PER_SECOND_OF_TTL
+
+    def _update(self) -> None:
+        applied = None  # The work is repeated if another thread has changed a TTL or a floor meanwhile.
+        while True:
+            shortest = min(self.ttls.copy().values(), default=math.inf)
+            limit_us = max([shortest * US_PER_SECOND_OF_TTL, *self._floors.copy().values()])
+            if limit_us == applied:
+                return
+            self._apply(limit_us)
+            applied = limit_us
+
+    def _apply(self, limit_us: float) -> None:
+        # `is_lowered` is set before the interval is lowered, and cleared after it is restored. So even if two threads
+        # get here at once, they never leave it set beside the default, which would then count as the program's choice.
+        present = round(sys.getswitchinterval() * 1e6)
+        is_ours = present in LEVELS_US or (present == DEFAULT_US and not self._state.is_lowered)
+        if limit_us == math.inf:
+            restore()
+            self._state.is_lowered = False
+        elif is_ours and _threads_compete_for_gil():
+            level = max([level for level in LEVELS_US if level <= limit_us], default=LEVELS_US[0])
+            self._state.is_lowered = True
+            sys.setswitchinterval(level * 1e-6)
 
 
 def _threads_compete_for_gil() -> bool:
@@ -71,3 +145,4 @@ def restore() -> None:
 
 
 process.after_fork(restore)  # A child holds none of its parent's locks.
+process.after_uwsgi_fork(restore)  # Such a worker may never call the client, and so never notice the fork.

@@ -135,6 +135,26 @@ def test_uwsgi_workers_can_use_a_client_that_their_parent_has_connected(folder, 
     check_jobs(folder, observer)
 
 
+HOLDS_A_LOCK_AT_IMPORT = """
+import sys
+from lockd_client import LockdClient
+
+lock = LockdClient().lock("scheduler")
+lock.acquire()
+
+def application(environ, start_response):
+    start_response("200 OK", [])
+    return [str(sys.getswitchinterval()).encode()]
+"""
+
+
+@pytest.mark.needs("uWSGI")
+def test_uwsgi_workers_get_the_default_switch_interval_while_their_parent_holds_a_lock(folder):
+    program = folder / "scheduler.py"
+    program.write_text(HOLDS_A_LOCK_AT_IMPORT.replace("scheduler", folder.name))
+    assert answers_of(debian_uwsgi, folder, "--enable-threads", "--wsgi-file", str(program)) == {"0.005"}
+
+
 @pytest.mark.parametrize("kind", ["fork", "forkserver", "spawn", *(["dask", "joblib"] if IS_FULL_SIZE else [])])
 def test_workers_of_a_pool_use_pickled_clients_and_locks(folder, observer, monkeypatch, kind):
     monkeypatch.setenv("CONTENDERS_CONNECT", "1")

@@ -244,6 +244,8 @@ def wait_for(expected):
     while interval() != expected:
         time.sleep(0.01)
 """
+NO_WATCH = "lockd_http.Hold._watch = lambda *_: None\n"
+"""Keeps a hold's own thread from setting the interval."""
 
 
 def test_switch_interval_is_lowered_only_in_the_process_that_holds_a_lock(cluster: Cluster) -> None:
@@ -269,10 +271,104 @@ def test_switch_interval_of_the_program_is_left_alone(cluster: Cluster) -> None:
     run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
 
 
+def test_default_switch_interval_that_the_program_sets_under_a_lock_is_left_alone(cluster: Cluster) -> None:
+    code = """
+        with client.lock("default interval", ttl=3600):
+            sys.setswitchinterval(0.005)
+            with client.lock("another default interval", ttl=3600):
+                assert interval() == 5000
+    """
+    run(INTERVALS + NO_WATCH + textwrap.dedent(code), *cluster.endpoints())
+
+
+def test_switch_interval_is_restored_by_the_release_itself(cluster: Cluster) -> None:
+    code = """
+        with client.lock("released", ttl=3600):
+            assert interval() == 297
+        assert interval() == 5000
+    """
+    run(INTERVALS + NO_WATCH + textwrap.dedent(code), *cluster.endpoints())
+
+
+def test_switch_interval_is_restored_if_no_thread_can_be_started_for_a_lock(cluster: Cluster) -> None:
+    code = """
+        def refuse(_):
+            raise RuntimeError("can't start new thread")
+        lockd_http._in_background = refuse
+        with raises(RuntimeError, "new thread"):
+            client.acquire("no thread", ttl=3600)
+        assert interval() == 5000
+    """
+    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
+
+
+def test_switch_interval_is_left_alone_under_gevent(cluster: Cluster) -> None:
+    code = """
+        from gevent import monkey
+        monkey.patch_thread()
+        with client.lock("gevent", ttl=3600):
+            assert interval() == 5000
+    """
+    run(INTERVALS + NO_WATCH + textwrap.dedent(code), *cluster.endpoints(), python=sys.executable)
+
+
+def test_signal_handler_can_wait_for_a_thread_that_releases_a_lock(cluster: Cluster) -> None:
+    """The handler runs just as the main thread sets the interval, which must still end up right."""
+    code = """
+        import signal
+        other = client.acquire("of a worker", ttl=3600)
+        def release():
+            other.release()
+            lockd_http._interval().set_ttl("main", float("inf"))
+        def release_in_a_worker(*_):
+            sys.setswitchinterval = set_interval
+            worker = threading.Thread(target=release)
+            worker.start()
+            worker.join()
+        def set_after_a_signal(seconds):
+            signal.raise_signal(signal.SIGTERM)
+            set_interval(seconds)
+        signal.signal(signal.SIGTERM, release_in_a_worker)
+        set_interval = sys.setswitchinterval
+        sys.setswitchinterval = set_after_a_signal
+        lockd_http._interval().set_ttl("main", 30)
+        assert not other.held
+        assert interval() == 5000
+    """
+    run(INTERVALS + NO_WATCH + textwrap.dedent(code), *cluster.endpoints())
+
+
+def test_hook_for_uwsgi_restores_the_switch_interval_and_calls_the_programs_hook(cluster: Cluster) -> None:
+    code = """
+        import importlib, types
+        seen = []
+        uwsgi = sys.modules["uwsgi"] = types.SimpleNamespace(opt={}, post_fork_hook=lambda: seen.append(interval()))
+        importlib.reload(lockd_http)
+        sys.setswitchinterval(297e-6)
+        uwsgi.post_fork_hook()
+        assert seen == [5000]
+    """
+    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
+
+
+def test_callback_of_a_lost_lock_gets_the_lowest_switch_interval_and_leaves_no_timer(cluster: Cluster) -> None:
+    code = """
+        lockd_http._URGENT_FOR = 3600
+        seen = []
+        client.acquire("short callback", ttl=3600, on_lost=lambda _: seen.append(interval()))
+        client.close()
+        while threading.active_count() > 1:
+            time.sleep(0.01)
+        assert seen == [11]
+        assert interval() == 5000
+    """
+    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
+
+
 def test_renewal_has_the_lowest_switch_interval_only_while_the_threads_are_starved(cluster: Cluster) -> None:
     code = """
         hold = client.acquire("hanging renewal", ttl=3600)
-        lockd_http._STARVED_SHARE = 1
+        lockd_http._STARVED_SHARE = 1000
         is_renewing = threading.Event()
         def hang(*_):
             is_renewing.set()
@@ -283,10 +379,41 @@ def test_renewal_has_the_lowest_switch_interval_only_while_the_threads_are_starv
         assert interval() == 297
         lockd_http._STARVED_SHARE = 0
         wait_for(11)
-        lockd_http._STARVED_SHARE = 1
+        lockd_http._STARVED_SHARE = 1000
         wait_for(297)
     """
     run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
+
+
+def test_switch_interval_follows_a_crowd_of_threads_and_falls_again_once_it_has_gone(cluster: Cluster) -> None:
+    code = """
+        lockd_http._STARVED_SHARE = lockd_http._FEW_THREADS = 0
+        waiters = 64
+        lockd_http._count_gil_waiters = lambda *_, **__: waiters
+        with client.lock("crowd", ttl=3600):
+            while threading.active_count() < 2 + lockd_http._FOLLOWERS:
+                time.sleep(0.01)
+            assert interval() == 2993
+            waiters = 1000
+            wait_for(4993)
+            waiters = None
+            while threading.active_count() > 2:
+                time.sleep(0.01)
+            assert interval() == 297
+    """
+    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
+
+
+def test_waiters_for_the_gil_are_counted_from_context_switches(cluster: Cluster) -> None:
+    code = """
+        import threading
+        threading.active_count = lambda: 50
+        lockd_http._switches = lambda: (1100, 120)
+        assert lockd_http._count_gil_waiters((100, 20), own_min=20) == 9
+        assert lockd_http._count_gil_waiters((100, 110), own_min=20) is None
+        assert lockd_http._count_gil_waiters((100, 110), own_min=1) == 50
+    """
+    run(code, *cluster.endpoints())
 
 
 def test_switch_interval_stays_low_while_either_python_client_has_a_lock(cluster: Cluster) -> None:

@@ -6,6 +6,7 @@ import json
 import math
 import os
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -65,6 +66,9 @@ def work_under_lock(case: Any, step: Callable[[], object]) -> None:
             step()
             least = min(least, remaining())
         return least
+
+    for _ in range(case.idle_threads):
+        threading.Thread(target=threading.Event().wait, daemon=True).start()
 
     step()  # Imports and caches would make the first step untypical.
     with LOCKS[case.client](case, on_lost) as remaining:

@@ -14,6 +14,7 @@ import json
 import logging
 import os
 import sqlite3
+import threading
 import time
 from collections.abc import Callable
 from functools import partial
@@ -147,10 +148,22 @@ def celery_task(run: Run) -> None:
         batch.delay().get(interval=1)
 
 
+def downloads(run: Run) -> None:
+    """Parses a large document after each wait. Many threads that do so form a crowd, which a low interval slows."""
+    document = json.dumps([{"id": number, "name": f"n{number}", "values": [1.5, 2]} for number in range(10_000)])
+
+    def step() -> None:
+        threading.Event().wait(0.02)
+        json.loads(document)
+
+    run(step)
+
+
 PROGRAMS: dict[str, Callable[[Run], None]] = {
     "csv": csv_rows,
     "logging": logging_to_a_file,
     "json": json_files,
+    "downloads": downloads,
     "gzip": gzip_lines,
     "sqlite": sqlite_rows,
     "asyncio": asyncio_tasks,

@@ -45,17 +45,20 @@ class Case:
     client: str = "blocking"
     python: str = THIS_PYTHON
     threads: int = 0
+    idle_threads: int = 0
     clients: int = 1
     ttl: float = 3
     seconds: float = 3.5
     has_tls: bool = False
     is_broken: bool = False
     switch_interval: float = 0
+    late_max: float = LATE_MAX_S
 
     def __str__(self) -> str:
         details = {
             f"{self.clients} clients": self.clients > 1,
             f"pool of {self.threads}": self.threads,
+            f"{self.idle_threads} idle threads": self.idle_threads,
             "TLS": self.has_tls,
             "broken": self.is_broken,
         }
@@ -74,6 +77,12 @@ def cases() -> Iterator[Case]:
     for items in ("0.04 ms", "1.6 ms"):
         yield from (Case(items, client, threads=1, has_tls=True) for client in CLIENTS)
     yield Case("0.04 ms", threads=4)
+    for client in ("blocking", "single file"):
+        yield from (Case(items, client, idle_threads=64) for items in ("0.04 ms", "1.6 ms"))
+        yield Case("0.04 ms", client, threads=16)
+        # In a crowd, each turn takes half a second with any interval. The lease allows a renewal to be 19 s late.
+        yield Case("downloads", client, threads=64, ttl=30, seconds=25, late_max=14)
+    yield Case("0.2 ms", idle_threads=64, ttl=3600, seconds=12, is_broken=True)
     yield Case("10 ms", threads=4, clients=100, ttl=6, seconds=7, has_tls=True)
     yield from (Case(items, ttl=3600, seconds=12, is_broken=True) for items in ("0.1 ms", "0.2 ms", "0.3 ms", "1.6 ms"))
 
@@ -152,7 +161,7 @@ def check(case: Case, python: str, cluster: Cluster) -> bool:
     elif case is CONTROL:
         problem = "this machine hides the fault" if seconds < LATE_MAX_S else ""
     else:
-        problem = "too late" if seconds >= (BREAK_HEARD_WITHIN_S if case.is_broken else LATE_MAX_S) else ""
+        problem = "too late" if seconds >= (BREAK_HEARD_WITHIN_S if case.is_broken else case.late_max) else ""
     title = "control, with the program's own switch interval" if case is CONTROL else case
     print(f"{seconds:5.2f} s  {title}{f': FAILED, {problem}' if problem else ''}", flush=True)
     return not problem
