@@ -307,7 +307,7 @@ class Transport:
 
         self._shortest_ttl = shortest.seconds
         if shortest.seconds < math.inf and self._planned > monotonic() + SLEEP_MAX_S:
-            self._set_timer()  # The poller must notice in time if the lower interval slows a crowd of threads.
+            self._set_timer()  # The poller must wake soon, in case the lower interval slows a crowd of threads.
         is_urgent = self._interval_job.due < math.inf
         poller.current().switch_interval.set_ttl(self, 0 if is_urgent else shortest.seconds)
 

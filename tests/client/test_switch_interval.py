@@ -37,6 +37,7 @@ def followers():
 def default_interval(monkeypatch):
     """Hides the locks and the threads that earlier tests have left."""
     monkeypatch.setattr(switch_interval, "FEW_THREADS", math.inf)
+    monkeypatch.setattr(gil_waiters, "count_since", lambda *_, **__: None)
     serving = poller.current()
     eventually(lambda: not followers())
     eventually(lambda: 0 not in list(serving.switch_interval.ttls.values()))
@@ -281,6 +282,25 @@ def test_interval_follows_a_crowd_and_falls_again_once_it_has_gone(client, crowd
         assert interval_us() == HIGHEST_US
 
 
+def test_crowd_is_not_followed_while_the_program_has_its_own_interval(client, crowd):
+    sys.setswitchinterval(0.001)
+    crowd.size = 64
+    with client.lock("a"):
+        assert interval_of_an_overdue_job() == 1000
+        assert not followers()
+
+
+def test_followers_of_a_crowd_do_not_count_each_other(client, crowd):
+    with client.lock("a", ttl=3):
+        crowd.size = 64
+        interval_of_an_overdue_job()
+        eventually(lambda: len(followers()) == switch_interval.FOLLOWERS)
+        with poller.current().turn:  # The poller would count them.
+            crowd.size = switch_interval.FOLLOWERS - 2
+            eventually(lambda: not followers())
+            assert interval_us() == 27
+
+
 def test_crowd_is_noticed_without_any_call_and_forgotten_after_the_release(client, crowd):
     with client.lock("a", ttl=3600):
         assert client._transport._planned <= monotonic() + _transport.SLEEP_MAX_S
@@ -297,8 +317,7 @@ def test_interval_does_not_stay_raised_if_no_thread_can_follow_the_crowd(client,
     with client.lock("a"), monkeypatch.context() as patch:
         patch.setattr(greenlets, "start_thread", refuse)
         crowd.size = 64
-        assert interval_of_an_overdue_job() == 2993
-        assert interval_us() == HIGHEST_US
+        assert interval_of_an_overdue_job() == HIGHEST_US
 
 
 def test_renewal_that_gets_no_response_does_not_keep_the_lowest_interval(client_clock, node, client):

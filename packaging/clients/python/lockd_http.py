@@ -28,7 +28,7 @@ import time
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from types import ModuleType, SimpleNamespace
-from typing import Any, Callable, Iterator, Sequence
+from typing import Any, Callable, Iterator, NamedTuple, Sequence
 from urllib.parse import SplitResult, urlsplit
 
 if sys.platform == "linux":
@@ -67,9 +67,11 @@ _INTERVALS_US = (11, 17, 27, 47, 97, 147, 197, 297, 491, 797, 1297, 1997, 2993, 
 _INTERVAL_US_PER_SECOND_OF_TTL = 10
 _INTERVAL_TTL_MAX = 30  # A longer TTL counts as this one.
 _INTERVAL_US_PER_WAITER = 50
-_FEW_THREADS = 4  # A process with no more threads than this has no crowd that waits for the GIL.
+_FEW_THREADS = 4  # A process with so few threads cannot form a crowd that waits for the GIL.
 _PAUSE_FOR_COUNTING = 0.0002
 _LONG_WAIT_SWITCHES = 20  # A thread that has waited long for the GIL has made at least this many context switches.
+_TIMER_SLACK = 50e-6  # Linux lets each timed wait last this much longer.
+_CROWD = "crowd"  # This is the key of the floor that the followers set.
 _FOLLOWERS = 3  # One thread alone often gets no turn while a crowd ends, and is then starved.
 _QUIET_TURNS = 10  # A crowd is followed until this many counts in a row have missed it.
 _STARVED_SHARE = 1 / 1500  # If a thread wakes late by this share of the TTL, its renewal gets the lowest interval.
@@ -682,7 +684,8 @@ class _SwitchInterval:
     def __init__(self, state: SimpleNamespace) -> None:
         self._state = state
         self._ttls: dict[object, float] = state.ttls  # by owner
-        self._floors: dict[object, float] = state.floors  # The threads that follow a crowd use the key `__name__`.
+        self._floors: dict[object, float] = state.floors  # in microseconds, by owner
+        self._followers: set[object] = state.followers
 
     def set_ttl(self, owner: object, ttl: float) -> None:
         """Records an owner's TTL. 0 asks for the lowest interval, and infinity for none."""
@@ -692,44 +695,55 @@ class _SwitchInterval:
             self._ttls[owner] = min(ttl, _INTERVAL_TTL_MAX)
         self._update()
 
-    def hurry(self, owner: object, since: tuple[int, int]) -> None:
-        """Sets the lowest interval that the threads allow which have waited along with the caller, until `relax()`."""
-        if self._is_crowd(self._floors.get(__name__, 0)) or not _threads_compete_for_gil():
+    def hurry(self, owner: object, since: _Switches) -> None:
+        """Lowers the interval as far as the number of waiters allows, until `relax()`. For a crowd, it raises it."""
+        if not self._may_set() or self._is_crowd(self._floors.get(_CROWD, 0)):
             return
-        waiters = _count_gil_waiters(since, _LONG_WAIT_SWITCHES) if threading.active_count() > _FEW_THREADS else 0
-        if waiters is not None:
-            self._floors[owner] = waiters * _INTERVAL_US_PER_WAITER
+        waiters = _count_gil_waiters(since, _LONG_WAIT_SWITCHES)
+        if waiters is None and threading.active_count() > _FEW_THREADS:
+            return  # The caller has hardly waited, and the idle threads could form a crowd at any moment.
+
+        floor_us = (waiters or 0) * _INTERVAL_US_PER_WAITER
+        self._ttls.pop(owner, None)
+        if self._is_crowd(floor_us):
+            self._floors[_CROWD] = floor_us
+            self.relax(owner)
+            self._add_follower()
+        else:
+            self._floors[owner] = floor_us
             self.set_ttl(owner, 0)
 
     def relax(self, owner: object) -> None:
-        """Undoes `hurry()`. If that has found a crowd, other threads follow it from now on."""
+        """Withdraws an owner's request for a lower interval."""
         self._ttls.pop(owner, None)
-        floor = self._floors.get(owner, 0)
-        if self._is_crowd(floor) and __name__ not in self._floors:
-            self._floors[__name__] = floor
-            try:
-                _in_background(lambda: self._follow_crowd(_FOLLOWERS - 1))
-            except RuntimeError:  # The process cannot start another thread at the moment.
-                self._floors.pop(__name__, None)
         self._floors.pop(owner, None)
         self._update()
 
-    def _follow_crowd(self, others: int) -> None:
-        if others:
-            with suppress(RuntimeError):
-                _in_background(lambda: self._follow_crowd(others - 1))
+    def _add_follower(self) -> None:
+        if len(self._followers) < _FOLLOWERS:
+            follower = object()
+            self._followers.add(follower)
+            try:
+                _in_background(lambda: self._follow_crowd(follower))
+            except RuntimeError:  # The process cannot start another thread at the moment.
+                self._remove_follower(follower)
 
+    def _remove_follower(self, follower: object) -> None:
+        self._followers.remove(follower)  # This comes first, so that no new floor is left without a follower.
+        self.relax(_CROWD)  # Any other follower sets it again.
+
+    def _follow_crowd(self, follower: object) -> None:
+        self._add_follower()
         quiet_turns = 0
         while quiet_turns < _QUIET_TURNS:
             before = _switches()
             threading.Event().wait(_PAUSE_FOR_COUNTING)
             waiters = _count_gil_waiters(before, own_min=1) or 0
-            floor = max(0, waiters - _FOLLOWERS) * _INTERVAL_US_PER_WAITER
-            self._floors[__name__] = floor
+            floor_us = max(0, waiters - len(self._followers)) * _INTERVAL_US_PER_WAITER
+            self._floors[_CROWD] = floor_us
             self._update()
-            quiet_turns = 0 if self._is_crowd(floor) else quiet_turns + 1
-        self._floors.pop(__name__, None)
-        self._update()
+            quiet_turns = 0 if self._is_crowd(floor_us) else quiet_turns + 1
+        self._remove_follower(follower)
 
     def _limit_us(self) -> float:
         """Returns the interval that the locks ask for, or infinity."""
@@ -747,16 +761,24 @@ class _SwitchInterval:
     def _apply(self, limit_us: float) -> None:
         # `is_lowered` is set before the interval is lowered, and cleared after it is restored. So even if two threads
         # get here at once, they never leave it set beside the default, which would then count as the program's choice.
-        present = round(sys.getswitchinterval() * 1e6)
-        is_ours = present in _INTERVALS_US or (present == _DEFAULT_INTERVAL_US and not self._state.is_lowered)
         if limit_us == math.inf:
-            if present in _INTERVALS_US:
-                sys.setswitchinterval(_DEFAULT_INTERVAL_US * 1e-6)
+            _restore_interval()
             self._state.is_lowered = False
-        elif is_ours and _threads_compete_for_gil():
-            level = max([each for each in _INTERVALS_US if each <= limit_us], default=_INTERVALS_US[0])
+            return
+        level = max([each for each in _INTERVALS_US if each <= limit_us], default=_INTERVALS_US[0])
+        if level != _present_interval_us() and self._may_set():
             self._state.is_lowered = True
             sys.setswitchinterval(level * 1e-6)
+
+    def _may_set(self) -> bool:
+        """Returns whether the interval is this module's to set, and not the program's own."""
+        present = _present_interval_us()
+        is_ours = present in _INTERVALS_US or (present == _DEFAULT_INTERVAL_US and not self._state.is_lowered)
+        return is_ours and _threads_compete_for_gil()
+
+
+def _present_interval_us() -> int:
+    return round(sys.getswitchinterval() * 1e6)
 
 
 def _interval() -> _SwitchInterval:
@@ -766,45 +788,61 @@ def _interval() -> _SwitchInterval:
     another has a lock.
     """
     shared = vars(sys.modules.setdefault("_lockd_switch_interval", ModuleType("_lockd_switch_interval")))
-    new_state = SimpleNamespace(ttls={}, floors={}, is_lowered=False)
-    return _SwitchInterval(shared.setdefault(f"process_{os.getpid()}", new_state))
+    new_state = SimpleNamespace(ttls={}, floors={}, followers=set(), is_lowered=False)
+    state = shared.setdefault(f"process_{os.getpid()}", new_state)
+    if state is new_state:  # This waits for the first lock, because importing `uwsgidecorators` discards the hook.
+        _after_uwsgi_fork(_restore_interval)
+    return _SwitchInterval(state)
 
 
-def _switches() -> tuple[int, int]:
-    """Returns the voluntary context switches of the process, and those of the calling thread."""
-    if sys.platform != "linux":
-        return 0, 0
-    return getrusage(RUSAGE_SELF).ru_nvcsw, getrusage(RUSAGE_THREAD).ru_nvcsw
+def _restore_interval() -> None:
+    if _present_interval_us() in _INTERVALS_US:
+        sys.setswitchinterval(_DEFAULT_INTERVAL_US * 1e-6)
 
 
-def _count_gil_waiters(before: tuple[int, int], own_min: int) -> int | None:
-    """Returns how many others waited for the GIL along with the calling thread, or None if it has hardly waited.
-
-    All waiters wake equally often, and each wake-up counts as a context switch.
-    """
-    after = _switches()
-    own = after[1] - before[1]
-    others = after[0] - before[0] - own
-    return min(round(others / own), threading.active_count()) if own >= own_min else None
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_restore_interval)
 
 
-def _restore_interval_in_children() -> None:
-    """Gives a forked child the default interval back. uWSGI skips Python's hooks, but has one of its own."""
-    if hasattr(os, "register_at_fork"):
-        os.register_at_fork(after_in_child=lambda: _interval().set_ttl(None, math.inf))
-
+def _after_uwsgi_fork(function: Callable[[], None]) -> None:
+    """Makes uWSGI, which skips Python's fork hooks, call a function in each new worker, and then its earlier hook."""
     uwsgi: Any = sys.modules.get("uwsgi")
     if hasattr(uwsgi, "opt"):
         previous = getattr(uwsgi, "post_fork_hook", lambda: None)
 
         def hook() -> None:
-            _interval().set_ttl(None, math.inf)
+            function()
             previous()
 
         uwsgi.post_fork_hook = hook
 
 
-_restore_interval_in_children()
+class _Switches(NamedTuple):
+    """The voluntary context switches that the process and the calling thread have made up to some time."""
+
+    time: float
+    process: int = 0
+    own: int = 0
+
+
+def _switches() -> _Switches:
+    if sys.platform != "linux":
+        return _Switches(_now())
+    return _Switches(_now(), getrusage(RUSAGE_SELF).ru_nvcsw, getrusage(RUSAGE_THREAD).ru_nvcsw)
+
+
+def _count_gil_waiters(before: _Switches, own_min: int) -> int | None:
+    """Returns how many others waited for the GIL along with the calling thread, or None if it has hardly waited.
+
+    All waiters wake equally often, at least once in each interval, and each wake-up counts as a context switch.
+    """
+    after = _switches()
+    own = after.own - before.own
+    if own < own_min:
+        return None
+    intervals = (after.time - before.time) / (sys.getswitchinterval() + _TIMER_SLACK)
+    waiters = round((after.process - before.process - own) / max(own, intervals))
+    return min(waiters, threading.active_count())  # A library's native threads make switches too.
 
 
 def _threads_compete_for_gil() -> bool:

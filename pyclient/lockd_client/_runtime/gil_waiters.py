@@ -3,42 +3,55 @@
 All of them wake equally often: once per switch interval, or in turn when the GIL is released. Linux counts each of
 these wake-ups as a voluntary context switch. So while the caller waits for the GIL, the process makes as many switches
 for each of the caller's as there are waiters. Threads that are blocked on anything else make none.
+
+Other systems do not count a thread's switches, so the caller never seems to have waited there.
 """
 
 import sys
+from typing import NamedTuple
 
 from lockd_client._runtime import greenlets
+from lockd_client._runtime.process import monotonic
 
 PAUSE_S = 0.0002
 """`count_now()` gives up the GIL for this long, which is enough for another thread to take it."""
 LONG_WAIT_SWITCHES = 20
+"""A thread that has made fewer switches has hardly waited for the GIL."""
+TIMER_SLACK_S = 50e-6
+"""Linux lets each timed wait last this much longer."""
 
-Switches = tuple[int, int]
-"""The context switches that the process has made, and those of the calling thread."""
+
+class Switches(NamedTuple):
+    """The context switches that the process and the calling thread have made up to some time."""
+
+    time: float
+    process: int = 0
+    own: int = 0
+
 
 if sys.platform == "linux":
     from resource import RUSAGE_SELF, RUSAGE_THREAD, getrusage
 
     def switches() -> Switches:
-        return getrusage(RUSAGE_SELF).ru_nvcsw, getrusage(RUSAGE_THREAD).ru_nvcsw
+        return Switches(monotonic(), getrusage(RUSAGE_SELF).ru_nvcsw, getrusage(RUSAGE_THREAD).ru_nvcsw)
 
 else:
 
     def switches() -> Switches:
-        return 0, 0
+        return Switches(monotonic())
 
 
 def count_since(before: Switches, own_min: int = LONG_WAIT_SWITCHES) -> int | None:
-    """Returns how many others waited along with the calling thread, or None if it has not waited long enough to tell.
-
-    The result is too high if the caller has also slept while other threads were at work.
-    """
+    """Returns how many others waited along with the calling thread, or None if it has not waited long enough."""
     after = switches()
-    own = after[1] - before[1]
+    own = after.own - before.own
     if own < own_min:
         return None
-    others = after[0] - before[0] - own
-    return int(min(round(others / own), greenlets.threads().active_count()))  # Native threads make switches too.
+
+    # The caller makes no switches while it sleeps, but a waiter makes at least one in each interval.
+    intervals = (after.time - before.time) / (sys.getswitchinterval() + TIMER_SLACK_S)
+    waiters = round((after.process - before.process - own) / max(own, intervals))
+    return int(min(waiters, greenlets.threads().active_count()))  # A library's native threads make switches too.
 
 
 def count_now() -> int:

@@ -234,7 +234,7 @@ class Poller:
     # ---- running jobs
 
     def _hurry_if_overdue(self) -> None:
-        """Asks for the lowest switch interval until the end of this poll, if it is late."""
+        """If this poll is late, asks for the switch interval with which it will get the GIL soonest."""
         if monotonic() >= self._urgent_at:
             self._is_hurrying = True
             self.switch_interval.hurry(self, self._switches or gil_waiters.switches())
@@ -308,7 +308,7 @@ class Poller:
         try:
             while not self.is_set_aside:  # A greenlet survives a fork.
                 waiting_since = monotonic()
-                if waiting_since > counted_at + URGENT_AFTER_S:  # A poller that serves many calls needs no count.
+                if waiting_since > counted_at + URGENT_AFTER_S:  # A busy poller does not read them for each call.
                     counted_at = waiting_since
                     switches = gil_waiters.switches()
                 if not self._wait(waiting_since):

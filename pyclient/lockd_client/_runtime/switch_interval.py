@@ -11,7 +11,7 @@ interval for as long as it has overdue work. Without a lock, it does so only to 
 A low interval has the opposite effect if many threads wait for the GIL. Each of them wakes once per interval, and
 together they leave no CPU time for the thread that has it. So the interval has a floor that grows with their number.
 Such a crowd cannot starve the poller, because a release wakes only one of them. But a loop that follows it could. So
-the floor lasts only while some thread keeps asking for the GIL, and will notice at its next turn that they have gone.
+the floor lasts only while followers keep asking for the GIL, and notice at their next turn that the crowd has gone.
 """
 
 import math
@@ -32,11 +32,13 @@ has saved it, changed it and put it back. None is just below a round number, sin
 US_PER_SECOND_OF_TTL = 10
 US_PER_WAITER = 50
 FEW_THREADS = 4
-"""A process with no more threads than this cannot have a crowd, so it gets the lowest interval without a count."""
+"""A process with so few threads cannot form a crowd, so it gets the lowest interval even without a count."""
 FOLLOWERS = 3
 """This many threads follow a crowd. One alone often gets no turn while the crowd ends, and is then starved."""
 QUIET_TURNS = 10
 """A crowd is followed until this many counts in a row have missed it."""
+CROWD = "crowd"
+"""The key of the floor that the followers set."""
 
 
 # A program can also hold locks through copies of the single-file client, which cannot import this package. None of them
@@ -51,10 +53,15 @@ class SwitchInterval:
     """
 
     def __init__(self) -> None:
-        new_state = SimpleNamespace(ttls={}, floors={}, is_lowered=False)
+        new_state = SimpleNamespace(ttls={}, floors={}, followers=set(), is_lowered=False)
         self._state = _SHARED.setdefault(f"process_{os.getpid()}", new_state)
         self.ttls: dict[object, float] = self._state.ttls  # by owner
-        self._floors: dict[object, float] = self._state.floors  # The thread that follows a crowd uses the key `self`.
+        self._floors: dict[object, float] = self._state.floors  # in microseconds, by owner
+        self._followers: set[object] = self._state.followers
+
+        # A worker may never call the client, and so never notice the fork. This is done after the program's imports,
+        # because `uwsgidecorators` discards any earlier hook.
+        process.after_uwsgi_fork(restore)
 
     def set_ttl(self, owner: object, ttl: float) -> None:
         """Records the shortest TTL of an owner's locks. It is infinite without any, and 0 for the lowest interval."""
@@ -65,45 +72,51 @@ class SwitchInterval:
         self._update()
 
     def hurry(self, owner: object, since: gil_waiters.Switches) -> None:
-        """Sets the lowest interval that the threads allow which have waited along with the caller, until `relax()`."""
-        if self._is_crowd(self._floors.get(self, 0)) or not _threads_compete_for_gil():
+        """Lowers the interval as far as the number of waiters allows, until `relax()`. For a crowd, it raises it."""
+        if not self._may_set() or self._is_crowd(self._floors.get(CROWD, 0)):
             return
-        waiters = gil_waiters.count_since(since) if greenlets.threads().active_count() > FEW_THREADS else 0
-        if waiters is not None:  # Otherwise nothing is in the way, and idle threads could be about to form a crowd.
-            self._floors[owner] = waiters * US_PER_WAITER
+        waiters = gil_waiters.count_since(since)
+        if waiters is None and greenlets.threads().active_count() > FEW_THREADS:
+            return  # The caller has hardly waited, and the idle threads could form a crowd at any moment.
+
+        floor_us = (waiters or 0) * US_PER_WAITER
+        self.ttls.pop(owner, None)
+        if self._is_crowd(floor_us):
+            self._floors[CROWD] = floor_us
+            self.relax(owner)
+            self._add_follower()
+        else:
+            self._floors[owner] = floor_us
             self.set_ttl(owner, 0)
 
     def relax(self, owner: object) -> None:
-        """Undoes `hurry()`. If that has found a crowd, a thread of its own follows it from now on."""
+        """Withdraws an owner's request for a lower interval."""
         self.ttls.pop(owner, None)
-        floor = self._floors.get(owner, 0)
-        if self._is_crowd(floor) and self not in self._floors:
-            self._floors[self] = floor
-            if not self._start_followers(FOLLOWERS):
-                del self._floors[self]
         self._floors.pop(owner, None)
         self._update()
 
-    def _start_followers(self, count: int) -> bool:
-        """Starts a thread that follows a crowd, and returns whether it could. That thread starts the others."""
-        try:
-            greenlets.start_thread(partial(self._follow_crowd, count - 1), "lockd-switch-interval")
-        except RuntimeError:  # The process has reached its thread limit.
-            return False
-        return True
+    def _add_follower(self) -> None:
+        if len(self._followers) < FOLLOWERS:
+            follower = object()
+            self._followers.add(follower)
+            try:
+                greenlets.start_thread(partial(self._follow_crowd, follower), "lockd-switch-interval")
+            except RuntimeError:  # The process has reached its thread limit.
+                self._remove_follower(follower)
 
-    def _follow_crowd(self, others: int) -> None:
-        if others:
-            self._start_followers(others)
+    def _remove_follower(self, follower: object) -> None:
+        self._followers.remove(follower)  # This comes first, so that no new floor is left without a follower.
+        self.relax(CROWD)  # Any other follower sets it again.
 
+    def _follow_crowd(self, follower: object) -> None:
+        self._add_follower()
         quiet_turns = 0
         while quiet_turns < QUIET_TURNS:
-            floor = max(0, gil_waiters.count_now() - FOLLOWERS) * US_PER_WAITER
-            self._floors[self] = floor
+            floor_us = max(0, gil_waiters.count_now() - len(self._followers)) * US_PER_WAITER
+            self._floors[CROWD] = floor_us
             self._update()
-            quiet_turns = 0 if self._is_crowd(floor) else quiet_turns + 1
-        self._floors.pop(self, None)
-        self._update()
+            quiet_turns = 0 if self._is_crowd(floor_us) else quiet_turns + 1
+        self._remove_follower(follower)
 
     def _is_crowd(self, floor_us: float) -> bool:
         """Returns whether a floor is above the interval that the locks ask for."""
@@ -122,15 +135,24 @@ class SwitchInterval:
     def _apply(self, limit_us: float) -> None:
         # `is_lowered` is set before the interval is lowered, and cleared after it is restored. So even if two threads
         # get here at once, they never leave it set beside the default, which would then count as the program's choice.
-        present = round(sys.getswitchinterval() * 1e6)
-        is_ours = present in LEVELS_US or (present == DEFAULT_US and not self._state.is_lowered)
         if limit_us == math.inf:
             restore()
             self._state.is_lowered = False
-        elif is_ours and _threads_compete_for_gil():
-            level = max([level for level in LEVELS_US if level <= limit_us], default=LEVELS_US[0])
+            return
+        level = max([level for level in LEVELS_US if level <= limit_us], default=LEVELS_US[0])
+        if level != _present_us() and self._may_set():
             self._state.is_lowered = True
             sys.setswitchinterval(level * 1e-6)
+
+    def _may_set(self) -> bool:
+        """Returns whether the interval is the client's to set, and not the program's own."""
+        present = _present_us()
+        is_ours = present in LEVELS_US or (present == DEFAULT_US and not self._state.is_lowered)
+        return is_ours and _threads_compete_for_gil()
+
+
+def _present_us() -> int:
+    return round(sys.getswitchinterval() * 1e6)
 
 
 def _threads_compete_for_gil() -> bool:
@@ -140,9 +162,8 @@ def _threads_compete_for_gil() -> bool:
 
 def restore() -> None:
     """Restores Python's default interval if the client has lowered it."""
-    if round(sys.getswitchinterval() * 1e6) in LEVELS_US:
+    if _present_us() in LEVELS_US:
         sys.setswitchinterval(DEFAULT_US * 1e-6)
 
 
 process.after_fork(restore)  # A child holds none of its parent's locks.
-process.after_uwsgi_fork(restore)  # Such a worker may never call the client, and so never notice the fork.

@@ -331,7 +331,7 @@ def test_signal_handler_can_wait_for_a_thread_that_releases_a_lock(cluster: Clus
         signal.signal(signal.SIGTERM, release_in_a_worker)
         set_interval = sys.setswitchinterval
         sys.setswitchinterval = set_after_a_signal
-        lockd_http._interval().set_ttl("main", 30)
+        lockd_http._interval().set_ttl("main", 3)
         assert not other.held
         assert interval() == 5000
     """
@@ -340,15 +340,14 @@ def test_signal_handler_can_wait_for_a_thread_that_releases_a_lock(cluster: Clus
 
 def test_hook_for_uwsgi_restores_the_switch_interval_and_calls_the_programs_hook(cluster: Cluster) -> None:
     code = """
-        import importlib, types
+        import types
         seen = []
         uwsgi = sys.modules["uwsgi"] = types.SimpleNamespace(opt={}, post_fork_hook=lambda: seen.append(interval()))
-        importlib.reload(lockd_http)
-        sys.setswitchinterval(297e-6)
-        uwsgi.post_fork_hook()
+        with client.lock("uwsgi", ttl=3600):
+            uwsgi.post_fork_hook()
         assert seen == [5000]
     """
-    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
+    run(INTERVALS + NO_WATCH + textwrap.dedent(code), *cluster.endpoints())
 
 
 def test_callback_of_a_lost_lock_gets_the_lowest_switch_interval_and_leaves_no_timer(cluster: Cluster) -> None:
@@ -369,6 +368,7 @@ def test_renewal_has_the_lowest_switch_interval_only_while_the_threads_are_starv
     code = """
         hold = client.acquire("hanging renewal", ttl=3600)
         lockd_http._STARVED_SHARE = 1000
+        lockd_http._count_gil_waiters = lambda *_: None
         is_renewing = threading.Event()
         def hang(*_):
             is_renewing.set()
@@ -393,7 +393,7 @@ def test_switch_interval_follows_a_crowd_of_threads_and_falls_again_once_it_has_
         with client.lock("crowd", ttl=3600):
             while threading.active_count() < 2 + lockd_http._FOLLOWERS:
                 time.sleep(0.01)
-            assert interval() == 2993
+            wait_for(2993)
             waiters = 1000
             wait_for(4993)
             waiters = None
@@ -408,10 +408,12 @@ def test_waiters_for_the_gil_are_counted_from_context_switches(cluster: Cluster)
     code = """
         import threading
         threading.active_count = lambda: 50
-        lockd_http._switches = lambda: (1100, 120)
-        assert lockd_http._count_gil_waiters((100, 20), own_min=20) == 9
-        assert lockd_http._count_gil_waiters((100, 110), own_min=20) is None
-        assert lockd_http._count_gil_waiters((100, 110), own_min=1) == 50
+        Switches = lockd_http._Switches
+        lockd_http._switches = lambda: Switches(10, 1100, 120)
+        assert lockd_http._count_gil_waiters(Switches(9.9, 100, 20), own_min=20) == 9
+        assert lockd_http._count_gil_waiters(Switches(5, 100, 20), own_min=20) == 1
+        assert lockd_http._count_gil_waiters(Switches(9.99, 100, 110), own_min=20) is None
+        assert lockd_http._count_gil_waiters(Switches(9.99, 100, 110), own_min=1) == 50
     """
     run(code, *cluster.endpoints())
 
