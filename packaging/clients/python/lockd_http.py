@@ -31,8 +31,12 @@ from types import ModuleType, SimpleNamespace
 from typing import Any, Callable, Iterator, NamedTuple, Sequence
 from urllib.parse import SplitResult, urlsplit
 
-if sys.platform == "linux":
+try:
     from resource import RUSAGE_SELF, RUSAGE_THREAD, getrusage
+except ImportError:  # Only Linux has all three.
+    _HAS_COUNTS = False
+else:
+    _HAS_COUNTS = True
 
 __all__ = [
     "Client",
@@ -826,7 +830,7 @@ class _Switches(NamedTuple):
 
 
 def _switches() -> _Switches:
-    if sys.platform != "linux":
+    if not _HAS_COUNTS:
         return _Switches(_now())
     return _Switches(_now(), getrusage(RUSAGE_SELF).ru_nvcsw, getrusage(RUSAGE_THREAD).ru_nvcsw)
 

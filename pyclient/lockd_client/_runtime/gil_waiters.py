@@ -13,6 +13,13 @@ from typing import NamedTuple
 from lockd_client._runtime import greenlets
 from lockd_client._runtime.process import monotonic
 
+try:
+    from resource import RUSAGE_SELF, RUSAGE_THREAD, getrusage
+except ImportError:  # Only Linux has all three.
+    _HAS_COUNTS = False
+else:
+    _HAS_COUNTS = True
+
 PAUSE_S = 0.0002
 """`count_now()` gives up the GIL for this long, which is enough for another thread to take it."""
 LONG_WAIT_SWITCHES = 20
@@ -29,16 +36,10 @@ class Switches(NamedTuple):
     own: int = 0
 
 
-if sys.platform == "linux":
-    from resource import RUSAGE_SELF, RUSAGE_THREAD, getrusage
-
-    def switches() -> Switches:
-        return Switches(monotonic(), getrusage(RUSAGE_SELF).ru_nvcsw, getrusage(RUSAGE_THREAD).ru_nvcsw)
-
-else:
-
-    def switches() -> Switches:
+def switches() -> Switches:
+    if not _HAS_COUNTS:
         return Switches(monotonic())
+    return Switches(monotonic(), getrusage(RUSAGE_SELF).ru_nvcsw, getrusage(RUSAGE_THREAD).ru_nvcsw)
 
 
 def count_since(before: Switches, own_min: int = LONG_WAIT_SWITCHES) -> int | None:

@@ -149,10 +149,14 @@ def application(environ, start_response):
 
 
 @pytest.mark.needs("uWSGI")
-def test_uwsgi_workers_get_the_default_switch_interval_while_their_parent_holds_a_lock(folder):
+def test_uwsgi_workers_get_the_default_switch_interval_while_their_parent_holds_a_lock(folder, observer):
     program = folder / "scheduler.py"
-    program.write_text(HOLDS_A_LOCK_AT_IMPORT.replace("scheduler", folder.name))
-    assert answers_of(debian_uwsgi, folder, "--enable-threads", "--wsgi-file", str(program)) == {"0.005"}
+    program.write_text(HOLDS_A_LOCK_AT_IMPORT)
+    try:
+        assert answers_of(debian_uwsgi, folder, "--enable-threads", "--wsgi-file", str(program)) == {"0.005"}
+    finally:
+        for holder in observer.holders("scheduler"):
+            observer.Unlock(holder.name)
 
 
 @pytest.mark.parametrize("kind", ["fork", "forkserver", "spawn", *(["dask", "joblib"] if IS_FULL_SIZE else [])])
