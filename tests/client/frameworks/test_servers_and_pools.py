@@ -156,7 +156,7 @@ def test_uwsgi_workers_get_the_default_switch_interval_while_their_parent_holds_
         assert answers_of(debian_uwsgi, folder, "--enable-threads", "--wsgi-file", str(program)) == {"0.005"}
     finally:
         for holder in observer.holders("scheduler"):
-            observer.Unlock(holder.name)
+            observer.break_hold(holder.token, reason="The test has ended.", stop_within=0)
 
 
 @pytest.mark.parametrize("kind", ["fork", "forkserver", "spawn", *(["dask", "joblib"] if IS_FULL_SIZE else [])])
