@@ -301,9 +301,19 @@ def test_followers_of_a_crowd_do_not_count_each_other(client, crowd):
             assert interval_us() == 27
 
 
+def test_new_lock_brings_the_clients_timer_forward_so_that_a_crowd_is_noticed_soon(client):
+    transport = client._transport
+    client.status()
+    with transport.mutex:  # This stands for the timer of an earlier call, which is due before the lock's renewal.
+        transport._job.cancel()
+        transport._wakes_at = -math.inf
+        transport._planned = monotonic() + 3600
+    with client.lock("a", ttl=3600), transport.mutex:
+        assert transport._planned <= monotonic() + _transport.SLEEP_MAX_S
+
+
 def test_crowd_is_noticed_without_any_call_and_forgotten_after_the_release(client, crowd):
     with client.lock("a", ttl=3600):
-        assert client._transport._planned <= monotonic() + _transport.SLEEP_MAX_S
         crowd.size = 64
         eventually(lambda: interval_us() == 2993)
     eventually(lambda: not followers())
