@@ -95,6 +95,7 @@ def run(client, name):
         return False
     finally:
         armed = False
+        signal.setitimer(signal.ITIMER_REAL, 0)  # An alarm would kill Python once it has removed its handlers at exit.
 
 signal.signal(signal.SIGALRM, interrupt)
 sys.unraisablehook = interrupt_again
