@@ -23,5 +23,5 @@ def is_in_celery_task() -> bool:
 
 def shielded_from_anyio() -> AbstractContextManager[object]:
     """Returns a context in which AnyIO does not cancel the task, as it otherwise does again at every `await`."""
-    anyio = sys.modules.get("anyio")
-    return nullcontext() if anyio is None else anyio.CancelScope(shield=True)
+    scope = getattr(sys.modules.get("anyio"), "CancelScope", None)
+    return nullcontext() if scope is None else scope(shield=True)

@@ -18,7 +18,6 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from importlib import import_module
-from types import ModuleType
 from typing import Any, Protocol
 
 POLL_S = 0.5
@@ -49,7 +48,7 @@ def sockets() -> Any:
 
 def native_selector() -> selectors.BaseSelector:
     """Returns a new selector of the system's best kind, whose wait blocks the native thread."""
-    monkey = sys.modules.get("gevent.monkey")
+    monkey = _gevent("selectors")
     kind: Any = selectors.DefaultSelector if monkey is None else monkey.get_original("selectors", "DefaultSelector")
     if (patcher := _eventlet("select")) is not None:  # Each copy of `selectors` that eventlet offers is green.
         imports = patcher.SysModulesSaver(["select"])
@@ -142,14 +141,19 @@ def patches() -> tuple[bool, bool]:
 
 def is_gevent() -> bool:
     """Returns whether gevent has patched threads."""
-    monkey = sys.modules.get("gevent.monkey")
-    return monkey is not None and bool(monkey.is_module_patched("threading"))
+    return _gevent() is not None
+
+
+def _gevent(module: str = "threading") -> Any:
+    """Returns gevent's monkey module if it has patched the module with this name, or else None."""
+    monkey: Any = sys.modules.get("gevent.monkey")  # Another thread may still be importing it.
+    return monkey if hasattr(monkey, "is_module_patched") and monkey.is_module_patched(module) else None
 
 
 def _eventlet(module: str = "thread") -> Any:
     """Returns eventlet's patcher module if it has patched the module with this name, or else None."""
-    patcher: ModuleType | None = sys.modules.get("eventlet.patcher")
-    return patcher if patcher is not None and patcher.is_monkey_patched(module) else None
+    patcher: Any = sys.modules.get("eventlet.patcher")  # Another thread may still be importing it.
+    return patcher if hasattr(patcher, "is_monkey_patched") and patcher.is_monkey_patched(module) else None
 
 
 class _GreenLock:

@@ -55,9 +55,10 @@ def after_uwsgi_fork(function: Callable[[], object]) -> None:
 
 def at_worker_exit(function: Callable[[], object]) -> None:
     """Registers a function, once, for the end of a `multiprocessing` worker, which runs no `atexit` handlers."""
-    util, key = sys.modules.get("multiprocessing.util"), (os.getpid(), function)
-    if util is not None and not (key in _exit_hooks and _exit_hooks[key].still_active()):
-        _exit_hooks[key] = util.Finalize(None, function, exitpriority=0)
+    finalize = getattr(sys.modules.get("multiprocessing.util"), "Finalize", None)
+    key = os.getpid(), function
+    if finalize is not None and not (key in _exit_hooks and _exit_hooks[key].still_active()):
+        _exit_hooks[key] = finalize(None, function, exitpriority=0)
 
 
 def notice_fork() -> None:
