@@ -1,5 +1,6 @@
 """Checks when the client lowers Python's switch interval. `make suite NAME=busy-loops` shows that this is enough."""
 
+import ctypes
 import gc
 import math
 import sys
@@ -250,6 +251,36 @@ def test_overdue_poller_lowers_the_interval_only_as_far_as_the_waiting_threads_a
         assert interval_of_an_overdue_job() == expected_us
         assert interval_us() == HIGHEST_US
         assert not followers()
+
+
+def timer_slack_ns():
+    return ctypes.PyDLL(None).prctl(30)  # PR_GET_TIMERSLACK
+
+
+def test_pollers_thread_has_reduced_timer_slack_only_after_it_has_waited_alone(client, crowd):
+    seen = list[int]()
+
+    def record_after_a_pause():
+        seen.append(timer_slack_ns())
+        job.run_at(monotonic() + 4 * poller.URGENT_AFTER_S)
+
+    job = Job(threading.RLock(), record_after_a_pause)
+    with client.lock("a"):
+        job.run_at(0.0)
+        try:
+            eventually(lambda: 1000 in seen)
+            crowd.size = 2
+            eventually(lambda: seen[-1] == timer_slack_ns())
+        finally:
+            with job.mutex:
+                job.cancel()
+
+
+def test_thread_of_an_event_loop_keeps_its_timer_slack(client, crowd):
+    before = timer_slack_ns()
+    with client.lock("a"):
+        assert interval_of_an_overdue_job() == LOWEST_US
+    assert timer_slack_ns() == before
 
 
 def test_poller_counts_the_waiting_threads_again_during_a_long_poll(client, crowd, monkeypatch):

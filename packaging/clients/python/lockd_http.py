@@ -38,6 +38,14 @@ except ImportError:  # Only Linux has all three.
 else:
     _HAS_COUNTS = True
 
+_prctl = None
+if sys.platform == "linux":
+    with suppress(ImportError, AttributeError, OSError):  # Some builds have no ctypes.
+        import ctypes  # noqa: TID251  # Python has no prctl().
+
+        _prctl = ctypes.PyDLL(None).prctl  # A PyDLL keeps the GIL, so the caller does not have to wait for it again.
+        _prctl.argtypes = [ctypes.c_int, ctypes.c_ulong]
+
 __all__ = [
     "Client",
     "Hold",
@@ -74,7 +82,9 @@ _INTERVAL_US_PER_WAITER = 50
 _FEW_THREADS = 4  # A process with so few threads cannot form a crowd that waits for the GIL.
 _PAUSE_FOR_COUNTING = 0.0002
 _LONG_WAIT_SWITCHES = 20  # A thread that has waited long for the GIL has made at least this many context switches.
-_TIMER_SLACK = 50e-6  # Linux lets each timed wait last this much longer.
+_TIMER_SLACK = 50e-6  # Linux lets each timed wait of the program's threads last this much longer.
+_PR_SET_TIMERSLACK = 29
+_REDUCED_TIMER_SLACK_NS = 1000
 _CROWD = "crowd"  # This is the key of the floor that the followers set.
 _FOLLOWERS = 3  # One thread alone often gets no turn while a crowd ends, and is then starved.
 _QUIET_TURNS = 10  # A crowd is followed until this many counts in a row have missed it.
@@ -704,6 +714,8 @@ class _SwitchInterval:
         if not self._may_set() or self._is_crowd(self._floors.get(_CROWD, 0)):
             return
         waiters = _count_gil_waiters(since, _LONG_WAIT_SWITCHES)
+        if waiters is not None:
+            _set_timer_slack(is_reduced=waiters == 0)
         if waiters is None and threading.active_count() > _FEW_THREADS:
             return  # The caller has hardly waited, and the idle threads could form a crowd at any moment.
 
@@ -847,6 +859,16 @@ def _count_gil_waiters(before: _Switches, own_min: int) -> int | None:
     intervals = (after.time - before.time) / (sys.getswitchinterval() + _TIMER_SLACK)
     waiters = round((after.process - before.process - own) / max(own, intervals))
     return min(waiters, threading.active_count())  # A library's native threads make switches too.
+
+
+def _set_timer_slack(*, is_reduced: bool) -> None:
+    """Reduces or restores the timer slack of the calling thread, and of the threads that it starts later.
+
+    With Linux's slack, even the lowest switch interval never ends between two system calls of a loop that makes one
+    every 50 µs. But in a crowd that uses up the CPU, a thread without slack waits longer than the others.
+    """
+    if _prctl is not None:
+        _prctl(_PR_SET_TIMERSLACK, _REDUCED_TIMER_SLACK_NS if is_reduced else 0)
 
 
 def _threads_compete_for_gil() -> bool:

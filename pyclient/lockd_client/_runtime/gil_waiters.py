@@ -2,7 +2,8 @@
 
 All of them wake equally often: once per switch interval, or in turn when the GIL is released. Linux counts each of
 these wake-ups as a voluntary context switch. So while the caller waits for the GIL, the process makes as many switches
-for each of the caller's as there are waiters. Threads that are blocked on anything else make none.
+for each of the caller's as there are waiters. Threads that are blocked on anything else make none. A caller
+with reduced timer slack wakes more often than the others, so its count is too low at the lowest intervals.
 
 Other systems do not count a thread's switches, so the caller never seems to have waited there.
 """
@@ -25,7 +26,7 @@ PAUSE_S = 0.0002
 LONG_WAIT_SWITCHES = 20
 """A thread that has made fewer switches has hardly waited for the GIL."""
 TIMER_SLACK_S = 50e-6
-"""Linux lets each timed wait last this much longer."""
+"""Linux lets each timed wait of the program's threads last this much longer."""
 
 
 class Switches(NamedTuple):

@@ -111,6 +111,7 @@ class Poller:
         self._wakes_at = -math.inf  # when the thread's wait ends, if it is waiting
         self._urgent_at = math.inf
         self._is_hurrying = False
+        self._is_own_thread = False  # whether the polling thread is the background thread, and not an event loop's
         self._switches: gil_waiters.Switches | None = None  # those of the polling thread, from before its latest waits
         self.loop_active_at = -math.inf
         """When an event loop that waits for `descriptor` was last at work. The thread rests for REST_S after that."""
@@ -208,6 +209,7 @@ class Poller:
         try:
             time = monotonic()
             self._switches = switches
+            self._is_own_thread = switches is not None
             if self.switch_interval.ttls:
                 self._urgent_at = min(waiting_since, time) + URGENT_AFTER_S
             else:
@@ -237,7 +239,8 @@ class Poller:
         """If this poll is late, asks for the switch interval with which it will get the GIL soonest."""
         if monotonic() >= self._urgent_at:
             self._is_hurrying = True
-            self.switch_interval.hurry(self, self._switches or gil_waiters.switches())
+            since = self._switches or gil_waiters.switches()
+            self.switch_interval.hurry(self, since, is_own_thread=self._is_own_thread)
             self._switches = gil_waiters.switches()
             self._urgent_at = monotonic() + URGENT_AFTER_S  # The other threads may become more or fewer.
 

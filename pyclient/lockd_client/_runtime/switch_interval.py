@@ -20,7 +20,7 @@ import sys
 from functools import partial
 from types import ModuleType, SimpleNamespace
 
-from lockd_client._runtime import gil_waiters, greenlets, process
+from lockd_client._runtime import gil_waiters, greenlets, process, timer_slack
 
 DEFAULT_US = 5000
 LEVELS_US = (11, 17, 27, 47, 97, 147, 197, 297, 491, 797, 1297, 1997, 2993, 4993)
@@ -71,11 +71,16 @@ class SwitchInterval:
             self.ttls[owner] = ttl
         self._update()
 
-    def hurry(self, owner: object, since: gil_waiters.Switches) -> None:
-        """Lowers the interval as far as the number of waiters allows, until `relax()`. For a crowd, it raises it."""
+    def hurry(self, owner: object, since: gil_waiters.Switches, *, is_own_thread: bool) -> None:
+        """Lowers the interval as far as the number of waiters allows, until `relax()`. For a crowd, it raises it.
+
+        If the calling thread is the client's own, this also sets its timer slack until the next count.
+        """
         if not self._may_set() or self._is_crowd(self._floors.get(CROWD, 0)):
             return
         waiters = gil_waiters.count_since(since)
+        if waiters is not None and is_own_thread:
+            timer_slack.set_reduced(waiters == 0)
         if waiters is None and greenlets.threads().active_count() > FEW_THREADS:
             return  # The caller has hardly waited, and the idle threads could form a crowd at any moment.
 

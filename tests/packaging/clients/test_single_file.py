@@ -404,6 +404,21 @@ def test_switch_interval_follows_a_crowd_of_threads_and_falls_again_once_it_has_
     run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
 
 
+def test_timer_slack_is_reduced_after_waiting_alone_and_restored_beside_other_waiters(cluster: Cluster) -> None:
+    code = """
+        import ctypes
+        def slack_after(waiters):
+            lockd_http._count_gil_waiters = lambda *_, **__: waiters
+            lockd_http._interval().hurry("watch", lockd_http._switches())
+            return ctypes.PyDLL(None).prctl(30)  # PR_GET_TIMERSLACK
+        with client.lock("slack", ttl=3600):
+            default = slack_after(None)
+            assert default != 1000
+            assert [slack_after(waiters) for waiters in (0, None, 2, None)] == [1000, 1000, default, default]
+    """
+    run(INTERVALS + NO_WATCH + textwrap.dedent(code), *cluster.endpoints())
+
+
 def test_waiters_for_the_gil_are_counted_from_context_switches(cluster: Cluster) -> None:
     code = """
         import threading
