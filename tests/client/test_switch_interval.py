@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from lockd_client import AsyncLockdClient, LockdClient, _transport
-from lockd_client._runtime import gil_waiters, greenlets, poller, switch_interval
+from lockd_client._runtime import gil_waiters, greenlets, poller, switch_interval, timer_slack
 from lockd_client._runtime.poller import Job
 from lockd_client._runtime.process import monotonic
 from lockd_client._runtime.switch_interval import DEFAULT_US, LEVELS_US
@@ -274,6 +274,19 @@ def test_pollers_thread_has_reduced_timer_slack_only_after_it_has_waited_alone(c
         finally:
             with job.mutex:
                 job.cancel()
+
+
+def test_timer_slack_is_restored_in_a_crowd_that_an_event_loop_noticed_first(client, crowd):
+    default = timer_slack_ns()
+    with client.lock("a"):
+        crowd.size = 64
+        assert interval_of_an_overdue_job() == 2993
+        timer_slack.set_reduced(True)
+        try:
+            poller.current().switch_interval.hurry("thread", gil_waiters.switches(), is_own_thread=True)
+            assert timer_slack_ns() == default
+        finally:
+            timer_slack.set_reduced(False)
 
 
 def test_thread_of_an_event_loop_keeps_its_timer_slack(client, crowd):

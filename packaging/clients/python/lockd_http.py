@@ -40,7 +40,7 @@ else:
 
 _prctl = None
 if sys.platform == "linux":
-    with suppress(ImportError, AttributeError, OSError):  # Some builds have no ctypes.
+    with suppress(ImportError, AttributeError, OSError, RuntimeError):  # ctypes may be missing or forbidden.
         import ctypes  # noqa: TID251  # Python has no prctl().
 
         _prctl = ctypes.PyDLL(None).prctl  # A PyDLL keeps the GIL, so the caller does not have to wait for it again.
@@ -711,11 +711,13 @@ class _SwitchInterval:
 
     def hurry(self, owner: object, since: _Switches) -> None:
         """Lowers the interval as far as the number of waiters allows, until `relax()`. For a crowd, it raises it."""
-        if not self._may_set() or self._is_crowd(self._floors.get(_CROWD, 0)):
+        if not self._may_set():
             return
         waiters = _count_gil_waiters(since, _LONG_WAIT_SWITCHES)
         if waiters is not None:
             _set_timer_slack(is_reduced=waiters == 0)
+        if self._is_crowd(self._floors.get(_CROWD, 0)):
+            return
         if waiters is None and threading.active_count() > _FEW_THREADS:
             return  # The caller has hardly waited, and the idle threads could form a crowd at any moment.
 

@@ -76,11 +76,13 @@ class SwitchInterval:
 
         If the calling thread is the client's own, this also sets its timer slack until the next count.
         """
-        if not self._may_set() or self._is_crowd(self._floors.get(CROWD, 0)):
+        if not self._may_set():
             return
         waiters = gil_waiters.count_since(since)
         if waiters is not None and is_own_thread:
             timer_slack.set_reduced(waiters == 0)
+        if self._is_crowd(self._floors.get(CROWD, 0)):
+            return
         if waiters is None and greenlets.threads().active_count() > FEW_THREADS:
             return  # The caller has hardly waited, and the idle threads could form a crowd at any moment.
 

@@ -415,8 +415,27 @@ def test_timer_slack_is_reduced_after_waiting_alone_and_restored_beside_other_wa
             default = slack_after(None)
             assert default != 1000
             assert [slack_after(waiters) for waiters in (0, None, 2, None)] == [1000, 1000, default, default]
+
+            assert slack_after(0) == 1000
+            lockd_http._interval()._floors[lockd_http._CROWD] = 3200  # Another hold's thread has noticed a crowd.
+            assert slack_after(64) == default
     """
     run(INTERVALS + NO_WATCH + textwrap.dedent(code), *cluster.endpoints())
+
+
+def test_lock_works_in_a_program_whose_audit_hook_forbids_ctypes(cluster: Cluster) -> None:
+    code = """
+        import importlib, sys
+        def forbid(event, arguments):
+            if event.startswith("ctypes."):
+                raise RuntimeError(event)
+        sys.addaudithook(forbid)
+        importlib.reload(lockd_http)
+        lockd_http._set_timer_slack(is_reduced=True)
+        with lockd_http.Client(endpoints, timeout=60).lock("audited") as hold:
+            assert hold.held
+    """
+    run(code, *cluster.endpoints())
 
 
 def test_waiters_for_the_gil_are_counted_from_context_switches(cluster: Cluster) -> None:
