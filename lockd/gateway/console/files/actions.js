@@ -64,7 +64,7 @@ export function take(name, done) {
     ),
     field("If the lock is held", choice("waitMs", WAITS), "Closing this dialog ends the wait."),
   ];
-  dialog("Acquire a lock", fields, "Acquire", async (given, closed) => {
+  dialog("Acquire a lock", fields, "Acquire", async (given, { closed }) => {
     localStorage.setItem(NAME, given.owner);
     const answer = await acquireOrCancel(given, closed);
     if (answer.acquired) {

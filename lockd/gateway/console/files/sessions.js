@@ -58,13 +58,12 @@ function close(session) {
   const [locks, requests] = [plural(session.holds, "lock", "locks"), plural(session.waiters, "request", "requests")];
   const text = `This releases ${locks} and removes ${requests} from the queues.`;
   const more = " Work under those locks is told to stop first, and has until the end of the lease to confirm that.";
-  const status = h("p", { role: "status" });
   dialog(
     ["Close the session of ", said(session.owner || "someone"), "?"],
-    [h("p", {}, text, more), status],
+    h("p", {}, text, more),
     "Close the session",
-    async (_given, cancelled) => {
-      const unconfirmed = await stopSession(session.sessionId, node.identity, (wait) => put(status, wait), cancelled);
+    async (_given, { closed: cancelled, progress }) => {
+      const unconfirmed = await stopSession(session.sessionId, node.identity, progress, cancelled);
       if (cancelled.aborted) return tell("The session was not closed, but its work has been told to stop.", "failed");
       await ask("DELETE", `sessions/${session.sessionId}`);
       const closed = ["The session of ", said(session.owner || "someone"), " was closed."];

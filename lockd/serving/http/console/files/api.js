@@ -14,15 +14,19 @@ export function keepToken(text) {
 
 const bearer = () => (token() ? { Authorization: `Bearer ${token()}` } : {});
 
-/** The error of a failed call. Its status is 0 if there was no response. */
+/** The error of a failed call. Its status is 0 if there was no response. The title of a `reason` is only generic. */
 export class Problem extends Error {
   constructor(status, reason, title, detail) {
-    super(detail && detail !== title ? `${title}: ${detail}` : title);
+    super(detail && !reason ? `${title}: ${detail}` : detail || title);
     this.status = status;
     this.reason = reason;
     this.detail = detail || title;
+    this.mayBeDone = false; // Whether the call was a change that may have taken effect.
   }
 }
+
+/** Returns the error for input that a form refuses by itself. */
+export const refusal = (text) => new Problem(400, "", text, "");
 
 const TIMEOUT_MS = 15_000;
 
@@ -38,10 +42,15 @@ export async function ask(verb, path, { query = {}, body, timeoutMs = TIMEOUT_MS
     answer = await fetch(url, { method: verb, headers, body: body && JSON.stringify(body), signal, cache: "no-store" });
     found = await answer.json();
   } catch {
-    throw new Problem(0, "", "This server is not responding", "");
+    found = null;
   }
-  if (!answer.ok) {
-    throw new Problem(answer.status, found.reason ?? "", found.title ?? "The request failed", found.detail ?? "");
+  if (!found || !answer.ok) {
+    const status = answer && !answer.ok ? answer.status : 0;
+    const { reason = "", title = `The request failed with HTTP status ${status}`, detail = "" } = found ?? {};
+    const problem = new Problem(status, reason, status ? title : "This server is not responding", detail);
+    const isRefused = status === 503 ? reason && reason !== "WAITS_ELSEWHERE" : status > 0 && status < 500;
+    problem.mayBeDone = verb !== "GET" && !isRefused;
+    throw problem;
   }
   syncClock(found.clockMs);
   return found;
@@ -49,9 +58,9 @@ export async function ask(verb, path, { query = {}, body, timeoutMs = TIMEOUT_MS
 
 const REQUEST_LIFETIME_MS = 240_000;
 
-/** Returns a new request ID, with which a change takes effect only once. */
+/** Returns a new request ID, with which a change takes effect only once. Its hex digits are valid base64 too. */
 export function requestId() {
-  const id = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(16))));
+  const id = [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
   return { id, notAfterMs: Math.round(clock()) + REQUEST_LIFETIME_MS };
 }
 

@@ -75,14 +75,15 @@ function align(old, wanted) {
 // Invisible characters and those that change the text direction. They are displayed as code points.
 export const INVISIBLE = /([\p{Cc}\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff\u{e0000}-\u{e007f}])/u;
 
+/** Names a character, such as "U+200B". */
+export const codePoint = (character) => `U+${character.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`;
+
 /** Returns the parts of a text, with a mark in place of each invisible character. */
 export function markInvisible(text, invisible = INVISIBLE) {
   const parts = text.split(invisible).filter((part) => part !== "");
-  return parts.map((part) => {
-    if (!invisible.test(part)) return part;
-    const number = part.codePointAt(0).toString(16).toUpperCase().padStart(4, "0");
-    return h("span", { class: "unseen", title: "invisible character" }, `U+${number}`);
-  });
+  return parts.map((part) =>
+    invisible.test(part) ? h("span", { class: "unseen", title: "invisible character" }, codePoint(part)) : part,
+  );
 }
 
 // The places between the words of a name or an address, at which browsers do not break a line by themselves.

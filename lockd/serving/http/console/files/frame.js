@@ -1,7 +1,8 @@
 // The parts that all pages share: the header, the error banner, dialogs, signing in, and polling.
 
-import { Problem, ask, keepToken, token } from "./api.js";
-import { byId, h, put, said } from "./dom.js";
+import { Problem, ask, keepToken, refusal, token } from "./api.js";
+import { byId, codePoint, h, put, said } from "./dom.js";
+import { inWords, submitter, trimmed } from "./forms.js";
 import { ASKS, elsewhere, health, status, uneasy, whose } from "./home.js";
 import { duration } from "./times.js";
 
@@ -24,7 +25,7 @@ export const isMine = ({ identity }) => identity === node.identity;
 /** Returns whether the user may administer the cluster itself. */
 export const isOperator = () => may("ADMIN") && !isBound();
 
-/** Shows a notice, which screen readers announce too. One of the kind "waiting" or "failed" stays until replaced. */
+/** Shows a notice, and returns a function that removes it. One of the kind "waiting" or "failed" stays until replaced. */
 export function tell(text, kind = "done") {
   const notices = byId("notices");
   const close = () => notice.remove();
@@ -36,13 +37,15 @@ export function tell(text, kind = "done") {
   );
   notices.replaceChildren(notice);
   if (kind === "done") setTimeout(close, 10_000);
+  return close;
 }
 
 const TICK_MS = 1000;
 const STATUS_EVERY_MS = 2000;
-const SLOWEST_MS = 30_000;
+const SLOWEST_MS = 10_000;
+const LATE_MS = 3000;
 
-const polls = []; // The latest outcome of everything that the page polls: {problem, loadedAt}.
+const polls = []; // The latest outcome of everything that the page polls: {problem, loadedAt, everyMs}.
 let statusOnItsWay = null;
 
 /** Loads the status. Callers that ask at the same time share one request. */
@@ -57,10 +60,11 @@ function loadStatus() {
  *  second, to keep durations current.
  */
 export function live(load, show, everyMs = 2000, { ticks = true } = {}) {
-  const state = { problem: null, loadedAt: 0 };
+  const state = { problem: null, loadedAt: 0, everyMs };
   let found,
     latest = null,
-    timer = 0;
+    timer = 0,
+    tookMs = 0;
 
   async function poll() {
     clearTimeout(timer);
@@ -71,16 +75,18 @@ export function live(load, show, everyMs = 2000, { ticks = true } = {}) {
       if (!node) await loadStatus();
       const news = await load(signal);
       if (signal.aborted) return;
-      [found, state.loadedAt, state.problem] = [news, performance.now(), null];
+      [found, state.loadedAt, state.problem] = [news, began, null];
     } catch (error) {
       if (signal.aborted) return;
       if (!(error instanceof Problem)) throw error;
       state.problem = error;
     } finally {
       if (!signal.aborted && !document.hidden) {
-        const pause = state.problem && state.problem.status !== 400 ? Math.min(everyMs, STATUS_EVERY_MS) : everyMs;
-        // A slow node is polled less often.
-        timer = setTimeout(poll, Math.max(pause, Math.min(10 * (performance.now() - began), SLOWEST_MS)));
+        // A node that is slow twice in a row is polled less often.
+        const before = tookMs;
+        tookMs = state.problem ? 0 : performance.now() - began;
+        const pause = Math.max(everyMs, Math.min(10 * before, 10 * tookMs, SLOWEST_MS));
+        timer = setTimeout(poll, state.problem && state.problem.status !== 400 ? STATUS_EVERY_MS : pause);
       }
     }
     drawState();
@@ -95,15 +101,19 @@ export function live(load, show, everyMs = 2000, { ticks = true } = {}) {
   return poll;
 }
 
+const isOld = ({ problem, loadedAt, everyMs }) =>
+  problem || (loadedAt > 0 && performance.now() - loadedAt > 2 * everyMs + LATE_MS);
+
 function drawState() {
   drawWho();
-  const { problem = null, loadedAt = 0 } = polls.find((each) => each.problem) ?? {};
+  const { problem = null, loadedAt = 0 } = polls.find((each) => each.problem) ?? polls.find(isOld) ?? {};
   document.body.classList.toggle("old", loadedAt > 0);
-  const checks = node && !polls[0].problem && health(node);
+  document.body.classList.toggle("refused", problem?.status === 400);
+  const checks = node && !isOld(polls[0]) && health(node);
   byId("health").hidden = !checks;
   put(byId("health"), checks || []);
   const trouble = byId("trouble");
-  const what = problem ? failed(problem, loadedAt) : node && uneasy(node);
+  const what = problem || loadedAt ? failed(problem, loadedAt) : node && uneasy(node);
   trouble.hidden = !what;
   put(trouble, what ?? []);
   const wantsToken = problem?.status === 401;
@@ -116,12 +126,14 @@ function drawState() {
 const alertText = (text) => h("strong", { role: "alert" }, text);
 
 function failed(problem, loadedAt) {
-  if (problem.status === 401) {
-    return [alertText(`${ASKS} requires an access token. `), signInButton("Sign in…")];
-  }
   const age = loadedAt ? ` The data shown is ${duration(performance.now() - loadedAt)} old.` : "";
-  if (problem.status !== 0) return [alertText(problem.message), `.${age}`];
-  return [alertText(`${problem.message}.`), `${age} Retrying automatically. `, elsewhere(node)];
+  if (!problem) return [alertText("This server is slow to respond."), age];
+  if (problem.status === 401) {
+    const what = token() ? "Your access token is not valid." : `${ASKS} requires an access token.`;
+    return [alertText(what), `${age} `, signInButton("Sign in…")];
+  }
+  if (problem.status !== 0) return [alertText(inWords(problem)), problem.status !== 400 && age];
+  return [alertText(inWords(problem)), `${age} Retrying automatically. `, elsewhere(node)];
 }
 
 function drawWho() {
@@ -142,43 +154,46 @@ function signOut() {
 
 const signInButton = (text) => button(text, () => askForToken(), "main");
 
-/** Opens a dialog with a form. On submit, `act` gets the form's fields and a signal that aborts when the dialog is
- *  closed. The dialog then closes, unless `act` throws a Problem, which is displayed instead.
+/** Opens a dialog with a form, which closes once `act` has succeeded. If that throws a Problem, it is displayed.
+ *
+ *  `act` gets what submitter() passes. The submission also has `closed`, a signal that aborts when the user closes the
+ *  dialog, and `progress`, which says what it is waiting for. Closing does not undo it, so a notice gives its outcome.
  */
 export function dialog(title, fields, verb, act, kind = "main") {
-  const wrong = h("p", { class: "wrong", role: "alert" });
+  const heading = h("h2", { id: "dialog-title" }, title);
+  const [status, wrong] = [h("p", { role: "status" }), h("p", { class: "wrong", role: "alert" })];
   const submit = h("button", { class: kind }, verb);
-  const close = () => box.close();
-  const closed = new AbortController();
-  async function onsubmit(event) {
+  const buttons = h("p", { class: "buttons" }, submit, button("Cancel", () => box.close()));
+  const form = h("form", { novalidate: true }, heading, fields, status, wrong, buttons);
+  const box = h("dialog", { "aria-labelledby": "dialog-title" }, form);
+  const send = submitter(form, act);
+  const subject = () => [h("strong", {}, said(heading.textContent)), " — "];
+  let closed, dismiss;
+
+  function open() {
+    dismiss?.();
+    closed = new AbortController();
+    document.body.append(box);
+    box.showModal();
+  }
+  box.onclose = () => {
+    box.remove();
+    closed.abort();
+    if (submit.disabled) dismiss = tell([subject(), "This was already sent. Waiting for the outcome…"], "waiting");
+  };
+  form.onsubmit = async (event) => {
     event.preventDefault();
     submit.disabled = true;
     wrong.textContent = "";
-    try {
-      await act(Object.fromEntries(new FormData(form)), closed.signal);
-      close();
-    } catch (error) {
-      if (!(error instanceof Problem)) throw error;
-      wrong.textContent = error.message;
-    } finally {
-      submit.disabled = false;
-    }
-  }
-  const form = h(
-    "form",
-    { onsubmit },
-    h("h2", { id: "dialog-title" }, title),
-    fields,
-    wrong,
-    h("p", { class: "buttons" }, submit, button("Cancel", close)),
-  );
-  const box = h("dialog", { "aria-labelledby": "dialog-title" }, form);
-  box.addEventListener("close", () => {
-    closed.abort();
-    box.remove();
-  });
-  document.body.append(box);
-  box.showModal();
+    put(status, "Waiting for the server…");
+    wrong.textContent = await send({ closed: closed.signal, progress: (text) => put(status, text) });
+    submit.disabled = false;
+    put(status);
+    dismiss?.();
+    if (!wrong.textContent) box.close();
+    else if (!box.open) dismiss = tell([subject(), wrong.textContent, " ", button("Back to the form", open)], "failed");
+  };
+  open();
   return box;
 }
 
@@ -214,8 +229,13 @@ function askForToken(problem) {
     field("Access token", input, "An admin can create one with: lockd token create NAME --role read"),
   ];
   dialog("Sign in", fields, "Sign in", async ({ token: text }) => {
+    const [odd] = trimmed(text).match(/[^ -~]/u) ?? []; // A browser cannot send these in a header.
+    if (odd) {
+      const what = /[‘-‟]/.test(odd) ? "a curly quote" : "a character that no token has";
+      throw refusal(`“Access token” contains ${what} (${codePoint(odd)}). Copy the token alone, as plain text.`);
+    }
     const before = token();
-    keepToken(text.trim());
+    keepToken(trimmed(text));
     try {
       await ask("GET", "status");
     } catch (error) {
