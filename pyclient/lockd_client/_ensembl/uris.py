@@ -10,11 +10,14 @@ from lockd_client.errors import InvalidArgument
 _RELATIVE = re.compile(r"(sqlite(?:\+\w+)?:///)(?!/|:memory:$)(.+)", re.IGNORECASE)
 _LOGIN = re.compile(
     r"""
-    ^([^/]*://[^:/?#[]*):
-    (?!\d+;\w+=)                                # JDBC's properties follow a port, and may contain an @.
-    (?: [^/?#]+@                                # As in RFC 3986, the password ends at the last @ before the path.
-      | (?!\d+[/?,]|[/@])[^@]+@(?:[^/?#]*@)?    # What is not a port is a password with an unencoded /, ? or #.
+    ^(?![^/]*ssh://[^:/]*@[^@]*/)       # In ssh://git@host:org/repo@v1, a path follows the colon.
+    ([^/]*://[^:/?#[]*):
+    (?!\d+;\w+=)                        # JDBC's properties follow a port, and may contain an @.
+    (?: [^/?#]+@                        # As in RFC 3986, the password ends at the last @ before the path.
+      | (?!\d+[/,]|\d+\?[^@]*=|[/@])    # What is not a port is a password with an unencoded /, ? or #.
+        [^@]+@(?:[^/?#]*@)?
     )
+    (?!sha\d+:[0-9a-f]{32})             # IMAGE:TAG@DIGEST names no host.
     """,
     re.VERBOSE,
 )
@@ -34,7 +37,8 @@ def without_password(uri: str) -> str:
     place, _, query = uri.partition("?")
     if "://" not in place or not query:
         return uri
-    kept = [parameter for parameter in query.split("&") if not _PASSWORD_PARAMETER.match(parameter)]
+    parameters = re.split("&(?=[^&]*=)", query)  # Any other & is a part of a value.
+    kept = [parameter for parameter in parameters if not _PASSWORD_PARAMETER.match(parameter)]
     return f"{place}?{'&'.join(kept)}" if kept else place
 
 

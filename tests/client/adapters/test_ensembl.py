@@ -411,6 +411,8 @@ def test_ensembl_lock_error_under_a_frozen_prefix_names_the_prefix_and_reason(lo
 
 # ---- passwords
 
+DIGEST = "sha256:" + 32 * "0f"
+
 
 @pytest.mark.parametrize(
     ("uri", "name"),
@@ -422,11 +424,14 @@ def test_ensembl_lock_error_under_a_frozen_prefix_names_the_prefix_and_reason(lo
         ("mysql+pymysql://ann@ebi:secret@[::1]/genes", "mysql+pymysql://ann@ebi@[::1]/genes"),
         *(
             (f"mysql://user:{password}@server/genes", "mysql://user@server/genes")
-            for password in ("/ab=", "12/ab", "a@b/c", "a;pwd=b", "1;a=b")
+            for password in ("/ab=", "12/ab", "a@b/c", "a;pwd=b", "1;a=b", "12?ab")
         ),
         ("jdbc:sqlserver://server:1433;user=a@b;password=c@d", "jdbc:sqlserver://server:1433;user=a@b"),
         ("Server=a; PWD={b;}}c};Database=d", "Server=a;Database=d"),
         ("postgresql://server/genes?sslpassword=a", "postgresql://server/genes"),
+        ("postgresql://server/genes?password=a&b&ssl=1", "postgresql://server/genes?ssl=1"),
+        (f"docker://user:secret@server/vep:110@{DIGEST}", f"docker://user@server/vep:110@{DIGEST}"),
+        ("ssh://ann@ebi:secret@server/repo@v1", "ssh://ann@ebi@server/repo@v1"),
         ("redis://:secret@server", "redis://@server"),
         ("sftp://user:secret@server/mail/a@b", "sftp://user@server/mail/a@b"),
         ("jdbc:mysql://server/genes?user=a&password=secret&ssl=1", "jdbc:mysql://server/genes?user=a&ssl=1"),
@@ -452,6 +457,11 @@ def test_resource_name_is_the_uri_without_its_password(uri: str, name: str) -> N
         "sqlite:///C:/a@b.db",
         "nfs://server:/export@monday",
         "/data/a:b@c?password=d",
+        f"docker://vep:release_110@{DIGEST}",
+        f"docker://vep:110@{DIGEST}",
+        f"oras://server:5000/vep:110@{DIGEST}",
+        "git+ssh://git@server:ensembl/vep@v1",
+        "https://server:8080?to=a@b",
     ],
 )
 def test_resource_name_is_exactly_the_uri_if_that_has_no_password(uri: str) -> None:
