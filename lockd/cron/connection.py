@@ -1,18 +1,21 @@
 """Connects the scheduler to the cluster, and gives its runs and their jobs the same settings."""
 
 import os
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 
 from lockd_client import (
     AsyncLockdClient,
     LockdError,
     OutcomeUnknown,
+    PeriodicJob,
     PermissionDenied,
     RequestTooOld,
     Unauthenticated,
     Unavailable,
 )
+from lockd_client._rpc import runs
 
 _PATH_VARIABLES = ("LOCKD_CONFIG", "LOCKD_TOKEN_FILE", "LOCKD_CACERT", "LOCKD_CERT", "LOCKD_KEY")
 
@@ -37,6 +40,23 @@ def describe_error(error: LockdError) -> str:
     tried = f" Tried {', '.join(error.endpoints)}." if error.endpoints else ""
     cause = f" Last error: {error.last_error}" if error.last_error else ""
     return explanation + tried + cause
+
+
+async def known_jobs(client: AsyncLockdClient, names: Sequence[str]) -> list[PeriodicJob]:
+    """Returns the cluster's jobs that have these names, or raises its refusal of a name that the caller cannot use.
+
+    Names are read together if one prefix of the access token covers them. The cluster checks only the names that a call
+    mentions, so the longest name is read alone, and so is each that the token does not cover.
+    """
+    allowed = (await client.status()).prefixes or ("",)
+    longest = max(names, key=lambda name: len(name.encode()), default="")
+    groups = defaultdict[str, list[str]](list)
+    for name in names:
+        groups[name if name == longest else next(filter(name.startswith, allowed), name)].append(name)
+    found = []
+    for group in groups.values():
+        found += await client._transport.run(runs.jobs_named(group))  # noqa: SLF001 - this call is not public
+    return found
 
 
 class Connection:

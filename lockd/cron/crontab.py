@@ -175,13 +175,13 @@ class _Parser:
             advice = "as in cron, and the rest is its input. For a percent sign, write \\%"
             self._report(number, f"the command ends at its first %, {advice}", is_error=False)
         try:
-            checked_cron(parts[1], self._zone)
+            schedule = checked_cron(parts[1], self._zone)
         except InvalidArgument as error:
             self._read_comment(number, named_by, command, "@daily")  # Report its errors too.
             self._report(number, f"the schedule {split_error(error)[1]}")
             return
         comment = self._read_comment(number, named_by, command, parts[1])
-        schedule = checked_cron(parts[1], comment.options.timezone or self._zone)
+        schedule = schedule._replace(zone=checked_zone(comment.options.timezone or self._zone))
         for warning in dialects.differences(schedule.fields, parts[2], has_every_weekday=schedule.has_every_weekday):
             self._report(number, warning, is_error=False)
         job = CrontabJob(

@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from lockd.cron import host
-from lockd.cron.connection import describe_error
+from lockd.cron.connection import describe_error, known_jobs
 from lockd.cron.crontab import Crontab, CrontabJob
 from lockd.cron.log import STDOUT, ClientWarnings
 from lockd.cron.timetable import Due, Note, Timetable
@@ -190,7 +190,7 @@ class Scheduler:
             names = self._timetable.undecided
             try:
                 async with self._services.connection.client() as client:
-                    pages = [await client.periodic_jobs(name) for name in names]
+                    known = await known_jobs(client, names)
                 break
             except LockdError as error:
                 problem = describe_error(error)
@@ -206,4 +206,4 @@ class Scheduler:
         if has_warned or not self._has_reached_cluster:
             self._log.say("connected to the cluster")
         self._has_reached_cluster = True
-        self._carry_out(self._timetable.catch_up(names, (job for page in pages for job in page), unix_time()))
+        self._carry_out(self._timetable.catch_up(names, known, unix_time()))

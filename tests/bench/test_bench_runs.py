@@ -186,6 +186,13 @@ def test_crontab_benchmark_prints_its_table():
 
 
 @pytest.mark.long_bench
+@pytest.mark.linux
+def test_cron_start_benchmark_prints_a_ratio_to_its_baseline():
+    table = rows(printed("cron_start", "--jobs", "2", "--rounds", "1", "--baseline", "HEAD"))
+    assert float(table["2 jobs, with records: lockd cron"][2]) > 0
+
+
+@pytest.mark.long_bench
 def test_profile_of_the_leader_is_printed_as_a_table():
     assert len(rows(printed("shares", "--seconds", "0.2"))) > 2
 

@@ -223,6 +223,7 @@ def test_watcher_reports_a_change_once_and_only_after_the_file_has_stopped_chang
         ("0 4 * * * -n true", "2: warning: -n is passed to the shell"),
         ("0 4 */2 * mon true", "2: warning: a day must match both day fields"),
         ("0 4 1 * 0-6 true", "2: warning: the job runs every day"),
+        ("0 4 1 * mon-sun true", "2: warning: the job runs every day"),
         ("@daily true\nCRON_TZ=UTC", "3: warning: CRON_TZ has no effect"),
         ("@daily echo $LATE\nLATE=1\n# lockd: b\n@daily true", "3: warning: the job on line 2 does not get this LATE"),
     ],

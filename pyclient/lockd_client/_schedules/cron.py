@@ -9,6 +9,7 @@ Hosts with different versions of the client must agree on the keys, so their for
 import re
 from collections.abc import Iterator
 from datetime import datetime, timedelta, timezone, tzinfo
+from functools import lru_cache
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -86,7 +87,8 @@ class CronSchedule(NamedTuple):
     @property
     def has_every_weekday(self) -> bool:
         """Whether the day-of-week field matches all seven days, however it is written."""
-        return _matches(f"* * * * {self.fields.split()[4]}") == _matches("* * * * *")
+        found = CronSim(self.fields, _EPOCH)
+        return all(_has_weekday(found, weekday) for weekday in range(7))
 
     @property
     def shortest_period(self) -> int:
@@ -170,7 +172,7 @@ def checked_cron(expression: object, zone: str | tzinfo | None) -> CronSchedule:
         _check_field(place, field)
     schedule = CronSchedule(text, _STEP_IN_ONE_VALUE.sub(r"\1", " ".join(fields).lower()), checked_zone(zone))
     try:
-        schedule.period_at(unix_time())
+        schedule.next(int(unix_time()))
     except CronSimError:  # Each field is valid, but none of the months has such a day.
         raise schedule._never_matches() from None
     return schedule
@@ -185,11 +187,16 @@ def _matches(fields: str) -> tuple[object, ...]:
         for month in found.months
         for day in range(1, _MONTH_LENGTHS[month - 1] + 1)
         for weekday in range(7)
-        if combine((day in found.days, weekday in found.weekdays or weekday + 7 in found.weekdays))
+        if combine((day in found.days, _has_weekday(found, weekday)))
     }
     return found.minutes, found.hours, days
 
 
+def _has_weekday(found: CronSim, weekday: int) -> bool:
+    return weekday in found.weekdays or weekday + 7 in found.weekdays  # Sunday is both 0 and 7.
+
+
+@lru_cache(maxsize=1024)  # The jobs of a crontab share most of their fields.
 def _check_field(place: int, field: str) -> None:
     if field.isascii() and all(map(_TERM.fullmatch, field.lower().split(","))):
         try:
