@@ -47,5 +47,5 @@ async def test_limited_token_finds_its_jobs_and_names_that_cannot_be_used_are_re
             assert await found(client, own) == own
             with pytest.raises(PermissionDenied, match="'other' is outside the prefixes"):
                 await known_jobs(client, [*own, "other"])
-            with pytest.raises(InvalidArgument, match="name_bytes"):
+            with pytest.raises(InvalidArgument, match="the limit is 20"):
                 await known_jobs(client, [*own, "ci/" + "z" * 18])
