@@ -1,6 +1,7 @@
 """Tests that deadlocks among nested `lockd run` commands are refused, and that parallel ones never get a false one."""
 
 import json
+import sys
 
 import pytest
 
@@ -109,3 +110,11 @@ def test_nested_run_with_a_minimum_hold_time_is_refused_semaphore_slots_held_by_
     code, stdout, stderr = sh.run(f"lockd run gpu --slots 2 --owner ann -- sh -c '{jobs}'")
     assert (code, stdout) == (0, "1\n")
     assert stderr.count("gpu is held by the enclosing `lockd run` (ann)") == 1
+
+
+@pytest.mark.slow
+def test_python_program_that_waits_for_the_lock_of_its_lockd_run_gets_deadlock_error(sh: Shell) -> None:
+    program = 'import lockd_client; lockd_client.LockdClient().lock("a").acquire()'
+    code, _, stderr = sh.run(f"lockd run a -- {sys.executable} -c '{program}'")
+    assert code == 1
+    assert "DeadlockError: Waiting for this lock would cause a deadlock, because the `lockd run` around" in stderr
