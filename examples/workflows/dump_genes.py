@@ -7,7 +7,9 @@ from contextlib import closing
 from pathlib import Path
 
 event = json.load(sys.stdin)
-source = Path(event["database_uri"].removeprefix("sqlite:///"))
+if "database_uri" not in event:
+    sys.exit("the event needs the field database_uri, such as sqlite:///homo_sapiens_core_100_38.db")
+source = Path(event["database_uri"].removeprefix("sqlite:///")).resolve()
 with closing(sqlite3.connect(f"{source.as_uri()}?mode=ro", uri=True)) as database:
     lines = [f"{name}\n" for (name,) in database.execute("SELECT name FROM gene ORDER BY name")]
 

@@ -75,6 +75,15 @@ def test_password_is_rejected_in_the_uri_and_read_from_a_prompt(service: Service
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("option", ["-p", "--target-password"])
+def test_password_is_not_put_into_a_path_that_contains_an_at_sign(service: Service, option: str) -> None:
+    uri = f"sqlite:////a@b/{MOUSE}.db"
+    result = run(service, "submit", uri, "--target", uri, option, *WHO, input="s3cret\n")
+    assert f"{option} requires a user" in result.stderr
+    assert not service.rejected
+
+
+@pytest.mark.slow
 def test_password_in_the_target_is_rejected_with_advice_that_works(service: Service, tmp_path: Path, monkeypatch):
     source = f"mysql://ann@127.0.0.1:1/{MOUSE}"
     result = run(service, "submit", source, "--target", "mysql://bob:s3cret@127.0.0.1:1/", *WHO)
@@ -239,5 +248,5 @@ def test_command_waits_for_a_service_to_start_for_as_long_as_its_timeout(monkeyp
 
 def test_json_output_converts_single_messages_and_repeated_enums() -> None:
     assert as_dict(pb.GetResponse(handover=pb.Handover(token="a")))["handover"]["token"] == "a"
-    assert as_dict(pb.GetResponse()) == {"handover": None, "reports": []}
+    assert as_dict(pb.GetResponse()) == {"handover": None, "reports": [], "event_jobs": []}
     assert as_dict(pb.ListRequest(states=[pb.FAILED]))["states"] == ["FAILED"]

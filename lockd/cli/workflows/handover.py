@@ -1,5 +1,6 @@
 """Implements `lockd handover`, which runs the Ensembl handover service, and submits and manages handovers."""
 
+import re
 import sys
 import time
 from collections.abc import Iterator, Sequence
@@ -42,6 +43,7 @@ _HEADINGS = ("DATABASE", "STATE", "PROGRESS", "AGE", "CONTACT", "MESSAGE", "ID")
 _FLEXIBLE = ("DATABASE", "MESSAGE", "CONTACT")
 _SPARE = ("ID", "CONTACT")
 _USE_THE_PROMPT = "Remove it and pass {} to be prompted for it, or put the URI in a file for `lockd handover bulk`"
+_HAS_USER = re.compile(r"\s*[\w+]+://[^/]+@")  # An @ in a path, as of a SQLite file, is no place for a password.
 _FINAL_STATES = ("SUCCEEDED", "FAILED", "CANCELLED")
 
 
@@ -135,9 +137,9 @@ def submit_command(
     """
     refuse_password("URI", uri, _USE_THE_PROMPT.format("-p"))
     refuse_password("--target", target, _USE_THE_PROMPT.format("--target-password"))
-    if password and "@" not in uri:
+    if password and not _HAS_USER.match(uri):
         exits.fail("-p requires a user in the URI: mysql://USER@HOST/DATABASE", exits.DATA)
-    if target_password and "@" not in target:
+    if target_password and not _HAS_USER.match(target):
         exits.fail("--target-password requires a user in --target: mysql://USER@HOST/", exits.DATA)
     if password:
         uri = _with_password(uri, "Password")

@@ -107,10 +107,10 @@ class Events:
         event_id = id or str(uuid.uuid4())
         if not existing and not is_follow_up and event.get("event_id") is not None:
             event_id, existing = self._find_by_event_id(event, processes)
-        if not existing and processes:
-            with self._unless_running(event, processes) if if_running == "refuse" else nullcontext():
-                existing = create_jobs(self.jobs, event_id, event, processes, request=id)
-        return tuple(map(view_of, existing))
+        if existing or not processes:
+            return tuple(replace(view_of(job), existed=True) for job in existing)
+        with self._unless_running(event, processes) if if_running == "refuse" else nullcontext():
+            return tuple(map(view_of, create_jobs(self.jobs, event_id, event, processes, request=id)))
 
     def locks(self, given: Mapping[str, Any]) -> tuple[str, ...]:
         """Returns the names of the locks that an event's jobs will take. Raises Rejected if the event is invalid."""

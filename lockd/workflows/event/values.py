@@ -1,7 +1,7 @@
 """Converts stored jobs and eHive jobs to the form in which the event service's callers see them."""
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, Final
@@ -57,6 +57,7 @@ class EventJob:
     `id` is unique within the process, and is the eHive job's id if there is one. `task` is the id of the stored job
     that tracks the run, or is empty if another program created it. `locks` are the names that a caller's prefixes must
     cover to see the job. `overtaken_by` is the id of a newer job that a retry of this one would run after.
+    `existed` is set in the result of a submission that has found the job instead of creating it.
     """
 
     process: str
@@ -75,6 +76,7 @@ class EventJob:
     completed: float | None = None
     locks: tuple[str, ...] = (ALL_LOCKS,)
     overtaken_by: str = ""
+    existed: bool = field(default=False, compare=False)
 
 
 def view_of(job: Job) -> EventJob:

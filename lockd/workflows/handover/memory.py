@@ -79,6 +79,7 @@ class HandoverMemory(JobMemory):
     is_resumed = Field("resumed", False)  # It was retried after that, and must look for newer handovers.
     retry_prefixes = Field[Sequence[str]]("retry_prefixes", ())  # those of the caller who retried it
     events = Field[Sequence[Mapping[str, Any]] | None]("events", None)  # None until the metadata are loaded
+    event_jobs = Field[Sequence[Mapping[str, str]]]("event_jobs", ())  # those that its events have started
     superseded = Field[Sequence[str]]("superseded", ())  # the names of the databases to drop
     skipped_steps = Field[Sequence[str]]("skipped", ())  # those that had nothing to do when they last ran
     sent_event_ids = Field[Sequence[str]]("sent", ())  # Only earlier releases wrote this.

@@ -35,6 +35,8 @@ FOREIGN_PAGE = "others"
 FOREIGN_TIMEOUT_S = 5.0
 """List waits this many seconds for the eHive jobs of other programs, and then answers without them."""
 
+REPORT_BYTES = 512 * 1024  # The job itself may take 3 MiB of a response, and gRPC clients accept 4.
+
 _STATE_NAMES = {number: name for name, number in pb.State.items()}
 
 _REPORTED_DEPTH_MAX = 20
@@ -72,22 +74,24 @@ class EventService:
         self._callers.check(caller, Role.LOCK)
         refuses = message.if_running == pb.REFUSE
 
-        def submit() -> list[pb.Job]:
+        def submit() -> pb.SubmitResponse:
             given = from_struct(message.event)
             with self._reporting(given):
                 self._callers.check(caller, Role.LOCK, self._events.locks(given))
                 checks.check_event_id(given)
                 jobs = self._events.submit(given, if_running="refuse" if refuses else "wait", id=message.id or None)
-            return job_messages(jobs)
+            return pb.SubmitResponse(jobs=job_messages(jobs), existed=any(job.existed for job in jobs))
 
         found = await self._api.run_slow(submit)
-        ids = [f"{job.process}/{job.id}" for job in found]
-        log.info("event submitted", jobs=ids, identity=caller.identity, peer=caller.peer)
-        return pb.SubmitResponse(jobs=found)
+        ids = [f"{job.process}/{job.id}" for job in found.jobs]
+        if not found.existed:
+            log.info("event submitted", jobs=ids, identity=caller.identity, peer=caller.peer)
+        return found
 
     async def Get(self, message: pb.GetRequest, caller: Caller) -> pb.GetResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.process, message.id, caller, Role.READ)
-        return pb.GetResponse(job=await self._api.run(partial(job_message, job)))
+        reports = await self._api.reports(KIND, job.task, REPORT_BYTES) if job.task else []
+        return pb.GetResponse(job=await self._api.run(partial(job_message, job)), reports=reports)
 
     async def List(self, message: pb.ListRequest, caller: Caller) -> pb.ListResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.READ)

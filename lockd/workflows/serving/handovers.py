@@ -1,7 +1,7 @@
 """Implements the gRPC methods of the handover service, lockd.handover.v1."""
 
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -20,7 +20,7 @@ from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.required_checks import OwnChecks
 from lockd.workflows.handover.workflow import KIND, STEP_NAMES, place_of
-from lockd.workflows.jobs import Backlog, Job, Level, Page, Report, Submission, UnknownJob
+from lockd.workflows.jobs import Backlog, Job, Page, Submission, UnknownJob
 from lockd.workflows.jobs.context import storable
 from lockd.workflows.jobs.store import PAGE_MAX
 from lockd.workflows.jobs.tables import ID_MAX
@@ -28,8 +28,16 @@ from lockd.workflows.memory import JobMemory
 from lockd.workflows.passwords import MASK, mask_passwords
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.health import ServiceHealth
-from lockd.workflows.serving.job_api import JobApi, Reject, milliseconds, page_size, page_start, states_of
-from lockd.workflows.serving.paging import PageBuilder, batches
+from lockd.workflows.serving.job_api import (
+    JobApi,
+    Reject,
+    milliseconds,
+    page_size,
+    page_start,
+    report_fields,
+    states_of,
+)
+from lockd.workflows.serving.paging import RESPONSE_BYTES, PageBuilder, batches
 from lockd_client.proto import handover_pb2 as pb
 
 DRY_RUNS_MAX = 16  # at a time; each occupies one of the threads that also check submissions
@@ -77,8 +85,11 @@ class HandoverService:
 
     async def Get(self, message: pb.GetRequest, caller: Caller) -> pb.GetResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.READ)
-        reports = await self._api.run(lambda: _newest(self._api.reports(KIND, job.id)))
-        return pb.GetResponse(handover=await self._api.run(partial(self._explained, job)), reports=reports)
+        return pb.GetResponse(
+            reports=await self._api.reports(KIND, job.id, RESPONSE_BYTES),
+            handover=await self._api.run(partial(self._explained, job)),
+            event_jobs=HandoverMemory.of(job.memory).event_jobs,
+        )
 
     async def List(self, message: pb.ListRequest, caller: Caller) -> pb.ListResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.READ)
@@ -141,7 +152,7 @@ class HandoverService:
         job = await self._get(message.token, caller, Role.READ)
         async for current, reports in self._api.watch(caller, KIND, job.id):
             shown = await self._api.run(partial(self._explained, current))
-            for batch in batches(map(_report, reports)):
+            for batch in batches(pb.Report(**report_fields(each)) for each in reports):
                 await send(pb.WatchResponse(handover=shown, reports=batch).SerializeToString())
 
     async def Status(self, message: pb.StatusRequest, caller: Caller) -> pb.StatusResponse:  # noqa: N802 - gRPC's name
@@ -153,6 +164,7 @@ class HandoverService:
             trouble=self._health.problem,
             lockd_console=self._health.lockd_console,
             jobs={state.name: count for state, count in counts.items()},
+            has_staging=self._settings.secondary_staging is not None,  # It defaults to the main one.
         )
 
     # ---- blocking helpers, which run in threads
@@ -305,17 +317,3 @@ def handover_message(job: Job) -> pb.Handover:
         release=int(release) if release.isdecimal() else 0,
         submitted_by=job.labels.get("submitted_by", ""),
     )
-
-
-def _newest(reports: Sequence[Report]) -> list[pb.Report]:
-    """Returns the newest reports that fit into a response, oldest first. A warning stands in for those left out."""
-    kept = next(batches(map(_report, reversed(reports))))
-    if omitted := len(reports) - len(kept):
-        message = f"{omitted} earlier reports are left out because of their size. Watching the handover shows them all"
-        kept.append(_report(replace(reports[omitted - 1], level=Level.WARN, message=message)))
-    return kept[::-1]
-
-
-def _report(report: Report) -> pb.Report:
-    message = mask_passwords(report.message)
-    return pb.Report(id=report.id, level=report.level, message=message, time_ms=milliseconds(report.time))

@@ -6,13 +6,26 @@ from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequen
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
+from itertools import accumulate
 from typing import Any, TypeVar
 
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
 from lockd.serving.limits.slots import FairSlots
-from lockd.workflows.jobs import DatabaseDown, IdConflict, Job, Jobs, JobUpdate, Report, State, UnknownJob, WrongState
+from lockd.workflows.jobs import (
+    DatabaseDown,
+    IdConflict,
+    Job,
+    Jobs,
+    JobUpdate,
+    Level,
+    Report,
+    State,
+    UnknownJob,
+    WrongState,
+)
 from lockd.workflows.jobs.store import PAGE_MAX, REPORTS_MAX
+from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, TryAgain
 
 T = TypeVar("T")
@@ -34,6 +47,8 @@ WATCH_S = 600.0
 """An authenticated watch ends after this many seconds, since its token may be revoked. Clients then reconnect."""
 
 PAGE_DEFAULT = 100
+
+_REPORT_OVERHEAD = 40  # the most bytes that a report takes in a response, besides its text
 
 
 class JobApi:
@@ -59,14 +74,22 @@ class JobApi:
         """Runs a function that may wait for other servers, like run() but in a separate thread pool."""
         return await _run_in_thread(self._slow_threads, work)
 
-    def reports(self, kind: str, id: str) -> tuple[Report, ...]:
-        """Returns all reports of a job, oldest first. This blocks, so call it in a thread."""
-        found: tuple[Report, ...] = ()
-        while True:
-            more = self.jobs.reports(kind, id, after=found[-1].id if found else 0)
-            found += more
-            if len(more) < REPORTS_MAX:
-                return found
+    async def reports(self, kind: str, id: str, bytes_max: int) -> list[dict[str, Any]]:
+        """Returns a job's newest reports that fit into `bytes_max`, oldest first. A warning stands in for the rest."""
+
+        def read() -> list[dict[str, Any]]:
+            found = list(page := self.jobs.reports(kind, id))
+            while len(page) == REPORTS_MAX:
+                page = self.jobs.reports(kind, id, after=page[-1].id)
+                found += page
+            fields = list(map(report_fields, found))
+            totals = accumulate(len(each["message"].encode()) + _REPORT_OVERHEAD for each in reversed(fields))
+            if omitted := sum(total > bytes_max for total in totals):
+                message = f"{omitted} earlier reports are left out because of their size"
+                fields[:omitted] = [fields[omitted - 1] | {"level": Level.WARN, "message": message}]
+            return fields
+
+        return await self.run(read)
 
     async def watch(self, caller: Caller, kind: str, id: str) -> AsyncIterator[JobUpdate]:
         """Yields a job's current state, and then each change until the job ends or is deleted. Raises Refused."""
@@ -140,6 +163,12 @@ def states_of(numbers: Sequence[int], names: Callable[[int], str]) -> Collection
         except ValueError:
             raise Refused(Reason.INVALID_ARGUMENT, f"states: {number} is not a job state") from None
     return found
+
+
+def report_fields(report: Report) -> dict[str, Any]:
+    """Returns the fields of either service's message Report, without passwords."""
+    message = mask_passwords(report.message)
+    return {"id": report.id, "level": report.level, "message": message, "time_ms": milliseconds(report.time)}
 
 
 def milliseconds(moment: float | None) -> int:

@@ -39,10 +39,10 @@ LISTED_MAX = 10_000
 LISTED_BYTES_MAX = 16 * 1024 * 1024
 """The limits of one response to GET /jobs/PROCESS, which has no pages. A Link header leads to the remaining jobs."""
 
-_EXAMPLE = {"event": {"type": "new_assembly", "genome": "homo_sapiens"}}
+_EXAMPLE = {"type": "new_assembly", "genome": "homo_sapiens", "database_uri": "sqlite:///homo_sapiens_core_100_38.db"}
 
 ROUTES = (
-    ApiRoute("POST", "/v1/jobs", SERVICE, "Submit", errors=(409,), example=_EXAMPLE),
+    ApiRoute("POST", "/v1/jobs", SERVICE, "Submit", errors=(409,), example={"event": _EXAMPLE}),
     ApiRoute("GET", "/v1/jobs", SERVICE, "List", errors=(404,)),
     ApiRoute("GET", "/v1/jobs", SERVICE, "Watch", "process/id", "/watch", errors=(404,)),
     ApiRoute("GET", "/v1/jobs", SERVICE, "Get", "process/id", errors=(404,)),
@@ -122,7 +122,9 @@ async def _submit(calls: EventService, request: CompatRequest) -> Response:
 
     message = await calls.parse(given, request.caller, build)
     found: pb.SubmitResponse = await request.invoke(SERVICE, "Submit", message)
-    processes = [{"process": job.process, "job": _id(job.id), "task": job.task} for job in found.jobs]
+    processes = [
+        {"process": job.process, "job": _id(job.id), "task": job.task, "page": _page(job)} for job in found.jobs
+    ]
     return JSONResponse(
         {"event": mask_passwords(given), "processes": processes, "job_id": processes[0]["job"] if processes else None}
     )
@@ -202,6 +204,11 @@ def _id(text: str) -> int | str:
     return int(text) if text.isascii() and text.isdecimal() else text
 
 
+def _page(job: pb.Job) -> str:
+    """Returns the address of a job's page in the console, relative to the service's root. Handovers link to it."""
+    return f"ui/job?{urlencode({'process': job.process, 'id': job.id})}"
+
+
 def _job_json(job: pb.Job) -> Any:
     input: dict[str, Any] = {"event": from_struct(job.event)}
     if job.created_ms:
@@ -239,9 +246,14 @@ _TAG = "Ensembl's event service"
 
 
 def _compat_description() -> CompatApis:
-    started = {"type": "object", "properties": {"process": _TEXT, "job": _ID, "task": _TEXT}}
+    started = {"type": "object", "properties": {"process": _TEXT, "job": _ID, "task": _TEXT, "page": _TEXT}}
     schemas: JsonObject = {
-        "Event": {"type": "object", "required": ["type", "genome"], "properties": {"type": _TEXT, "genome": _TEXT}},
+        "Event": {
+            "type": "object",
+            "required": ["type", "genome"],
+            "properties": {"type": _TEXT, "genome": _TEXT},
+            "examples": [_EXAMPLE],
+        },
         "EventStarted": {
             "type": "object",
             "properties": {"event": schema("Event"), "processes": {"type": "array", "items": started}, "job_id": _ID},

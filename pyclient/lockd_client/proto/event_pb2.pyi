@@ -79,6 +79,18 @@ class Step(_message.Message):
     ended_ms: int
     def __init__(self, name: _Optional[str] = ..., done: bool = ..., began_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ...) -> None: ...
 
+class Report(_message.Message):
+    __slots__ = ("id", "level", "message", "time_ms")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    level: str
+    message: str
+    time_ms: int
+    def __init__(self, id: _Optional[int] = ..., level: _Optional[str] = ..., message: _Optional[str] = ..., time_ms: _Optional[int] = ...) -> None: ...
+
 class SubmitRequest(_message.Message):
     __slots__ = ("event", "if_running", "id")
     EVENT_FIELD_NUMBER: _ClassVar[int]
@@ -90,10 +102,12 @@ class SubmitRequest(_message.Message):
     def __init__(self, event: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., if_running: _Optional[_Union[IfRunning, str]] = ..., id: _Optional[str] = ...) -> None: ...
 
 class SubmitResponse(_message.Message):
-    __slots__ = ("jobs",)
+    __slots__ = ("jobs", "existed")
     JOBS_FIELD_NUMBER: _ClassVar[int]
+    EXISTED_FIELD_NUMBER: _ClassVar[int]
     jobs: _containers.RepeatedCompositeFieldContainer[Job]
-    def __init__(self, jobs: _Optional[_Iterable[_Union[Job, _Mapping]]] = ...) -> None: ...
+    existed: bool
+    def __init__(self, jobs: _Optional[_Iterable[_Union[Job, _Mapping]]] = ..., existed: bool = ...) -> None: ...
 
 class GetRequest(_message.Message):
     __slots__ = ("process", "id")
@@ -104,10 +118,12 @@ class GetRequest(_message.Message):
     def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ...) -> None: ...
 
 class GetResponse(_message.Message):
-    __slots__ = ("job",)
+    __slots__ = ("job", "reports")
     JOB_FIELD_NUMBER: _ClassVar[int]
+    REPORTS_FIELD_NUMBER: _ClassVar[int]
     job: Job
-    def __init__(self, job: _Optional[_Union[Job, _Mapping]] = ...) -> None: ...
+    reports: _containers.RepeatedCompositeFieldContainer[Report]
+    def __init__(self, job: _Optional[_Union[Job, _Mapping]] = ..., reports: _Optional[_Iterable[_Union[Report, _Mapping]]] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ("process", "genome", "states", "page_size", "page_token")

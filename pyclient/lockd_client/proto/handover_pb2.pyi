@@ -93,6 +93,18 @@ class Report(_message.Message):
     time_ms: int
     def __init__(self, id: _Optional[int] = ..., level: _Optional[str] = ..., message: _Optional[str] = ..., time_ms: _Optional[int] = ...) -> None: ...
 
+class EventJob(_message.Message):
+    __slots__ = ("type", "genome", "process", "url")
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    GENOME_FIELD_NUMBER: _ClassVar[int]
+    PROCESS_FIELD_NUMBER: _ClassVar[int]
+    URL_FIELD_NUMBER: _ClassVar[int]
+    type: str
+    genome: str
+    process: str
+    url: str
+    def __init__(self, type: _Optional[str] = ..., genome: _Optional[str] = ..., process: _Optional[str] = ..., url: _Optional[str] = ...) -> None: ...
+
 class SubmitRequest(_message.Message):
     __slots__ = ("src_uri", "tgt_uri", "contact", "comment", "token", "drop_unreadable", "unless_submitted")
     SRC_URI_FIELD_NUMBER: _ClassVar[int]
@@ -144,12 +156,14 @@ class GetRequest(_message.Message):
     def __init__(self, token: _Optional[str] = ...) -> None: ...
 
 class GetResponse(_message.Message):
-    __slots__ = ("handover", "reports")
+    __slots__ = ("handover", "reports", "event_jobs")
     HANDOVER_FIELD_NUMBER: _ClassVar[int]
     REPORTS_FIELD_NUMBER: _ClassVar[int]
+    EVENT_JOBS_FIELD_NUMBER: _ClassVar[int]
     handover: Handover
     reports: _containers.RepeatedCompositeFieldContainer[Report]
-    def __init__(self, handover: _Optional[_Union[Handover, _Mapping]] = ..., reports: _Optional[_Iterable[_Union[Report, _Mapping]]] = ...) -> None: ...
+    event_jobs: _containers.RepeatedCompositeFieldContainer[EventJob]
+    def __init__(self, handover: _Optional[_Union[Handover, _Mapping]] = ..., reports: _Optional[_Iterable[_Union[Report, _Mapping]]] = ..., event_jobs: _Optional[_Iterable[_Union[EventJob, _Mapping]]] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ("release", "contact", "states", "page_size", "page_token", "database")
@@ -232,7 +246,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("version", "identity", "caller_role", "trouble", "jobs", "lockd_console")
+    __slots__ = ("version", "identity", "caller_role", "trouble", "jobs", "lockd_console", "has_staging")
     class JobsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -246,10 +260,12 @@ class StatusResponse(_message.Message):
     TROUBLE_FIELD_NUMBER: _ClassVar[int]
     JOBS_FIELD_NUMBER: _ClassVar[int]
     LOCKD_CONSOLE_FIELD_NUMBER: _ClassVar[int]
+    HAS_STAGING_FIELD_NUMBER: _ClassVar[int]
     version: str
     identity: str
     caller_role: str
     trouble: str
     jobs: _containers.ScalarMap[str, int]
     lockd_console: str
-    def __init__(self, version: _Optional[str] = ..., identity: _Optional[str] = ..., caller_role: _Optional[str] = ..., trouble: _Optional[str] = ..., jobs: _Optional[_Mapping[str, int]] = ..., lockd_console: _Optional[str] = ...) -> None: ...
+    has_staging: bool
+    def __init__(self, version: _Optional[str] = ..., identity: _Optional[str] = ..., caller_role: _Optional[str] = ..., trouble: _Optional[str] = ..., jobs: _Optional[_Mapping[str, int]] = ..., lockd_console: _Optional[str] = ..., has_staging: bool = ...) -> None: ...

@@ -9,6 +9,8 @@ import pytest
 
 from lockd.serving.http.openapi.document import document
 from lockd.workflows.event import Events
+from lockd.workflows.jobs import Level
+from lockd.workflows.jobs.store import add_report
 from lockd.workflows.serving.main import event_service
 from lockd.workflows.serving.rest_events import API
 from lockd_client.proto import event_pb2 as pb
@@ -34,13 +36,41 @@ def run(tmp_path: Path, events: Events) -> Callable[[Callable[[Service], Awaitab
     return go
 
 
+def test_repeated_event_is_said_to_have_existed(run: Callable[..., None]) -> None:
+    async def test(service: Service) -> None:
+        for body in ({"event": EVENT, "id": "a"}, {"event": EVENT | {"event_id": 1}}):
+            answers = [(await service.http.post("/v1/jobs", json=body)).json() for _ in range(2)]
+            assert [each["existed"] for each in answers] == [False, True]
+
+    run(test)
+
+
+def test_job_comes_with_its_newest_reports_and_a_warning_about_the_rest(run: Callable[..., None], monkeypatch) -> None:
+    monkeypatch.setattr("lockd.workflows.serving.events.REPORT_BYTES", 2500)
+
+    async def test(service: Service) -> None:
+        job = (await service.http.post("/v1/jobs", json={"event": EVENT})).json()["jobs"][0]
+        number = service.jobs.get("event", job["task"]).number
+        with service.jobs.database.writing() as connection:
+            for letter in "abcd":
+                add_report(connection, number, Level.INFO, letter * 1000)
+        reports = (await service.http.get(f"/v1/jobs/{job['process']}/{job['id']}")).json()["reports"]
+        assert [(each["level"], each["message"][:9]) for each in reports] == [
+            ("WARN", "2 earlier"),
+            ("INFO", "c" * 9),
+            ("INFO", "d" * 9),
+        ]
+
+    run(test)
+
+
 def test_posting_an_event_creates_a_job_for_each_configured_process(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         answer = await service.http.post("/jobs", json=EVENT)
         assert answer.status_code == 200, answer.text
         found = answer.json()
         assert found["event"] == EVENT
-        assert [set(each) for each in found["processes"]] == [{"process", "job", "task"}] * 2
+        assert [set(each) for each in found["processes"]] == [{"process", "job", "task", "page"}] * 2
         first = found["processes"][0]
         assert found["job_id"] == first["job"]
         path = f"/jobs/{first['process']}/{first['job']}"

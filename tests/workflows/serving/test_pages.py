@@ -102,6 +102,7 @@ def test_web_ui_can_submit_show_cancel_retry_and_delete_a_handover(
         page.get_by_role("button", name="Delete…").click()
         page.get_by_role("button", name="Delete", exact=True).click()
         expect(page.get_by_text("was deleted.")).to_be_visible()
+        expect(page.get_by_text("No handovers have been submitted yet.")).to_be_visible()
 
 
 def test_workflow_web_ui_updates_the_cluster_health_when_a_node_goes_down(chromium: Browser, tmp_path: Path) -> None:
@@ -132,7 +133,7 @@ def test_workflow_web_ui_shows_the_job_created_for_a_submitted_event(
         page.get_by_label("Genome", exact=True).last.fill("homo_sapiens")
         page.get_by_label("Additional fields").fill("{")
         page.get_by_role("button", name="Submit", exact=True).click()
-        expect(page.get_by_text("must be a JSON object")).to_be_visible()
+        expect(page.get_by_text("“Additional fields” must be a JSON object")).to_be_visible()
         check(page)
         page.get_by_label("Additional fields").fill('{"event_id": 17}')
         page.get_by_role("button", name="Submit", exact=True).click()

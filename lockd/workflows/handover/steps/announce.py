@@ -1,6 +1,8 @@
 """The last step of a handover, which sends its events to the event service and reports success."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from typing import Any
+from urllib.parse import urlsplit
 
 from lockd.workflows.databases import announcements
 from lockd.workflows.databases.announcements import Event
@@ -33,7 +35,7 @@ def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Event]) -
     No event runs twice: those that were sent are recorded, and the event service deduplicates by `event_id`.
     """
     service = Service("the event service", f"{settings.events}/jobs", settings.credentials, takes_token=True)
-    known = _known_types(settings, service)
+    memory, known = HandoverMemory(run), _known_types(settings, service)
     skipped = sorted({event.type for event in events if known is not None and event.type not in known})
     for event in events:
         if event.is_sent or event.type in skipped:
@@ -41,17 +43,29 @@ def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Event]) -
         body = announcements.body_of(settings.metadata_store, event)
         run.check()
         try:
-            call(service, "POST", service.jobs, body)
+            answer = call(service, "POST", service.jobs, body)
         except Failed as error:
             name = f"{event.type} of {event.genome}"
             raise Failed(f"{plan.target} has the new content, but its event {name} was not sent: {error}") from None
         announcements.mark_sent(settings.metadata_store, plan.target, event)
+        memory.event_jobs = [*memory.event_jobs, *_jobs_in(answer, event, settings.events)]
     sent = [event for event in events if event.is_sent or event.type not in skipped]
     if not sent:
-        HandoverMemory(run).set_skipped("events", True)
+        memory.set_skipped("events", True)
         return f"no events were sent, since no process subscribes to {' or '.join(skipped)}"
     types = f" ({', '.join(sorted({event.type for event in sent}))})" if skipped else ""
     return f"{len(sent)} event{'s' * (len(sent) > 1)} sent{types}"
+
+
+def _jobs_in(answer: Any, event: Event, service_url: str) -> Iterator[dict[str, str]]:
+    """Describes the jobs that the event service has started. Only lockd's own service has a page for each."""
+    parts = urlsplit(service_url)
+    root = parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl()  # without its credentials
+    jobs = answer.get("processes") if isinstance(answer, dict) else None
+    for job in jobs if isinstance(jobs, list) else ():
+        if isinstance(job, dict):
+            url = f"{root}/{job['page']}" if "page" in job else ""
+            yield {"type": event.type, "genome": event.genome, "process": str(job.get("process", "")), "url": url}
 
 
 def _known_types(settings: Settings, service: Service) -> Collection[str] | None:

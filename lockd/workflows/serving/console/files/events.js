@@ -1,24 +1,27 @@
 // The event service's front page: a list of jobs, newest first, and a form for submitting an event.
 
-import { Problem, ask } from "./api.js";
-import { byId, cell, h, said } from "./dom.js";
+import { ask, refusal } from "./api.js";
+import { byId, cell, h, joined, said } from "./dom.js";
 import { dialog, field, tell } from "./frame.js";
-import { excerpt, jobList, stateBadge, submitted, waitsFor } from "./work.js";
+import { excerpt, jobList, jobName, stateBadge, submitJob, submitted, unlessMissing, waitsFor } from "./work.js";
 
 const ROWS = 50;
 
 const page = ({ process, id }) => `job?${new URLSearchParams({ process, id })}`;
 
-async function load({ process, genome, state }, after) {
-  const query = { process, genome, states: state, pageSize: ROWS, pageToken: after };
-  const found = await ask("GET", "jobs", { query });
-  return { rows: found.jobs, next: found.nextPageToken };
+let types = []; // They are loaded with the list, before which the form cannot be opened.
+
+async function load({ state, ...filters }, after) {
+  const query = { ...filters, states: state, pageSize: ROWS, pageToken: after };
+  const [found, known] = await Promise.all([unlessMissing(ask("GET", "jobs", { query })), ask("GET", "types")]);
+  const { jobs = [], nextPageToken = "", missing = "" } = found ?? {}; // An unknown process has no jobs.
+  types = known.types;
+  return { rows: jobs, next: nextPageToken, missing };
 }
 
 function line(job) {
-  const subject = [job.event?.genome, job.process].filter(Boolean).join(" · ");
   const details = [job.event?.type, `job ${job.id}`].filter(Boolean).join(" · ");
-  const link = h("a", { href: page(job) }, said(subject));
+  const link = h("a", { href: page(job) }, said(jobName(job)));
   return h(
     "tr",
     { key: page(job) },
@@ -31,19 +34,31 @@ function line(job) {
 
 const refresh = jobList(load, line, "No events have been submitted yet.");
 
-/** Parses the JSON that the user entered for an event's fields other than type and genome. */
+/** Parses the JSON that the user entered for an event's other fields. Numbers keep their text, so none is rounded. */
 function rest(text) {
+  const exact = (_, value, { source }) => (typeof value === "number" ? JSON.rawJSON(source) : value);
+  let found;
   try {
-    const found = JSON.parse(text || "{}");
-    if (found && typeof found === "object" && !Array.isArray(found)) return found;
-  } catch {
-    // Invalid JSON gets the same error as any other value that is not an object.
+    found = JSON.parse(text || "{}", exact);
+  } catch (error) {
+    if (!(error instanceof SyntaxError)) throw error;
   }
-  throw new Problem(400, "", 'Additional fields must be a JSON object, such as {"event_id": 17}', "");
+  const isObject = found && (!text || text.startsWith("{"));
+  if (!isObject) throw refusal('“Additional fields” must be a JSON object, such as {"event_id": 17}.');
+  if ("type" in found || "genome" in found) throw refusal("“Additional fields” must not have a type or a genome.");
+  return found;
 }
 
-byId("submit").onclick = async () => {
-  const { types } = await ask("GET", "types");
+/** Says what a submission has done. */
+function outcome({ jobs, existed }) {
+  if (!jobs.length) return "No process is configured for this event type.";
+  const links = joined(jobs.map((job) => h("a", { href: page(job) }, said(job.process))));
+  if (!existed) return ["Submitted: ", links, "."];
+  const what = jobs.every((job) => job.state === "COMPLETE") ? "has already run" : "had already been submitted";
+  return [`This event ${what}, so nothing new was started: `, links, "."];
+}
+
+byId("submit").onclick = () => {
   const option = ({ type, processes }) =>
     h("option", { value: type }, `${type} (${processes.join(", ") || "no processes"})`);
   const fields = [
@@ -56,7 +71,7 @@ byId("submit").onclick = async () => {
     field(
       "Additional fields",
       h("input", { name: "rest", spellcheck: "false", autocomplete: "off" }),
-      "Optional. A JSON object.",
+      'Optional. A JSON object, such as {"event_id": 17}.',
     ),
     field(
       "If a process is already running for this genome",
@@ -68,14 +83,9 @@ byId("submit").onclick = async () => {
       ),
     ),
   ];
-  dialog("Submit an event", fields, "Submit", async ({ type, genome, rest: more, ifRunning }) => {
-    const body = { event: { ...rest(more), type, genome }, ifRunning };
-    const { jobs } = await ask("POST", "jobs", { body, timeoutMs: 60_000 });
-    tell(
-      jobs.length
-        ? `Submitted: ${jobs.map((job) => `${job.process} ${job.id}`).join(", ")}.`
-        : "No process is configured for this event type.",
-    );
+  dialog("Submit an event", fields, "Submit", async ({ type, genome, rest: more, ifRunning }, { id }) => {
+    const body = { event: { ...rest(more), type, genome }, ifRunning, id };
+    tell(outcome(await submitJob("jobs", body, 60_000)));
     refresh();
   });
 };

@@ -1,13 +1,11 @@
 // The page of one handover: its state, the locks that it is waiting for, its steps and its reports.
 
 import { ask } from "./api.js";
-import { badge, toneOf } from "./badges.js";
 import { blockerLink, loadBlockers } from "./blockers.js";
 import { byId, facts, h, put, said } from "./dom.js";
-import { live, may } from "./frame.js";
+import { may } from "./frame.js";
 import { reported } from "./terminal.js";
-import { wallMoment } from "./times.js";
-import { action, ago, hasEnded, progress, showSteps, stateBadge, took, waitsFor } from "./work.js";
+import { action, ago, hasEnded, jobPage, progress, showJob, stateBadge, took, waitsFor } from "./work.js";
 
 const token = new URLSearchParams(location.search).get("token") ?? "";
 
@@ -19,11 +17,10 @@ async function load() {
   return found;
 }
 
-function show({ handover, reports }) {
-  put(byId("name"), said(handover.database));
+function show({ handover, reports, eventJobs }) {
+  showJob(handover.database, handover, handover.endedMs, reports);
   put(byId("answer"), answer(handover));
   put(byId("todo"), may("LOCK") && h("p", { class: "buttons" }, buttons(handover)));
-  showSteps(handover, handover.endedMs);
   put(
     byId("facts"),
     facts([
@@ -36,11 +33,10 @@ function show({ handover, reports }) {
       ["Submitted by", handover.submittedBy && said(handover.submittedBy)],
       ["Ended", handover.endedMs !== "0" && ago(handover.endedMs)],
       ["Duration", took(handover, handover.endedMs)],
+      ["Events", eventJobs.length > 0 && eventJobs.map(eventJob)],
       ["Handover ID", said(handover.token)],
     ]),
   );
-  put(byId("reports"), reports.toReversed().map(report));
-  byId("reports-part").hidden = !reports.length;
 }
 
 function answer(handover) {
@@ -53,20 +49,15 @@ function answer(handover) {
   ];
 }
 
-function report({ id, level, message, timeMs }) {
-  const word = level.toLowerCase();
-  return h(
-    "tr",
-    { key: id },
-    h("th", { scope: "row", class: "moment" }, wallMoment(timeMs)),
-    h("td", {}, toneOf(word) && badge(word), " ", reported(message)),
-  );
+function eventJob({ type, genome, process, url }) {
+  const name = said(`${genome} · ${process}`);
+  return h("div", {}, url ? h("a", { href: url }, name) : name, " (", said(type), ")");
 }
 
 const STOPPED = "It will be stopped. Unless its metadata are already loaded, the target gets its former content back.";
 
 function buttons({ state, database, endedMs }) {
-  const subject = { path, name: () => said(database), done: refresh };
+  const subject = { path, name: database, state, done: refresh };
   const canRetry = ["FAILED", "CANCELLED"].includes(state) && endedMs !== "0";
   return [
     canRetry && action("Retry", subject, "It resumes at the step that did not finish."),
@@ -79,4 +70,4 @@ function buttons({ state, database, endedMs }) {
   ];
 }
 
-const refresh = live(load, show, 1000);
+const refresh = jobPage(load, show);

@@ -1,18 +1,18 @@
 // The handover service's front page: a list of handovers, newest first, and a form for submitting one.
 
-import { ask } from "./api.js";
+import { ask, refusal } from "./api.js";
 import { blockerLink, loadBlockers } from "./blockers.js";
 import { byId, cell, h, said } from "./dom.js";
-import { dialog, field, tell } from "./frame.js";
-import { currentStep, excerpt, jobList, stateBadge, submitted, waitsFor } from "./work.js";
+import { dialog, field, node, tell } from "./frame.js";
+import { currentStep, excerpt, jobList, stateBadge, submitJob, submitted, waitsFor } from "./work.js";
 
 const ROWS = 50;
 const MAIL = "lockd.mail";
 
 const page = (token) => `handover?${new URLSearchParams({ token })}`;
 
-async function load({ contact, release, state }, after) {
-  const query = { contact, release, states: state, pageSize: ROWS, pageToken: after };
+async function load({ state, ...filters }, after) {
+  const query = { ...filters, states: state, pageSize: ROWS, pageToken: after };
   const found = await ask("GET", "handovers", { query });
   await loadBlockers(found.handovers);
   return { rows: found.handovers, next: found.nextPageToken };
@@ -38,33 +38,41 @@ function stepOf(handover) {
 
 const refresh = jobList(load, line, "No handovers have been submitted yet.");
 
+/** Puts a password after the user of a URI. Anywhere else, as in a path with an @, the service would show it. */
 function withPassword(uri, password) {
-  const at = uri.lastIndexOf("@");
-  return password && at > 0 ? `${uri.slice(0, at)}:${encodeURIComponent(password)}${uri.slice(at)}` : uri;
+  if (!password) return uri;
+  const [, user, rest] = /^([\w+]+:\/\/[^:/]+)(@[^@]*)$/.exec(uri) ?? [];
+  if (user) return `${user}:${encodeURIComponent(password)}${rest}`;
+  throw refusal("“Source password” must be empty, unless the source has the form mysql://USER@HOST/DATABASE.");
 }
 
 byId("submit").onclick = () => {
-  const text = (name, props) => h("input", { name, spellcheck: "false", maxlength: 2000, ...props });
+  const text = (name, props) => h("input", { name, spellcheck: "false", autocomplete: "off", ...props });
   const mail = localStorage.getItem(MAIL) ?? "";
   const fields = [
     field(
       "Source database",
-      text("srcUri", { required: true, placeholder: "mysql://USER@HOST:3306/DATABASE", autocomplete: "off" }),
+      text("srcUri", { required: true }),
+      "mysql://USER@HOST:3306/DATABASE, or sqlite:////FOLDER/DATABASE.db for a file on the service's host.",
     ),
     field(
       "Source password",
-      text("password", { type: "password", autocomplete: "off" }),
+      text("password", { type: "password" }),
       "Optional. It is stored with the handover and never displayed.",
     ),
-    field("Target", text("tgtUri", { autocomplete: "off" }), "Optional. The default is the staging server."),
+    field("Target", text("tgtUri", { required: !node.hasStaging }), [
+      node.hasStaging ? "Optional. The default is the staging server. " : "Required, as there is no staging server. ",
+      "mysql://USER:PASSWORD@HOST:3306/ or sqlite:////FOLDER/",
+    ]),
     field("Your email address", text("contact", { type: "email", required: true, value: mail, autocomplete: "email" })),
     field("Comment", text("comment", { required: true }), "What has changed in this database."),
   ];
-  dialog("Hand over a database", fields, "Submit", async ({ password, ...given }) => {
-    const srcUri = withPassword(given.srcUri, password);
-    const { handover } = await ask("POST", "handovers", { body: { ...given, srcUri }, timeoutMs: 120_000 });
+  dialog("Hand over a database", fields, "Submit", async ({ password, ...given }, { id }) => {
+    const body = { ...given, srcUri: withPassword(given.srcUri, password), token: id };
+    const { handover, existed } = await submitJob("handovers", body, 120_000);
     localStorage.setItem(MAIL, given.contact);
-    tell([said(handover.database), " was accepted. The handover continues if you close this page."]);
+    const outcome = existed ? " had already been accepted, and was not submitted again." : " was accepted.";
+    tell([said(handover.database), outcome, " The handover continues if you close this page."]);
     refresh();
   });
 };

@@ -1,10 +1,10 @@
-// The page of one job of an event: its state, its steps, its event and its output.
+// The page of one job of an event: its state, its steps, its reports, its event and its output.
 
 import { ask } from "./api.js";
 import { byId, facts, h, put, said } from "./dom.js";
-import { live, may } from "./frame.js";
+import { may } from "./frame.js";
 import { printed, reported } from "./terminal.js";
-import { action, ago, hasEnded, progress, showSteps, stateBadge, took, waitsFor } from "./work.js";
+import { action, ago, hasEnded, jobName, jobPage, progress, showJob, stateBadge, took, waitsFor } from "./work.js";
 
 const STREAMS = { stderr: "Standard error", stdout: "Standard output" };
 const NEARLY_ALL_KEPT_BYTES = 60 * 1024; // Masking passwords can shorten the 64 KiB that a worker keeps.
@@ -15,12 +15,12 @@ const path = `jobs/${encodeURIComponent(process)}/${encodeURIComponent(id)}`;
 
 const load = () => ask("GET", path);
 
-function show({ job }) {
+function show({ job, reports }) {
+  showJob(jobName(job), job, job.completedMs, reports);
   const { streams, exitStatus, rest } = splitOutput(job.output);
   const news = waitsFor(job) ?? reported(job.message);
   put(byId("answer"), h("p", {}, stateBadge(job.state)), progress(job), h("p", {}, news));
   put(byId("todo"), may("LOCK") && h("p", { class: "buttons" }, buttons(job)));
-  showSteps(job, job.completedMs);
   const ended = job.completedMs !== "0" && ago(job.completedMs);
   const omitted = job.omitted.length > 0 && job.omitted.join(", ");
   put(
@@ -31,6 +31,7 @@ function show({ job }) {
       ["Duration", took(job, job.completedMs)],
       ["Exit status", exitStatus < 0 ? `killed by signal ${-exitStatus}` : exitStatus?.toString()],
       ["Too large to show", omitted],
+      ["Job ID", said(job.id)],
     ]),
   );
   put(
@@ -69,8 +70,9 @@ const overtaken = (newer) => [
   " A retry could replace its results with older ones. ",
 ];
 
-function buttons({ state, task, overtakenBy }) {
-  const subject = { path, name: () => said(`${process} ${id}`), done: refresh };
+function buttons(job) {
+  const { state, task, overtakenBy } = job;
+  const subject = { path, name: jobName(job), state, done: refresh };
   const isOurs = task !== ""; // A job that another program created in eHive can only be deleted.
   return [
     isOurs &&
@@ -86,5 +88,4 @@ function buttons({ state, task, overtakenBy }) {
   ];
 }
 
-put(byId("name"), said(`${process} ${id}`));
-const refresh = live(load, show, 1000);
+const refresh = jobPage(load, show);

@@ -1,6 +1,6 @@
-// The parts that the handover and event pages share: state badges, steps, actions and paginated lists.
+// The parts that the handover and event pages share: state badges, steps, reports, actions and paginated lists.
 
-import { ask } from "./api.js";
+import { Problem, ask } from "./api.js";
 import { badge, tally, toneOf } from "./badges.js";
 import { byId, cell, h, joined, put, said, svg } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
@@ -23,6 +23,9 @@ const WORDS = {
 
 /** Returns a badge with the display name of a job state. */
 export const stateBadge = (state) => badge(WORDS[state] ?? state.toLowerCase());
+
+/** Names an event's job by its genome and its process. */
+export const jobName = (job) => [job.event?.genome, job.process].filter(Boolean).join(" · ");
 
 export const hasEnded = (state) => ["SUCCEEDED", "COMPLETE", "FAILED", "CANCELLED"].includes(state);
 
@@ -73,7 +76,7 @@ export function submitted(job, endedMs) {
 export const currentStep = ({ steps }) => steps.find((step) => !step.done && Number(step.beganMs));
 
 /** Fills the table of a job's steps. Each has a bar that shows when it ran, relative to the others. */
-export function showSteps(job, endedMs) {
+function showSteps(job, endedMs) {
   const end = (step) => Number(step.endedMs) || Number(endedMs) || Date.now();
   const timed = job.steps.filter((step) => Number(step.beganMs));
   const first = Math.min(...timed.map((step) => Number(step.beganMs)));
@@ -110,44 +113,108 @@ export function showSteps(job, endedMs) {
   put(byId("steps"), job.steps.map(line));
 }
 
+function report({ id, level, message, timeMs }) {
+  const word = level.toLowerCase();
+  return h(
+    "tr",
+    { key: id },
+    h("th", { scope: "row", class: "moment" }, wallMoment(timeMs)),
+    h("td", {}, toneOf(word) && badge(word), " ", reported(message)),
+  );
+}
+
+const TITLE = document.title;
+
+/** Fills the parts that the pages of all jobs have. */
+export function showJob(name, job, endedMs, reports) {
+  document.title = `${name} · ${TITLE}`;
+  put(byId("name"), said(name));
+  showSteps(job, endedMs);
+  put(byId("reports"), reports.toReversed().map(report));
+  byId("reports-part").hidden = !reports.length;
+}
+
+/** Resolves to the result of a call, or to null if its subject does not exist. */
+export const unlessMissing = (call) =>
+  call.catch((problem) => (problem.reason === "NOT_FOUND" ? null : Promise.reject(problem)));
+
+/** Keeps the page of one job up to date until the job is gone, and returns a function that reloads it. */
+export function jobPage(load, show) {
+  function showUnlessGone(found) {
+    byId("job").hidden = !found;
+    byId("gone").hidden = Boolean(found);
+    if (found) show(found);
+  }
+  return live(() => unlessMissing(load()), showUnlessGone, 1000);
+}
+
+/** Submits a new job. A refusal such as "comment: is missing" loses its colon, so that it reads well with a label. */
+export async function submitJob(path, body, timeoutMs) {
+  try {
+    return await ask("POST", path, { body, timeoutMs });
+  } catch (problem) {
+    if (!(problem instanceof Problem)) throw problem;
+    problem.message = problem.message
+      .replace(/^event\.(.+?): /, "The additional field “$1” ")
+      .replace(/^(\w+): (?:it )?(?=(?:is|has|must|contains|begins|names) )/, "$1 ");
+    throw problem;
+  }
+}
+
+const NOTICE = "lockd.notice"; // The key of a notice for the list to show once it has opened.
+
 const ACTIONS = {
-  Retry: { suffix: "/retry", result: "is queued again", kind: "main" },
-  Cancel: { suffix: "/cancel", result: "is being cancelled", kind: "danger" },
-  Delete: { result: "was deleted", kind: "danger" },
+  async Retry({ path, name, done, body }, { id }) {
+    await ask("POST", `${path}/retry`, { body: { ...body, requestId: id } });
+    tell([said(name), " was queued again."]);
+    done();
+  },
+  async Cancel({ path, name, done }) {
+    await ask("POST", `${path}/cancel`, { body: {} });
+    tell([said(name), " is being cancelled."]);
+    done();
+  },
+  async Delete({ path, name, state }) {
+    const wasThere = await unlessMissing(ask("DELETE", path));
+    const result = wasThere && !hasEnded(state) ? "It stays in the list only until it has stopped." : "";
+    sessionStorage.setItem(NOTICE, `${name} ${wasThere ? "was" : "had already been"} deleted. ${result}`);
+    location.replace("./");
+  },
 };
 
 /** Returns a button that retries, cancels or deletes the job at an API path, after a dialog that explains `effect`. */
-export function action(verb, { path, name, done, body = {} }, effect) {
-  const { suffix, result, kind } = ACTIONS[verb];
-  async function act() {
-    await (suffix ? ask("POST", path + suffix, { body }) : ask("DELETE", path));
-    tell([name(), ` ${result}.`]);
-    done();
-  }
+export function action(verb, subject, effect) {
+  const kind = verb === "Retry" ? "main" : "danger";
   // Every dialog has a Cancel button that closes it, so the one that cancels the job needs another text.
   const confirm = verb === "Cancel" ? "Stop it" : verb;
-  return button(`${verb}…`, () => dialog([`${verb} `, name(), "?"], h("p", {}, effect), confirm, act, kind), kind);
+  const act = (_, submission) => ACTIONS[verb](subject, submission);
+  const open = () => dialog([`${verb} `, said(subject.name), "?"], h("p", {}, effect), confirm, act, kind);
+  return button(`${verb}…`, open, kind);
 }
 
 /** Keeps a paginated list with a search form up to date, and returns a function that reloads it.
  *
- *  `load` receives the search fields and a page token, and returns the rows and the next page's token. `line` turns a
- *  row into an element, and `nothing` is the text for an empty list.
+ *  `load` receives the search fields and a page token, and returns the rows, the next page's token and why any
+ *  rows are missing. `line` turns a row into an element, and `nothing` is the text for an empty list.
  */
 export function jobList(load, line, nothing) {
   const pages = pager(() => reload());
   const wanted = searchForm(byId("search"), pages.restart);
 
-  function show({ rows, next }) {
+  function show({ rows, next, missing }) {
     put(byId("summary"), counts(node.jobs));
     byId("submit").hidden = !may("LOCK");
     put(byId("rows"), rows.map(line));
     byId("table").hidden = !rows.length;
     byId("none").hidden = rows.length > 0;
-    byId("none").textContent = Object.values(wanted()).some(Boolean) ? "No results match this search." : nothing;
+    const onFirstPage = Object.values(wanted()).some(Boolean) ? "No results match this search." : nothing;
+    byId("none").textContent = pages.cursor() ? "There is nothing on this page." : onFirstPage;
+    put(byId("missing"), Boolean(missing) && h("p", { class: "note" }, "This list is not complete: ", said(missing)));
     pages.show(next);
   }
 
+  if (sessionStorage.getItem(NOTICE)) tell(said(sessionStorage.getItem(NOTICE)));
+  sessionStorage.removeItem(NOTICE);
   const reload = live(() => load(wanted(), pages.cursor()), show);
   return reload;
 }

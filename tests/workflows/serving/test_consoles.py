@@ -1,0 +1,393 @@
+"""Uses the consoles of the shipped example in a browser. All tests share one node and both services.
+
+The handover service is behind TLS, and has no staging server.
+"""
+
+import json
+import os
+import re
+import shutil
+import ssl
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import httpx
+import pytest
+from playwright.sync_api import Browser, Locator, Page, Route, expect
+
+from lockd.workflows.databases import Address, exists
+from tests.gateway.console.browsing import browser, check, looking, nodes
+from tests.support import forking
+from tests.support.certificates import CertificateAuthority
+from tests.support.cluster import ROOT
+from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.ports import free_port
+from tests.workflows.handover import samples
+
+pytestmark = pytest.mark.external
+
+COMMANDS = {
+    "echo": ["cat"],
+    "fail": ["false"],
+    "endless": ["sleep", "1000"],
+    "untidy": [sys.executable, "-c", "import subprocess; subprocess.Popen(['sleep', '1000'], start_new_session=True)"],
+}
+"""Each of these processes is started by the event type of its name."""
+
+
+class Example(NamedTuple):
+    folder: Path
+    handovers: httpx.Client
+    events: httpx.Client
+
+    def jobs(self, genome: str) -> list[Any]:
+        return list(self.events.get("/v1/jobs", params={"genome": genome}).json()["jobs"])
+
+    def run(self, type: str, genome: str, state: str) -> str:
+        """Submits an event, waits until its job is in a state, and returns the job's path in the API."""
+        self.events.post("/jobs", json={"type": type, "genome": genome}).raise_for_status()
+        eventually(lambda: self.jobs(genome)[0]["state"] == state)
+        return f"/v1/jobs/{type}/{self.jobs(genome)[0]['id']}"
+
+    def source(self, species: str) -> dict[str, str]:
+        """Creates a database, and returns the fields of the form that hand it over."""
+        database = samples.sqlite(self.folder / f"{species}_core_100_1.db")
+        return {"Source database": database.uri, "Target": f"sqlite:///{self.folder}/staging/"}
+
+    def handovers_of(self, species: str) -> list[Any]:
+        return list(self.handovers.get(f"/v1/handovers?database={species}_core_100_1").json()["handovers"])
+
+
+@contextmanager
+def serve(folder: Path, kind: str, endpoint: str, *options: str) -> Iterator[int]:
+    """Runs a service in a folder, and yields its HTTP port."""
+    port, log = free_port(beside=1), folder / f"{kind}.log"
+    command = [sys.executable, "-m", "lockd", kind, "serve", "--listen", f"127.0.0.1:{port}", *options]
+    environment = {"HOME": str(folder), "PATH": os.environ["PATH"], "LOCKD_ENDPOINTS": endpoint}
+    with log.open("wb") as output:
+        process = forking.start(
+            command, ["lockd.workflows.serving.main"], cwd=folder, env=environment, stdout=output, stderr=output
+        )
+    try:
+        eventually(lambda: '"serving"' in log.read_text())
+        yield port + 1
+    finally:
+        process.terminate()
+        process.wait(TIMEOUT_S)
+
+
+@pytest.fixture(scope="module")
+def example(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Example]:
+    folder = shutil.copytree(ROOT / "examples/workflows", tmp_path_factory.mktemp("consoles") / "example")
+    subprocess.run([sys.executable, "make_database.py"], cwd=folder, check=True, capture_output=True)
+    (folder / "staging").mkdir()
+    added = {
+        "event_lookup.json": {name: [name] for name in COMMANDS},
+        "process_lookup.json": {name: {"command": command, "secrets": []} for name, command in COMMANDS.items()},
+    }
+    for name, entries in added.items():
+        (folder / name).write_text(json.dumps(json.loads((folder / name).read_text()) | entries))
+    authority = CertificateAuthority(folder / "tls")
+    cert, key = authority.node(1)
+    with ExitStack() as stack:
+        (endpoint,) = stack.enter_context(nodes(folder / "lockd", 1)).endpoints()
+        port = stack.enter_context(serve(folder, "event", endpoint, "--set", "commands_at_once=4"))
+        urls = [f"http://127.0.0.1:{port}"]
+        options = (f"--set={each}" for each in (f"event_uri={urls[0]}", f"tls_cert={cert}", f"tls_key={key}"))
+        urls.append(f"https://127.0.0.1:{stack.enter_context(serve(folder, 'handover', endpoint, *options))}")
+        trust = ssl.create_default_context(cafile=authority.ca)
+        events, handovers = (
+            stack.enter_context(httpx.Client(base_url=url, timeout=TIMEOUT_S, trust_env=False, verify=trust))
+            for url in urls
+        )
+        yield Example(folder, handovers, events)
+
+
+@pytest.fixture(scope="module")
+def chromium() -> Iterator[Browser]:
+    with browser() as found:
+        yield found
+
+
+@pytest.fixture
+def events(chromium: Browser, example: Example) -> Iterator[Page]:
+    with looking(chromium, str(example.events.base_url)) as page:
+        page.goto("/ui/")
+        yield page
+
+
+@pytest.fixture
+def handovers(chromium: Browser, example: Example) -> Iterator[Page]:
+    with looking(chromium, str(example.handovers.base_url), ignore_https_errors=True) as page:
+        page.goto("/ui/")
+        yield page
+
+
+def submit(page: Page, fields: dict[str, str]) -> None:
+    """Changes fields of the open form, and submits it."""
+    for label, value in fields.items():
+        page.get_by_role("dialog").get_by_label(label, exact=True).fill(value)
+    page.get_by_role("button", name="Submit", exact=True).click()
+
+
+def hand_over(page: Page, fields: dict[str, str]) -> None:
+    page.get_by_role("button", name="Hand over a database…").click()
+    submit(page, {"Your email address": "ann@example.org", "Comment": "new genes"} | fields)
+
+
+def send_event(page: Page, genome: str, more: str = "") -> None:
+    page.get_by_role("button", name="Submit an event…").click()
+    page.get_by_label("Event type").select_option("echo")
+    submit(page, {"Genome": genome, "Additional fields": more})
+
+
+def press(page: Page, button: str) -> None:
+    page.get_by_role("button", name=button, exact=True).click()
+
+
+def error(page: Page) -> Locator:
+    return page.get_by_role("dialog").get_by_role("alert")
+
+
+def notice(page: Page) -> Locator:
+    return page.locator("#notices")
+
+
+def lose_next_response(page: Page, verb: str) -> None:
+    """Lets the next request with this method arrive, and drops its response."""
+    lost: list[Route] = []
+
+    def lose(route: Route) -> None:
+        if lost or route.request.method != verb:
+            route.continue_()
+            return
+        lost.append(route)
+        route.fetch()
+        route.abort()
+
+    page.route("**/v1/**", lose)
+
+
+def test_handover_that_is_submitted_again_after_a_lost_response_is_recorded_once(handovers, example):
+    lose_next_response(handovers, "POST")
+    hand_over(handovers, example.source("lost_reply"))
+    expect(error(handovers)).to_contain_text("It is not known whether")
+    submit(handovers, {"Comment": "another comment"})
+    expect(error(handovers)).to_contain_text("Your earlier submission did arrive")
+    submit(handovers, {"Comment": "new genes"})
+    expect(notice(handovers)).to_contain_text("lost_reply_core_100_1 had already been accepted")
+    assert len(example.handovers_of("lost_reply")) == 1
+
+
+def test_event_that_is_submitted_again_after_a_lost_response_has_one_job(events, example):
+    lose_next_response(events, "POST")
+    send_event(events, "unanswered")
+    expect(error(events)).to_contain_text("It is not known whether")
+    submit(events, {})
+    expect(notice(events)).to_contain_text("so nothing new was started")
+    assert len(example.jobs("unanswered")) == 1
+
+
+def test_retry_that_is_submitted_again_after_a_lost_response_runs_the_job_once_more(events, example):
+    path = example.run("fail", "retried", "FAILED")
+    events.get_by_role("link", name="retried · fail").click()
+    lose_next_response(events, "POST")
+    press(events, "Retry…")
+    press(events, "Retry")
+    expect(error(events)).to_contain_text("It is not known whether")
+    eventually(lambda: example.jobs("retried")[0]["state"] == "FAILED")
+    press(events, "Retry")
+    expect(notice(events)).to_contain_text("retried · fail was queued again.")
+    assert example.events.get(path).text.count("Retry requested") == 1
+
+
+def test_form_that_is_closed_during_its_submission_gives_its_outcome_in_a_notice(handovers, example):
+    held: list[Route] = []
+    handovers.route("**/v1/handovers", lambda route: held.append(route))
+    fields = example.source("closed_form")
+    for changes, outcome in (({"Target": "sqlite:////nowhere/"}, "there is no folder"), ({}, "was accepted")):
+        hand_over(handovers, fields | changes)
+        eventually(lambda: handovers.title() and held)  # Playwright runs the handler only during a call.
+        handovers.keyboard.press("Escape")
+        expect(notice(handovers)).to_contain_text("This was already sent")
+        held.pop().continue_()
+        expect(notice(handovers)).to_contain_text(outcome)
+
+
+def test_event_id_that_is_submitted_again_is_said_to_have_run_already(events, example):
+    send_event(events, "twice", '{"event_id": 17}')
+    expect(notice(events)).to_contain_text("Submitted: echo.")
+    eventually(lambda: example.jobs("twice")[0]["state"] == "COMPLETE")
+    send_event(events, " twice\u200b", '{"event_id": 17}')
+    expect(notice(events)).to_contain_text("This event has already run")
+    assert len(example.jobs("twice")) == 1
+
+
+def test_additional_fields_reach_the_process_exactly_or_are_refused(events, example):
+    send_event(events, "numbers", "[1]")
+    expect(error(events)).to_contain_text("“Additional fields” must be a JSON object")
+    for more, refusal in {
+        '{"n": 9007199254740993}': "The additional field “n” is an integer beyond 2^53",
+        '{"deep": [1e999]}': "The additional field “deep[0]” is not a valid JSON number",
+        '{"genome": "other"}': "must not have a type or a genome",
+    }.items():
+        submit(events, {"Additional fields": more})
+        expect(error(events)).to_contain_text(refusal)
+    submit(events, {"Genome": "x" * 256, "Additional fields": ""})
+    expect(error(events)).to_contain_text("“Genome” has 256 bytes")
+    submit(events, {"Genome": "numbers", "Additional fields": '{"n": [9007199254740991, 0.1, 1e30]}'})
+    expect(notice(events)).to_contain_text("Submitted")
+    eventually(lambda: example.jobs("numbers")[0]["state"] == "COMPLETE")
+    assert json.loads(example.jobs("numbers")[0]["output"]["stdout"])["n"] == [2**53 - 1, 0.1, 1e30]
+
+
+def test_event_form_is_offered_only_once_its_types_have_loaded(events):
+    events.route("**/v1/types", lambda route: route.abort())
+    events.reload()
+    expect(events.locator("#trouble")).to_contain_text("This server is not responding")
+    expect(events.locator("#submit")).to_be_hidden()
+    events.unroute("**/v1/types")
+    events.locator("#submit").dblclick()
+    expect(events.get_by_role("dialog")).to_have_count(1)
+
+
+def test_event_job_shows_its_warnings_and_is_named_by_its_genome(events, example):
+    example.run("untidy", "warned", "COMPLETE")
+    events.get_by_role("link", name="warned · untidy").click()
+    expect(events.locator("#reports")).to_contain_text(re.compile("warn untidy left .* running, which was killed"))
+    expect(events.get_by_role("heading", level=1)).to_have_text("warned · untidy")
+    expect(events).to_have_title(re.compile("^warned · untidy"))
+    check(events)
+    press(events, "Delete…")
+    expect(events.get_by_role("dialog")).to_contain_text("Delete warned · untidy?")
+
+
+def test_refused_retry_gives_the_reason(events, example):
+    path = example.run("endless", "overtaken", "RUNNING")
+    example.events.post(f"{path}/cancel", json={}).raise_for_status()
+    events.get_by_role("link", name="overtaken · endless").click()
+    press(events, "Retry…")
+    example.events.post(f"{path}/retry", json={}).raise_for_status()
+    press(events, "Retry")
+    expect(error(events)).to_have_text(re.compile(r"^Endless \S+ has not failed; only a failed or cancelled job"))
+
+
+@pytest.mark.parametrize(("type", "state"), [("fail", "FAILED"), ("endless", "RUNNING")])
+def test_deleting_a_job_leads_to_the_list_without_it(events, example, type, state):
+    example.run(type, "deleted", state)
+    link = events.get_by_role("link", name=f"deleted · {type}")
+    link.click()
+    press(events, "Delete…")
+    press(events, "Delete")
+    expect(events.get_by_role("heading", level=1)).to_have_text("Events")
+    expect(notice(events)).to_contain_text(f"deleted · {type} was deleted.")
+    eventually(lambda: not example.jobs("deleted"))
+    expect(link).to_have_count(0)
+
+
+def test_page_of_a_job_that_is_gone_says_so_and_a_repeated_deletion_succeeds(events, example):
+    example.run("fail", "gone", "FAILED")
+    events.get_by_role("link", name="gone · fail").click()
+    lose_next_response(events, "DELETE")
+    press(events, "Delete…")
+    press(events, "Delete")
+    expect(events.get_by_text("It does not exist.")).to_be_visible()
+    expect(events.locator("#todo")).to_be_hidden()
+    expect(events.locator("#trouble")).to_be_hidden()
+    press(events, "Delete")
+    expect(notice(events)).to_contain_text("gone · fail had already been deleted.")
+
+
+def test_handover_form_explains_mistakes_in_its_own_words(handovers, example):
+    fields = example.source("mistaken")
+    hand_over(handovers, fields | {"Target": ""})
+    expect(error(handovers)).to_have_text("“Target” is required.")
+    expect(handovers.get_by_role("dialog").get_by_text("sqlite:////FOLDER/")).to_have_count(2)
+    check(handovers)
+    for changes, refusal in (
+        ({"Target": "staging"}, "“Target” begins with neither mysql:// nor sqlite:///"),
+        ({"Source database": "sqlite:////nowhere/a_b_core_100_1.db"}, "“Source database”: sqlite:////nowhere/"),
+        ({"Comment": "x" * 2001}, "“Comment” has 2001 characters"),
+    ):
+        submit(handovers, fields | changes)
+        expect(error(handovers)).to_contain_text(refusal)
+
+
+def test_password_is_not_sent_unless_the_source_has_a_place_for_it(handovers, example):
+    sent = []
+    handovers.on("request", lambda request: sent.append(request.post_data))
+    hand_over(handovers, example.source("no_password") | {"Source password": "S3cret", "Comment": ""})
+    for uri in ("sqlite:////a@b/x_y_core_100_1.db", "mysql://127.0.0.1:1/x", "mysql://ann:old@127.0.0.1:1/x"):
+        submit(handovers, {"Source database": uri, "Comment": "new genes"})
+        expect(error(handovers)).to_contain_text("“Source password” must be empty, unless")
+    assert not any(sent)
+
+
+def test_mariadb_source_is_handed_over_through_tls_and_its_password_is_never_shown(
+    handovers: Page, example: Example, mariadb: Address, new_name
+) -> None:
+    name = new_name()
+    source, target = samples.make(mariadb.with_name(name), genes=3), mariadb.with_name(f"copy_{name}")
+    hand_over(handovers, {"Source database": source.safe_uri, "Source password": "wr@ng/:% ", "Target": target.uri})
+    expect(error(handovers)).to_contain_text("Access denied")
+    expect(error(handovers)).not_to_contain_text("wr@ng")
+    submit(handovers, {"Source password": mariadb.password})
+    handovers.get_by_role("link", name=name, exact=True).click()
+    expect(handovers.locator("#answer .badge")).to_have_text("succeeded")
+    expect(handovers.locator("#facts")).to_contain_text(source.safe_uri)
+    assert exists(target)
+    shown = handovers.content() + (example.folder / "handover.log").read_text()
+    assert mariadb.password not in shown
+    assert not re.search("wr(@|%40)ng", shown)
+
+
+def test_handover_is_found_by_its_database_and_links_to_the_job_of_its_event(handovers, events, example):
+    uri = f"sqlite:///{example.folder}/{samples.CORE}.db"
+    hand_over(handovers, example.source("unwanted"))
+    expect(notice(handovers)).to_contain_text("was accepted")
+    hand_over(handovers, example.source("unwanted") | {"Source database": uri})
+    expect(handovers.get_by_role("dialog")).to_have_count(0)
+    handovers.get_by_label("Database", exact=True).fill(f"{samples.CORE} ")
+    expect(handovers.locator("#rows th a")).to_have_text([samples.CORE])
+    handovers.locator("#rows th a").click()
+    expect(handovers).to_have_title(re.compile(f"^{samples.CORE}"))
+    events.goto(handovers.get_by_role("link", name="homo_sapiens · dump_genes").get_attribute("href"))
+    expect(events.locator("#answer .badge")).to_have_text("succeeded")
+    expect(events.locator("#event")).to_contain_text(f"staging/{samples.CORE}.db")
+
+
+def test_mistaken_filter_gives_a_message_and_no_old_rows(handovers, events, example):
+    for release in ("e100", "99999999999", "0"):
+        handovers.get_by_label("Release").fill(release)
+        expect(handovers.get_by_text("“Release” must be the number of a release")).to_be_visible()
+        expect(handovers.locator("#table")).to_be_hidden()
+        handovers.get_by_label("Release").fill("7 ")
+        expect(handovers.get_by_text("No results match this search.")).to_be_visible()
+    example.run("echo", "filtered", "COMPLETE")
+    expect(events.locator("#table")).to_be_visible()
+    events.get_by_label("Process").fill("ech")
+    expect(events.get_by_text("No results match this search.")).to_be_visible()
+    expect(events.locator("#trouble")).to_be_hidden()
+
+
+def test_list_says_which_jobs_it_could_not_read(events):
+    events.route("**/v1/jobs?*", lambda route: route.fulfill(json={"jobs": [], "missing": "the pipeline timed out"}))
+    expect(events.get_by_text("This list is not complete: the pipeline timed out")).to_be_visible()
+
+
+@pytest.mark.parametrize("path", ["/v1/jobs", "/jobs"])
+def test_example_event_of_the_api_documentation_succeeds(events, example, path):
+    before = len(example.jobs("homo_sapiens"))
+    events.goto("/apidocs")
+    operation = events.locator(".opblock-post").filter(has=events.locator(f'[data-path="{path}"]'))
+    operation.locator(".opblock-summary-control").click()
+    operation.get_by_role("button", name="Try it out").click()
+    operation.get_by_role("button", name="Execute").click()
+    expect(operation.locator(".live-responses-table")).to_contain_text("dump_genes")
+    assert len(example.jobs("homo_sapiens")) == before + 1
+    eventually(lambda: example.jobs("homo_sapiens")[0]["completedMs"] != "0")
+    assert example.jobs("homo_sapiens")[0]["state"] == "COMPLETE"
