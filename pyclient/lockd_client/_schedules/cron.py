@@ -99,7 +99,7 @@ class CronSchedule(NamedTuple):
 
     def has_same_times(self, other: "CronSchedule") -> bool:
         """Returns whether both expressions match the same local times."""
-        return _matches(self.fields) == _matches(other.fields)
+        return self.fields == other.fields or _matches(self.fields) == _matches(other.fields)
 
     def start_at(self, moment: float) -> int:
         """Returns the Unix time at which the period of `period_at()` begins."""
