@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from lockd_client._config.files import load_chain, permission_hint
+from lockd_client._config.files import load_chain, permission_hint, read
 
 __all__ = ["NewFile", "NotPrivate", "load_chain", "read_private", "replace", "write_new"]
 
@@ -36,15 +36,14 @@ def read_private(path: Path, *, may_be_public: bool = False) -> tuple[bytes, tup
     that every user may only read causes a warning instead.
     """
     with path.open("rb") as file:
-        status = os.fstat(file.fileno())
-        mode = stat.S_IMODE(status.st_mode)
-        if may_be_public and mode & _OTHERS == stat.S_IROTH:
-            return file.read(), (f"{path} is readable by all users (mode {mode:04o})",)
-        if mode & _OTHERS:
-            raise NotPrivate(f"{path} is accessible to all users (mode {mode:04o}); {permission_hint(path)}")
-        unwanted = stat.S_IWGRP if status.st_uid == 0 else _GROUP
-        warnings = (f"{path} is accessible to its group (mode {mode:04o})",) if mode & unwanted else ()
-        return file.read(), warnings
+        status, content = os.fstat(file.fileno()), read(file)
+    mode = stat.S_IMODE(status.st_mode)
+    if may_be_public and mode & _OTHERS == stat.S_IROTH:
+        return content, (f"{path} is readable by all users (mode {mode:04o})",)
+    if mode & _OTHERS:
+        raise NotPrivate(f"{path} is accessible to all users (mode {mode:04o}); {permission_hint(path)}")
+    unwanted = stat.S_IWGRP if status.st_uid == 0 else _GROUP
+    return content, (f"{path} is accessible to its group (mode {mode:04o})",) if mode & unwanted else ()
 
 
 def write_new(*files: NewFile) -> None:

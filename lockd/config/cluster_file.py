@@ -23,7 +23,7 @@ from lockd.config.values import (
 from lockd.pki.names import is_ip
 from lockd_client._config import files, strict_yaml
 from lockd_client._config.files import BadFile
-from lockd_client._config.strict_yaml import as_int, as_number, infer_types
+from lockd_client._config.strict_yaml import as_int, as_number, shown
 
 DEFAULT_PORT = 2080
 PEER_PORT_OFFSET = 2
@@ -83,7 +83,7 @@ class ClusterFile:
 def read_cluster(path: Path) -> str:
     """Returns the text of a cluster file. Raises ConfigError if it cannot be read or decoded."""
     try:
-        return files.text(path.read_bytes())
+        return files.text(files.read(path))
     except OSError as error:
         raise ConfigError("--cluster", f"cannot be read: {error.strerror}", str(path)) from error
     except BadFile as error:
@@ -119,7 +119,7 @@ def _is_go_form(content: object) -> TypeGuard[dict[str, object]]:
 
 def _go_node(id: int, value: object, source: str) -> NodeAddress:
     if not isinstance(value, str) or as_int(value) is not None:
-        raise ConfigError(f'"{id}"', f"must be host:port in the Go lockd's format, not {infer_types(value)!r}", source)
+        raise ConfigError(f'"{id}"', f"must be host:port in the Go lockd's format, not {shown(value)}", source)
     host, port = split_address(value, f'"{id}"', source)
     down = port > PORT_MAX - GO_PEER_PORT_OFFSET
     peer_port = port - GO_PEER_PORT_OFFSET if down else port + GO_PEER_PORT_OFFSET

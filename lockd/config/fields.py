@@ -1,11 +1,13 @@
 """Reads typed fields from the parsed content of cluster.yml. Every invalid value raises ConfigError."""
 
-import difflib
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from lockd.config.values import ConfigError
-from lockd_client._config.strict_yaml import as_bool, as_int, infer_types
+from lockd_client._config import files
+from lockd_client._config.strict_yaml import as_bool, as_int, shown
+
+_MOVE_DATA = ". If a node has run with this setting, first move its data out of the directory with that literal name"
 
 
 class Reader:
@@ -17,15 +19,13 @@ class Reader:
     def __init__(self, source: str) -> None:
         self.source = source
 
-    def mapping(self, content: object, name: str, known: Iterable[str]) -> Mapping[str, object]:
+    def mapping(self, content: object, name: str, known: Collection[str]) -> Mapping[str, object]:
         """Returns `content` after checking that it is a mapping with only the known keys."""
         if not isinstance(content, dict):
             raise self.error(name, f"must be a mapping; its fields are {', '.join(known)}")
         for key in content:
             if key not in known:
-                cutoff = 0.85 if str(key).endswith("port") else 0.6  # A guess like grpc_port resembles every port.
-                near = difflib.get_close_matches(str(key), list(known), n=1, cutoff=cutoff)
-                hint = f"did you mean {near[0]}?" if near else f"the valid fields are {', '.join(known)}"
+                hint = files.spelling_hint(key, known)
                 raise self.error(str(key) if name == "the file" else f"{name}.{key}", f"is not a valid field; {hint}")
         return content
 
@@ -38,7 +38,7 @@ class Reader:
                 continue
             number = as_int(value)
             if number is None:
-                raise self.error(f"{prefix}{name}", f"must be a decimal integer, not {infer_types(value)!r}")
+                raise self.error(f"{prefix}{name}", f"must be a decimal integer, not {shown(value)}")
             values[name] = number
         return values
 
@@ -47,7 +47,7 @@ class Reader:
         value = content.get(name)
         result = default if value is None else as_bool(value)
         if result is None:
-            raise self.error(f"{prefix}{name}", f"must be true or false, not {infer_types(value)!r}")
+            raise self.error(f"{prefix}{name}", f"must be true or false, not {shown(value)}")
         return result
 
     def string(self, content: Mapping[str, object], name: str, expected: str, prefix: str = "") -> str | None:
@@ -59,6 +59,8 @@ class Reader:
         if value is not None and not isinstance(value, str):
             # The message omits the value, because it may be a secret.
             raise self.error(f"{prefix}{name}", f"must be a string: {expected}")
+        if value and files.VARIABLE.search(value):
+            raise self.error(f"{prefix}{name}", f"{files.NOT_EXPANDED}{_MOVE_DATA if name == 'data_dir' else ''}")
         return None if value is None else str(value)
 
     def strings(self, content: Mapping[str, object], name: str, expected: str, prefix: str = "") -> tuple[str, ...]:
@@ -79,7 +81,7 @@ class Reader:
             encoded = os.fsencode(value)
         except UnicodeEncodeError:
             encoded = b""
-        if not encoded or b"\0" in encoded:
+        if not encoded or min(encoded) < ord(" "):
             raise self.error(f"{prefix}{name}", f"must be a path, not {value!r}")
         return value
 

@@ -5,7 +5,7 @@ from typing import cast, get_args
 
 from lockd.config.fields import Reader
 from lockd.config.values import RedisOperation, RedisSettings
-from lockd_client._config.strict_yaml import infer_types
+from lockd_client._config.strict_yaml import shown
 
 _FIELDS = ("allow_unchecked_writes", "master_names", "scripts")
 _SHA1 = re.compile(r"[0-9a-f]{40}")
@@ -30,6 +30,6 @@ def _scripts(reader: Reader, content: object) -> dict[str, RedisOperation]:
         if not _SHA1.fullmatch(str(digest)):
             raise reader.error("redis.scripts", f"{digest!r} is not a SHA-1 of 40 hexadecimal digits in lower case")
         if operation not in operations:
-            problem = f"must be one of {', '.join(operations)}, not {infer_types(operation)!r}"
+            problem = f"must be one of {', '.join(operations)}, not {shown(operation)}"
             raise reader.error(f"redis.scripts.{digest}", problem)
     return {str(digest): cast(RedisOperation, str(operation)) for digest, operation in content.items()}

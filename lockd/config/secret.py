@@ -4,7 +4,6 @@ It is read from a file, or generated once per user for a cluster on loopback. Wh
 second one.
 """
 
-import os
 import secrets
 import stat
 from contextlib import suppress
@@ -83,9 +82,7 @@ def users_secret(folder: Path) -> bytes:
         if not path.exists():
             with suppress(FileExistsError):
                 write_new(NewFile(path, new_secret()))
-        with path.open("rb") as file:
-            text = file.read()
-            mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
+        text, mode = files.read(path), stat.S_IMODE(path.stat().st_mode)
     except OSError as error:
         raise ConfigError(
             FIELD, f"is not configured, and {path} cannot be used: {error.strerror}; name a file in cluster.yml"

@@ -20,7 +20,7 @@ from lockd.config.values import (
     Tls,
 )
 from lockd_client._config import files
-from lockd_client._config.strict_yaml import infer_types
+from lockd_client._config.strict_yaml import shown
 
 SECRET_CHARACTERS_MIN = 32
 SECRET_CHARACTERS_MAX = 512
@@ -153,7 +153,7 @@ def _choice(
         raise reader.error(f"{prefix}{name}", f"is missing; it must be {what}")
     value = content.get(name, default)
     if value not in known:
-        raise reader.error(f"{prefix}{name}", f"must be {what}, not {infer_types(value)!r}")
+        raise reader.error(f"{prefix}{name}", f"must be {what}, not {shown(value)}")
     return str(value)
 
 

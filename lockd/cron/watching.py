@@ -2,17 +2,17 @@
 
 from pathlib import Path
 
-BYTES_MAX = 4 * 1024 * 1024
+from lockd_client._config import files
+
+MIB_MAX = 4
 
 
 def read(file: Path) -> bytes | str:
     """Returns the content of a crontab, or else the reason why it cannot be read."""
     try:
-        with file.open("rb") as opened:
-            content = opened.read(BYTES_MAX + 1)
+        return files.read(file, MIB_MAX)
     except OSError as error:
         return error.strerror or str(error)
-    return content if len(content) <= BYTES_MAX else f"the file is larger than the limit of {BYTES_MAX // 2**20} MiB"
 
 
 class Watcher:

@@ -163,7 +163,7 @@ def _file_signature(path: Path) -> object:
 
 def _content(path: Path, field: str) -> bytes:
     try:
-        return _pem(path.read_bytes(), "CERTIFICATE", path, field)
+        return _pem(files.read(path), "CERTIFICATE", path, field)
     except OSError as error:
         raise CertificateError(field, f"{path}: {error.strerror}") from error
 

@@ -83,7 +83,7 @@ def issue_node(
 def hosts_in(cert: Path) -> list[str]:
     """Returns the host names and addresses in a certificate file, or none if the file is missing or damaged."""
     try:
-        _, names, addresses = subject_names(x509.load_pem_x509_certificate(cert.read_bytes()))
+        _, names, addresses = subject_names(x509.load_pem_x509_certificate(files.read(cert)))
     except (FileNotFoundError, ValueError):
         return []
     return [*sorted(names), *sorted(addresses)]
@@ -103,8 +103,8 @@ def _issue(ca_paths: PairPaths, paths: PairPaths, make: Callable[[Pair], Pair], 
         raise CannotIssue(f"{ca_paths.key} does not exist: issue certificates on the host that has the CA's key")
     try:
         ca = Pair(
-            files.pem(ca_paths.cert.read_bytes(), "CERTIFICATE"),
-            files.pem(ca_paths.key.read_bytes(), "PRIVATE KEY"),
+            files.pem(files.read(ca_paths.cert), "CERTIFICATE"),
+            files.pem(files.read(ca_paths.key), "PRIVATE KEY"),
         )
         pair = make(ca)
     except files.BadFile as error:

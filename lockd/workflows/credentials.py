@@ -4,7 +4,6 @@ import os
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -41,7 +40,7 @@ class ServiceCredentials:
             if pem := Credentials(resolve(self._given(), os.environ)).pem:
                 context.load_verify_locations(cadata=pem.cacert.decode())
             if self.cacert:
-                context.load_verify_locations(cadata=files.pem(Path(self.cacert).read_bytes(), "CERTIFICATE").decode())
+                context.load_verify_locations(cadata=files.pem(files.read(self.cacert), "CERTIFICATE").decode())
         except (OSError, ValueError) as error:
             raise Failed(f"cannot load the CA certificates (lockd_cacert, services_cacert): {error}") from None
         return context

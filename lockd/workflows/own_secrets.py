@@ -45,5 +45,5 @@ def in_urls(texts: Iterable[str]) -> Iterator[str]:
 
 def _in_file(path: Path | str | None) -> Iterator[str]:
     if path:
-        with suppress(OSError, files.BadFile):  # Whatever uses the file reports that.
-            yield files.secret(Path(path).read_bytes()).decode(errors="replace")
+        with suppress(OSError):  # Whatever uses the file reports that.
+            yield files.secret(files.read(path)).decode(errors="replace")

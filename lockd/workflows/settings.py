@@ -14,11 +14,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from lockd.config.cluster_file import PORT_MAX
 from lockd.workflows.passwords import encode_credentials, has_password
 from lockd_client import LockdClient
 from lockd_client._config import files
 from lockd_client._config.endpoints import is_loopback
-from lockd_client._config.strict_yaml import as_bool, as_int, as_number, load
+from lockd_client._config.strict_yaml import as_bool, as_int, as_number, load, shown
 
 NAMES: Final[Mapping[str, str]] = {
     "jobs_uri": (
@@ -100,7 +101,16 @@ def gather(
             warn(f"{name} is empty in {place}, so {'its other value' if name in found else 'its default'} applies")
     for warning in _ineffective(names, found, environ):
         warn(warning)
-    return found
+    return {name: _expanded(name, value) for name, value in found.items()}
+
+
+def _expanded(name: str, value: object) -> object:
+    """Expands `~` at the start of a path. Raises BadSetting for whatever else only a shell would expand."""
+    if files.VARIABLE.search(str(value)):
+        raise BadSetting(f"{name} {files.NOT_EXPANDED}")
+    if ":///~/" in str(value):
+        raise BadSetting(f"{name} has ~ inside a URI, where lockd does not expand it: write out the home directory")
+    return os.path.expanduser(value) if isinstance(value, str) and value.startswith("~/") else value
 
 
 def _is_empty(value: object) -> bool:
@@ -124,7 +134,7 @@ def get_int(values: Mapping[str, Any], name: str, default: int, least: int, most
     given = values.get(name, default)
     value = as_int(given)
     if value is None or not least <= value <= most:
-        raise BadSetting(f"{name} is {given!r}; it must be an integer from {least} to {most}")
+        raise BadSetting(f"{name} is {shown(given)}; it must be an integer from {least} to {most}")
     return value
 
 
@@ -133,7 +143,7 @@ def get_seconds(values: Mapping[str, Any], name: str, default: float, least: flo
     given = values.get(name, default)
     value = as_number(given)
     if value is None or not least <= value <= most:
-        raise BadSetting(f"{name} is {given!r}; it must be a number of seconds from {least:g} to {most:g}")
+        raise BadSetting(f"{name} is {shown(given)}; it must be a number of seconds from {least:g} to {most:g}")
     return float(value)
 
 
@@ -142,7 +152,7 @@ def get_bool(values: Mapping[str, Any], name: str, default: bool) -> bool:
     given = values.get(name, default)
     value = bool(int(given)) if given in ("0", "1") else as_bool(given)
     if value is None:
-        raise BadSetting(f"{name} is {given!r}; it must be true or false")
+        raise BadSetting(f"{name} is {shown(given)}; it must be true or false")
     return value
 
 
@@ -169,8 +179,14 @@ def get_list(values: Mapping[str, Any], name: str) -> tuple[str, ...]:
 def get_file(values: Mapping[str, Any], name: str) -> str:
     """Returns the path in a setting, or "" if it is not set. Raises BadSetting unless the file is readable."""
     path = get_text(values, name)
-    if path and not (os.path.isfile(path) and os.access(path, os.R_OK)):
+    if not path:
+        return ""
+    if not (os.path.isfile(path) and os.access(path, os.R_OK)):  # It is read for each use, so a pipe will not do.
         raise BadSetting(f"{name} does not name a readable file")
+    try:
+        files.read(path)
+    except OSError as error:
+        raise BadSetting(f"{name}: {error.strerror}") from None
     return path
 
 
@@ -271,7 +287,7 @@ class CommonSettings:
             outage_max=get_seconds(values, "outage_max", 86_400, 0, 30 * 86_400),
             report_server=";".join(map(encode_credentials, _FAILOVER.split(get_text(values, "report_server")))),
             report_exchange=get_text(values, "report_exchange", "report_exchange"),
-            smtp_server=get_text(values, "smtp_server"),
+            smtp_server=_get_smtp_server(values),
             mail_from=get_text(values, "mail_from"),
             smtp=SmtpSettings.of(values),
             lockd=LockdSettings.of(values),
@@ -289,6 +305,17 @@ class CommonSettings:
         return f"{scheme}://{host}:{int(port) + 1}/ui/" if port.isdecimal() else ""
 
 
+def _get_smtp_server(values: Mapping[str, Any]) -> str:
+    server = get_text(values, "smtp_server")
+    found = re.fullmatch(r"(?:[\w.-]*|\[[\w:.%]+\])(?:(?<=.):([0-9]{1,5}))?", server)
+    if not found or int(found[1] or 0) > PORT_MAX:  # The message omits the value, which may have a password.
+        raise BadSetting(
+            "smtp_server must be HOST or HOST:PORT, such as mail:25, and not a URL. "
+            "For TLS and a login, set smtp_security, smtp_user and smtp_password_file"
+        )
+    return server
+
+
 def _get_console(values: Mapping[str, Any]) -> str:
     url = get_text(values, "lockd_console")
     if url and not re.fullmatch(r"https?://[^/@?#\s]+(/[^?#\s]*)?", url):
@@ -300,7 +327,7 @@ def _read(path: Path, names: Mapping[str, str]) -> dict[str, Any]:
     try:
         with path.open("rb") as file:
             mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
-            content = files.text(file.read())
+            content = files.text(files.read(file))
         found = load(content) or {}
     except OSError as error:
         raise BadSetting(f"{path}: {error.strerror}") from error
@@ -310,9 +337,7 @@ def _read(path: Path, names: Mapping[str, str]) -> dict[str, Any]:
         raise BadSetting(f"{path} must contain settings such as `staging_uri: mysql://...`")
     for name in found:
         if name not in names:
-            near = difflib.get_close_matches(str(name), names, n=1)
-            hint = f"did you mean {near[0]}?" if near else f"the settings are {', '.join(sorted(names))}"
-            raise BadSetting(f"{path}: unknown setting {name}; {hint}")
+            raise BadSetting(f"{path}: unknown setting {name}; {files.spelling_hint(name, sorted(names))}")
     if mode & (stat.S_IROTH | stat.S_IWOTH) and (_PASSWORD.search(content) or has_password(found)):
         raise BadSetting(
             f"{path} contains a password and is accessible to all users (mode {mode:04o}); "

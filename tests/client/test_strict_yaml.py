@@ -51,7 +51,7 @@ def test_yaml_loader_supports_anchors_and_merge_keys() -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("a: s3cret\nb:\n\t- 1", r"line 3, column 1: found character '\\t'"),
+        ("a: s3cret\nb:\n\t- 1", "line 3, column 1: found a tab"),
         ("a: 's3cret", "line 1, column 11: "),
         ("a: *s3cret", "line 1, column 4: .*text that begins with .* needs quotes"),
         ("a: !s3cret x", "line 1, column 4: .*text that begins with .* needs quotes"),
@@ -59,8 +59,8 @@ def test_yaml_loader_supports_anchors_and_merge_keys() -> None:
         ("```yaml\na: s3cret\n```", "line 1, column 1: found character '`'"),
         ("a:\u00a0s3cret\nb: 1", "line 2, column 2: mapping values are not allowed"),
         ("\x07", "it has control characters"),
-        ("[" * 5000, "nested too deeply|line 1"),
-        ("a: 1\nb: {c: 1, c: 2}", "line 2: c appears twice"),
+        ("[" * 5000, "is nested more than 50 levels deep"),
+        ("a: 1\nb: {c: 1, c: 2}", r"has c twice \(line 2\)"),
     ],
 )
 def test_yaml_error_names_the_cause_without_quoting_the_file(text: str, message: str) -> None:
@@ -68,3 +68,61 @@ def test_yaml_error_names_the_cause_without_quoting_the_file(text: str, message:
         load(text)
     assert "s3cret" not in str(refused.value)
     assert "\n" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("a: 1\n  b: s3cret", "line 2.*check the indentation"),
+        ("a:\n    b: 1\n  c: s3cret", "line 3.*check the indentation"),
+        ("a: 1\npassword:s3cret\nb: 2", "write name: value, with a space"),
+        ("a: {password:s3cret}", r"runs into its value \(line 1\)"),
+        ("a: {password=s3cret}", r"runs into its value \(line 1\)"),
+        ('a: "C:\\Users\\s3cret"', "backslashes in single quotes"),
+        ('a: "C:\\data\\s3cret"', "backslashes in single quotes"),
+    ],
+)
+def test_yaml_slip_gets_advice_without_the_secret(text: str, message: str) -> None:
+    with pytest.raises(BadFile, match=message) as refused:
+        load(text)
+    assert "s3cret" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "a: x y\t\nb:\t\n  - 1 \t \n",
+        "a:\tx y\t# why\nb:\n\t\n  - 1\t",
+        "a: x\t\n  y\nb: [1]\t\n",
+        "a: >-\t\n  x y\nb: \t['1']\n",
+    ],
+)
+def test_yaml_tab_outside_the_indentation_is_white_space(text: str) -> None:
+    assert load(text) == {"a": "x y", "b": ["1"]}
+
+
+def doubling(form: str) -> str:
+    """Returns lines, each of which refers twice to the line above."""
+    return "a0: &a0 {x: 1}\n" + "".join(f"a{n + 1}: &a{n + 1} {form % (n, n)}\n" for n in range(20))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        pytest.param(doubling("[*a%d, *a%d]"), "limit of 1 MiB once its aliases", id="lists"),
+        pytest.param(doubling("{<<: [*a%d, *a%d]}"), "limit of 1 MiB once its aliases", id="merges"),
+        pytest.param(f"- &a {'x' * 20_000}\n" + "- *a\n" * 60, "limit of 1 MiB once its aliases", id="text"),
+        pytest.param("a: 1\nb: &b [*b]", r"alias inside its own anchor \(line 2\)", id="itself"),
+        pytest.param("&a {<<: *a}", "alias inside its own anchor", id="merges itself"),
+        pytest.param("[" * 51 + "]" * 51, "more than 50 levels", id="deep"),
+        pytest.param(f"- &a {'[' * 30}{']' * 30}\n- {'[' * 30}*a{']' * 30}", "more than 50 levels", id="deep alias"),
+    ],
+)
+def test_yaml_beyond_a_limit_is_refused_with_that_limit(text: str, message: str) -> None:
+    with pytest.raises(BadFile, match=message):
+        load(text)
+
+
+def test_yaml_at_the_limit_of_nesting_is_loaded() -> None:
+    assert str(load("[" * 50 + "]" * 50)) == "[" * 50 + "]" * 50

@@ -91,7 +91,7 @@ auth:
             "tls: {ca: a, cert: b, key: c, client_certificates: }",
             "tls.client_certificates: must be none or required, not None",
         ),
-        ("tls: {ca: a, cert: b, key: c, client_certificates: [x]}", "must be none or required, not ['x']"),
+        ("tls: {ca: a, cert: b, key: c, client_certificates: [x]}", "must be none or required, not a list"),
         ("auth:", "auth: must be a mapping; its fields are tokens, certificates"),
         ("auth: {token: []}", "auth.token: is not a valid field; did you mean tokens?"),
         ("auth: {tokens: }", "auth.tokens: must be a list"),
@@ -116,7 +116,7 @@ def test_invalid_security_sections_are_refused(text: str, message: str) -> None:
         ("{name: é, role: lock, file: f}", "name: is 'é'; it must be"),
         ("{name: a, file: f}", "role: is missing; it must be read, lock or admin"),
         ("{name: a, role: root, file: f}", "role: must be read, lock or admin, not 'root'"),
-        ("{name: a, role: [lock], file: f}", "role: must be read, lock or admin, not ['lock']"),
+        ("{name: a, role: [lock], file: f}", "role: must be read, lock or admin, not a list"),
         (
             "{name: a, role: lock, secret: abc}",
             "secret: is not a valid field; the valid fields are name, role, prefixes, file, sha256",

@@ -24,7 +24,7 @@ def test_workflow_command_line_options_override_the_environment_which_overrides_
         ("stagin_uri: x", "unknown setting stagin_uri; did you mean staging_uri"),
         ("- x", "must contain settings such as"),
         ("staging_uri: [", "is not YAML: line 1"),
-        ("staging_uri: a\nstaging_uri: b", "line 2: staging_uri appears twice"),
+        ("staging_uri: a\nstaging_uri: b", "has staging_uri twice \\(line 2\\)"),
     ],
 )
 def test_invalid_settings_file_is_refused_with_the_reason(tmp_path: Path, content: str, message: str) -> None:
@@ -97,3 +97,36 @@ def test_ineffective_or_misspelled_workflow_settings_cause_warnings() -> None:
         "mail_from has no effect, because smtp_server is not set",
         "the environment variable ALLOWED_DIVISION is not a setting of this service; did you mean ALLOWED_DIVISIONS?",
     ]
+
+
+@pytest.mark.parametrize(
+    "server", ["smtp://mail:25", "smtps://ada:s3cret@mail", "ada:s3cret@mail", "mail:smtp", "mail:99999", ":25", "a, b"]
+)
+def test_mail_server_that_is_not_a_host_and_port_is_refused(tmp_path: Path, server: str) -> None:
+    with pytest.raises(BadSetting, match="smtp_server must be HOST or HOST:PORT") as caught:
+        CommonSettings.of({"smtp_server": server}, tmp_path)
+    assert "s3cret" not in str(caught.value)
+
+
+@pytest.mark.parametrize("server", ["mail", "mail.example.org:587", "10.0.0.1:25", "[::1]:25"])
+def test_mail_server_with_or_without_a_port_is_accepted(tmp_path: Path, server: str) -> None:
+    assert CommonSettings.of({"smtp_server": server}, tmp_path).smtp_server == server
+
+
+@pytest.mark.parametrize(
+    ("value", "message"),
+    [
+        ("sqlite:///$HOME/jobs.db", "jobs_uri has a variable"),
+        ("mysql://${DB_USER}:s3cret@db/jobs", "jobs_uri has a variable"),
+        ("sqlite:///~/jobs.db", "jobs_uri has ~ inside a URI"),
+    ],
+)
+def test_setting_that_needs_a_shell_to_expand_it_is_refused(value: str, message: str) -> None:
+    with pytest.raises(BadSetting, match=message) as caught:
+        gather(NAMES, options={}, environ={"JOBS_URI": value})
+    assert "s3cret" not in str(caught.value)
+
+
+def test_path_in_a_setting_may_begin_with_the_home_directory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", "/home/ada")
+    assert gather(NAMES, options={"smtp_cacert": "~/ca.crt"}, environ={}) == {"smtp_cacert": "/home/ada/ca.crt"}

@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import takewhile
 from typing import Any
 
+from lockd_client._config.files import TOO_DEEP
+
 FIELDS = ("src_uri", "tgt_uri", "contact", "comment")
 
 Entry = tuple[int, dict[str, str]]
@@ -102,12 +104,13 @@ class _Parser:
     def _json(self, line: str) -> list[dict[str, str]]:
         """Parses a JSON object or an array of objects, which may span several lines."""
         start = self._position + len(line) - len(line.lstrip())
+        decoder = json.JSONDecoder(object_pairs_hook=self._object, parse_int=float)  # int() raises for many digits.
         try:
-            value, end = json.JSONDecoder(object_pairs_hook=self._object).raw_decode(self._text, start)
+            value, end = decoder.raw_decode(self._text, start)
         except json.JSONDecodeError as error:
             raise self._bad(f" is not valid JSON ({error.msg} at {error.lineno}:{error.colno})") from None
         except RecursionError:
-            raise self._bad(" is nested too deeply") from None
+            raise self._bad(f" {TOO_DEEP}") from None
         objects = value if isinstance(value, list) else [value]
         if not all(isinstance(each, dict) for each in objects):
             raise self._bad(": the array must contain objects, each with a src_uri")

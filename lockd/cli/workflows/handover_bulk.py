@@ -32,6 +32,7 @@ SUBMIT_TIMEOUT_S = 120.0
 _NAMESPACE = uuid.UUID("0f6d2f4c-8f0b-4f2e-9a57-0a9a5a3c2f10")
 """The UUID namespace of the handover IDs that are derived from a file's lines."""
 
+FILE_MIB_MAX = 16
 _WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 """The first bytes of a ZIP archive, such as an .xlsx or .ods file, and those of an .xls file."""
 
@@ -126,7 +127,7 @@ def _read(file: Path, defaults: Mapping[str, str]) -> Iterator[Line]:
     from lockd_client._config import files
 
     try:
-        content = sys.stdin.buffer.read() if str(file) == "-" else file.read_bytes()
+        content = files.read(sys.stdin.buffer if str(file) == "-" else file, FILE_MIB_MAX)
         if content.startswith(_WORKBOOKS):
             what = "is a spreadsheet (.xlsx, .xls or .ods) or a ZIP archive, not a text file"
             exits.fail(f"{escaped(str(file))} {what}: save the sheet as CSV (UTF-8), and submit that", exits.DATA)

@@ -18,6 +18,7 @@ docs/workflows/handover.md describes the fields.
 """
 
 import re
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
@@ -76,7 +77,7 @@ def read(path: str | Path) -> tuple[Datacheck, ...]:
     """Returns the datachecks in a file. Raises BadDatachecks if the file is unreadable or invalid."""
     path = Path(path)
     try:
-        return _parse(path.absolute(), path.read_bytes())
+        return _parse(path.absolute(), files.read(path))
     except OSError as error:
         raise BadDatachecks(f"datachecks cannot be read: {path}: {error.strerror}") from None
     except files.BadFile as error:
@@ -91,10 +92,9 @@ def _parse(path: Path, content: bytes) -> tuple[Datacheck, ...]:
     if not isinstance(found, list) or not found:
         raise BadDatachecks(f"{path} must be a list of datachecks, each beginning with - name: …")
     checks = tuple(_Reader(path, written, position, each).datacheck() for position, each in enumerate(found, 1))
-    names = [check.name for check in checks]
-    for name in names:
-        if names.count(name) > 1:
-            raise BadDatachecks(f"{path}: there are {names.count(name)} datachecks called {name}")
+    for name, count in Counter(check.name for check in checks).items():
+        if count > 1:
+            raise BadDatachecks(f"{path}: there are {count} datachecks called {name}")
     return checks
 
 

@@ -6,17 +6,24 @@ guesses the type for the others.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable
 from typing import Any, Final
 
 import yaml
 
-from lockd_client._config.files import BadFile
+from lockd_client._config.files import DEPTH_MAX, MIB, TOO_DEEP, BadFile
 
 _INTEGER: Final = re.compile(r"[-+]?(0|[1-9][0-9]{0,29}|[1-9][0-9]{0,2}(_[0-9]{3}){1,9})")
 _DECIMAL: Final = re.compile(r"[-+]?((0|[1-9][0-9]{0,29})\.[0-9]*|\.[0-9]+)")
 _BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
-_QUOTED: Final = re.compile(r"(?<=alias |nchor |e tag |andle )'.*'")
+_CAUSES: Final = {
+    r"(?<=alias |nchor |e tag |andle )'.*'": "here (text that begins with *, & or ! needs quotes)",
+    r"found character '\\t'.*": "found a tab, where YAML allows only spaces",
+    r"expected <block end>, but found.*": "this does not fit what comes before: check the indentation, quotes and tabs",
+    r"(found unknown escape|expected escape sequence).*": "put text with backslashes in single quotes",
+    r"values are not allowed here|expected ':'": r"\g<0> (write name: value, with a space, and check the indentation)",
+}
+"""Rewords those of PyYAML's messages that quote the file, or that do not say what to do."""
 
 
 class Plain(str):
@@ -25,38 +32,26 @@ class Plain(str):
     __slots__ = ()
 
 
-class RepeatedKey(BadFile):
-    """A mapping has the same key twice. The message is meant to follow the file's name and a colon."""
-
-
 def load(text: str, *, error_prefix: str = "is not YAML") -> Any:
     """Parses a YAML document, leaving every scalar as a string or None.
 
     Raises BadFile for invalid YAML. The message gives the line number but does not quote the line, which may hold a
     secret.
     """
+    text = re.sub(
+        r"(?m)(?<![ \t]) *\t[ \t]*$", "", text
+    )  # YAML allows a tab at the end of a line, but PyYAML does not.
     try:
         return yaml.load(text, _Loader)  # noqa: S506  # _Loader is a SafeLoader
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         position = f"line {mark.line + 1}, column {mark.column + 1}: " if mark else ""
-        what = _QUOTED.sub(
-            "here (text that begins with *, & or ! needs quotes)", error.problem or error.context or "it cannot be read"
-        )
+        what = error.problem or error.context or "it cannot be read"
+        for pattern, cause in _CAUSES.items():
+            what = re.sub(pattern, cause, what)
         raise BadFile(f"{error_prefix}: {position}{what}") from None
-    except (yaml.YAMLError, RecursionError) as error:
-        what = "it is nested too deeply" if isinstance(error, RecursionError) else "it has control characters"
-        raise BadFile(f"{error_prefix}: {what}") from None
-
-
-def check_unique_keys(keys: Sequence[object], lines: Sequence[int] = ()) -> None:
-    """Raises RepeatedKey if a key appears twice, because parsers silently keep the last one.
-
-    `lines` optionally has the line number of each key, for the message.
-    """
-    for position, key in enumerate(keys):
-        if key in keys[:position]:
-            raise RepeatedKey(f"{f'line {lines[position]}: ' if lines else ''}{key} appears twice")
+    except yaml.YAMLError:
+        raise BadFile(f"{error_prefix}: it has control characters") from None
 
 
 def as_int(value: object) -> int | None:
@@ -95,19 +90,53 @@ def infer_types(value: Any) -> Any:
     return str(value) if found is None else found
 
 
+def shown(value: object) -> str:
+    """Describes a value for a message. A mapping or a list is not quoted, as a wrong indent can put a secret there."""
+    return "a mapping" if isinstance(value, dict) else "a list" if isinstance(value, list) else repr(infer_types(value))
+
+
 class _Loader(yaml.SafeLoader):
     def scan_to_next_token(self) -> None:
         """Also skips tabs where indentation means nothing, as YAML allows and JSON needs, but PyYAML does not."""
+        if self.flow_level + len(self.indents) > DEPTH_MAX:  # PyYAML would take seconds, and then exhaust the stack.
+            raise BadFile(TOO_DEEP)
         super().scan_to_next_token()
-        while (self.flow_level or self.indent < 0) and self.peek() == "\t":
+        while self.peek() == "\t" and (self.flow_level or self.indent < 0 or not self.allow_simple_key):
             self.forward()
             super().scan_to_next_token()
 
-    def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
-        node = super().compose_mapping_node(anchor)
-        keys = [key for key, _ in node.value if isinstance(key, yaml.ScalarNode)]
-        check_unique_keys([key.value for key in keys], [key.start_mark.line + 1 for key in keys])
-        return node
+    def construct_document(self, node: yaml.Node) -> Any:
+        _checked_size(node)
+        return super().construct_document(node)
+
+
+def _checked_size(node: yaml.Node, parents: tuple[yaml.Node, ...] = ()) -> int:
+    """Returns about how long a node is with its aliases written out. Raises BadFile at a limit or a repeated key."""
+    if isinstance(node, yaml.ScalarNode):
+        return len(node.value) + 1
+    if node in parents:
+        raise BadFile(f"has an alias inside its own anchor (line {node.start_mark.line + 1})")
+    if len(parents) == DEPTH_MAX:
+        raise BadFile(TOO_DEEP)
+    children, size = node.value, 2
+    if isinstance(node, yaml.MappingNode):
+        _check_keys(key for key, _ in children if isinstance(key, yaml.ScalarNode))
+        children = [each for pair in children for each in pair]
+    for child in children:
+        if (size := size + _checked_size(child, (*parents, node))) > MIB:
+            raise BadFile("is larger than the limit of 1 MiB once its aliases are written out")
+    return size
+
+
+def _check_keys(keys: Iterable[yaml.ScalarNode]) -> None:
+    seen = set()
+    for key in keys:
+        line = key.start_mark.line + 1
+        if re.match(r"\w+ ?[:=]", key.value):  # The message for an unknown name would show the value.
+            raise BadFile(f"has a name that runs into its value (line {line}): write name: value, with a space")
+        if key.value in seen:  # PyYAML silently keeps the last one.
+            raise BadFile(f"has {key.value} twice (line {line}): remove one, or add the dash that starts a new entry")
+        seen.add(key.value)
 
 
 def _written(_loader: yaml.SafeLoader, node: yaml.ScalarNode) -> str:
