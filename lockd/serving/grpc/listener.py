@@ -14,8 +14,8 @@ ping_timeout_ms, gRPC waits a minute for the answer to a ping, regardless of kee
 """
 
 MESSAGE_SIZE_FACTOR = 4
-"""gRPC accepts messages up to this multiple of `limits.message_bytes`, so that lockd can answer most oversized requests
-with its own error.
+"""gRPC accepts messages up to this multiple of `limits.message_bytes`, or of 1 MiB, so that lockd can answer most
+oversized requests with its own error.
 """
 
 IDLE = (
@@ -53,7 +53,7 @@ def server(message_bytes: int, connections_max: int, options: ServerOptions = CO
     return grpc.aio.server(
         options=[
             ("grpc.so_reuseport", 0),
-            ("grpc.max_receive_message_length", MESSAGE_SIZE_FACTOR * message_bytes),
+            ("grpc.max_receive_message_length", MESSAGE_SIZE_FACTOR * max(message_bytes, 2**20)),
             ("grpc.max_metadata_size", 16 * 1024),
             ("grpc.http2.max_ping_strikes", 0),  # Clients may send pings as often as they like.
             ("grpc.max_allowed_incoming_connections", connections_max),
