@@ -32,7 +32,7 @@ def batches(messages: Iterable[M]) -> Iterator[list[M]]:
 
 
 class PageBuilder(Generic[M]):
-    """Collects the messages of one page. `slots` is the number of jobs that it may still examine."""
+    """Collects the messages of one page. `slots` is the number of jobs that it may still take."""
 
     def __init__(self, size: int) -> None:
         self.messages: list[M] = []
@@ -42,7 +42,7 @@ class PageBuilder(Generic[M]):
     def add(self, message: M | None) -> bool:
         """Adds a message, or returns False if it does not fit. The first one always fits.
 
-        None stands for a job that was filtered out. It uses up a slot, so the work for one page is limited.
+        None stands for a job that was filtered out after it was read from a pipeline. It uses up a slot.
         """
         if message is not None:
             size = message.ByteSize() + _FRAMING_BYTES
@@ -56,14 +56,17 @@ class PageBuilder(Generic[M]):
     def fill(self, load: Callable[..., Page], before: int, convert: Callable[[Job], M | None]) -> int:
         """Adds stored jobs, and returns the `before` of the next page, or 0 if no job is left.
 
-        `load` is Jobs.list with its filters bound. This method blocks, so call it in a thread.
+        `load` is Jobs.list with its filters bound. Jobs for which `convert` returns None take no room, so neither the
+        page nor its end shows the jobs of others. This method blocks, so call it in a thread.
         """
-        while self.slots:
-            batch = load(before=before, limit=min(self.slots, BATCH))
+        skipped = 0
+        while True:
+            batch = load(before=before, limit=min(self.slots + skipped + 1, BATCH))
             for job in batch.jobs:
-                if not self.add(convert(job)):
+                if (message := convert(job)) is None:
+                    skipped += 1
+                elif not self.slots or not self.add(message):
                     return job.number + 1
             before = batch.before
             if not before:
-                break
-        return before
+                return 0

@@ -78,3 +78,16 @@ async def test_event_is_accepted_only_if_the_callers_prefixes_cover_all_its_proc
             assert (await call(service, "POST", "/jobs", "ann", json=event)).status_code == 403
             assert service.jobs.list().jobs == ()
             assert (await call(service, "POST", "/jobs", "bob", json=event)).status_code == 200
+
+
+@pytest.mark.slow
+async def test_jobs_of_others_take_no_room_on_a_callers_page(tmp_path, events):  # noqa: F811
+    for genome in ("fish", "mus_a", "frog", "mus_b", "fly", "worm"):
+        events.submit({"type": "new_assembly", "genome": genome})
+    async with running_with_http(auth=Auth(tokens=TOKENS)) as (node, _):
+        callers = TokenAuth(LockdSettings(endpoints=(f"127.0.0.1:{node.port}",)))
+        async with serving(tmp_path, kind="event", make=event_service(events), callers=callers) as service:
+            first = (await call(service, "GET", "/v1/jobs?pageSize=2", "bob")).json()
+            last = (await call(service, "GET", f"/v1/jobs?pageSize=2&pageToken={first['nextPageToken']}", "bob")).json()
+    assert [job["event"]["genome"] for job in first["jobs"] + last["jobs"]] == ["mus_b", "mus_b", "mus_a", "mus_a"]
+    assert last["nextPageToken"] == ""
