@@ -237,7 +237,7 @@ class AccessPolicy:
                 return self._registered(credential, command)
             case c.ListRegistered(kind=c.RegistryKind.RESOURCE), o.Registered(kind, entries):
                 return o.Registered(kind, tuple(entry for entry in entries if self.may_see(credential, entry[1])))
-            case c.CheckToken(token=token), o.TokenState(wanted=True) if not self._may_see_hold(credential, token):
+            case c.CheckToken(token=token), o.TokenState(wanted=True) if not self.may_see_hold(credential, token):
                 return replace(outcome, wanted=False)
             case _, o.Quotas(bounds):
                 return o.Quotas(self._visible_quotas(credential, bounds))
@@ -296,7 +296,7 @@ class AccessPolicy:
             return o.Registered(command.kind, found[: command.limit], next=found[command.limit - 1][0])
         return o.Registered(command.kind, found, next=end if end < state.scalars.last_entry_id else 0)
 
-    def _may_see_hold(self, credential: str, token: int) -> bool:
+    def may_see_hold(self, credential: str, token: int) -> bool:
         """Returns whether the hold is the caller's own, or lies entirely within the caller's prefixes."""
         grant, hold = self._grant(credential), self._state().holds.get(token)
         if grant is None or hold is None:

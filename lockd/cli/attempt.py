@@ -16,7 +16,7 @@ from lockd.cli.output.terminal import is_terminal
 from lockd.cli.output.text import duration, since
 from lockd.cli.output.wait_status import showing_wait_status
 from lockd.cli.params import TOKEN
-from lockd.cli.wants import HOLDERS_MAX, MODE_PARAMETERS, Want, describe_too_few_slots, parse_wants
+from lockd.cli.wants import MODE_PARAMETERS, Want, describe_too_few_slots, parse_wants
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -137,7 +137,7 @@ class Attempt:
         """Records a deadlock if the enclosing runs alone block this attempt. `outer` picks them from the holders."""
         blockers: list[Holder] = []
         for want in self.wants:
-            info = want.fetch(client, HOLDERS_MAX)
+            info = want.fetch(client, None)
             blockers += want.blocked_by(outer(info.holders), info.size)
         self.deadlock = tuple(
             f"{escaped(each.tree or each.name)} is held by the enclosing `lockd run` ({escaped(each.owner)})"

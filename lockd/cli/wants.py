@@ -15,9 +15,6 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import Holder, LockdClient, LockInfo, Slots, Tree
 
-HOLDERS_MAX = 1000
-"""A node returns at most this many holders of one lock. The search beneath a tree lock has the same limit."""
-
 MODE_PARAMETERS = ("shared", "tree", "slots", "take", "slot_of")
 
 mode_options = combined(
@@ -80,12 +77,15 @@ class Want(NamedTuple):
         lacks_slots = limit - held < self.take <= limit
         return [holder for holder in holders if lacks_slots or self.conflicts_with(holder)]
 
-    def fetch(self, client: "LockdClient", limit: int = 100) -> "LockInfo":
-        """Fetches the state of the lock. For a tree lock, `holders` includes the conflicting holders beneath it."""
+    def fetch(self, client: "LockdClient", limit: int | None = 100, *, scanned: int | None = None) -> "LockInfo":
+        """Fetches the state of the lock. For a tree lock, `holders` includes the conflicting holders beneath it.
+
+        With `scanned`, only that many holds beneath a tree are examined, so its count can be too low.
+        """
         info = client.get(self.name, limit=limit)
         if not self.tree:
             return info
-        listed = islice(client.list(self.name), HOLDERS_MAX)
+        listed = islice(client.list(self.name), scanned)
         beneath = [each for each in listed if not self.name.startswith(each.name) and self.conflicts_with(each)]
         return replace(info, holders=(*info.holders, *beneath)[:limit], holders_count=info.holders_count + len(beneath))
 

@@ -3,10 +3,12 @@
 They leave out the holds that have lapsed but are still waiting to be removed (overdue.py).
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from heapq import merge
 from itertools import chain, islice, repeat, takewhile
 from operator import itemgetter
+
+from msgspec.structs import replace
 
 from lockd.machine import blocking
 from lockd.machine.commands import CheckToken, Get, IsLocked, Key, ListHolds, Mode, Want
@@ -22,36 +24,80 @@ from lockd.machine.wants import EXCLUSIVE_MODES, TREE_MODES, slots_of
 ROWS_PER_PAGE = 10_000
 """A page of a listing ends after the lock at which its filters have examined this many holds and waiters."""
 
+_OWN_DEPTH = 2**32
+"""A lock comes after the trees that cover it, whose depths are the lengths of their prefixes."""
+
 
 def is_locked(state: State, command: IsLocked) -> LockState:
     return _lock_state(state, command.name, holders_max=HOLDERS_REPORTED_MAX, waiters_max=0)
 
 
 def get(state: State, command: Get) -> LockState:
-    return _lock_state(state, command.name, holders_max=command.limit, waiters_max=command.limit)
+    limit = command.limit
+    found = _lock_state(state, command.name, holders_max=limit + 1, waiters_max=limit + 1, resume=command.resume)
+    has_more = max(len(found.holders), len(found.waiters)) > limit
+    return replace(found, holders=found.holders[:limit], waiters=found.waiters[:limit], has_more=has_more)
 
 
-def _lock_state(state: State, name: str, *, holders_max: int, waiters_max: int) -> LockState:
+def place_after(held: Sequence[Holder], waiting: Sequence[WaiterInfo], resume: tuple[int, ...]) -> tuple[int, ...]:
+    """Returns the place at which a lock's next page resumes, given this page and the place at which it resumed.
+
+    A place consists of the sort keys of the last hold and of the last waiter. Unlike an offset, it stays right when
+    earlier ones leave. The keys include the depth, because one request can have both a tree and a name beneath it.
+    """
+    resume = resume or (0, 0, 0, 0)
+    last_hold = (len(held[-1].tree) or _OWN_DEPTH, held[-1].token) if held else resume[:2]
+    last_waiter = (waiting[-1].arrival, len(waiting[-1].tree) or _OWN_DEPTH) if waiting else resume[2:]
+    return *last_hold, *last_waiter
+
+
+def _depth(lock: Lock, mode: Mode) -> int:
+    return len(lock.name) if mode in TREE_MODES else _OWN_DEPTH
+
+
+def _held(locks: list[Lock], resume: tuple[int, ...]) -> Iterator[tuple[int, Mode, Lock]]:
+    """Yields the token, mode and lock of each hold of these locks after a place, in grant order for each lock."""
+    last = resume[:2]
+    for lock in locks:
+        for token, mode in lock.holders.items():
+            if not last or (_depth(lock, mode), token) > last:
+                yield token, mode, lock
+
+
+def _queued(locks: list[Lock], resume: tuple[int, ...]) -> Iterator[tuple[int, Key, Lock]]:
+    """Yields the position, key and lock of each waiter after a place. These locks form one queue in arrival order."""
+    last = resume[2:]
+    merged = merge(*[zip(lock.queue.values(), lock.queue, repeat(lock)) for lock in locks], key=itemgetter(0))
+    for position, (arrival, key, lock) in enumerate(merged):
+        if not last or (arrival >= last[0] and (arrival, _depth(lock, lock.mode_of(key))) > last):
+            yield position, key, lock
+
+
+def _lock_state(
+    state: State, name: str, *, holders_max: int, waiters_max: int, resume: tuple[int, ...] = ()
+) -> LockState:
     """Describes a lock. The trees above it count as holders, waiters and delays of the lock itself."""
     own, size = state.lock(name), state.sizes.get(name)
     locks = [*state.trees_above(name), own]
     lapsed = _lapsed_holds(state, locks)
+    queued = islice(_queued(locks, resume), waiters_max)
     return LockState(
-        holders=_holders(state, locks, name, holders_max, lapsed),
-        waiters=tuple(islice(_waiters(state, locks, name), waiters_max)) if waiters_max else (),
+        holders=tuple(islice(_holders(state, locks, name, lapsed, resume), holders_max)),
+        waiters=tuple([_waiter_info(state.waiters[key], lock, name, position) for position, key, lock in queued]),
         holders_count=sum([len(lock.holders) - len(lapsed.keys() & lock.holders.keys()) for lock in locks]),
         waiters_count=sum([len(lock.queue) for lock in locks]),
         delayed_until_ms=max([lock.delayed_until_ms for lock in locks] + _coming_delays(state, lapsed)),
         size=size.size if size else 0,
         slots_held=slots_held(state, name),
         slots_reserved=blocking.reserved_count(state.locks, own) if own.semaphore.requests else 0,
+        resume=resume,
     )
 
 
 def holders(state: State, name: str, limit: int) -> tuple[Holder, ...]:
     """Returns up to `limit` holders of a lock: those of the trees above it, and then its own in grant order."""
     locks = [*state.trees_above(name), state.lock(name)]
-    return _holders(state, locks, name, limit, _lapsed_holds(state, locks))
+    return tuple(islice(_holders(state, locks, name, _lapsed_holds(state, locks), ()), limit))
 
 
 def slots_held(state: State, name: str) -> int:
@@ -86,37 +132,45 @@ def _coming_delays(state: State, lapsed: dict[int, Hold]) -> list[int]:
     return [state.scalars.clock_ms + hold.lock_delay_ms for hold in expired if hold.lock_delay_ms]
 
 
-def _holders(state: State, locks: list[Lock], name: str, limit: int, lapsed: dict[int, Hold]) -> tuple[Holder, ...]:
-    """Returns up to `limit` holders of these locks, in grant order for each, as holders of the lock `name`."""
-    held = (
-        (token, Want(lock.name, mode)) for lock in locks for token, mode in lock.holders.items() if token not in lapsed
-    )
-    return tuple([holder(state, state.holds[token], want, name) for token, want in islice(held, limit)])
+def _holders(
+    state: State, locks: list[Lock], name: str, lapsed: dict[int, Hold], resume: tuple[int, ...]
+) -> Iterator[Holder]:
+    """Yields the holders of these locks as holders of the lock `name`."""
+    for token, mode, lock in _held(locks, resume):
+        if token not in lapsed:
+            yield holder(state, state.holds[token], Want(lock.name, mode), name)
 
 
 def list_holds(state: State, command: ListHolds) -> HoldPage:
     """Returns one page of holds, and optionally of waiters, in order of lock name.
 
-    A lock is never split across pages, so a page may exceed its limit by the holds and waiters of its last lock (at
-    most `limit` of each). A tree is listed under its prefix, and the trees above the listed prefix come first.
+    A lock is split across pages only if it has more than `limit` holds or waiters, so a page may exceed its limit by
+    those of its last lock. A tree is listed under its prefix, and the trees above the listed prefix come first.
     """
     if command.token:
         return _names_of_hold(state, command)
     found: list[Holder] = []
     waiting: list[WaiterInfo] = []
-    last, rows = "", 0
-    above = [tree.name for tree in state.trees_above(command.prefix[:-1]) if tree.name > command.after]
-    for scanned, name in enumerate(chain(above, state.names_after(command.prefix, command.after))):
-        if len(found) + len(waiting) >= command.limit or scanned == NAMES_PER_PAGE or rows >= ROWS_PER_PAGE:
-            return HoldPage(tuple(found), tuple(waiting), next=last)
+    last, rows, limit = "", 0, command.limit
+    above = [tree.name for tree in state.trees_above(command.prefix[:-1])]
+    is_resumed = command.resume and (command.after in above or command.after.startswith(command.prefix))
+    first = ([command.after] if is_resumed else []) + [name for name in above if name > command.after]
+    for scanned, name in enumerate(chain(first, state.names_after(command.prefix, command.after))):
+        if len(found) + len(waiting) >= limit or scanned == NAMES_PER_PAGE or rows >= ROWS_PER_PAGE:
+            return HoldPage(tuple(found), tuple(waiting), last, command.resume)
         locks = [state.tree(name), state.lock(name)] if name.startswith(command.prefix) else [state.tree(name)]
-        found += islice(_matching_holders(state, command, locks), command.limit)
+        resume = command.resume if name == command.after else ()
+        held, queued = list(islice(_matching_holders(state, command, locks, resume), limit + 1)), []
         if command.with_waiters and any(lock.queue for lock in locks):
-            waiting += islice(_matching_waiters(state, command, locks, name), command.limit)
+            queued = list(islice(_matching_waiters(state, command, locks, resume), limit + 1))
+        found += held[:limit]
+        waiting += queued[:limit]
+        if max(len(held), len(queued)) > limit:
+            return HoldPage(tuple(found), tuple(waiting), name, command.resume, has_more=True)
         for lock in locks:
             rows += len(lock.holders) + (len(lock.queue) if command.with_waiters else 0)
         last = name
-    return HoldPage(tuple(found), tuple(waiting))
+    return HoldPage(tuple(found), tuple(waiting), resume=command.resume)
 
 
 def _names_of_hold(state: State, command: ListHolds) -> HoldPage:
@@ -132,21 +186,22 @@ def _names_of_hold(state: State, command: ListHolds) -> HoldPage:
     return HoldPage(tuple([holder(state, hold, want, want.name) for want in matching]))
 
 
-def _matching_holders(state: State, command: ListHolds, locks: list[Lock]) -> Iterator[Holder]:
-    for lock in locks:
-        for token, mode in lock.holders.items():
-            hold = state.holds[token]
-            if _matches(command, hold.owner, mode) and not has_lapsed(state, hold):
-                yield holder(state, hold, Want(lock.name, mode), lock.name)
+def _matching_holders(state: State, command: ListHolds, locks: list[Lock], resume: tuple[int, ...]) -> Iterator[Holder]:
+    for token, mode, lock in _held(locks, resume):
+        hold = state.holds[token]
+        if _matches(command, hold.owner, mode) and not has_lapsed(state, hold):
+            yield holder(state, hold, Want(lock.name, mode), lock.name)
 
 
-def _matching_waiters(state: State, command: ListHolds, locks: list[Lock], name: str) -> Iterator[WaiterInfo]:
+def _matching_waiters(
+    state: State, command: ListHolds, locks: list[Lock], resume: tuple[int, ...]
+) -> Iterator[WaiterInfo]:
     if not any(_matches(command, command.owner, mode) for lock in locks for mode in lock.queues):
         return
-    for position, (_, key, lock) in enumerate(_merged_queue(locks)):
+    for position, key, lock in _queued(locks, resume):
         waiter = state.waiters[key]
         if command.owner in ("", waiter.owner) and _matches(command, waiter.owner, lock.mode_of(key)):
-            yield _waiter_info(waiter, lock, name, position)
+            yield _waiter_info(waiter, lock, lock.name, position)
 
 
 def _matches(command: ListHolds, owner: str, mode: Mode) -> bool:
@@ -163,12 +218,6 @@ def check_token(state: State, command: CheckToken) -> TokenState:
     if hold is None or state.has_lapsed(hold.lease) or not any(hold.token in lock.holders for lock in locks):
         return TokenState(is_current=False, holders=found)
     return TokenState(is_current=True, holders=found, wanted=blocking.is_wanted(state.locks, hold), asked=hold.asked)
-
-
-def _waiters(state: State, locks: list[Lock], name: str) -> Iterator[WaiterInfo]:
-    """Yields the waiters of these locks as one queue for the lock `name`, in arrival order."""
-    for position, (_, key, lock) in enumerate(_merged_queue(locks)):
-        yield _waiter_info(state.waiters[key], lock, name, position)
 
 
 def awaited_locks(state: State) -> list[Lock]:
@@ -191,11 +240,6 @@ def describe_waiter(state: State, waiter: Waiter, want: Want) -> WaiterInfo:
     tree, plain = state.tree(want.name), state.lock(want.name)
     position = sum(len(list(takewhile(waiter.arrival.__gt__, lock.queue.values()))) for lock in (tree, plain))
     return _waiter_info(waiter, tree if want.mode in TREE_MODES else plain, want.name, position)
-
-
-def _merged_queue(locks: list[Lock]) -> Iterator[tuple[int, Key, Lock]]:
-    """Returns the arrival number, key and lock of each waiter of these locks, in arrival order."""
-    return iter(merge(*[zip(lock.queue.values(), lock.queue, repeat(lock)) for lock in locks], key=itemgetter(0)))
 
 
 def _waiter_info(waiter: Waiter, lock: Lock, name: str, position: int) -> WaiterInfo:

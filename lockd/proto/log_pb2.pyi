@@ -439,17 +439,19 @@ class IsLocked(_message.Message):
     def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., name: _Optional[str] = ...) -> None: ...
 
 class Get(_message.Message):
-    __slots__ = ("call", "name", "limit")
+    __slots__ = ("call", "name", "limit", "resume")
     CALL_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    RESUME_FIELD_NUMBER: _ClassVar[int]
     call: Call
     name: str
     limit: int
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., name: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+    resume: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., name: _Optional[str] = ..., limit: _Optional[int] = ..., resume: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ListHolds(_message.Message):
-    __slots__ = ("call", "prefix", "after", "limit", "owner", "mode", "with_waiters", "token")
+    __slots__ = ("call", "prefix", "after", "limit", "owner", "mode", "with_waiters", "token", "resume")
     CALL_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
@@ -458,6 +460,7 @@ class ListHolds(_message.Message):
     MODE_FIELD_NUMBER: _ClassVar[int]
     WITH_WAITERS_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
+    RESUME_FIELD_NUMBER: _ClassVar[int]
     call: Call
     prefix: str
     after: str
@@ -466,7 +469,8 @@ class ListHolds(_message.Message):
     mode: Mode
     with_waiters: bool
     token: int
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., prefix: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., owner: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., with_waiters: bool = ..., token: _Optional[int] = ...) -> None: ...
+    resume: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., prefix: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., owner: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., with_waiters: bool = ..., token: _Optional[int] = ..., resume: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class CheckToken(_message.Message):
     __slots__ = ("call", "name", "token")

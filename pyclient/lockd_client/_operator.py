@@ -1,16 +1,18 @@
-"""Implements the calls behind `lockd backup`, `transfer`, `resolve` and `grace`, which are not in the public client."""
+"""Implements the calls that only lockd's commands need, and that are therefore not in the public client."""
 
 import math
 from collections.abc import Generator
+from dataclasses import replace
 from typing import NamedTuple
 
-from lockd_client._rpc import methods, runs
+from lockd_client._rpc import methods, registry, runs
 from lockd_client._rpc.calls import Call
 from lockd_client._rpc.channel_pool import RpcError
 from lockd_client._rpc.retry import AttemptLog, Failure, Repeat
 from lockd_client._sync.responses import read
 from lockd_client.client import LockdClient
 from lockd_client.errors import CallFailed
+from lockd_client.values import Holder
 
 
 class BackupChunk(NamedTuple):
@@ -90,6 +92,16 @@ def shorten_grace(client: LockdClient, endpoint: str, remaining: float) -> float
             endpoint=endpoint,
         )
     )
+
+
+def hold(client: LockdClient, name: str, token: int) -> Holder | None:
+    """Returns the holder of a lock that has this fencing token, however many others the lock has."""
+    lock = client.get(name)  # Unlike a lookup by token, this also shows a tree above the caller's prefixes.
+    found = [each for each in lock.holders if each.token == token]
+    if not found and token > 0 and len(lock.holders) < lock.holders_count:
+        wants = client._transport.ask(registry.hold(token))
+        found = [each for each in wants if name == each.name or (each.tree and name.startswith(each.tree))]
+    return replace(found[0], name=name) if found else None
 
 
 def forget_runs(client: LockdClient, prefix: str) -> tuple[int, int]:

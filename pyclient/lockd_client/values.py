@@ -330,7 +330,8 @@ class Explanation:
         lock: The lock that was asked about.
         chain: Its holders that are waiting for other locks, then the waiting holders of those locks, and so on. Waits
             without an agent are not included.
-        is_whole: False if the search reached its limit, or if the caller may not see all locks.
+        is_whole: False if the search reached its limit, or if a holder may be waiting for a lock that the caller may
+            not see.
         slots: The number of slots that the current holders and waiters can use, or 0 if the lock is not a semaphore.
         beneath: The holders of other names that keep a tree lock over this name waiting. `chain` includes their waits.
         passing: The waiters that go ahead of earlier ones.

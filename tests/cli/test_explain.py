@@ -142,6 +142,14 @@ def test_explain_warns_a_restricted_caller_that_the_result_is_incomplete(cluster
     assert "carl" not in stdout
 
 
+@pytest.mark.slow
+def test_explain_has_no_doubts_for_a_restricted_caller_if_the_holder_waits_for_nothing(cluster: Cluster) -> None:
+    with people(cluster, ("ann", "db/a", ""), ("carl", "c", ""), ("bob", "", "c")):
+        _, stdout, _ = explained(cluster, "db/a", token="db")
+    assert "db/a is held by ann" in stdout
+    assert "Not all waiters" not in stdout
+
+
 def test_explain_reports_a_lock_delay(cluster: Cluster, client: LockdClient) -> None:
     client.break_hold(client.try_lock("delayed", ttl=30, lock_delay=30).token, reason="for the test", stop_within=0)
     _, stdout, _ = explained(cluster, "delayed")

@@ -140,7 +140,7 @@ def test_info_shows_holders_waiters_and_the_lock_delay(node: FakeNode, monkeypat
     )
     monkeypatch.setattr(node, "_get", lambda _: answer)
     shown = run(node, "info", "a")
-    assert (shown.exit_code, shown.stderr) == (0, "only 2 of 7 are shown\n")
+    assert (shown.exit_code, shown.stderr) == (0, "only 2 of 7 are shown, because the node is older than 0.19\n")
     assert shown.stdout.splitlines() == [
         "a: held, 7 waiters, lock delay for another 1.5s",
         "",

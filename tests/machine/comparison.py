@@ -506,11 +506,13 @@ class Comparison:
 
     def new_read(self, call: c.CallId) -> c.Command:
         what, name = self.pick("igglttz"), self.pick([*[wants[0].name for wants in self.menu], "a/c/2", "zz"])
+        token, arrival = self.pick([0, *self.model.holds]), self.pick([0, *(w.arrival for w in self.model.waiters)])
+        resume = self.pick([(), (), (2, token, arrival, 2), (2**32, token, arrival, 2**32)])
         match what:
             case "i":
                 return c.IsLocked(call=call, name=name)
             case "g":
-                return c.Get(call=call, name=name, limit=self.pick([1, 2, 3]))
+                return c.Get(call=call, name=name, limit=self.pick([1, 2, 3]), resume=resume)
             case "z":
                 return c.ListSizes(call=call, prefix=self.pick(["", "a/"]), after=self.pick(["", "a/g"]), limit=1)
             case "t":
@@ -521,7 +523,9 @@ class Comparison:
         ask = c.ListHolds(
             call=call, prefix=prefix, after=after, limit=limit, owner=owner, mode=mode, with_waiters=with_waiters
         )
-        return replace(ask, token=self.pick([*self.model.holds, 99])) if self.pick([False, False, True]) else ask
+        if self.pick([False, False, True]):
+            return replace(ask, token=self.pick([*self.model.holds, 99]))
+        return replace(ask, resume=resume)
 
     # -- after every step
 

@@ -11,6 +11,14 @@ from lockd.machine import tables as t
 from tests.machine.model_rules import TREES, World, X, is_within, kind, slots_entry
 
 
+def holders_after(holders: list[o.Holder], resume: tuple[int, ...]) -> list[o.Holder]:
+    return [each for each in holders if (len(each.tree) or 2**32, each.token) > resume[:2]]
+
+
+def waiters_after(waiters: list[o.WaiterInfo], resume: tuple[int, ...]) -> list[o.WaiterInfo]:
+    return [each for each in waiters if (each.arrival, len(each.tree) or 2**32) > resume[2:]]
+
+
 @dataclass(frozen=True)
 class Limits:
     """Contains the per-entry and per-answer limits, set low enough for tests to reach them."""
@@ -366,41 +374,54 @@ class ModelState:
                 ends.append(self.now + hold.lock_delay_ms)
         return max(ends)
 
-    def lock_state(self, name: str, holders_max: int, waiters_max: int) -> o.LockState:
+    def lock_state(self, name: str, holders_max: int, waiters_max: int, resume: tuple[int, ...] = ()) -> o.LockState:
         holders, waiting = self.live_holders(name, on(name)), self.waiting(name, on(name))
         return o.LockState(
-            tuple(holders[:holders_max]),
-            tuple(waiting[:waiters_max]),
+            tuple(holders_after(holders, resume)[:holders_max]),
+            tuple(waiters_after(waiting, resume)[:waiters_max]),
             len(holders),
             len(waiting),
             self.delayed_until_ms(name),
             self.sizes[name].size if name in self.sizes else 0,
             sum(holder.slots.take for holder in holders if holder.slots),
             len(self.world().reserved(name, self.waiters)),
+            resume,
         )
 
     def IsLocked(self, ask: c.IsLocked) -> None:
         self.answer(ask.call, self.lock_state(ask.name, self.limits.holders_shown, 0))
 
     def Get(self, ask: c.Get) -> None:
-        self.answer(ask.call, self.lock_state(ask.name, ask.limit, ask.limit))
+        page = self.lock_state(ask.name, ask.limit, ask.limit, ask.resume)
+        longer = self.lock_state(ask.name, ask.limit + 1, ask.limit + 1, ask.resume)
+        self.answer(ask.call, replace(page, has_more=longer != page))
 
     def ListHolds(self, ask: c.ListHolds) -> None:
         if ask.token:
             return self.answer(ask.call, o.HoldPage(tuple(self.rows_of_token(ask))))
         names = {want.name for want in self.in_use()}
         trees = {want.name for want in filter(above(ask.prefix), self.in_use())}
-        page = [name for name in sorted(names) if (name.startswith(ask.prefix) or name in trees) and name > ask.after]
+        names = {name for name in names if name > ask.after} | ({ask.after} if ask.resume else set())
+        page = [name for name in sorted(names) if name.startswith(ask.prefix) or name in trees]
         found: list[o.Holder] = []
         waiting: list[o.WaiterInfo] = []
+        last, has_more = "", False
         for place, name in enumerate(page):
             if len(found) + len(waiting) >= ask.limit or place == self.limits.names_per_page:
-                return self.answer(ask.call, o.HoldPage(tuple(found), tuple(waiting), next=page[place - 1]))
+                last = page[place - 1]
+                break
             listed = named(name, only_tree=not name.startswith(ask.prefix))
-            found += [each for each in self.live_holders(name, listed) if self.is_asked_for(ask, each)][: ask.limit]
-            if ask.with_waiters:
-                waiting += [each for each in self.waiting(name, listed) if self.is_asked_for(ask, each)][: ask.limit]
-        return self.answer(ask.call, o.HoldPage(tuple(found), tuple(waiting)))
+            resume = ask.resume if name == ask.after else ()
+            held = holders_after(self.live_holders(name, listed), resume)
+            held = [each for each in held if self.is_asked_for(ask, each)]
+            queued = waiters_after(self.waiting(name, listed), resume) if ask.with_waiters else []
+            queued = [each for each in queued if self.is_asked_for(ask, each)]
+            found += held[: ask.limit]
+            waiting += queued[: ask.limit]
+            if held[ask.limit :] or queued[ask.limit :]:
+                last, has_more = name, True
+                break
+        return self.answer(ask.call, o.HoldPage(tuple(found), tuple(waiting), last, ask.resume, has_more))
 
     def rows_of_token(self, ask: c.ListHolds) -> list[o.Holder]:
         names = sorted({name for hold in self.holds.values() for name in names_of(hold.wants)})

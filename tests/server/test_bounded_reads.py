@@ -122,7 +122,7 @@ async def test_explain_finds_holders_at_the_end_of_a_long_queue_without_listing_
             described = spy(queries, "_waiter_info")
             found = await client.explain("gpu")
             assert ([each.waits.position for each in found.chain], found.is_whole) == ([300, 301, 302], True)
-            assert described.call_count == len(found.chain[0].lock.waiters) + 3
+            assert described.call_count == len(found.chain[0].lock.waiters) + 1 + 3  # One looks past the page.
             for task in tasks:
                 task.cancel()
 

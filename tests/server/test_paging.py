@@ -1,11 +1,13 @@
-"""Tests that long responses are truncated to less than the 4 MiB that gRPC clients accept by default."""
+"""Tests that long responses come in pages of less than the 4 MiB that gRPC clients accept by default."""
 
 import asyncio
+import math
 from collections.abc import AsyncIterator
 from typing import Any
 
 import grpc
 import pytest
+from msgspec.structs import replace
 
 from lockd.config import Auth, DeclaredToken
 from lockd.machine import outcomes as o
@@ -21,10 +23,10 @@ BYTES_MAX = 2 * paging.BYTES_MAX + 100_000
 """A response may have a full list of holds, a full list of waiters, and one entry beyond the limit."""
 
 
-async def listed(node: Node, **fields: Any) -> AsyncIterator[Any]:
+async def listed(node: Node, method: str = "List", limit: int = 1000, **fields: Any) -> AsyncIterator[Any]:
     after = ""
     while True:
-        page = await node.call("List", after=after, limit=1000, **fields)
+        page = await node.call(method, after=after, limit=limit, **fields)
         assert page.ByteSize() < BYTES_MAX
         yield page
         after = page.next
@@ -32,8 +34,8 @@ async def listed(node: Node, **fields: Any) -> AsyncIterator[Any]:
             return
 
 
-async def wait_for(node: Node, name: str, count: int) -> list["asyncio.Task[Any]"]:
-    waiting = [asyncio.ensure_future(node.lock(name, wait_ms=-1, metadata=LARGE)) for _ in range(count)]
+async def wait_for(node: Node, name: str, count: int, metadata: dict[str, str] = LARGE) -> list["asyncio.Task[Any]"]:
+    waiting = [asyncio.ensure_future(node.lock(name, wait_ms=-1, metadata=metadata)) for _ in range(count)]
     await node.waiters(name, count)
     return waiting
 
@@ -56,7 +58,7 @@ async def test_list_of_large_holds_is_paginated_by_size():
 
 
 @pytest.mark.slow
-async def test_large_waiter_list_is_truncated_but_fully_counted():
+async def test_large_waiters_of_one_lock_are_paginated_by_size():
     async with running(metadata_bytes=65_536) as node:
         await node.lock("a", metadata=LARGE)
         waiting = await wait_for(node, "a", 80)
@@ -64,9 +66,69 @@ async def test_large_waiter_list_is_truncated_but_fully_counted():
         found = await node.call("Get", name="a", limit=1000)
         assert found.ByteSize() < BYTES_MAX
         assert (found.waiters_count, [waiter.position for waiter in found.waiters]) == (80, list(range(17)))
-        first, second = [page async for page in listed(node, with_waiters=True)]
-        assert (len(first.waiters), [holder.name for holder in second.holders]) == (17, ["b"])
+        for pages in (listed(node, "Get", name="a"), listed(node, with_waiters=True)):
+            rows = [row async for page in pages for row in (*page.holders, *page.waiters) if row.name == "a"]
+            assert [row.position for row in rows[1:]] == list(range(80))
+        assert [holder.name async for page in listed(node) for holder in page.holders] == ["a", "b"]
         await leave(waiting)
+
+
+@pytest.mark.parametrize("ask", [{"method": "Get", "name": "a"}, {"with_waiters": True}], ids=["Get", "List"])
+@pytest.mark.parametrize("limit", [1, 2, 5, 7])
+async def test_pages_of_one_lock_contain_each_holder_and_waiter_once(ask, limit):
+    async with running() as node:
+        tokens = [(await node.lock("a", mode=pb.SHARED)).token for _ in range(4)]
+        tokens.insert(0, (await node.lock("a", mode=pb.SHARED_TREE)).token)
+        waiting = await wait_for(node, "a", 7, metadata={})
+        pages = [page async for page in listed(node, limit=limit, **ask)]
+        assert [holder.token for page in pages for holder in page.holders] == tokens
+        assert [waiter.position for page in pages for waiter in page.waiters] == list(range(7))
+        assert len(pages) == math.ceil(7 / limit)
+        await leave(waiting)
+
+
+async def test_request_for_a_tree_and_a_name_beneath_it_is_on_the_pages_as_both():
+    wants = [pb.Want(name="a/", mode=pb.SHARED_TREE), pb.Want(name="a/b", mode=pb.SHARED)]
+    async with running() as node:
+        for _ in range(2):
+            assert (await node.lock(wants=wants)).acquired
+        whole = await node.get("a/b")
+        assert len(whole.holders) == 4
+        paged = [each async for page in listed(node, "Get", name="a/b", limit=1) for each in page.holders]
+        assert [(each.token, each.tree) for each in paged] == [(each.token, each.tree) for each in whole.holders]
+
+
+@pytest.mark.parametrize("ask", [{"method": "Get", "name": "a"}, {"method": "List"}], ids=["Get", "List"])
+async def test_no_holder_is_skipped_if_earlier_ones_release_between_pages(ask):
+    async with running() as node:
+        tokens = [(await node.lock("a", mode=pb.SHARED)).token for _ in range(5)]
+        seen = []
+        async for page in listed(node, limit=2, **ask):
+            for holder in page.holders:
+                seen.append(holder.token)
+                await node.unlock(token=holder.token)
+        assert seen == tokens
+
+
+@pytest.mark.parametrize("ask", [{"method": "Get", "name": "a"}, {"method": "List"}], ids=["Get", "List"])
+async def test_pages_advance_although_an_older_leader_drops_their_place(ask, monkeypatch):
+    def forwarded(calls, commands, *rest):
+        return submit_all(calls, [replace(command, resume=()) for command in commands], *rest)
+
+    async with running() as node:
+        tokens = [(await node.lock("a", mode=pb.SHARED)).token for _ in range(3)]
+        submit_all = type(node.replica.calls).submit_all
+        monkeypatch.setattr(type(node.replica.calls), "submit_all", forwarded)
+        first = await node.call(**ask, limit=2)
+        second = await node.call(**ask, limit=2, after=first.next)
+        assert [holder.token for holder in (*first.holders, *second.holders)] == tokens
+
+
+@pytest.mark.parametrize("after", ["a", "\x1f1.2.3", "\x1f1.2.3." + "9" * 30, "a\x1f1.2.3.4"])
+async def test_get_refuses_a_malformed_after(after):
+    async with running() as node:
+        with pytest.raises(Refusal, match="after must be the `next` value of an earlier Get"):
+            await node.call("Get", name="a", after=after)
 
 
 @pytest.mark.slow

@@ -13,7 +13,6 @@ from lockd.cli.output.hints import note_wildcard
 from lockd.cli.output.locks import all_json, as_json, describe_hold
 from lockd.cli.output.terminal import print_wrapped
 from lockd.cli.params import NAME, REASON, TEXT, TOKEN
-from lockd.cli.wants import HOLDERS_MAX
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -49,8 +48,7 @@ def ask_command(
       lockd ask db/staging/ --tree --reason "disk swap"
     """
     with connected(cluster, timeout) as client:
-        found = client.list(name) if tree else client.get(name, limit=HOLDERS_MAX).holders
-        holders = [holder for holder in found if token in (None, holder.token)]
+        holders = _holders(client, name, token, tree=tree)
         owner = user_at_host() if owner is None else owner
         asked = _ask(client, holders, reason, owner)
         if token is None:
@@ -63,6 +61,17 @@ def ask_command(
         note_wildcard(name, "list")
         what = f"any name that begins with {escaped(name)}" if tree else escaped(name)
         exits.fail(f"token {token} does not hold {what}" if token else f"nobody holds {what}", exits.ANSWER_IS_NO)
+
+
+def _holders(client: "LockdClient", name: str, token: int | None, *, tree: bool) -> "list[Holder]":
+    from lockd_client import _operator
+
+    if tree:
+        return [holder for holder in client.list(name) if token in (None, holder.token)]
+    if token is None:
+        return list(client.holders(name))
+    hold = _operator.hold(client, name, token)
+    return [hold] if hold else []
 
 
 def _ask_successors(

@@ -31,8 +31,6 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import Event, Holder, LockdClient, LockdError, LockInfo, Waiter
 
-SHOWN_MAX = 1000
-"""`info` shows up to this many holders and this many waiters, which is the most that a node returns."""
 NODE_TIMEOUT_MIN_S = 1.0
 """`wait` gives a node at least this long to respond, even if --timeout is shorter."""
 
@@ -124,7 +122,7 @@ def info_command(name: str, output: str, cluster: Cluster, timeout: float) -> No
       lockd info db/main
     """
     with connected(cluster, timeout) as client:
-        info = client.get(name, limit=SHOWN_MAX)
+        info = client.get(name, limit=None)
     if is_free(info):
         note_wildcard(name, "list")
     if output == "json":
@@ -139,7 +137,7 @@ def info_command(name: str, output: str, cluster: Cluster, timeout: float) -> No
         click.echo("\n".join(waiters_table(info.waiters, info.clock_ms)))
     for count, shown in ((info.holders_count, len(info.holders)), (info.waiters_count, len(info.waiters))):
         if count > shown:
-            print_stderr(f"only {shown} of {count} are shown")
+            print_stderr(f"only {shown} of {count} are shown, because the node is older than 0.19")
 
 
 @click.command("wait", short_help="Wait until a lock is free, without acquiring it.")

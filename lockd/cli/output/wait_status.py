@@ -18,6 +18,8 @@ FIRST_POLL_S = 0.3
 """The delay before the first status line. A shorter wait prints nothing."""
 POLL_S = 2.0
 HOLDERS_SHOWN = 2
+SCANNED_MAX = 1000
+"""A poll examines this many holds beneath a tree, so the status line gives no number for those."""
 
 
 @contextmanager
@@ -48,7 +50,7 @@ def _poll(client: "LockdClient", agent: str | None, wants: Sequence[Want]) -> tu
     from lockd_client import LockdError
 
     try:
-        infos = [want.fetch(client) for want in wants]
+        infos = [want.fetch(client, scanned=SCANNED_MAX) for want in wants]
     except LockdError as error:
         return type(error), f"still waiting, but the cluster is not responding: {escaped(error.last_error)}"
     blocked = [info for info in infos if not is_free(info)]
@@ -86,7 +88,8 @@ def _line(info: "LockInfo") -> str:
     if info.holders:
         more = info.holders_count - HOLDERS_SHOWN
         shown = [_holder(each, info.name) for each in info.holders[:HOLDERS_SHOWN]]
-        held = ", ".join(shown) + (f", and {more} more" if more > 0 else "")
+        number = "" if any(each.name != info.name for each in info.holders) else f"{more} "
+        held = ", ".join(shown) + (f", and {number}more" if more > 0 else "")
         return f"waiting for {name}, which is {'frozen' if is_freeze(info.holders[0]) else 'held'} by {held}"
     if info.delayed_until_ms:
         return f"waiting for {name}, which is blocked by a lock delay for another {duration(delay_remaining(info))}"

@@ -49,6 +49,11 @@ class Overview:
             policy.check_read(caller.credential, message.prefix)
         may_see = policy.name_filter(caller.credential)
         waiters = _waits_of_holder(state, message.token) if message.token else await _first_waiters(state)
+        hides_nothing = not policy.is_restricted(caller.credential) or (
+            bool(message.token)
+            and policy.may_see_hold(caller.credential, message.token)
+            and all(may_see(want.name) for waiter in waiters for want in waiter.wants)
+        )
         found = [] if message.token or message.after else _awaited_above(state, message.prefix)
         last = next_ = 0
         async for waiter in _in_chunks(waiters):
@@ -63,10 +68,15 @@ class Overview:
                     found.append(_awaited(state, want, waiter))
                     last = waiter.arrival  # the cursor must not reveal a hidden waiter
                     if message.token and waiter.key in state.waiters:
-                        (fields,) = translate.waiters([describe_waiter(state, waiter, want)])
-                        found[-1].waiter.CopyFrom(pb.Waiter(**fields))
+                        found[-1].waiter.CopyFrom(pb.Waiter(**translate.waiter(describe_waiter(state, waiter, want))))
                         await asyncio.sleep(0)  # Finding its position takes a pass over the queue.
-        return pb.ListAwaitedResponse(locks=found, next=next_, clock_ms=admission.clock_ms, staleness=self._staleness())
+        return pb.ListAwaitedResponse(
+            locks=found,
+            next=next_,
+            hides_nothing=hides_nothing,
+            clock_ms=admission.clock_ms,
+            staleness=self._staleness(),
+        )
 
     async def ListSessions(self, message: pb.ListSessionsRequest, caller: Caller) -> pb.ListSessionsResponse:  # noqa: N802 - gRPC's name
         """Returns a page of sessions in ID order. A caller that is restricted to prefixes sees only its own."""

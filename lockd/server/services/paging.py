@@ -1,12 +1,14 @@
-"""Truncates long responses to a size that every client accepts. gRPC clients accept 4 MiB by default.
+"""Splits long lists into pages of a size that every client accepts. gRPC clients accept 4 MiB by default.
 
 Sizes are estimated from the lengths of the strings, plus an allowance for the rest of each entry.
 """
 
+import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
 from lockd.machine import outcomes as o
+from lockd.machine.queries import place_after
 from lockd.machine.tables import CycleLink, Run
 from lockd.serving.errors import Reason, Refused
 
@@ -25,6 +27,9 @@ PAIR_BYTES = 8
 SLOT_BYTES = 2
 """The size of one slot number."""
 
+_IN_LOCK = re.compile(r"(.*)\x1f(\d{1,18})\.(\d{1,18})\.(\d{1,18})\.(\d{1,18})", re.ASCII)
+"""Matches a `next` that points into a lock: its name, a control character that no name contains, and a place."""
+
 T = TypeVar("T")
 EntryT = TypeVar("EntryT", o.Holder, o.WaiterInfo)
 
@@ -36,25 +41,43 @@ def page_size(requested: int) -> int:
     return requested or LIMIT
 
 
-def page(found: o.HoldPage) -> o.HoldPage:
-    """Truncates a page of a listing to the whole locks that fit.
+def start(after: str) -> tuple[str, tuple[int, ...]]:
+    """Splits the `after` of a request into a lock name and the place within that lock, which may be empty."""
+    found = _IN_LOCK.fullmatch(after)
+    return (found[1], tuple(map(int, found.groups()[1:]))) if found else (after, ())
 
-    If a single lock does not fit, only its first holds and waiters are kept.
-    """
+
+def lock_page(
+    name: str, holders: Sequence[o.Holder], waiters: Sequence[o.WaiterInfo], resume: tuple[int, ...], has_more: bool
+) -> tuple[Sequence[o.Holder], Sequence[o.WaiterInfo], int, str]:
+    """Returns the holds and waiters of one lock that fit in a response, their size, and `next` if any are left."""
+    held, held_bytes = _fitting(holders, _entry_bytes)
+    queued, queued_bytes = _fitting(waiters, _entry_bytes)
+    has_more |= len(held) < len(holders) or len(queued) < len(waiters)
+    rest = f"{name}\x1f{'.'.join(map(str, place_after(held, queued, resume)))}" if has_more else ""
+    return held, queued, held_bytes + queued_bytes, rest
+
+
+def page(found: o.HoldPage) -> tuple[list[o.Holder], list[o.WaiterInfo], str]:
+    """Returns the holds and waiters of a listing that fit, and `next`. Only a lock that fills a page is split."""
     holders, waiters = _by_name(found.holders), _by_name(found.waiters)
     shown: list[o.Holder] = []
     waiting: list[o.WaiterInfo] = []
     size, last = 0, ""
     for name in sorted(holders.keys() | waiters.keys()):
-        held, held_bytes = _fitting(holders.get(name, ()), _entry_bytes)
-        queued, queued_bytes = _fitting(waiters.get(name, ()), _entry_bytes)
-        size += held_bytes + queued_bytes
+        has_more = found.has_more and name == found.next
+        held, queued, added, rest = lock_page(
+            name, holders.get(name, ()), waiters.get(name, ()), found.resume, has_more
+        )
+        size += added
         if last and size > BYTES_MAX:
-            return o.HoldPage(tuple(shown), tuple(waiting), next=last)
+            return shown, waiting, last
         shown += held
         waiting += queued
+        if rest:
+            return shown, waiting, rest
         last = name
-    return o.HoldPage(tuple(shown), tuple(waiting), next=found.next)
+    return shown, waiting, found.next
 
 
 def credentials(found: o.Credentials) -> o.Credentials:
@@ -85,11 +108,9 @@ def jobs(found: o.JobPage) -> o.JobPage:
     return found if len(shown) == len(found.jobs) else o.JobPage(tuple(shown), True, found.overdue_ms[: len(shown)])
 
 
-def of_one_lock(entries: Iterable[EntryT]) -> Sequence[EntryT]:
-    """Returns as many of one lock's holds or waiters as fit in a response. Where it matters, the response has the
-    total.
-    """
-    return _fitting(tuple(entries), _entry_bytes)[0]
+def of_one_lock(holders: Iterable[o.Holder]) -> Sequence[o.Holder]:
+    """Returns as many holds as fit in a response that has no pages, because it only names the first ones."""
+    return _fitting(tuple(holders), _entry_bytes)[0]
 
 
 def cycle(links: Sequence[CycleLink]) -> Sequence[CycleLink]:

@@ -3,7 +3,7 @@
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.server.services import paging
-from lockd.server.services.translate import LIST_PAGE, Fields, RequestContext
+from lockd.server.services.translate import Fields, RequestContext
 from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -23,7 +23,7 @@ def list_registered(message: pb.ListRegisteredRequest, call: c.CallId, _context:
         call=call,
         kind=_kind(message.kind),
         after=message.after,
-        limit=message.limit or LIST_PAGE,
+        limit=message.limit or paging.LIMIT,
         name=message.name,
         id=message.id,
     )

@@ -3,7 +3,7 @@
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.server.services import paging
-from lockd.server.services.translate import LIST_PAGE, Fields, RequestContext, request
+from lockd.server.services.translate import Fields, RequestContext, request
 from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -26,7 +26,7 @@ def create_token(message: pb.CreateTokenRequest, call: c.CallId, context: Reques
 
 
 def list_tokens(message: pb.ListTokensRequest, call: c.CallId, _context: RequestContext) -> c.ListCredentials:
-    return c.ListCredentials(call=call, after=message.after, limit=message.limit or LIST_PAGE)
+    return c.ListCredentials(call=call, after=message.after, limit=message.limit or paging.LIMIT)
 
 
 def revoke_token(message: pb.RevokeTokenRequest, call: c.CallId, _context: RequestContext) -> c.RevokeCredential:

@@ -24,8 +24,6 @@ from lockd.server.services import paging
 from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
 
-LIST_PAGE = 100
-
 RUN_KEEP_MS = 30 * DAY_MS
 """A run record without a period is kept this long, unless the request says otherwise."""
 
@@ -302,15 +300,20 @@ def is_locked(message: pb.IsLockedRequest, call: c.CallId, _context: RequestCont
 
 
 def get(message: pb.GetRequest, call: c.CallId, _context: RequestContext) -> c.Get:
-    return c.Get(call=call, name=message.name, limit=message.limit or LIST_PAGE)
+    rest, resume = paging.start(message.after)
+    if rest:
+        raise validation.invalid("after", "must be the `next` value of an earlier Get")
+    return c.Get(call=call, name=message.name, limit=message.limit or paging.LIMIT, resume=resume)
 
 
 def list_holds(message: pb.ListRequest, call: c.CallId, _context: RequestContext) -> c.ListHolds:
+    after, resume = paging.start(message.after)
     return c.ListHolds(
         call=call,
         prefix=message.prefix,
-        after=message.after,
-        limit=message.limit or LIST_PAGE,
+        after=after,
+        resume=resume,
+        limit=message.limit or paging.LIMIT,
         owner=message.owner,
         mode=_one_of(_FILTERS, "mode", message.mode),
         with_waiters=message.with_waiters,
@@ -457,6 +460,7 @@ def is_locked_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     return {
         "is_locked": outcome.holders_count > 0,
         "holders": holders(outcome.holders),
+        "holders_count": outcome.holders_count,
         "delayed_until_ms": outcome.delayed_until_ms,
         "clock_ms": clock_ms,
     }
@@ -464,9 +468,12 @@ def is_locked_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 def get_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     assert isinstance(outcome, o.LockState)
+    held, queued, _, rest = paging.lock_page("", outcome.holders, outcome.waiters, outcome.resume, outcome.has_more)
     return {
-        "holders": holders(outcome.holders),
-        "waiters": waiters(outcome.waiters),
+        "holders": list(map(_holder, held)),
+        "waiters": list(map(waiter, queued)),
+        "next": rest,
+        "splits_locks": True,
         "holders_count": outcome.holders_count,
         "waiters_count": outcome.waiters_count,
         "size": outcome.size,
@@ -479,11 +486,12 @@ def get_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 def list_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     assert isinstance(outcome, o.HoldPage)
-    page = paging.page(outcome)
+    held, queued, rest = paging.page(outcome)
     return {
-        "holders": [_holder(holder) for holder in page.holders],
-        "waiters": [_waiter(waiter) for waiter in page.waiters],
-        "next": page.next,
+        "holders": list(map(_holder, held)),
+        "waiters": list(map(waiter, queued)),
+        "next": rest,
+        "splits_locks": True,
         "clock_ms": clock_ms,
     }
 
@@ -505,11 +513,6 @@ def check_token_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 def holders(found: Iterable[o.Holder]) -> list[Fields]:
     """Converts the holders of one lock into message fields, keeping as many as fit in a response."""
     return [_holder(holder) for holder in paging.of_one_lock(found)]
-
-
-def waiters(found: Iterable[o.WaiterInfo]) -> list[Fields]:
-    """Converts the waiters of one lock into message fields, keeping as many as fit in a response."""
-    return [_waiter(waiter) for waiter in paging.of_one_lock(found)]
 
 
 def _holder(holder: o.Holder) -> Fields:
@@ -544,7 +547,7 @@ def _holder(holder: o.Holder) -> Fields:
     return fields
 
 
-def _waiter(waiter: o.WaiterInfo) -> Fields:
+def waiter(waiter: o.WaiterInfo) -> Fields:
     return {
         "name": waiter.name,
         "mode": mode_number(waiter.mode),

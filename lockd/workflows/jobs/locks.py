@@ -21,7 +21,6 @@ TTL_S = 30.0
 """This is also the default of `lockd run`, so a copy or a command survives the same outages of lockd."""
 CHECK_INTERVAL_S = 2.0  # how often check() asks lockd whether the locks are still held
 HOLDERS_MAX = 10  # the most owners that a waiting job lists
-SEARCHED_MAX = 1000  # the most holders and waiters of one lock that are searched for this session
 
 log = structlog.get_logger("lockd.workflows")
 
@@ -204,7 +203,7 @@ class JobLocks:
                 raise _lost(held)
         known = {held.lock.token for held in self._holds}
         for name in sorted(self._doubtful):
-            found = self._client.get(name, limit=SEARCHED_MAX)
+            found = self._client.get(name, limit=None)
             if any(waiter.session_id == self._session.id for waiter in found.waiters):
                 # The client is already withdrawing it.
                 raise TryAgain(f"an earlier request for {name} has not been withdrawn yet")

@@ -10,7 +10,7 @@ from lockd_client._async.watch import stream_events
 from lockd_client._config.endpoints import parse_endpoint
 from lockd_client._engine.endpoint_picker import EndpointPicker
 from lockd_client._engine.watch_cursor import WatchCursor
-from lockd_client._rpc import calls, explain
+from lockd_client._rpc import calls, explain, listings
 from lockd_client._rpc.credentials import Credentials
 from lockd_client.clock import now
 from lockd_client.values import (
@@ -46,7 +46,7 @@ class _Queries:
         return await self._transport.ask(calls.is_locked(name))
 
     async def holders(self, name: str) -> tuple[Holder, ...]:
-        """Return the current holders of the lock.
+        """Return all current holders of the lock.
 
         A tree lock that covers the name, such as a freeze, is listed under that name too, with its prefix in `tree`.
         Releasing its token ends the whole tree lock.
@@ -54,15 +54,18 @@ class _Queries:
         Args:
             name: The name of the lock.
         """
-        return await self._transport.ask(calls.holders(name))
+        return await self._transport.run(listings.holders(name))
 
-    async def get(self, name: str, *, limit: int = 100) -> LockInfo:
+    async def get(self, name: str, *, limit: int | None = 100) -> LockInfo:
         """Return the holders and waiters of a lock.
 
         Args:
             name: The name of the lock.
-            limit: The maximum number of holders, and of waiters, to return (1 to 1000).
+            limit: The maximum number of holders, and of waiters, to return (1 to 1000). With None, all are fetched in
+                pages, between which the lock can change.
         """
+        if limit is None:
+            return await self._transport.run(listings.whole_lock(name))
         return await self._transport.ask(calls.get(name, limit))
 
     async def explain(self, name: str) -> Explanation:
@@ -125,7 +128,7 @@ class _Queries:
         """
         after = ""
         while True:
-            page = await self._transport.ask(calls.page(prefix, after, owner=owner, mode=mode, waiters=False))
+            page = await self._transport.run(listings.page(prefix, after, owner, mode, waiters=False))
             for holder in page.holders:
                 yield holder
             if not page.next:
@@ -142,7 +145,7 @@ class _Queries:
         """
         after = ""
         while True:
-            page = await self._transport.ask(calls.page(prefix, after, owner=owner, mode=mode, waiters=True))
+            page = await self._transport.run(listings.page(prefix, after, owner, mode, waiters=True))
             for waiter in page.waiters:
                 yield waiter
             if not page.next:

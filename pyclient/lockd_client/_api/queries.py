@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from lockd_client._config.endpoints import parse_endpoint
 from lockd_client._engine.endpoint_picker import EndpointPicker
 from lockd_client._engine.watch_cursor import WatchCursor
-from lockd_client._rpc import calls, explain
+from lockd_client._rpc import calls, explain, listings
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._sync.watch import stream_events
 from lockd_client._transport import Transport
@@ -48,7 +48,7 @@ class _Queries:
         return self._transport.ask(calls.is_locked(name))
 
     def holders(self, name: str) -> tuple[Holder, ...]:
-        """Return the current holders of the lock.
+        """Return all current holders of the lock.
 
         A tree lock that covers the name, such as a freeze, is listed under that name too, with its prefix in `tree`.
         Releasing its token ends the whole tree lock.
@@ -56,15 +56,18 @@ class _Queries:
         Args:
             name: The name of the lock.
         """
-        return self._transport.ask(calls.holders(name))
+        return self._transport.run(listings.holders(name))
 
-    def get(self, name: str, *, limit: int = 100) -> LockInfo:
+    def get(self, name: str, *, limit: int | None = 100) -> LockInfo:
         """Return the holders and waiters of a lock.
 
         Args:
             name: The name of the lock.
-            limit: The maximum number of holders, and of waiters, to return (1 to 1000).
+            limit: The maximum number of holders, and of waiters, to return (1 to 1000). With None, all are fetched in
+                pages, between which the lock can change.
         """
+        if limit is None:
+            return self._transport.run(listings.whole_lock(name))
         return self._transport.ask(calls.get(name, limit))
 
     def explain(self, name: str) -> Explanation:
@@ -127,7 +130,7 @@ class _Queries:
         """
         after = ""
         while True:
-            page = self._transport.ask(calls.page(prefix, after, owner=owner, mode=mode, waiters=False))
+            page = self._transport.run(listings.page(prefix, after, owner, mode, waiters=False))
             yield from page.holders
             if not page.next:
                 return
@@ -143,7 +146,7 @@ class _Queries:
         """
         after = ""
         while True:
-            page = self._transport.ask(calls.page(prefix, after, owner=owner, mode=mode, waiters=True))
+            page = self._transport.run(listings.page(prefix, after, owner, mode, waiters=True))
             yield from page.waiters
             if not page.next:
                 return

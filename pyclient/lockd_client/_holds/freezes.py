@@ -61,7 +61,7 @@ def break_hold(token: int, reason: str, owner: str | None, stop_within: float | 
     call = calls.unlock(token, force=True, reason=reason, owner=label, stop_within=stop_within)
     if stop_within == math.inf and token:
         with suppress(LimitReached, PermissionDenied):  # A caller that cannot read the hold may still break it.
-            page = yield calls.page("", "", owner="", mode=None, waiters=False, token=token)
+            page = yield calls.page("", "", token=token)
             if any(holder.tree and _is_freeze(holder) for holder in page.holders):
                 call = calls.unlock(token, force=True, reason=reason, owner=label)
     answer: UnlockAnswer = yield call

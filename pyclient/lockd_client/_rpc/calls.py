@@ -22,7 +22,6 @@ from lockd_client._rpc.retry_window import RetryWindow
 from lockd_client.errors import InvalidArgument, LockdError
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 from lockd_client.values import (
-    Holder,
     LockInfo,
     Mode,
     Outcome,
@@ -235,13 +234,6 @@ def close_session(session_id: int) -> Call[None]:
     )
 
 
-def holders(name: str) -> Call[tuple[Holder, ...]]:
-    message = build(lockd_pb2.IsLockedRequest, name=name)
-    return Call(
-        methods.IS_LOCKED, message, lambda answer, _: translate.holders_of(answer.holders, answer.clock_ms), Repeat.READ
-    )
-
-
 def is_locked(name: str) -> Call[bool]:
     message = build(lockd_pb2.IsLockedRequest, name=name)
     return Call(methods.IS_LOCKED, message, lambda answer, _: bool(answer.is_locked), Repeat.READ)
@@ -260,7 +252,7 @@ _FILTERS = {
 
 
 def page(
-    prefix: str, after: str, *, owner: str, mode: Mode | None, waiters: bool, token: int = 0
+    prefix: str, after: str, *, owner: str = "", mode: Mode | None = None, waiters: bool = False, token: int = 0
 ) -> Call[translate.Page]:
     if mode not in (None, *Mode):
         raise InvalidArgument(f"mode must be Mode.EXCLUSIVE, Mode.SHARED or None, not {mode!r}")

@@ -151,7 +151,7 @@ def opened(message: lockd_pb2.OpenSessionResponse, sent: float) -> Opened:
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """One page of a listing. The next page starts after the lock name `next`, which is empty on the last page."""
+    """One page of a listing. The next page starts after `next`, which is empty on the last page."""
 
     holders: tuple[Holder, ...]
     waiters: tuple[Waiter, ...]

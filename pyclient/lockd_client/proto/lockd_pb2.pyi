@@ -807,31 +807,35 @@ class Staleness(_message.Message):
     def __init__(self, applied_index: _Optional[int] = ..., news_age_ms: _Optional[int] = ...) -> None: ...
 
 class IsLockedResponse(_message.Message):
-    __slots__ = ("is_locked", "holders", "clock_ms", "delayed_until_ms", "staleness")
+    __slots__ = ("is_locked", "holders", "clock_ms", "delayed_until_ms", "staleness", "holders_count")
     IS_LOCKED_FIELD_NUMBER: _ClassVar[int]
     HOLDERS_FIELD_NUMBER: _ClassVar[int]
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     DELAYED_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
     STALENESS_FIELD_NUMBER: _ClassVar[int]
+    HOLDERS_COUNT_FIELD_NUMBER: _ClassVar[int]
     is_locked: bool
     holders: _containers.RepeatedCompositeFieldContainer[Holder]
     clock_ms: int
     delayed_until_ms: int
     staleness: Staleness
-    def __init__(self, is_locked: bool = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., delayed_until_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ...) -> None: ...
+    holders_count: int
+    def __init__(self, is_locked: bool = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., delayed_until_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., holders_count: _Optional[int] = ...) -> None: ...
 
 class GetRequest(_message.Message):
-    __slots__ = ("name", "limit", "consistency")
+    __slots__ = ("name", "limit", "consistency", "after")
     NAME_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
     name: str
     limit: int
     consistency: Consistency
-    def __init__(self, name: _Optional[str] = ..., limit: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ...) -> None: ...
+    after: str
+    def __init__(self, name: _Optional[str] = ..., limit: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., after: _Optional[str] = ...) -> None: ...
 
 class GetResponse(_message.Message):
-    __slots__ = ("holders", "waiters", "holders_count", "waiters_count", "delayed_until_ms", "clock_ms", "staleness", "size", "slots_held", "slots_reserved")
+    __slots__ = ("holders", "waiters", "holders_count", "waiters_count", "delayed_until_ms", "clock_ms", "staleness", "size", "slots_held", "slots_reserved", "next", "splits_locks")
     HOLDERS_FIELD_NUMBER: _ClassVar[int]
     WAITERS_FIELD_NUMBER: _ClassVar[int]
     HOLDERS_COUNT_FIELD_NUMBER: _ClassVar[int]
@@ -842,6 +846,8 @@ class GetResponse(_message.Message):
     SIZE_FIELD_NUMBER: _ClassVar[int]
     SLOTS_HELD_FIELD_NUMBER: _ClassVar[int]
     SLOTS_RESERVED_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    SPLITS_LOCKS_FIELD_NUMBER: _ClassVar[int]
     holders: _containers.RepeatedCompositeFieldContainer[Holder]
     waiters: _containers.RepeatedCompositeFieldContainer[Waiter]
     holders_count: int
@@ -852,7 +858,9 @@ class GetResponse(_message.Message):
     size: int
     slots_held: int
     slots_reserved: int
-    def __init__(self, holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., waiters: _Optional[_Iterable[_Union[Waiter, _Mapping]]] = ..., holders_count: _Optional[int] = ..., waiters_count: _Optional[int] = ..., delayed_until_ms: _Optional[int] = ..., clock_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., size: _Optional[int] = ..., slots_held: _Optional[int] = ..., slots_reserved: _Optional[int] = ...) -> None: ...
+    next: str
+    splits_locks: bool
+    def __init__(self, holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., waiters: _Optional[_Iterable[_Union[Waiter, _Mapping]]] = ..., holders_count: _Optional[int] = ..., waiters_count: _Optional[int] = ..., delayed_until_ms: _Optional[int] = ..., clock_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., size: _Optional[int] = ..., slots_held: _Optional[int] = ..., slots_reserved: _Optional[int] = ..., next: _Optional[str] = ..., splits_locks: bool = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ("prefix", "after", "limit", "owner", "mode", "with_waiters", "consistency", "token")
@@ -875,18 +883,20 @@ class ListRequest(_message.Message):
     def __init__(self, prefix: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., owner: _Optional[str] = ..., mode: _Optional[_Union[ModeFilter, str]] = ..., with_waiters: bool = ..., consistency: _Optional[_Union[Consistency, str]] = ..., token: _Optional[int] = ...) -> None: ...
 
 class ListResponse(_message.Message):
-    __slots__ = ("holders", "next", "clock_ms", "waiters", "staleness")
+    __slots__ = ("holders", "next", "clock_ms", "waiters", "staleness", "splits_locks")
     HOLDERS_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     WAITERS_FIELD_NUMBER: _ClassVar[int]
     STALENESS_FIELD_NUMBER: _ClassVar[int]
+    SPLITS_LOCKS_FIELD_NUMBER: _ClassVar[int]
     holders: _containers.RepeatedCompositeFieldContainer[Holder]
     next: str
     clock_ms: int
     waiters: _containers.RepeatedCompositeFieldContainer[Waiter]
     staleness: Staleness
-    def __init__(self, holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ..., waiters: _Optional[_Iterable[_Union[Waiter, _Mapping]]] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ...) -> None: ...
+    splits_locks: bool
+    def __init__(self, holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ..., waiters: _Optional[_Iterable[_Union[Waiter, _Mapping]]] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., splits_locks: bool = ...) -> None: ...
 
 class RenewRequest(_message.Message):
     __slots__ = ("token", "ttl_ms", "finished", "failure", "failure_code", "is_final")
@@ -2111,16 +2121,18 @@ class ListAwaitedRequest(_message.Message):
     def __init__(self, prefix: _Optional[str] = ..., after: _Optional[int] = ..., limit: _Optional[int] = ..., token: _Optional[int] = ...) -> None: ...
 
 class ListAwaitedResponse(_message.Message):
-    __slots__ = ("locks", "next", "clock_ms", "staleness")
+    __slots__ = ("locks", "next", "clock_ms", "staleness", "hides_nothing")
     LOCKS_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     STALENESS_FIELD_NUMBER: _ClassVar[int]
+    HIDES_NOTHING_FIELD_NUMBER: _ClassVar[int]
     locks: _containers.RepeatedCompositeFieldContainer[AwaitedLock]
     next: int
     clock_ms: int
     staleness: Staleness
-    def __init__(self, locks: _Optional[_Iterable[_Union[AwaitedLock, _Mapping]]] = ..., next: _Optional[int] = ..., clock_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ...) -> None: ...
+    hides_nothing: bool
+    def __init__(self, locks: _Optional[_Iterable[_Union[AwaitedLock, _Mapping]]] = ..., next: _Optional[int] = ..., clock_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., hides_nothing: bool = ...) -> None: ...
 
 class AwaitedLock(_message.Message):
     __slots__ = ("name", "waiters_count", "since_ms", "holders_count", "holder", "tree", "waiter")
