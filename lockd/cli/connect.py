@@ -61,7 +61,7 @@ class Cluster:
         from lockd_client import LockdClient
 
         from_file = Cluster() if self.cluster is None else _read_cluster_file(self.cluster)
-        return LockdClient(
+        client = LockdClient(
             endpoints=self.endpoints or from_file.endpoints or None,
             timeout=timeout,
             token_file=self.token_file or from_file.token_file,
@@ -70,6 +70,8 @@ class Cluster:
             key=self.key,
             insecure=self.insecure,
         )
+        client._transport.renew_alone()  # noqa: SLF001 - only our own commands are known to compute nothing
+        return client
 
 
 @contextmanager

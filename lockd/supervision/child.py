@@ -441,7 +441,9 @@ class Child:
         if self._is_finished:  # This is the usual case, and saves a scan of /proc.
             return []
         helpers = self._watchdog.pid, self._witness.pid if self._witness else 0
-        return [each for each in _own_descendants(except_groups=self._foreign_groups) if each.pid not in helpers]
+        found = _own_descendants(except_groups=self._foreign_groups)
+        # The renewal process of a Python program does none of its work, and ends with it.
+        return [each for each in found if each.pid not in helpers and each.name != "lockd-renewal"]
 
     # ---- the terminal
 

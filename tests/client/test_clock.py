@@ -9,7 +9,7 @@ def test_lease_clock_follows_whichever_system_clock_advanced_further(monkeypatch
     """A suspension of the machine must count, even though RAW is 100 s ahead of BOOTTIME."""
     readings = [(1000.0, 1100.0), (1001.0, 1101.0), (1051.0, 1101.0), (1051.5, 1102.0)]
     source = iter(readings)
-    monkeypatch.setattr(clock, "_readings", lambda: next(source))
+    monkeypatch.setattr(clock, "system_readings", lambda: next(source))
     lease_clock = clock._LeaseClock()
     start = lease_clock.value
     assert [lease_clock.read() - start for _ in range(3)] == [1.0, 51.0, 52.0]
@@ -40,6 +40,6 @@ def test_lease_clock_stays_monotonic_if_a_signal_handler_reads_it_during_another
         return (1000.0,)
 
     lease_clock.last, lease_clock.value = (980.0,), 980.0
-    monkeypatch.setattr(clock, "_readings", readings)
+    monkeypatch.setattr(clock, "system_readings", readings)
     assert lease_clock.read() >= inside[1] == 1000.0
     assert lease_clock.read() == 1000.0

@@ -44,7 +44,7 @@ def watched_socket(job):
 
 def test_requested_job_whose_mutex_is_locked_runs_at_the_next_poll():
     ran, is_free = list[None](), iter([False, True])
-    mutex: Any = SimpleNamespace(acquire=lambda timeout: next(is_free), release=lambda: None)
+    mutex: Any = SimpleNamespace(acquire=lambda timeout: next(is_free), release=lambda: None, _is_owned=lambda: False)
     job, serving = Job(mutex, lambda: ran.append(None)), poller.current()
     with serving.turn, watched_socket(job):
         job.run_soon()
@@ -129,7 +129,7 @@ def test_pollers_thread_never_lets_a_finalizer_wait_for_a_response():
 def test_finalizer_that_interrupts_a_change_to_the_timers_gets_an_error_from_a_blocking_call(node):
     with (
         LockdClient(node.endpoint) as client,
-        poller.current()._mutex,
+        poller.current().mutex,
         pytest.raises(RuntimeError, match="cannot wait"),
     ):
         client.status()

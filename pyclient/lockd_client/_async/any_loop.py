@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Literal
 
-from lockd_client._runtime import process
+from lockd_client._runtime import poller, process
 
 POLL_S = 0.5
 """A task that waits for a TaskMutex checks this often whether it should go on waiting."""
@@ -118,6 +118,10 @@ class Event(asyncio.Event):
     def __init__(self) -> None:
         self._value = False
         self._waiters = []
+
+    def is_set(self) -> bool:
+        poller.catch_up()
+        return self._value
 
     def set(self) -> None:
         self._value = True

@@ -1,7 +1,7 @@
 """Makes the event loops that use a client do the poller's work (see `_runtime/poller.py`).
 
 That saves two thread switches for each call. Also, a task that computes and often yields releases the GIL so briefly
-that the poller's thread hardly ever gets it, unless a lock is held. Other tasks would wait long for their responses.
+that the poller's thread hardly ever gets it. Other tasks would wait long for their responses.
 
 Only one loop at a time, the reader, waits for the sockets, because each response would wake all that did. Another loop
 takes over once the reader's tasks have made no call for TICK_S. Until then, the reader or the poller's thread normally

@@ -85,7 +85,7 @@ class Clusters:
     def __init__(self, endpoints: Sequence[str], timeout: float) -> None:
         self._endpoints = tuple(dict.fromkeys(endpoints))
         self._long_wait_s = min(LONG_WAIT_S, timeout / 4)
-        self._chosen: Report | None = None
+        self.chosen: Report | None = None
         self.is_provisional = False  # The first node has answered, and calls wait for the survey.
         self.is_outvoted = False
         self.conflict = ""
@@ -101,17 +101,17 @@ class Clusters:
     @property
     def id(self) -> str:
         """The ID of the chosen cluster, or an empty string."""
-        return "" if self._chosen is None or self.is_provisional else self._chosen.id
+        return "" if self.chosen is None or self.is_provisional else self.chosen.id
 
     @property
     def has_chosen(self) -> bool:
         """Whether a cluster has been chosen, at least provisionally."""
-        return self._chosen is not None
+        return self.chosen is not None
 
     @property
     def expects_id(self) -> bool:
         """Whether the chosen cluster has no ID yet. It gets one once its leader has heard from all members."""
-        return self._chosen is not None and not self._chosen.id
+        return self.chosen is not None and not self.chosen.id
 
     @property
     def is_split(self) -> bool:
@@ -132,15 +132,15 @@ class Clusters:
         `was_ours` means that the node was accepted before on the same connection, or that such a node named it as its
         leader. That is how a client learns the ID that its cluster has just been given.
         """
-        chosen = self._chosen
+        chosen = self.chosen
         if report.is_misplaced and (chosen is None or report.id != chosen.id):
             return Membership.FOREIGN
         if chosen is None:
-            self._chosen, self.is_provisional = report, True
+            self.chosen, self.is_provisional = report, True
             self._recheck_at = time + self._recheck_s
             return Membership.OURS
         if report.id == chosen.id or (was_ours and not chosen.id):
-            self._chosen = report
+            self.chosen = report
             return Membership.OURS
         if report.id:
             return Membership.NOT_YET if self._continues(report) and not report.has_leader else Membership.FOREIGN
@@ -148,7 +148,7 @@ class Clusters:
 
     def note_failure(self, endpoint: str) -> None:
         """Remember that an endpoint is down, so that the first call does not wait for it a second time."""
-        if self._chosen is None:
+        if self.chosen is None:
             self._failed.add(endpoint)
 
     def wants_recheck(self, time: float) -> bool:
@@ -195,7 +195,7 @@ class Clusters:
 
     def survey_ends(self) -> float:
         """Return when the running survey can be concluded. Infinity means that it has to wait for an answer."""
-        chosen = self._chosen
+        chosen = self.chosen
         if not self._waiting:
             return self._started
         votes = self._votes()
@@ -212,8 +212,8 @@ class Clusters:
         self._started = math.inf
         self._waiting.clear()
         votes = self._votes()
-        if self._chosen is not None and self.is_provisional:
-            decision = self._choose_first(self._chosen, votes)
+        if self.chosen is not None and self.is_provisional:
+            decision = self._choose_first(self.chosen, votes)
         else:
             decision = Decision.STAY if is_connected else self._choose_again(votes)
         if self._leader_of(votes.get(self.id, ())) is not None:
@@ -229,17 +229,17 @@ class Clusters:
         self._started = math.inf
         self._waiting.clear()
         if self.is_provisional:
-            self._chosen, self.is_provisional = None, False
+            self.chosen, self.is_provisional = None, False
 
     def _choose_first(self, first: Report, votes: Mapping[str, Sequence[str]]) -> Decision:
         self.is_provisional = False
         winners = self._majority(votes) if len(votes) > 1 else next(iter(votes.values()), None)
         if winners is None and votes:
-            self._chosen = None
+            self.chosen = None
             return Decision.UNDECIDED
         if winners is None or self._reports[winners[0]].id == first.id:
             return Decision.STAY
-        self._chosen = self._reports[winners[0]]
+        self.chosen = self._reports[winners[0]]
         return Decision.MOVE
 
     def _choose_again(self, votes: Mapping[str, Sequence[str]]) -> Decision:
@@ -251,10 +251,10 @@ class Clusters:
         if self._continues(candidate):
             is_successor = is_alone and candidate.id not in self._seen_beside
             if is_successor or (has_majority and self._leader_of(votes.get(self.id, ())) is None):
-                self._chosen = candidate
+                self.chosen = candidate
                 return Decision.MOVE
         elif is_alone and has_majority and self._accounts_for_the_rest(candidate, others):
-            self._chosen = candidate
+            self.chosen = candidate
             return Decision.START_AFRESH
         return Decision.STAY
 
@@ -265,14 +265,14 @@ class Clusters:
 
     def _continues(self, report: Report) -> bool:
         """Return whether the node's cluster may be ours after a restore, or after it was given its ID."""
-        chosen = self._chosen
+        chosen = self.chosen
         if chosen is None or report.id in chosen.lineage - {chosen.id}:  # An ancestor never issued our tokens.
             return False
         return not chosen.id or not chosen.lineage.isdisjoint(report.lineage)
 
     def _is_other(self, report: Report) -> bool:
         """Return whether the node is certainly not in the chosen cluster. One of ours may just lack the ID so far."""
-        chosen = self._chosen
+        chosen = self.chosen
         return chosen is not None and report.id != chosen.id and bool(report.id)
 
     def _votes(self) -> dict[str, list[str]]:
@@ -300,7 +300,7 @@ class Clusters:
         places = [f"{_name(id)} at {', '.join(endpoints)}" for id, endpoints in found.items()]
         if len(found.keys() | ({self.id} if self.id else set())) < 2:
             return ""
-        choice = "" if self._chosen is None else f"; this client uses only {_name(self.id)}"
+        choice = "" if self.chosen is None else f"; this client uses only {_name(self.id)}"
         return f"the endpoints lead to {' and to '.join(places)}{choice}"
 
 

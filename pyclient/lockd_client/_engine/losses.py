@@ -16,11 +16,6 @@ ErrorT = TypeVar("ErrorT", LockLost, SessionLost)
 FAILURES_BEFORE_LOGGING = 2
 """Renewals count as failing after this many failed attempts. A single one is part of an ordinary failover."""
 
-_PAUSE_ADVICE = (
-    "Usually the process or its host was suspended, or a long C call kept the GIL. Use a longer TTL, or move such a "
-    "call to another process, for example with `lockd run`."
-)
-
 
 @dataclass(frozen=True, slots=True)
 class Loss:
@@ -116,7 +111,7 @@ class Setbacks(NamedTuple):
             (*others, (failure.endpoint, failure.summary)), failures, time, self.pause, self.without_progress
         )
 
-    def as_loss(self, *, ttl: float, unrenewed: float, progress_within: float, unanswered: str) -> Loss:
+    def as_loss(self, *, ttl: float, unrenewed: float, progress_within: float, why_alone: str, unanswered: str) -> Loss:
         """Explains a lease that has not been renewed for `unrenewed` seconds.
 
         `unanswered` is the endpoint of a renewal that has had no response, if there is one.
@@ -136,8 +131,17 @@ class Setbacks(NamedTuple):
             " ".join(facts),
             endpoints=tuple(endpoint for endpoint, _ in errors),
             last_error=self._replace(errors=errors).last_error,
-            advice=_PAUSE_ADVICE if self.pause else "",
+            advice=_pause_advice(why_alone) if self.pause else "",
         )
+
+
+def _pause_advice(why_alone: str) -> str:
+    if not why_alone:
+        return "Its renewal process did not renew it either. Usually the process or its host was suspended."
+    return (
+        f"If a long C call or a busy loop kept the GIL, no renewal process could take over, because {why_alone}. Use a "
+        "longer TTL, or run the program under `lockd run`."
+    )
 
 
 NO_SETBACKS = Setbacks()

@@ -47,6 +47,17 @@ class Pem:
     cert: bytes | None = None
     key: bytes | None = field(default=None, repr=False)
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Pickles the contents for the renewal process, which may be unable to read the files."""
+        return _loaded, (self.cacert, self.cert, self.key)
+
+
+def _loaded(cacert: bytes, cert: bytes | None, key: bytes | None) -> Pem:
+    context = tls.new_context(cacert.decode())
+    if cert and key:
+        files.load_chain(context, cert, key, password="")
+    return Pem(context, cacert, cert, key)
+
 
 class _Reloadable(Generic[T]):
     """A value that is read from a group of files, and read again when any of them changes."""

@@ -2,7 +2,7 @@
 
 One background thread does this work. An event loop that uses a client does it too (see `_async/polling.py`), which
 saves two thread switches for each call. While a loop is at work, the thread only looks in every REST_S, and so takes
-over if that loop is blocked or has ended. `switch_interval.py` makes sure that either of them gets the GIL.
+over if that loop is blocked or has ended. So does a holder that checks its lock (`catch_up()`).
 
 The thread runs only while a job has a socket or a timer. A forked child starts with a new poller.
 
@@ -10,7 +10,7 @@ There are three kinds of locks, which are always taken in this order:
 
 1. `Poller.turn` is held by whoever runs jobs.
 2. A job's `mutex` protects one client. A caller that holds it never takes the turn.
-3. `Poller._mutex` protects the poller's own collections, and is held only briefly.
+3. `Poller.mutex` protects the poller's own collections and the lease table, and is held only briefly.
 """
 
 import math
@@ -23,24 +23,17 @@ from functools import partial
 from heapq import heappop, heappush
 from threading import RLock
 
-from lockd_client._runtime import gil_waiters, greenlets, process
+from lockd_client._runtime import greenlets, process
 from lockd_client._runtime.finalizers import mark_essential_thread
 from lockd_client._runtime.process import monotonic
-from lockd_client._runtime.signals import is_held_by_caller
-from lockd_client._runtime.switch_interval import SwitchInterval
+from lockd_client._runtime.signals import defer_signals, is_held_by_caller
 
 REST_S = 0.02
 BLOCKING_CALLS_S = 0.5
 """The thread does not rest for this long after a blocking call, whose caller should not depend on an event loop."""
 MUTEX_WAIT_S = 0.05
 """A job whose mutex stays locked for this long is put off, so that it does not hold up the others."""
-URGENT_AFTER_S = 0.05
-"""Once a wait and the jobs after it have taken this long, the poller may be starved of the GIL, and asks for it sooner.
-
-A poller that serves many calls never waits that long, so their threads do not pay for the lowest switch interval.
-"""
-BACKLOG_S = 0.25
-"""Without a lock, only jobs that have taken this long are overdue. The calls of many clients could then time out."""
+CATCH_UP_S = 0.05
 SLEEP_MAX_S = 60.0
 STOP_WAIT_S = 0.1
 NO_SIGPIPE: int = getattr(socket, "MSG_NOSIGNAL", 0)
@@ -94,13 +87,12 @@ class Poller:
 
     def __init__(self) -> None:
         threads = greenlets.threads()
-        self._mutex = threads.RLock()  # protects the selector's registrations, the timers and `is_stopped`
+        self.mutex = threads.RLock()  # protects the selector's registrations, the timers and `is_stopped`
         self.turn = threads.RLock()
         """Whoever runs jobs holds this lock."""
         self.is_set_aside = False
         """Whether another poller has replaced this one, which must no longer touch its descriptors."""
         self.has_fork_hooks = hasattr(os, "register_at_fork") and not greenlets.is_gevent()
-        self.switch_interval = SwitchInterval()
         self._timers: dict[int, Job] = {}  # by ID, so that the heap's outdated entries keep no job alive
         self._heap: list[tuple[float, int]] = []
         self._requested: dict[Job, None] = {}
@@ -109,10 +101,7 @@ class Poller:
         """This is set while there is no thread."""
         self.is_stopped.set()
         self._wakes_at = -math.inf  # when the thread's wait ends, if it is waiting
-        self._urgent_at = math.inf
-        self._is_hurrying = False
-        self._is_own_thread = False  # whether the polling thread is the background thread, and not an event loop's
-        self._switches: gil_waiters.Switches | None = None  # those of the polling thread, from before its latest waits
+        self.polled_at = -math.inf
         self.loop_active_at = -math.inf
         """When an event loop that waits for `descriptor` was last at work. The thread rests for REST_S after that."""
         self._blocking_call_at = -math.inf
@@ -148,7 +137,7 @@ class Poller:
     # ---- for jobs
 
     def watch(self, sock: socket.socket, events: int, job: Job) -> None:
-        with self._mutex:
+        with self.mutex:
             try:
                 self._sockets.modify(sock, events, job)
             except KeyError:
@@ -158,14 +147,14 @@ class Poller:
             self._wake()
 
     def forget(self, sock: socket.socket) -> None:
-        with self._mutex:
+        with self.mutex:
             self._sockets.unregister(sock)
             self._socket_count -= 1
         if self.descriptor is None or not self.has_work:
             self._wake()
 
     def add_timer(self, job: Job) -> None:
-        with self._mutex:
+        with self.mutex:
             self._timers[id(job)] = job
             heappush(self._heap, (job.due, id(job)))
             with suppress(RuntimeError):  # The process has reached its thread limit, but an event loop may do the work.
@@ -190,32 +179,24 @@ class Poller:
         if not self._rest.is_set():
             self._rest.set()
         if self.is_stopped.is_set():
-            with self._mutex:
+            with self.mutex:
                 self._ensure_thread()
 
     def next_due(self) -> float:
         """Returns the time by which `poll()` must be called even if no socket is ready."""
         if self._requested:
             return -math.inf
-        with self._mutex:
+        with self.mutex:
             while self._heap and not self._job_of(self._heap[0]):
                 heappop(self._heap)
             return self._heap[0][0] if self._heap else math.inf
 
-    def poll(self, waiting_since: float = math.inf, switches: gil_waiters.Switches | None = None) -> None:
+    def poll(self) -> None:
         """Runs the jobs that are ready or due. Timers come last, in case a response makes them needless."""
         if not self.turn.acquire(timeout=MUTEX_WAIT_S):
             return
         try:
             time = monotonic()
-            self._switches = switches
-            self._is_own_thread = switches is not None
-            if self.switch_interval.ttls:
-                self._urgent_at = min(waiting_since, time) + URGENT_AFTER_S
-            else:
-                self._urgent_at = time + BACKLOG_S
-            self._hurry_if_overdue()
-
             for key, _ in self._select(self._sockets, 0):
                 if key.data is not None:
                     self._run(key.data)
@@ -228,21 +209,10 @@ class Poller:
             if self._heap and self._heap[0][0] <= time:
                 self._run_timers(time)
         finally:
-            if self._is_hurrying:
-                self._is_hurrying = False
-                self.switch_interval.relax(self)
+            self.polled_at = monotonic()
             self.turn.release()
 
     # ---- running jobs
-
-    def _hurry_if_overdue(self) -> None:
-        """If this poll is late, asks for the switch interval with which it will get the GIL soonest."""
-        if monotonic() >= self._urgent_at:
-            self._is_hurrying = True
-            since = self._switches or gil_waiters.switches()
-            self.switch_interval.hurry(self, since, is_own_thread=self._is_own_thread)
-            self._switches = gil_waiters.switches()
-            self._urgent_at = monotonic() + URGENT_AFTER_S  # The other threads may become more or fewer.
 
     def _job_of(self, entry: tuple[float, int]) -> Job | None:
         """Returns the job of an entry of the heap, unless its timer has been cancelled or moved since."""
@@ -251,19 +221,18 @@ class Poller:
 
     def _run_timers(self, time: float) -> None:
         entries = []
-        with self._mutex:
+        with self.mutex:
             while self._heap and self._heap[0][0] <= time:
                 entries.append(heappop(self._heap))
 
         for entry in entries:
             if (job := self._job_of(entry)) and not self._run(job, is_due=True):
-                with self._mutex:
+                with self.mutex:
                     heappush(self._heap, entry)
 
     def _run(self, job: Job, *, is_due: bool = False) -> bool:
         """Runs a job, or returns False if its mutex is not available."""
-        self._hurry_if_overdue()
-        if self.is_set_aside or not job.mutex.acquire(timeout=MUTEX_WAIT_S):
+        if self.is_set_aside or is_held_by_caller(job.mutex) or not job.mutex.acquire(timeout=MUTEX_WAIT_S):
             return False
         try:
             try:
@@ -307,16 +276,11 @@ class Poller:
 
     def _work(self) -> None:
         mark_essential_thread()
-        counted_at = -math.inf
         try:
             while not self.is_set_aside:  # A greenlet survives a fork.
-                waiting_since = monotonic()
-                if waiting_since > counted_at + URGENT_AFTER_S:  # A busy poller does not read them for each call.
-                    counted_at = waiting_since
-                    switches = gil_waiters.switches()
-                if not self._wait(waiting_since):
+                if not self._wait(monotonic()):
                     return
-                self.poll(waiting_since, switches)
+                self.poll()
         except BaseException:
             self.is_stopped.set()  # The next timer or call starts another.
             raise
@@ -336,7 +300,7 @@ class Poller:
         # then sees any timer that was added before this assignment. One that is added after it sends a wake-up if it
         # needs one, which stays in the socket until the wait begins. The same goes for `add_request()`.
         self._wakes_at = math.inf
-        with self._mutex:
+        with self.mutex:
             due = self.next_due()
             # The thread ends under the mutex that `add_timer()` takes. So a new timer either keeps this thread running,
             # or finds `is_stopped` set and starts another.
@@ -417,10 +381,18 @@ def wait_until_stopped() -> None:
         poller.is_stopped.wait(STOP_WAIT_S)
 
 
+def catch_up() -> None:
+    """Does the poller's work unless it has just been done, because the caller may be starving it of the GIL."""
+    process.notice_fork()
+    if (poller := _poller) and monotonic() > poller.polled_at + CATCH_UP_S and not is_used_by_caller():
+        with defer_signals:
+            poller.poll()
+
+
 def is_used_by_caller() -> bool:
     """Returns whether the caller has interrupted the poller's own work, so that no response could reach it."""
     poller = _poller
-    return poller is not None and (is_held_by_caller(poller.turn) or is_held_by_caller(poller._mutex))
+    return poller is not None and (is_held_by_caller(poller.turn) or is_held_by_caller(poller.mutex))
 
 
 def _in_child() -> None:

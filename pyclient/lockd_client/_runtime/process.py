@@ -40,25 +40,14 @@ def after_fork_for_each(objects: Iterable[T], reset: Callable[[T], object], *, c
     (_late_resets if can_wait else _resets).append(lambda: [reset(each) for each in list(objects)])
 
 
-def after_uwsgi_fork(function: Callable[[], object]) -> None:
-    """Makes uWSGI, if it runs this process, call a function in each new worker, and then the hook that it had."""
-    uwsgi: Any = sys.modules.get("uwsgi")
-    if hasattr(uwsgi, "opt"):
-        previous = getattr(uwsgi, "post_fork_hook", lambda: None)
-
-        def hook() -> None:
-            function()
-            previous()
-
-        uwsgi.post_fork_hook = hook
-
-
 def at_worker_exit(function: Callable[[], object]) -> None:
-    """Registers a function, once, for the end of a `multiprocessing` worker, which runs no `atexit` handlers."""
+    """Registers a function, once, for the end of a `multiprocessing` or Celery worker, which skips `atexit`."""
     finalize = getattr(sys.modules.get("multiprocessing.util"), "Finalize", None)
     key = os.getpid(), function
     if finalize is not None and not (key in _exit_hooks and _exit_hooks[key].still_active()):
         _exit_hooks[key] = finalize(None, function, exitpriority=0)
+        if signals := sys.modules.get("celery.signals"):
+            signals.worker_process_shutdown.connect(lambda **_: function(), weak=False)
 
 
 def notice_fork() -> None:

@@ -136,24 +136,27 @@ def test_uwsgi_workers_can_use_a_client_that_their_parent_has_connected(folder, 
 
 
 HOLDS_A_LOCK_AT_IMPORT = """
-import sys
+import ctypes
 from lockd_client import LockdClient
 
-lock = LockdClient().lock("scheduler")
+client = LockdClient()
+lock = client.lock("scheduler")
 lock.acquire()
 
 def application(environ, start_response):
-    start_response("200 OK", [])
-    return [str(sys.getswitchinterval()).encode()]
+    with client.lock(environ["PATH_INFO"], ttl=6) as own:
+        ctypes.PyDLL(None).sleep(8 if environ["PATH_INFO"] == "/0" else 0)
+        start_response("200 OK", [])
+        return [str(own.owned).encode()]
 """
 
 
 @pytest.mark.needs("uWSGI")
-def test_uwsgi_workers_get_the_default_switch_interval_while_their_parent_holds_a_lock(folder, observer):
+def test_uwsgi_worker_keeps_its_lock_in_a_c_call_while_its_parent_holds_another(folder, observer):
     program = folder / "scheduler.py"
     program.write_text(HOLDS_A_LOCK_AT_IMPORT)
     try:
-        assert answers_of(debian_uwsgi, folder, "--enable-threads", "--wsgi-file", str(program)) == {"0.005"}
+        assert answers_of(debian_uwsgi, folder, "--enable-threads", "--wsgi-file", str(program)) == {"True"}
     finally:
         for holder in observer.holders("scheduler"):
             observer.break_hold(holder.token, reason="The test has ended.", stop_within=0)

@@ -46,7 +46,6 @@ def simulated_library(world: World, network: Network) -> Iterator[None]:
     with (
         patch.multiple(clock, _CLOCK=source, _unix_offset=UNIX_START),
         patch.multiple(blocking, Engine=seeded_engine, monotonic=source.read, Job=partial(Job, world)),
-        patch.object(blocking.Transport, "_adjust_switch_interval", _do_nothing),
         patch.object(blocking, "_OPEN", set()),  # The clients must not finish their releases when Python exits.
         patch.object(transport, "_OPEN", set()),
         patch.object(channel_pool, "Channel", partial(Channel, world, network)),

@@ -1,0 +1,71 @@
+"""Runs programs that keep the GIL for as long as a test wants."""
+
+import os
+import subprocess
+import sys
+import textwrap
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+
+import psutil
+
+from tests.client.programs import PATH
+from tests.support.eventually import eventually
+from tests.support.processes import kill_all
+
+HEAD = '''
+import ctypes, os, sys
+from lockd_client import *
+
+def c_call():
+    """Says so, and keeps the GIL until the test answers."""
+    library = ctypes.PyDLL(None)
+    library.write(1, b"busy\\n", 5)
+    while library.read(0, ctypes.create_string_buffer(1), 1) < 0:
+        pass
+'''
+
+
+class Holder(psutil.Popen):
+    def line(self) -> str:
+        return str(self.stdout.readline()).strip()
+
+    def wait_until_busy(self) -> None:
+        assert self.line() == "busy"
+
+    def go_on(self) -> str:
+        """Ends the C call, and returns the next line of output."""
+        os.write(self.stdin.fileno(), b".")
+        return self.line()
+
+    def renewal_process(self) -> psutil.Process:
+        """Waits until the program has a renewal process that has finished starting, and returns it."""
+
+        def found() -> list[psutil.Process]:
+            with suppress(psutil.Error):
+                children = [child for child in self.children() if child.name() == "lockd-renewal"]
+                return [child for child in children if _has_table(child)]
+            return []
+
+        [process] = eventually(found)
+        return process
+
+
+def _has_table(process: psutil.Process) -> bool:
+    return any("lockd-leases" in each.path for each in process.memory_maps())
+
+
+@contextmanager
+def holder(
+    script: str, environment: Mapping[str, str], *, first: str = "", under: tuple[str, ...] = ()
+) -> Iterator[Holder]:
+    """Runs a script that can call `c_call()`. The code in `first` runs before the client is imported."""
+    command = [*under, sys.executable, "-u", "-c", first + HEAD + textwrap.dedent(script)]
+    with Holder(
+        command, env={**PATH, **environment}, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as process:
+        try:
+            yield process
+        finally:
+            with suppress(psutil.NoSuchProcess):
+                kill_all([*process.children(recursive=True), process])

@@ -1,0 +1,183 @@
+"""Checks with real nodes that a program keeps its locks while it keeps the GIL, and for no longer than it should."""
+
+import signal
+
+import pytest
+
+from tests.client.programs import PATCH
+from tests.client.renewal.holders import holder
+from tests.support.cluster import running
+from tests.support.eventually import eventually, sleep_in_real_time
+from tests.support.proxy import Proxy
+
+pytestmark = [pytest.mark.slow, pytest.mark.linux]
+
+TTL = 6
+HOLDS = """
+lock = LockdClient().lock({name!r}, {options})
+lock.acquire()
+c_call()
+try:
+    lock.check()
+    print("kept")
+except LockLost as error:
+    print(error)
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("cluster"), size=1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def environment(cluster):
+    return cluster.client_environments(1)[0]
+
+
+@pytest.fixture
+def observer(cluster):
+    with cluster.client() as client:
+        yield client
+
+
+EVERY_KIND = f"""
+import asyncio, multiprocessing
+
+client, ttl = LockdClient(), {TTL}
+converted = client.lock("kinds/converted", ttl=ttl)
+locks = [
+    client.lock("kinds/lock", ttl=ttl),
+    client.lock("kinds/reentrant", ttl=ttl, reentrant=True),
+    client.lock("kinds/in-session", session=client.open_session(ttl=ttl)),
+    client.lock_all(["kinds/one", "kinds/other"], ttl=ttl),
+    client.semaphore("kinds/semaphore", slots=2, ttl=ttl),
+    converted,
+]
+for lock in locks:
+    lock.acquire()
+assert converted.convert(["kinds/converted", "kinds/added"])
+
+async def main():
+    async with AsyncLockdClient().lock("kinds/asyncio", ttl=ttl) as lock:
+        with client.elect("kinds/election", "me", ttl=ttl) as leadership:
+            c_call()
+            print([each.owned for each in [*locks, lock, leadership]].count(False), "lost")
+
+asyncio.run(main())
+"""
+IN_A_WORKER = f"""
+client = LockdClient()
+with client.lock("parent", ttl=600):
+    if not os.fork():
+        with client.lock("worker", ttl={TTL}) as lock:
+            c_call()
+            print(int(not lock.owned), "lost")
+        os._exit(0)
+    os.wait()
+"""
+PLAIN = f"""
+with LockdClient().lock(str(os.getpid()), ttl={TTL}) as lock:
+    c_call()
+    print(int(not lock.owned), "lost")
+"""
+
+
+def test_holds_of_every_kind_outlast_their_ttl_in_a_c_call(environment):
+    with (
+        holder(EVERY_KIND, environment) as kinds,
+        holder(IN_A_WORKER, environment) as worker,
+        holder(PLAIN, environment, first=PATCH["gevent"]) as gevent,
+        holder(PLAIN, environment, first="import lockd_client.client\n" + PATCH["eventlet"]) as eventlet,
+    ):
+        programs = kinds, worker, gevent, eventlet
+        for program in programs:
+            program.wait_until_busy()
+        sleep_in_real_time(1.5 * TTL)
+        assert [program.go_on() for program in programs] == ["0 lost"] * 4
+
+
+def test_holder_in_a_c_call_keeps_its_lock_through_a_rolling_restart_with_tls_and_a_token(tmp_path):
+    with running(tmp_path, tls="required") as cluster:
+        environment = cluster.client_environments(1)[0]
+        with holder(HOLDS.format(name="a", options="ttl=12"), environment) as program:
+            program.wait_until_busy()
+            (cluster.secured.folder / "client-operator.key").unlink()  # The program has read it, which must do.
+            sleep_in_real_time(7)
+            for id in cluster.nodes:
+                cluster.stop(id)
+                cluster.start(id)
+                cluster.wait_until_healthy()
+            sleep_in_real_time(6)
+            assert program.go_on() == "kept"
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
+def test_lock_of_a_killed_or_stopped_holder_expires(environment, observer, number):
+    with holder(HOLDS.format(name=number.name, options="ttl=2"), environment) as program:
+        program.wait_until_busy()
+        program.send_signal(number)
+        eventually(lambda: not observer.is_locked(number.name))
+
+
+def test_lock_expires_if_its_holder_reports_no_progress(environment, observer):
+    with holder(HOLDS.format(name="hung", options="ttl=2, progress_within=1"), environment) as program:
+        program.wait_until_busy()
+        eventually(lambda: not observer.is_locked("hung"))
+        assert "No renewal succeeded" in program.go_on()
+
+
+def test_lock_expires_after_exec_even_if_a_fork_from_c_has_the_descriptors(environment, observer):
+    script = """
+    LockdClient().lock("exec", ttl=2).acquire()
+    if not ctypes.PyDLL(None).fork():
+        ctypes.PyDLL(None).pause()
+    os.execv(sys.executable, [sys.executable, "-c", "print('replaced', flush=True); input()"])
+    """
+    with holder(script, environment) as program:
+        assert program.line() == "replaced"
+        eventually(lambda: not observer.is_locked("exec"))
+
+
+def test_holder_that_was_cut_off_in_a_c_call_knows_at_its_next_check(cluster, environment, observer):
+    with Proxy(cluster.nodes[1].port) as proxy:
+        environment["LOCKD_ENDPOINTS"] = f"127.0.0.1:{proxy.port}"
+        with holder(HOLDS.format(name="cut", options="ttl=2"), environment) as program:
+            program.wait_until_busy()
+            proxy.silence()
+            eventually(lambda: not observer.is_locked("cut"))
+            assert "Its renewal process did not renew it either" in program.go_on()
+
+
+def test_error_says_why_a_program_had_no_renewal_process(environment, observer):
+    with holder(HOLDS.format(name="alone", options="ttl=2"), environment | {"LOCKD_RENEWAL_PROCESS": "0"}) as program:
+        program.wait_until_busy()
+        assert program.children() == []
+        eventually(lambda: not observer.is_locked("alone"))
+        assert "no renewal process could take over, because LOCKD_RENEWAL_PROCESS is 0" in program.go_on()
+
+
+@pytest.mark.parametrize(
+    "is_lost", ["not lock.owned", "lock.lost.is_set()", "fails(lock.check)", "fails(lock.progress)"]
+)
+def test_loop_hears_of_a_break_although_no_other_thread_runs(environment, observer, is_lost):
+    script = f"""
+    def fails(call):
+        try:
+            call()
+        except LockLost:
+            return True
+
+    lock = LockdClient().lock("starving", ttl=600)
+    lock.acquire()
+    sys.setswitchinterval(1000)
+    ctypes.PyDLL(None).write(1, b"busy\\n", 5)
+    while not ({is_lost}):
+        pass
+    print("lost")
+    """
+    with holder(script, environment) as program:
+        program.wait_until_busy()
+        observer.break_hold(observer.holders("starving")[0].token, reason="test", stop_within=0)
+        assert program.line() == "lost"

@@ -1,0 +1,172 @@
+"""Checks that the renewal process stays out of its program's way."""
+
+import os
+import shutil
+import signal
+import subprocess
+from pathlib import Path
+
+import psutil
+import pytest
+
+from lockd_client.proto import lockd_pb2
+from tests.client.fake_node import FakeNode
+from tests.client.renewal.holders import holder
+from tests.support.eventually import eventually, sleep_in_real_time
+from tests.support.processes import has_ended
+
+pytestmark = [pytest.mark.slow, pytest.mark.linux]
+
+HOLDS = """
+clients = [LockdClient(), LockdClient()]
+for number, client in enumerate(clients):
+    client.lock(str(number), ttl=600).acquire()
+c_call()
+"""
+
+
+@pytest.fixture
+def node():
+    with FakeNode() as node:
+        yield node
+
+
+@pytest.fixture
+def environment(node):
+    return {"LOCKD_ENDPOINTS": node.endpoint}
+
+
+def test_one_process_serves_all_clients_and_ends_with_the_last(environment):
+    with holder(HOLDS + "for client in clients:\n    client.close()\n    c_call()", environment) as program:
+        program.wait_until_busy()
+        process = program.renewal_process()
+        assert program.go_on() == "busy"
+        assert program.children() == [process]
+        assert program.go_on() == "busy"
+        assert program.children() == []
+
+
+@pytest.mark.parametrize("end", ["pass", "os._exit(0)", "os.kill(os.getpid(), 9)"])
+def test_process_ends_with_its_program(environment, end):
+    with holder(HOLDS + end, environment) as program:
+        program.wait_until_busy()
+        process = program.renewal_process()
+        assert program.go_on() == ""
+        eventually(lambda: has_ended(process))
+
+
+def test_process_ends_when_the_last_client_is_garbage_collected(environment):
+    with holder(
+        "with LockdClient().lock('a'):\n    c_call()\nimport gc; gc.collect(); input()", environment
+    ) as program:
+        program.wait_until_busy()
+        program.renewal_process()
+        os.write(program.stdin.fileno(), b".")
+        eventually(lambda: not program.children())
+
+
+def test_process_has_none_of_the_programs_descriptors_or_secrets(environment):
+    secret = "s" * 40
+    first = "import os; reader, writer = os.pipe(); os.set_inheritable(writer, True)"
+    with holder(HOLDS, environment | {"LOCKD_TOKEN": secret}, first=first) as program:
+        program.wait_until_busy()
+        process = program.renewal_process()
+        assert secret not in f"{process.cmdline()} {process.environ()}"
+        assert process.cmdline()[-1].endswith("lockd_client/_renewal_process.py")
+        kept = {"/dev/null", "/memfd:lockd-leases (deleted)", f"/proc/{program.pid}/status"}
+        folder = Path(f"/proc/{process.pid}/fd")
+        eventually(lambda: {os.path.realpath(folder / name) for name in os.listdir(folder) if name != "0"} == kept)
+
+
+def test_process_outlasts_the_signals_of_a_shutdown_and_is_replaced_if_it_is_killed(node, environment):
+    with holder(HOLDS + "input()", environment) as program:
+        program.wait_until_busy()
+        process = program.renewal_process()
+        for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGTSTP:
+            process.send_signal(number)
+        sleep_in_real_time(0.3)
+        assert process.status() in (psutil.STATUS_SLEEPING, psutil.STATUS_RUNNING)
+        process.kill()
+        os.write(program.stdin.fileno(), b".")
+        eventually(lambda: not process.is_running())
+        assert program.renewal_process() != process
+
+
+@pytest.mark.parametrize(
+    "obstacle",
+    [
+        "sys.base_exec_prefix = '/frozen'",
+        "import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (4096, 4096))",
+        "def hook(event, _):\n    if event == 'os.posix_spawn': raise RuntimeError('forbidden')\nsys.addaudithook(hook)",
+    ],
+    ids=["no interpreter", "no table", "no spawning"],
+)
+def test_program_renews_alone_if_no_process_can_start(node, environment, obstacle):
+    with holder(f"{obstacle}\nLockdClient().lock('a', ttl=3).acquire()\ninput()", environment) as program:
+        eventually(lambda: node.calls(lockd_pb2.RenewRequest))
+        assert program.children() == []
+
+
+def test_executable_that_is_no_python_is_never_started(environment):
+    with holder("sys.executable = '/bin/false'" + HOLDS, environment) as program:
+        program.wait_until_busy()
+        assert "python" in program.renewal_process().cmdline()[0]
+
+
+def test_process_does_not_serve_a_program_that_has_given_up_its_privileges(node, environment):
+    if os.geteuid() != 0:
+        pytest.skip("only root can change its user")
+    script = """
+    client = LockdClient()
+    client.lock("before", ttl=3).acquire()
+    c_call()
+    ctypes.PyDLL(None).setuid(65534)
+    c_call()
+    client.lock("after", ttl=600).acquire()
+    c_call()
+    """
+    with holder(script, environment, first="import sys; sys.setswitchinterval(1000)") as program:
+        program.wait_until_busy()
+        privileged = program.renewal_process()
+        assert program.go_on() == "busy"
+        sleep_in_real_time(0.5)
+        renewals = len(node.calls(lockd_pb2.RenewRequest))
+        sleep_in_real_time(3)
+        assert len(node.calls(lockd_pb2.RenewRequest)) == renewals
+        assert program.go_on() == "busy"
+        assert not privileged.is_running()
+
+
+WORKERS = """
+import multiprocessing, psutil, time
+
+client = LockdClient()
+
+def work(_=None):
+    with client.lock(str(os.getpid())):
+        pass
+
+def zombies():
+    while any(child.status() != "zombie" for child in psutil.Process().children()):
+        time.sleep(0.01)
+    return len(psutil.Process().children())
+
+context = multiprocessing.get_context("fork")
+with context.Pool(2) as pool:  # Its end kills the workers.
+    pool.map(work, range(4))
+zombies()
+for _ in range(3):
+    worker = context.Process(target=work)
+    worker.start()
+    worker.join()
+print(os.getpid(), zombies())
+"""
+
+
+@pytest.mark.external
+def test_first_process_of_a_container_is_left_with_no_zombies(environment):
+    unshare = (shutil.which("unshare") or "unshare", "--map-root-user", "--pid", "--fork", "--mount-proc")
+    if not shutil.which("unshare") or subprocess.run([*unshare, "true"], capture_output=True).returncode:
+        pytest.skip("PID namespaces are not available")
+    with holder(WORKERS, environment, under=unshare) as program:
+        assert program.line() == "1 0"
