@@ -1,7 +1,7 @@
 """Compares this checkout's client with that of an earlier commit in programs whose threads compete for the GIL.
 
-The client lowers Python's switch interval while it holds a lock, and these programs pay most for that. Both clients use
-one node of this checkout, and take turns. The locks have the default TTL.
+Both clients use one node of this checkout, and take turns. The locks have the default TTL. A second table shows what the
+renewal process takes while its program is idle.
 """
 
 import asyncio
@@ -10,8 +10,11 @@ import socket
 import statistics
 import subprocess
 import sys
+import time
 from contextlib import closing
 from pathlib import Path
+
+import psutil
 
 from bench import harness
 from bench.figures import caption, table, two_digits, with_range
@@ -21,6 +24,15 @@ from tests.support.cluster import running
 
 GUNICORN = "gunicorn with 32 threads, saturated"
 CONNECTIONS = 64
+IDLE = """
+import sys
+from lockd_client import LockdClient
+client = LockdClient()
+for number in range(int(sys.argv[1])):
+    client.lock(f"idle/{sys.argv[1]}/{number}").acquire()
+print(flush=True)
+sys.stdin.read()
+"""
 
 
 def rate_of_program(program: str, environment: dict[str, str], seconds: float) -> float:
@@ -63,6 +75,20 @@ def rate(program: str, checkout: Path, endpoint: str, seconds: float) -> float:
     return rate_of_program(program, environment, seconds)
 
 
+def idle_process(leases: int, endpoint: str, seconds: float) -> list[str]:
+    """Returns the private memory and the share of a core that the renewal process of an idle program uses."""
+    command, environment = [sys.executable, "-c", IDLE, str(leases)], os.environ | {"LOCKD_ENDPOINTS": endpoint}
+    with psutil.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+        program.stdout.readline()
+        time.sleep(1)  # The process may still be starting.
+        [process] = program.children()
+        nanoseconds = Path(f"/proc/{process.pid}/schedstat")
+        before = int(nanoseconds.read_text().split()[0])
+        time.sleep(seconds)
+        share = (int(nanoseconds.read_text().split()[0]) - before) / 1e9 / seconds
+        return [f"{leases:,}", f"{process.memory_full_info().uss / 1e6:.1f}", f"{100 * share:.3f}"]
+
+
 def main() -> None:
     parser = harness.parser(__doc__)
     parser.add_argument("--baseline", metavar="COMMIT", default=NEWEST, help="default: the latest release")
@@ -84,6 +110,9 @@ def main() -> None:
             rows.append([program, *(two_digits(statistics.median(each)) for each in rates), with_range(ratios, 2)])
 
         print(table(["steps per second", "this checkout", options.baseline, "ratio"], rows), end="\n\n")
+        if not options.only:
+            idle = [idle_process(leases, endpoint, 10 * options.seconds) for leases in (1, 10_000)]
+            print(table(["leases of an idle program", "private MB", "% of a core"], idle), end="\n\n")
         print(caption("busy-threads", " ".join(sys.argv[1:]), folder))
 
 

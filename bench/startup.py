@@ -20,9 +20,10 @@ SCRIPT = "from lockd_client import LockdClient\nwith LockdClient() as client, cl
 
 REFERENCE = "python -c pass"
 RUN = "lockd run x -- true"
+PYTHON = "a Python script that locks and unlocks"
 PROGRAMS = {
     REFERENCE: [sys.executable, "-c", "pass"],
-    "a Python script that locks and unlocks": [sys.executable, "-c", SCRIPT],
+    PYTHON: [sys.executable, "-c", SCRIPT],
     RUN: [LOCKD, "run", "x", "--", "true"],
     "lockd list": [LOCKD, "list"],
     "lockd --version": [LOCKD, "--version"],
@@ -44,14 +45,15 @@ def measure(command: list[str], environment: dict[str, str]) -> tuple[float, flo
 def main() -> None:
     parser = harness.parser(__doc__)
     parser.add_argument("--rounds", type=harness.count, default=40, help="how often each program runs")
-    parser.add_argument("--baseline", metavar="COMMIT", help="also time `lockd run` of this commit")
+    parser.add_argument("--baseline", metavar="COMMIT", help="also time `lockd run` and the script with this commit")
     options = parser.parse_args()
     programs = dict(PROGRAMS)
-    baseline = f"{RUN}, at {options.baseline}"
+    baselines = {title: f"{title}, at {options.baseline}" for title in (RUN, PYTHON) if options.baseline}
     with harness.workspace(options.folder) as folder, running(folder, size=1) as cluster:
-        if options.baseline:
-            programs[RUN] = [*as_released(ROOT), *PROGRAMS[RUN]]  # The wrapper costs both sides the same.
-            programs[baseline] = [*as_released(harness.code_of(options.baseline, folder)), *PROGRAMS[RUN]]
+        earlier = harness.code_of(options.baseline, folder) if options.baseline else ROOT
+        for title, baseline in baselines.items():
+            programs[title] = [*as_released(ROOT), *PROGRAMS[title]]  # The wrapper costs both sides the same.
+            programs[baseline] = [*as_released(earlier), *PROGRAMS[title]]
         elapsed, cpu = ({title: Series(title) for title in programs} for _ in range(2))
         environment = {**os.environ, "LOCKD_ENDPOINTS": cluster.nodes[1].endpoint, "LOCKD_CONFIG": os.devnull}
         environment.pop("PYTHONDONTWRITEBYTECODE", None)  # An installed package has its bytecode.
@@ -72,9 +74,9 @@ def main() -> None:
         for title in programs
     ]
     print(table(("program", "elapsed, ms", "ratio", "CPU, ms", "ratio"), rows))
-    if options.baseline:
-        ratio = elapsed[RUN].ratio_to(elapsed[baseline])
-        print(f"\nlockd run takes {ratio:.2f} times as long as with {options.baseline}.")
+    for title, baseline in baselines.items():
+        ratio = elapsed[title].ratio_to(elapsed[baseline])
+        print(f"\n{title} takes {ratio:.2f} times as long as with {options.baseline}.")
 
 
 if __name__ == "__main__":

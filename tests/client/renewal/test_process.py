@@ -97,7 +97,7 @@ def test_process_outlasts_the_signals_of_a_shutdown_and_is_replaced_if_it_is_kil
     [
         "sys.base_exec_prefix = '/frozen'",
         "import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (4096, 4096))",
-        "def hook(event, _):\n    if event == 'os.posix_spawn': raise RuntimeError('forbidden')\nsys.addaudithook(hook)",
+        "def hook(event, _):\n    if event == 'os.posix_spawn': raise RuntimeError\nsys.addaudithook(hook)",
     ],
     ids=["no interpreter", "no table", "no spawning"],
 )

@@ -1,6 +1,6 @@
 """Defines batch programs whose loops can keep other threads from getting the GIL.
 
-Each program prepares its work, and calls `run` with a function that does a few milliseconds of it. This module runs in
+Each program prepares its work, and calls `run` with a function that does a step of it. This module runs in
 an environment of its own, with pandas and the other libraries, so it imports nothing from the tests.
 """
 
@@ -13,7 +13,11 @@ import importlib
 import json
 import logging
 import os
+import pickle
+import socket
 import sqlite3
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -149,7 +153,7 @@ def celery_task(run: Run) -> None:
 
 
 def downloads(run: Run) -> None:
-    """Parses a large document after each wait. Many threads that do so form a crowd, which a low interval slows."""
+    """Parses a large document after each wait. Among many threads that do so, each rarely gets the GIL."""
     document = json.dumps([{"id": number, "name": f"n{number}", "values": [1.5, 2]} for number in range(10_000)])
 
     def step() -> None:
@@ -158,6 +162,69 @@ def downloads(run: Run) -> None:
 
     run(step)
 
+
+def random_names(count: int) -> list[str]:
+    return [f"{number * 2654435761 % 2**32:x}" for number in range(count)]
+
+
+def pandas_sort(run: Run) -> None:
+    series = importlib.import_module("pandas").Series(random_names(4_000_000), dtype=object)
+    run(series.sort_values)
+
+
+def numpy_unique(run: Run) -> None:
+    numpy = importlib.import_module("numpy")
+    run(partial(numpy.unique, numpy.array(random_names(4_000_000), dtype=object)))
+
+
+def large_pickle(run: Run) -> None:
+    data = pickle.dumps([{"id": [number], "tags": {number}} for number in range(3_000_000)])
+    run(partial(pickle.loads, data))
+
+
+DEBUGGER = """
+import json, socket, sys, time
+stream = socket.create_connection(("127.0.0.1", int(sys.argv[1]))).makefile("rwb")
+
+def send(command, **arguments):
+    body = json.dumps({"seq": 1, "type": "request", "command": command, "arguments": arguments}).encode()
+    stream.write(b"Content-Length: %d\\r\\n\\r\\n%s" % (len(body), body))
+    stream.flush()
+
+send("initialize", adapterID="debugpy")
+send("attach", justMyCode=False)
+while header := stream.readline():
+    stream.readline()
+    message = json.loads(stream.read(int(header.split()[1])))
+    if message.get("event") == "initialized":
+        send("configurationDone")
+    elif message.get("event") == "stopped":
+        time.sleep(8)
+        send("continue", threadId=message["body"]["threadId"])
+"""
+
+
+def debugpy_breakpoint(run: Run) -> None:
+    """Stops at a breakpoint, which suspends all threads, for as long as an editor's user would look around."""
+    debugpy = importlib.import_module("debugpy")
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    debugpy.listen(("127.0.0.1", port))
+    with subprocess.Popen([sys.executable, "-c", DEBUGGER, str(port)]) as debugger:
+        try:
+            debugpy.wait_for_client()
+            run(lambda: [debugpy.breakpoint(), compute(1)])
+        finally:
+            debugger.kill()
+
+
+LONG_CALLS: dict[str, Callable[[Run], None]] = {
+    "pandas sort": pandas_sort,
+    "NumPy": numpy_unique,
+    "pickle": large_pickle,
+    "debugpy": debugpy_breakpoint,
+}
+"""Each step of these keeps all other threads from running for longer than a short TTL."""
 
 PROGRAMS: dict[str, Callable[[Run], None]] = {
     "csv": csv_rows,
@@ -176,4 +243,4 @@ PROGRAMS: dict[str, Callable[[Run], None]] = {
 
 def program(name: str) -> Callable[[Run], None]:
     """Returns a program of the table, or for a name such as "0.2 ms", the worst case with items of that size."""
-    return PROGRAMS.get(name) or partial(exists, float(name.removesuffix(" ms")))
+    return (PROGRAMS | LONG_CALLS).get(name) or partial(exists, float(name.removesuffix(" ms")))

@@ -1,8 +1,8 @@
 """Checks that batch programs keep their locks although their loops starve other threads of the GIL.
 
 Run it with `make suite NAME=busy-loops`, on an idle machine with at least two cores. Other load interrupts the loops,
-and so hides the fault. The suite therefore fails if other processes were busy during a case, or if a program with its
-own switch interval renews in time. It installs its Pythons and libraries into build/busy-loops.
+and so hides the fault. The suite therefore fails if other processes were busy during a case, or if a program without a
+renewal process renews in time. It installs its Pythons and libraries into build/busy-loops.
 """
 
 import argparse
@@ -21,19 +21,18 @@ import psutil
 
 from scripts import environments
 from tests.packaging.clients.nodes import http_endpoint, running
-from tests.suites.busy_loops.programs import PROGRAMS
+from tests.suites.busy_loops.programs import LONG_CALLS, PROGRAMS
 from tests.support.cluster import ROOT, Cluster
 from tests.support.eventually import TIMEOUT_S, sleep_in_real_time
 
 LATE_MAX_S = 1.0
-BREAK_HEARD_WITHIN_S = 5.0
-"""A break gives a holder at least ten seconds. This leaves half of that time for stopping the work."""
+BREAK_HEARD_WITHIN_S = 2.0
 OTHER_LOAD_MAX = 0.15
 """Other processes may use this share of one core."""
 
 ITEMS = [f"{ms:g} ms" for ms in (0.01, 0.02, 0.04, 0.07, 0.1, 0.2, 0.5, 1.6, 4, 10)]
 CLIENTS = ("blocking", "asyncio", "single file")
-LIBRARIES = ("celery", "django", "pandas", "tqdm")
+LIBRARIES = ("celery", "debugpy", "django", "pandas", "tqdm")
 THIS_PYTHON = "{}.{}".format(*sys.version_info)
 
 
@@ -51,8 +50,7 @@ class Case:
     seconds: float = 3.5
     has_tls: bool = False
     is_broken: bool = False
-    switch_interval: float = 0
-    late_max: float = LATE_MAX_S
+    renews_alone: bool = False
 
     def __str__(self) -> str:
         details = {
@@ -66,7 +64,7 @@ class Case:
         return ", ".join([f"Python {self.python}", self.client, self.program, f"TTL {self.ttl:g}", *chosen])
 
 
-CONTROL = Case("1.6 ms", switch_interval=0.0051)
+CONTROL = Case("1.6 ms", renews_alone=True)
 
 
 def cases() -> Iterator[Case]:
@@ -76,12 +74,14 @@ def cases() -> Iterator[Case]:
         yield from (Case(program, threads=threads) for threads in (0, 1))
     for items in ("0.04 ms", "1.6 ms"):
         yield from (Case(items, client, threads=1, has_tls=True) for client in CLIENTS)
+    yield from (Case(program) for program in LONG_CALLS)
+    yield Case("pandas sort", "single file")
+    yield Case("downloads", threads=200, seconds=8)
     yield Case("0.04 ms", threads=4)
     for client in ("blocking", "single file"):
         yield from (Case(items, client, idle_threads=64) for items in ("0.04 ms", "1.6 ms"))
         yield Case("0.04 ms", client, threads=16)
-        # In a crowd, each turn takes half a second with any interval. The lease allows a renewal to be 19 s late.
-        yield Case("downloads", client, threads=64, ttl=30, seconds=25, late_max=14)
+        yield Case("downloads", client, threads=64, seconds=8)
     yield Case("0.2 ms", idle_threads=64, ttl=3600, seconds=12, is_broken=True)
     yield Case("10 ms", threads=4, clients=100, ttl=6, seconds=7, has_tls=True)
     yield from (Case(items, ttl=3600, seconds=12, is_broken=True) for items in ("0.1 ms", "0.2 ms", "0.3 ms", "1.6 ms"))
@@ -115,6 +115,8 @@ def measure(case: Case, python: str, cluster: Cluster) -> float:
         "LOCKD_ENDPOINTS": endpoint,
         "PYTHONPATH": os.pathsep.join(map(str, (ROOT, ROOT / "packaging" / "clients" / "python"))),
     }
+    if case.renews_alone:
+        environment["LOCKD_RENEWAL_PROCESS"] = "0"
     if case.has_tls:
         environment["LOCKD_CACERT"] = str(cluster.secured.authority.ca)
         environment["LOCKD_TOKEN"] = cluster.secured.secret("admin")
@@ -161,8 +163,8 @@ def check(case: Case, python: str, cluster: Cluster) -> bool:
     elif case is CONTROL:
         problem = "this machine hides the fault" if seconds < LATE_MAX_S else ""
     else:
-        problem = "too late" if seconds >= (BREAK_HEARD_WITHIN_S if case.is_broken else case.late_max) else ""
-    title = "control, with the program's own switch interval" if case is CONTROL else case
+        problem = "too late" if seconds >= (BREAK_HEARD_WITHIN_S if case.is_broken else LATE_MAX_S) else ""
+    title = "control, without a renewal process" if case is CONTROL else case
     print(f"{seconds:5.2f} s  {title}{f': FAILED, {problem}' if problem else ''}", flush=True)
     return not problem
 
