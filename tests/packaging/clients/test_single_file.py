@@ -229,134 +229,6 @@ def test_a_wait_outlasts_an_outage_that_is_longer_than_the_timeout() -> None:
         assert "job" in node.holds
 
 
-INTERVALS = """
-import sys, threading, time
-def interval():
-    return round(sys.getswitchinterval() * 1e6)
-def wait_for(expected):
-    while interval() != expected:
-        time.sleep(0.01)
-"""
-NO_WATCH = "lockd_http.Hold._watch = lambda *_: None\n"
-"""Keeps a hold's own thread from setting the interval."""
-
-
-def test_switch_interval_is_lowered_only_in_the_process_that_holds_a_lock(cluster: Cluster) -> None:
-    code = """
-        with client.lock("interval", ttl=3600):
-            assert interval() == 297
-            if os.fork() == 0:
-                os._exit(interval() != 5000)
-            assert os.wait()[1] == 0
-        assert interval() == 5000
-    """
-    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
-
-
-def test_switch_interval_of_the_program_is_left_alone(cluster: Cluster) -> None:
-    code = """
-        with client.lock("own interval", ttl=3600):
-            sys.setswitchinterval(0.001)
-        with client.lock("own interval", ttl=3600):
-            assert interval() == 1000
-        assert interval() == 1000
-    """
-    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
-
-
-def test_default_switch_interval_that_the_program_sets_under_a_lock_is_left_alone(cluster: Cluster) -> None:
-    code = """
-        with client.lock("default interval", ttl=3600):
-            sys.setswitchinterval(0.005)
-            with client.lock("another default interval", ttl=3600):
-                assert interval() == 5000
-    """
-    run(INTERVALS + NO_WATCH + textwrap.dedent(code), *cluster.endpoints())
-
-
-def test_switch_interval_is_restored_by_the_release_itself(cluster: Cluster) -> None:
-    code = """
-        with client.lock("released", ttl=3600):
-            assert interval() == 297
-        assert interval() == 5000
-    """
-    run(INTERVALS + NO_WATCH + textwrap.dedent(code), *cluster.endpoints())
-
-
-def test_switch_interval_is_restored_if_no_thread_can_be_started_for_a_lock(cluster: Cluster) -> None:
-    code = """
-        def refuse(_):
-            raise RuntimeError("can't start new thread")
-        lockd_http._in_background = refuse
-        with raises(RuntimeError, "new thread"):
-            client.acquire("no thread", ttl=3600)
-        assert interval() == 5000
-    """
-    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
-
-
-def test_switch_interval_is_left_alone_under_gevent(cluster: Cluster) -> None:
-    code = """
-        from gevent import monkey
-        monkey.patch_thread()
-        with client.lock("gevent", ttl=3600):
-            assert interval() == 5000
-    """
-    run(INTERVALS + NO_WATCH + textwrap.dedent(code), *cluster.endpoints(), python=sys.executable)
-
-
-def test_signal_handler_can_wait_for_a_thread_that_releases_a_lock(cluster: Cluster) -> None:
-    """The handler runs just as the main thread sets the interval, which must still end up right."""
-    code = """
-        import signal
-        other = client.acquire("of a worker", ttl=3600)
-        def release():
-            other.release()
-            lockd_http._interval().set_ttl("main", float("inf"))
-        def release_in_a_worker(*_):
-            sys.setswitchinterval = set_interval
-            worker = threading.Thread(target=release)
-            worker.start()
-            worker.join()
-        def set_after_a_signal(seconds):
-            signal.raise_signal(signal.SIGTERM)
-            set_interval(seconds)
-        signal.signal(signal.SIGTERM, release_in_a_worker)
-        set_interval = sys.setswitchinterval
-        sys.setswitchinterval = set_after_a_signal
-        lockd_http._interval().set_ttl("main", 3)
-        assert not other.held
-        assert interval() == 5000
-    """
-    run(INTERVALS + NO_WATCH + textwrap.dedent(code), *cluster.endpoints())
-
-
-def test_hook_for_uwsgi_restores_the_switch_interval_and_calls_the_programs_hook(cluster: Cluster) -> None:
-    code = """
-        import types
-        seen = []
-        uwsgi = sys.modules["uwsgi"] = types.SimpleNamespace(opt={}, post_fork_hook=lambda: seen.append(interval()))
-        with client.lock("uwsgi", ttl=3600):
-            uwsgi.post_fork_hook()
-        assert seen == [5000]
-    """
-    run(INTERVALS + NO_WATCH + textwrap.dedent(code), *cluster.endpoints())
-
-
-def test_callback_of_a_lost_lock_gets_the_lowest_switch_interval_and_leaves_no_timer(cluster: Cluster) -> None:
-    code = """
-        lockd_http._URGENT_FOR = 3600
-        seen = []
-        client.acquire("short callback", ttl=3600, on_lost=lambda _: seen.append(interval()))
-        client.close()
-        while threading.active_count() > 1:
-            time.sleep(0.01)
-        assert seen == [11]
-        assert interval() == 5000
-    """
-    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
-
-
 @pytest.mark.parametrize(("loss", "code"), [("hold._until = 0; hold.held", 3), ("client.close()", 0)])
 def test_exit_in_on_lost_ends_the_process_unless_it_closed_the_client(cluster: Cluster, loss: str, code: int) -> None:
     program = f"""
@@ -372,119 +244,214 @@ def test_exit_in_on_lost_ends_the_process_unless_it_closed_the_client(cluster: C
     run(program, *cluster.endpoints())
 
 
-def test_renewal_has_the_lowest_switch_interval_only_while_the_threads_are_starved(cluster: Cluster) -> None:
+# ---- the renewal process
+
+BUSY = """
+import ctypes, glob, signal, sys, time
+keep_gil = ctypes.PyDLL(None).sleep
+lockd_http.Hold._watch = lambda *_: None  # The program never renews, as if its threads were starved.
+def children():
+    return [int(pid) for path in glob.glob("/proc/self/task/*/children") for pid in open(path).read().split()]
+def wait_until(condition):
+    while not condition():
+        time.sleep(0.02)
+def outlasts_its_lease(hold):
+    first_end = hold._until
+    wait_until(lambda: not hold.held or hold._until > first_end)
+    return hold.held
+def make_overdue(hold):
+    hold._until = lockd_http._now() + hold._ttl / 2
+    hold._list()
+    return hold
+def overdue(name, client=client):
+    return make_overdue(client.acquire(name, ttl=600))
+"""
+
+
+def run_busy(code: str, *endpoints: str, python: str = OLDEST_PYTHON) -> None:
+    run(BUSY + textwrap.dedent(code), *endpoints, python=python)
+
+
+def test_lock_outlasts_a_c_call_that_keeps_the_gil(cluster: Cluster) -> None:
     code = """
-        hold = client.acquire("hanging renewal", ttl=3600)
-        lockd_http._STARVED_SHARE = 1000
-        lockd_http._count_gil_waiters = lambda *_: None
-        is_renewing = threading.Event()
-        def hang(*_):
-            is_renewing.set()
-            threading.Event().wait()
-        client._transport._status = hang
-        hold._renew_at = 0
-        is_renewing.wait()
-        assert interval() == 297
-        lockd_http._STARVED_SHARE = 0
-        wait_for(11)
-        lockd_http._STARVED_SHARE = 1000
-        wait_for(297)
+        with client.lock("busy", ttl=6) as hold:
+            keep_gil(7)
+            hold.check()
+        assert sys.getswitchinterval() == 0.005
     """
-    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
+    run_busy(code, *cluster.endpoints())
 
 
-def test_switch_interval_follows_a_crowd_of_threads_and_falls_again_once_it_has_gone(cluster: Cluster) -> None:
+def test_renewal_process_uses_tls_and_a_token_that_no_other_process_can_see(tmp_path: Path) -> None:
+    with running(tmp_path, size=1, tls="required") as cluster:
+        files = {name: str(file) for name, file in cluster.secured.credentials().items() if name != "token_file"}
+        code = f"""
+            token = os.environ["APP_SECRET"] = {cluster.secured.secret("admin")!r}
+            assert outlasts_its_lease(overdue("job", Client(endpoints, token=token, timeout=60, **{files})))
+            for part in "cmdline", "environ":
+                assert token not in open("/proc/%d/%s" % (*children(), part)).read()
+        """
+        run_busy(code, *cluster.endpoints())
+
+
+def test_busy_holder_hears_that_its_hold_has_ended(cluster: Cluster) -> None:
     code = """
-        lockd_http._STARVED_SHARE = lockd_http._FEW_THREADS = 0
-        waiters = 64
-        lockd_http._count_gil_waiters = lambda *_, **__: waiters
-        with client.lock("crowd", ttl=3600):
-            while threading.active_count() < 2 + lockd_http._FOLLOWERS:
-                time.sleep(0.01)
-            wait_for(2993)
-            waiters = 1000
-            wait_for(4993)
-            waiters = None
-            while threading.active_count() > 2:
-                time.sleep(0.01)
-            assert interval() == 297
+        hold = client.acquire("ended", ttl=3600)
+        client._transport.send(lockd_http._Call("unlock", {"token": hold.token, "name": hold.name}))
+        assert not outlasts_its_lease(make_overdue(hold))
     """
-    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
+    run_busy(code, *cluster.endpoints())
 
 
-def test_timer_slack_is_reduced_after_waiting_alone_and_restored_beside_other_waiters(cluster: Cluster) -> None:
+def test_answer_for_an_earlier_hold_does_not_extend_the_next_one_in_its_slot(cluster: Cluster) -> None:
     code = """
-        import ctypes
-        def slack_after(waiters):
-            lockd_http._count_gil_waiters = lambda *_, **__: waiters
-            lockd_http._interval().hurry("watch", lockd_http._switches())
-            return ctypes.PyDLL(None).prctl(30)  # PR_GET_TIMERSLACK
-        with client.lock("slack", ttl=3600):
-            default = slack_after(None)
-            assert default != 1000
-            assert [slack_after(waiters) for waiters in (0, None, 2, None)] == [1000, 1000, default, default]
-
-            assert slack_after(0) == 1000
-            lockd_http._interval()._floors[lockd_http._CROWD] = 3200  # Another hold's thread has noticed a crowd.
-            assert slack_after(64) == default
+        with overdue("earlier") as hold:
+            assert outlasts_its_lease(hold)
+        hold = client.acquire("later", ttl=3600)
+        hold._until = lockd_http._now()
+        assert not hold.held
     """
-    run(INTERVALS + NO_WATCH + textwrap.dedent(code), *cluster.endpoints())
+    run_busy(code, *cluster.endpoints())
 
 
-def test_lock_works_in_a_program_whose_audit_hook_forbids_ctypes(cluster: Cluster) -> None:
+def test_renewal_process_does_not_renew_in_another_cluster(cluster: Cluster) -> None:
     code = """
-        import importlib, sys
-        def forbid(event, arguments):
-            if event.startswith("ctypes."):
-                raise RuntimeError(event)
-        sys.addaudithook(forbid)
-        importlib.reload(lockd_http)
-        lockd_http._set_timer_slack(is_reduced=True)
-        with lockd_http.Client(endpoints, timeout=60).lock("audited") as hold:
-            assert hold.held
+        hold = client.acquire("elsewhere", ttl=3600)
+        hold._call.cluster = "f" * 16
+        assert not outlasts_its_lease(make_overdue(hold))
     """
-    run(code, *cluster.endpoints())
+    run_busy(code, *cluster.endpoints())
 
 
-def test_waiters_for_the_gil_are_counted_from_context_switches(cluster: Cluster) -> None:
-    code = """
-        import threading
-        threading.active_count = lambda: 50
-        Switches = lockd_http._Switches
-        lockd_http._switches = lambda: Switches(10, 1100, 120)
-        assert lockd_http._count_gil_waiters(Switches(9.9, 100, 20), own_min=20) == 9
-        assert lockd_http._count_gil_waiters(Switches(5, 100, 20), own_min=20) == 1
-        assert lockd_http._count_gil_waiters(Switches(9.99, 100, 110), own_min=20) is None
-        assert lockd_http._count_gil_waiters(Switches(9.99, 100, 110), own_min=1) == 50
-    """
-    run(code, *cluster.endpoints())
-
-
-def test_switch_interval_stays_low_while_either_python_client_has_a_lock(cluster: Cluster) -> None:
+@pytest.mark.parametrize(
+    "end",
+    ["os.kill(os.getpid(), signal.SIGSTOP)", "os._exit(0)", "os.execvp('sleep', ['sleep', '3600'])", "client.close()"],
+    ids=["stopped", "dead", "replaced", "closed"],
+)
+def test_lease_expires_once_its_program_no_longer_works(cluster: Cluster, tmp_path: Path, end: str) -> None:
     code = f"""
-        from lockd_client import LockdClient
-        full = LockdClient(endpoints={cluster.endpoints()!r})
-        locks = [client.lock("single file", ttl=3600), full.lock("full client", ttl=3600)]
-        for first, second in locks, locks[::-1]:
-            first.acquire()
-            second.acquire()
-            first.release()
-            assert interval() <= 297
-            second.release()
-            wait_for(5000)
+        flag = {str(tmp_path / "held")!r}
+        reader, writer = os.pipe()
+        if not (pid := os.fork()):
+            Client(endpoints, timeout=60).acquire(flag, ttl=3600)
+            client.acquire("left", ttl=2)
+            if not os.fork():  # A worker that lives on must not keep the lease alive.
+                os.close(writer)
+                os.read(reader, 1)
+                os._exit(0)
+            open(flag, "w").close()
+            {end}
+            keep_gil(3600)
+        try:
+            wait_until(lambda: os.path.exists(flag))
+            client.acquire("left").release()
+        finally:
+            os.kill(pid, signal.SIGKILL)
     """
-    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints(), python=sys.executable)
+    run_busy(code, *cluster.endpoints())
 
 
-def test_switch_interval_is_restored_after_a_loss_although_the_callback_hangs(cluster: Cluster) -> None:
+def test_clients_share_a_renewal_process_that_ends_when_the_last_is_closed(cluster: Cluster) -> None:
     code = """
-        called = threading.Event()
-        def hang(_):
-            called.set()
-            threading.Event().wait()
-        client.acquire("hanging callback", ttl=3600, on_lost=hang)
+        other = Client(endpoints, timeout=60)
+        assert children() == []
+        client.acquire("first client"), other.acquire("second client")
         client.close()
-        called.wait()
-        wait_for(5000)
+        assert len(children()) == 1
+        other.close()
+        assert children() == []
     """
-    run(INTERVALS + textwrap.dedent(code), *cluster.endpoints())
+    run_busy(code, *cluster.endpoints())
+
+
+def test_renewal_process_survives_signals_and_is_replaced_if_it_is_killed(cluster: Cluster) -> None:
+    code = """
+        hold = client.acquire("signals", ttl=600)
+        (first,) = children()
+        for number in signal.SIGTERM, signal.SIGINT, signal.SIGHUP:
+            os.kill(first, number)
+        assert outlasts_its_lease(make_overdue(hold))
+        assert children() == [first]
+        os.kill(first, signal.SIGKILL)
+        os.waitid(os.P_PID, first, os.WEXITED | os.WNOWAIT)
+        hold._renew()
+        assert len(children()) == 1
+        assert children() != [first]
+    """
+    run_busy(code, *cluster.endpoints())
+
+
+def test_renewal_process_neither_keeps_nor_writes_to_descriptors_of_the_program(cluster: Cluster) -> None:
+    code = """
+        import tempfile
+        reader, writer = os.pipe()
+        os.set_inheritable(writer, True)
+        hold = client.acquire("pipe")
+        os.close(writer)
+        assert os.read(reader, 1) == b""
+
+        os.closerange(3, 1024)
+        files = [tempfile.TemporaryFile() for _ in range(20)]
+        hold.release()
+        assert outlasts_its_lease(overdue("after closing"))
+        assert not any(os.fstat(file.fileno()).st_size for file in files)
+    """
+    run_busy(code, *cluster.endpoints())
+
+
+def test_worker_has_its_own_renewal_process_and_leaves_no_orphan(cluster: Cluster) -> None:
+    code = """
+        import multiprocessing
+        def work():
+            assert outlasts_its_lease(overdue("worker"))
+        ctypes.CDLL(None).prctl(36, 1)  # PR_SET_CHILD_SUBREAPER makes orphans its children, as in a container.
+        with client.lock("pool"):
+            before = children()
+            worker = multiprocessing.get_context("fork").Process(target=work)
+            worker.start()
+            worker.join()
+            assert worker.exitcode == 0
+            assert children() == before
+    """
+    run_busy(code, *cluster.endpoints())
+
+
+def test_renewal_process_works_under_gevent_and_never_runs_sys_executable(cluster: Cluster) -> None:
+    code = """
+        from gevent import monkey
+        monkey.patch_all(ssl=False)
+        sys.executable = "/bin/false"
+        assert outlasts_its_lease(overdue("gevent"))
+    """
+    run_busy(code, *cluster.endpoints(), python=sys.executable)
+
+
+@pytest.mark.skipif(os.getuid() != 0, reason="only root can change its user")
+def test_renewal_process_ends_when_the_program_gives_up_privileges(cluster: Cluster) -> None:
+    code = """
+        client.acquire("root")
+        os.setuid(65534)
+        os.wait()
+    """
+    run_busy(code, *cluster.endpoints())
+
+
+@pytest.mark.parametrize(
+    ("obstacle", "cause"),
+    [
+        ("os.environ['LOCKD_RENEWAL_PROCESS'] = '0'", "LOCKD_RENEWAL_PROCESS is 0"),
+        ("sys.base_exec_prefix = '/frozen'", "/frozen/bin/python3"),
+        ("lockd_http._SCRIPT = '/app.zip/lockd_http.py'", "not a file of its own"),
+    ],
+)
+def test_lock_works_without_a_renewal_process_and_its_loss_says_why(
+    cluster: Cluster, obstacle: str, cause: str
+) -> None:
+    code = f"""
+        {obstacle}
+        hold = client.acquire({cause!r})
+        assert children() == []
+        hold._until = lockd_http._now()
+        raises(LockLost, "there is no renewal process .*{cause}", hold.check)
+    """
+    run_busy(code, *cluster.endpoints())
