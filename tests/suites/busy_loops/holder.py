@@ -54,7 +54,7 @@ def single_file_lock(case: Any, on_lost: Callable[..., None]) -> Iterator[Remain
     lockd_http = importlib.import_module("lockd_http")
     client = lockd_http.Client(case.http_endpoint, cacert=os.getenv("LOCKD_CACERT"), token=os.getenv("LOCKD_TOKEN"))
     with client.lock(case.name, ttl=case.ttl, on_lost=on_lost) as hold:
-        yield lambda: max(0.0, hold._until - lockd_http._now())
+        yield lambda: max(0.0, hold._until - lockd_http._now()) if hold.held else 0.0  # `held` updates the deadline.
 
 
 LOCKS = {"blocking": blocking_locks, "asyncio": asyncio_lock, "single file": single_file_lock}
