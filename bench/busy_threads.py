@@ -1,7 +1,7 @@
 """Compares this checkout's client with that of an earlier commit in programs whose threads compete for the GIL.
 
-Both clients use one node of this checkout, and take turns. The locks have the default TTL. A second table shows what the
-renewal process takes while its program is idle.
+Both clients use one node of this checkout, and take turns. The locks have the default TTL. A second table shows what
+the renewal process takes while its program is idle.
 """
 
 import asyncio

@@ -59,7 +59,7 @@ class Launcher:
         self._numbers = count(1)
         self._unsent: deque[int] = deque()
         self._channel: socket.socket | None = None
-        self._pid, self._user, self._checked_at = 0, -1, -math.inf
+        self._pid, self._user, self._checked_at = 0, (-1, -1), -math.inf
 
     def add_client(self, settings: bytes) -> int:
         """Passes a client's settings on, and returns the number by which its leases refer to them."""
@@ -75,15 +75,17 @@ class Launcher:
         self._unsent.append(number)
         if not self._settings:
             launcher = None
-            self.end_process()
-            self.close()
+            with suppress(OSError):  # The program may have closed all descriptors.
+                self.end_process()
+                self.close()
 
     def attend(self) -> None:
         """Starts the process if it is not running as the program's present user, and sends it what it lacks."""
         try:
-            if self._user != os.geteuid() or monotonic() > self._checked_at + CHECK_S:
-                is_outdated = self._user != os.geteuid() or not self._is_running()
-                self._user, self._checked_at = os.geteuid(), monotonic()
+            user = os.geteuid(), os.getegid()
+            if self._user != user or monotonic() > self._checked_at + CHECK_S:
+                is_outdated = self._user != user or not self._is_running()
+                self._user, self._checked_at = user, monotonic()
                 if is_outdated:
                     self.end_process()
                     self._start()
@@ -91,7 +93,7 @@ class Launcher:
                 self._send(self._channel, self._unsent[0])
                 self._unsent.popleft()
                 self.problem = ""
-        except (OSError, RuntimeError) as error:  # An audit hook raises the latter.
+        except Exception as error:  # noqa: BLE001  # No call may fail for this, even under an audit hook or a mock.
             self.problem = f"it could not be set up ({error})"
 
     def _start(self) -> None:
@@ -167,7 +169,9 @@ def _in_child() -> None:
     global launcher
     inherited, launcher = launcher, None
     if inherited is not None:
-        inherited.close()
+        with suppress(OSError):  # Later, a daemon may have opened files with the numbers of these descriptors.
+            inherited.table.close()
+            inherited.close()
 
 
 def _collect_orphans() -> None:

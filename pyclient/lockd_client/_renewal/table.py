@@ -76,6 +76,10 @@ class Table:
     def write_reply(self, slot: int, reply: Reply) -> None:
         self._write(_REPLY, _reply_at(slot, reply.number), reply)
 
+    def close(self) -> None:
+        self.numbers.release()
+        self._memory.close()
+
     def _write(self, layout: struct.Struct, at: int, record: tuple[Any, ...]) -> None:
         data = layout.pack(*record)
         self._memory[at : at + layout.size + _CHECKSUM] = data + crc32(data).to_bytes(_CHECKSUM, "little")

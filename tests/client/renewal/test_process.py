@@ -137,6 +137,22 @@ def test_process_does_not_serve_a_program_that_has_given_up_its_privileges(node,
         assert not privileged.is_running()
 
 
+def test_daemon_keeps_the_files_that_it_opens_after_it_has_closed_all_descriptors(environment):
+    script = """
+    client = LockdClient()
+    client.lock("parent").acquire()
+    if not os.fork():
+        os.closerange(3, 1024)
+        files = [open(os.devnull) for _ in range(30)]
+        with client.lock("daemon"):
+            print({os.readlink(f"/proc/self/fd/{file.fileno()}") for file in files})
+        os._exit(0)
+    os.wait()
+    """
+    with holder(script, environment) as program:
+        assert program.line() == "{'/dev/null'}"
+
+
 WORKERS = """
 import multiprocessing, psutil, time
 
