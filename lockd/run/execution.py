@@ -192,6 +192,7 @@ class Execution:
             crashed_by=supervisor.crashed_by,
             lost_helper=child.lost_helper,
             stopped_by=self._signals.stopped_by,
+            warned_by=self._signals.warned_by,
             was_told_to_stop=self._signals.was_told_to_stop,
             ended_by=self._signals.ended_by,
             background_failure=child.background_failure,

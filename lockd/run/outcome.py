@@ -105,6 +105,8 @@ class Facts(NamedTuple):
     """This is "watchdog" or "witness" if someone killed that process."""
     stopped_by: int = 0
     """The first signal that told the work to stop."""
+    warned_by: int = 0
+    """A signal such as SIGUSR1, after which the work may have saved a checkpoint and exited."""
     was_told_to_stop: bool = False
     """Whether the supervisor was told to stop, as opposed to the work alone."""
     ended_by: int = 0
@@ -287,8 +289,8 @@ def _what_goes_on(facts: Facts) -> str:
 
 def _unfinished(facts: Facts) -> tuple[int, str]:
     """Returns an exit code and the reason if the work is unfinished although the command exited with 0, or 0."""
-    if facts.stopped_by:
-        return BY_SIGNAL + facts.stopped_by, f"{facts.what} exited with 0 after {signal_name(facts.stopped_by)}"
+    if number := facts.stopped_by or (facts.warned_by if facts.work else 0):
+        return BY_SIGNAL + number, f"{facts.what} exited with 0 after {signal_name(number)}"
     if facts.waits_for_background and facts.background_failure:
         pid, status = facts.background_failure
         how = f"exited with {status}" if status > 0 else f"was killed by {signal_name(-status)}"

@@ -33,19 +33,12 @@ from lockd.supervision.launchers import LAUNCHERS, launcher_named
 from lockd.supervision.processes import Process, attached, descendants, group_of
 from lockd.supervision.terminal import Terminal, is_job_in_foreground
 from lockd.supervision.watchdog import Report, Watchdog
-from lockd.supervision.witness import NEEDS_TERMINAL, ReceivedSignal, Witness
+from lockd.supervision.witness import NEEDS_TERMINAL, NOTIFYING, ReceivedSignal, Witness
 
 CANNOT_RUN = 126
 NOT_FOUND = 127
 BY_SIGNAL = 128
 """A command that is killed by signal N has the exit code BY_SIGNAL + N, as in a shell."""
-
-_NOTIFYING_NAMES = ("QUIT", "USR1", "USR2", "ALRM", "VTALRM", "PROF", "XCPU", "URG", "WINCH", "PWR")
-NOTIFYING: tuple[int, ...] = (
-    *(getattr(signal, f"SIG{name}") for name in _NOTIFYING_NAMES if hasattr(signal, f"SIG{name}")),
-    *range(getattr(signal, "SIGRTMIN", 1), getattr(signal, "SIGRTMAX", 0) + 1),
-)
-"""These signals are forwarded to a running command, and have no effect before it has started."""
 
 POLL_S = 1.0
 """A supervisor sleeps at most this long, because timers pause while the machine is suspended but leases do not."""
@@ -208,7 +201,7 @@ class Child:
         os.close(self._started_fd)
 
     def take_received_signals(self) -> list[ReceivedSignal]:
-        """Returns the stopping signals that others have sent to the command's group. `close()` adds the last ones."""
+        """Returns the signals that others have sent to the command's group. `close()` adds the last ones."""
         found, self._received_signals = self._received_signals, []
         return found + (self._witness.received_signals() if self._witness else [])
 

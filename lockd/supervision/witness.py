@@ -1,4 +1,4 @@
-"""Reports the stopping signals that are sent to a command's process group, such as the SIGINT of Ctrl-C.
+"""Reports the signals that are sent to a command's process group, such as the SIGINT of Ctrl-C.
 
 The supervisor is not in that group, so it would not know that a command which then exits with 0 was told to stop. The
 witness is a member of the group that does nothing but wait for those signals. It also reports when any member is
@@ -16,6 +16,14 @@ from lockd.supervision.processes import Process
 
 STOPPING = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGXCPU})
 """Work that gets one of these signals has been told to stop."""
+_NOTIFYING_NAMES = ("QUIT", "USR1", "USR2", "ALRM", "VTALRM", "PROF", "XCPU", "URG", "WINCH", "PWR")
+NOTIFYING: tuple[int, ...] = (
+    *(getattr(signal, f"SIG{name}") for name in _NOTIFYING_NAMES if hasattr(signal, f"SIG{name}")),
+    *range(getattr(signal, "SIGRTMIN", 1), getattr(signal, "SIGRTMAX", 0) + 1),
+)
+"""These signals are forwarded to a running command, and have no effect before it has started."""
+WARNING = frozenset(NOTIFYING) - STOPPING - {signal.SIGWINCH}
+"""Work that gets one of these signals may carry on, or may save a checkpoint and exit."""
 NEEDS_TERMINAL = frozenset({signal.SIGTTIN, signal.SIGTTOU})
 """A group gets one of these signals if a member uses the terminal while another group has it."""
 SPREAD_S = 0.5
@@ -65,13 +73,13 @@ class Witness:
         """This is true if `dismiss()` found that someone had killed the witness."""
 
     def received_signals(self) -> list[ReceivedSignal]:
-        """Returns the newly received stopping signals, without blocking."""
+        """Returns the newly received stopping and warning signals, without blocking."""
         found = self._collected + self._read()
         self._collected = []
         for each in found:
             if each.number in NEEDS_TERMINAL:
                 self.terminal_request = each.number
-        return [each for each in found if each.number in STOPPING]
+        return [each for each in found if each.number not in (*NEEDS_TERMINAL, _FLUSH)]
 
     def catch_up(self) -> bool:
         """Waits until the witness has reported all signals that have been sent so far. Returns false if it is dead.
@@ -121,7 +129,7 @@ def _watch(parent: int, group: int, write_fd: int) -> None:
     kernel.become_helper(f"witness {parent}", {write_fd})
     os.set_blocking(write_fd, False)
     while os.getppid() == parent:
-        number, sender = kernel.wait_for_signal({*STOPPING, *NEEDS_TERMINAL, _FLUSH})
+        number, sender = kernel.wait_for_signal({*STOPPING, *WARNING, *NEEDS_TERMINAL, _FLUSH})
         if number == _FLUSH and os.getpgrp() != group:
             return
         if number == _FLUSH or sender != parent:

@@ -169,6 +169,11 @@ def test_job_subprocess_that_exits_with_0_after_a_stopping_signal_does_not_succe
 
 
 @pytest.mark.slow
+def test_job_subprocess_goes_on_after_a_signal_to_its_group_that_does_not_mean_stop():
+    assert run("trap '' USR1; sh -c 'kill -USR1 0'; sleep 1").status == 0
+
+
+@pytest.mark.slow
 def test_job_subprocess_whose_child_runs_kill_0_fails_with_its_output():
     ended = run("echo sent; sh -c 'kill 0'; sleep 1000")
     assert ended.status == -signal.SIGTERM

@@ -48,6 +48,23 @@ def test_command_that_exits_0_after_a_stopping_signal_is_not_recorded(sh, lockd_
     assert not is_done(lockd_client)
 
 
+@pytest.mark.parametrize("target", ["lockd run", "the command's group"])
+def test_command_that_exits_0_after_a_checkpoint_signal_is_not_recorded(sh, lockd_client, target):
+    process, pid = start(sh, TIDY)
+    os.kill(process.pid if target == "lockd run" else -int(pid), signal.SIGUSR1)
+    code, _, stderr = finish(process)
+    assert code == 128 + signal.SIGUSR1
+    assert "sh exited with 0 after SIGUSR1, so index (key v1) is not recorded as done" in stderr
+    assert not is_done(lockd_client)
+
+
+def test_work_that_signals_its_own_group_or_sees_its_window_resized_is_recorded(sh, lockd_client):
+    process, _ = start(sh, f"trap : USR1; kill -USR1 0; trap 'exit 0' WINCH; echo; {ENDLESS}")
+    process.send_signal(signal.SIGWINCH)
+    assert finish(process)[0] == 0
+    assert is_done(lockd_client)
+
+
 def test_command_that_exits_0_after_the_signal_of_when_asked_is_not_recorded(sh, lockd_client):
     process, _ = start(sh, TIDY, f"exec {ONCE} --when-asked USR1")
     lockd_client.ask("index", reason="deploy")
@@ -55,17 +72,21 @@ def test_command_that_exits_0_after_the_signal_of_when_asked_is_not_recorded(sh,
     assert not is_done(lockd_client)
 
 
-def test_trust_exit_code_records_a_command_that_exits_0_after_sigterm(sh, lockd_client):
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGUSR1], ids=lambda number: number.name)
+def test_trust_exit_code_records_a_command_that_exits_0_after_a_signal(sh, lockd_client, number):
     process, _ = start(sh, TIDY, f"exec {ONCE} --trust-exit-code")
-    process.terminate()
+    process.send_signal(number)
     assert finish(process)[0] == 0
     assert is_done(lockd_client)
 
 
-def test_run_without_a_record_keeps_exit_code_0_after_sigterm(sh):
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGUSR1], ids=lambda number: number.name)
+def test_run_without_a_record_keeps_exit_code_0_after_a_signal(sh, number):
     process, _ = start(sh, TIDY, "exec lockd run index")
-    process.terminate()
-    assert finish(process)[0] == 0
+    process.send_signal(number)
+    code, _, stderr = finish(process)
+    assert code == 0
+    assert "lockd" not in stderr
 
 
 def test_sighup_under_nohup_does_not_keep_a_run_from_being_recorded(sh, lockd_client):

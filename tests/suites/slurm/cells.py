@@ -108,7 +108,7 @@ def mistakes() -> list[Cell]:
         ("cgroup", "index", "cancel", no_trap),
         ("linuxproc", "workers", "cancel", Mistake("every-sigterm", "--single-sigterm", "", twice)),
         ("cgroup", "workers", "warning", Mistake("forward-to-all", "--forward-to command", "", "killed a worker")),
-        ("cgroup", "resumable", "warning", Mistake("usr1", "B:TERM", "B:USR1", "recorded as done")),
+        ("cgroup", "resumable", "warning", Mistake("trust", "--wait", "--trust-exit-code --wait", "recorded as done")),
         ("pgid", "resumable", "break", daemon),
     ]
     return [Cell(mode, RECIPES[recipe], event, mistake) for mode, recipe, event, mistake in rows]
