@@ -134,27 +134,29 @@ EXITS = [(0, 1), (None, 1), (3, 0), ("failed", 0)]
 
 
 @pytest.mark.slow_but_first
-@pytest.mark.parametrize(("code", "warnings"), EXITS)
-def test_run_that_exits_is_not_recorded_as_done_and_warns_of_a_clean_exit(
-    lockd_client: LockdClient, caplog: pytest.LogCaptureFixture, code: Any, warnings: int
+@pytest.mark.parametrize(("code", "errors"), EXITS)
+def test_run_that_exits_is_not_recorded_as_done_and_never_exits_with_0(
+    lockd_client: LockdClient, caplog: pytest.LogCaptureFixture, code: Any, errors: int
 ) -> None:
-    with pytest.raises(SystemExit), lockd_client.run_lock("a", "key"):
+    with pytest.raises(SystemExit) as raised, lockd_client.run_lock("a", "key"):
         sys.exit(code)
-    assert caplog.text.count(CLEAN_EXIT) == warnings
+    assert raised.value.code == (code or 1)
+    assert caplog.text.count(CLEAN_EXIT) == errors
     with pytest.raises(SystemExit):
         lockd_client.run_once("a", key="key")(lambda: sys.exit(code))()
-    with pytest.raises(SystemExit), lockd_client.lock("a"):  # It has no record, so there is nothing to warn of.
+    with pytest.raises(SystemExit) as raised, lockd_client.lock("a"):  # It has no record to disagree with.
         sys.exit(code)
-    assert caplog.text.count(CLEAN_EXIT) == 2 * warnings
+    assert raised.value.code == code
+    assert caplog.text.count(CLEAN_EXIT) == 2 * errors
     record = lockd_client.run_record("a", "key")
     assert record is not None
     assert (record.attempts, record.succeeded) == (2, False)
 
 
 @pytest.mark.slow_but_first
-@pytest.mark.parametrize(("code", "warnings"), EXITS)
-async def test_asyncio_run_that_exits_warns_of_a_clean_exit(
-    lockd_server: InProcessLockd, caplog: pytest.LogCaptureFixture, code: Any, warnings: int
+@pytest.mark.parametrize(("code", "errors"), EXITS)
+async def test_asyncio_run_that_exits_never_exits_with_0(
+    lockd_server: InProcessLockd, caplog: pytest.LogCaptureFixture, code: Any, errors: int
 ) -> None:
     async def work() -> None:
         sys.exit(code)
@@ -163,10 +165,11 @@ async def test_asyncio_run_that_exits_warns_of_a_clean_exit(
         with pytest.raises(SystemExit):
             async with client.run_lock("a", "key"):
                 await work()
-        assert caplog.text.count(CLEAN_EXIT) == warnings
-        with pytest.raises(SystemExit):
+        assert caplog.text.count(CLEAN_EXIT) == errors
+        with pytest.raises(SystemExit) as raised:
             await client.run_once("a", key="key")(work)()
-        assert caplog.text.count(CLEAN_EXIT) == 2 * warnings
+        assert raised.value.code == (code or 1)
+        assert caplog.text.count(CLEAN_EXIT) == 2 * errors
 
 
 @pytest.mark.slow

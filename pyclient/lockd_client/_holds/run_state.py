@@ -108,14 +108,15 @@ def _send_success(token: int, opened: float, lease_end: float) -> Flow[bool]:
     return is_recorded
 
 
-def warn_of_clean_exit(error: BaseException | None, name: str) -> None:
-    """Warns if a run ended with `sys.exit(0)`, which looks like a success but is not recorded as one.
+def fail_clean_exit(error: BaseException | None, name: str) -> None:
+    """Changes the code of a `sys.exit(0)` that has ended a run to 1, so that the exit code agrees with the record.
 
     It cannot count as a success, because many programs call it from a signal handler to abandon their work.
     """
     if isinstance(error, SystemExit) and error.code in (None, 0):
-        logging.getLogger("lockd_client").warning(
-            "The run of %r ended with sys.exit(0), so it is not recorded as done and will be repeated. If the work is "
+        error.code = 1
+        logging.getLogger("lockd_client").error(
+            "The run of %r ended with sys.exit(0), so it is not recorded as done and exits with 1. If the work is "
             "finished, return instead, and exit after the lock is released.",
             name,
         )

@@ -265,6 +265,15 @@ def test_request_that_would_wait_for_its_own_transaction_is_refused(server, agai
             use(again(other))
 
 
+def test_conversion_in_a_transaction_can_add_locks_and_give_up_slots_but_no_lock(server):
+    with get_client().lock_all(["a", Slots("slots", 2)]) as lock:
+        with transaction.atomic():
+            with pytest.raises(InvalidArgument, match="must keep 'a' until this transaction ends"):
+                lock.convert(["b"])
+            assert lock.convert(["a", "b"])
+        assert lock.convert(["b"])
+
+
 def test_client_that_is_closed_in_a_transaction_stays_open_until_its_locks_are_released(server):
     with transaction.atomic():
         with server.client() as client:
