@@ -37,9 +37,7 @@ def connections_in_transaction() -> list[Any]:
 
 def database_in_transaction() -> str | None:
     """Returns the alias of a Django database for which the calling thread is in an atomic block, if there is one."""
-    for connection in connections_in_transaction():
-        return str(connection.alias)
-    return None
+    return next((str(connection.alias) for connection in connections_in_transaction()), None)
 
 
 def django_prefix() -> str:

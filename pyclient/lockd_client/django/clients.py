@@ -8,7 +8,6 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 
 from lockd_client import AsyncLockdClient, InvalidArgument, LockdClient
-from lockd_client._runtime.frameworks import DJANGO_PREFIX
 from lockd_client.django.blocking_work import ViewClient
 
 C = TypeVar("C", LockdClient, AsyncLockdClient)
@@ -49,11 +48,6 @@ def read_settings() -> Mapping[str, Any]:
     if not isinstance(found.get("PREFIX", ""), str):
         raise ImproperlyConfigured('settings.LOCKD["PREFIX"] must be a str')
     return found
-
-
-def prefix() -> str:
-    """Returns the prefix of the lock names that this package chooses."""
-    return str(read_settings().get("PREFIX", DJANGO_PREFIX))
 
 
 def _get(kind: type[C]) -> C:

@@ -7,7 +7,7 @@ from typing import Any
 from django.core.management.commands import migrate
 from django.db import connections
 
-from lockd_client.django.clients import prefix
+from lockd_client._runtime.frameworks import django_prefix
 from lockd_client.django.commands import LockedCommandMixin
 
 
@@ -27,7 +27,7 @@ class Command(LockedCommandMixin, migrate.Command):  # type: ignore[misc]  # Dja
         if options["no_lock"] or options["plan"] or options["check_unapplied"] or _is_testing():
             return None
         # The host is not part of the name, because replicas may reach one database through different addresses.
-        return self.lock_name or f"{prefix()}migrate/{connections[options['database']].settings_dict['NAME']}"
+        return self.lock_name or f"{django_prefix()}migrate/{connections[options['database']].settings_dict['NAME']}"
 
     def handle(self, *args: Any, **options: Any) -> Any:
         with connections[options["database"]].execute_wrapper(self._execute_while_held):
