@@ -41,6 +41,41 @@ class Reason(Enum):
     INTERNAL = "internal error in lockd"
 
 
+STATUSES = {
+    Reason.INVALID_ARGUMENT: ("INVALID_ARGUMENT", 400),
+    Reason.ID_REUSED: ("INVALID_ARGUMENT", 409),
+    Reason.TOO_OLD: ("FAILED_PRECONDITION", 409),
+    Reason.ANSWERED: ("FAILED_PRECONDITION", 409),
+    Reason.CANCELLED: ("FAILED_PRECONDITION", 409),
+    Reason.NO_LEASE: ("FAILED_PRECONDITION", 409),
+    Reason.IN_SESSION: ("FAILED_PRECONDITION", 409),
+    Reason.SESSION_ENDED: ("FAILED_PRECONDITION", 410),
+    Reason.WITHDRAWN: ("ABORTED", 409),
+    Reason.SUPERSEDED: ("ABORTED", 409),
+    Reason.COMPACTED: ("OUT_OF_RANGE", 410),
+    Reason.NO_LEADER: ("UNAVAILABLE", 503),
+    Reason.NO_ANSWER: ("UNAVAILABLE", 504),
+    Reason.OUTCOME_UNKNOWN: ("UNKNOWN", 504),
+    Reason.DEADLINE_REACHED: ("DEADLINE_EXCEEDED", 504),
+    Reason.LIMIT_REACHED: ("RESOURCE_EXHAUSTED", 429),
+    Reason.NODE_FULL: ("UNAVAILABLE", 503),
+    Reason.QUOTA_REACHED: ("RESOURCE_EXHAUSTED", 429),
+    Reason.OLDER_NODES: ("FAILED_PRECONDITION", 409),
+    Reason.STOPPING: ("UNAVAILABLE", 503),
+    Reason.WAITS_ELSEWHERE: ("UNAVAILABLE", 503),
+    Reason.SECRET_IN_USE: ("ALREADY_EXISTS", 409),
+    Reason.UNAUTHENTICATED: ("UNAUTHENTICATED", 401),
+    Reason.PERMISSION_DENIED: ("PERMISSION_DENIED", 403),
+    Reason.RECONNECT: ("UNAVAILABLE", 503),
+    Reason.CLUSTER_MISMATCH: ("UNAVAILABLE", 503),
+    Reason.UNKNOWN_SERVICE: ("NOT_FOUND", 404),
+    Reason.NOT_FOUND: ("NOT_FOUND", 404),
+    Reason.BUSY: ("FAILED_PRECONDITION", 409),
+    Reason.OUTAGE: ("UNAVAILABLE", 503),
+    Reason.INTERNAL: ("INTERNAL", 500),
+}
+"""Maps each reason to the name of its gRPC status code, and to its HTTP status."""
+
 THROTTLED = (Reason.LIMIT_REACHED, Reason.QUOTA_REACHED)
 """Errors with these reasons are sent after a short pause, to slow down callers that retry immediately."""
 LIMIT_PAUSE_S = 0.05

@@ -4,41 +4,9 @@ import json
 
 from starlette.responses import Response
 
-from lockd.serving.errors import Reason, Refused
+from lockd.serving.errors import STATUSES, Reason, Refused
 
-STATUS = {
-    Reason.INVALID_ARGUMENT: 400,
-    Reason.ID_REUSED: 409,
-    Reason.TOO_OLD: 409,
-    Reason.ANSWERED: 409,
-    Reason.CANCELLED: 409,
-    Reason.NO_LEASE: 409,
-    Reason.IN_SESSION: 409,
-    Reason.SESSION_ENDED: 410,
-    Reason.WITHDRAWN: 409,
-    Reason.SUPERSEDED: 409,
-    Reason.COMPACTED: 410,
-    Reason.NO_LEADER: 503,
-    Reason.NO_ANSWER: 504,
-    Reason.OUTCOME_UNKNOWN: 504,
-    Reason.DEADLINE_REACHED: 504,
-    Reason.LIMIT_REACHED: 429,
-    Reason.NODE_FULL: 503,
-    Reason.QUOTA_REACHED: 429,
-    Reason.OLDER_NODES: 409,
-    Reason.STOPPING: 503,
-    Reason.WAITS_ELSEWHERE: 503,
-    Reason.SECRET_IN_USE: 409,
-    Reason.UNAUTHENTICATED: 401,
-    Reason.PERMISSION_DENIED: 403,
-    Reason.RECONNECT: 503,
-    Reason.CLUSTER_MISMATCH: 503,
-    Reason.UNKNOWN_SERVICE: 404,
-    Reason.NOT_FOUND: 404,
-    Reason.BUSY: 409,
-    Reason.OUTAGE: 503,
-    Reason.INTERNAL: 500,
-}
+STATUS = {reason: status for reason, (_, status) in STATUSES.items()}
 """Maps each refusal reason to its HTTP status."""
 
 MEDIA_TYPE = "application/problem+json"
