@@ -13,37 +13,6 @@ if TYPE_CHECKING:
     from lockd_client import Holder, Waiter
 
 
-_LISTED = ("NAME", "POSITION", "MODE", "TOKEN", "OWNER", "IDENTITY", "AGE", "REMAINING", "REASON", "ASKED BY")
-_HELD = (
-    "TOKEN",
-    "MODE",
-    "TREE",
-    "KEY",
-    "ATTEMPT",
-    "OWNER",
-    "IDENTITY",
-    "AGE",
-    "REMAINING",
-    "SESSION",
-    "COUNT",
-    "LOCKS",
-    "REASON",
-    "ASKED BY",
-    "METADATA",
-)
-_WAITING = (
-    "POSITION",
-    "MODE",
-    "TREE",
-    "KEY",
-    "OWNER",
-    "IDENTITY",
-    "AGE",
-    "TIMEOUT IN",
-    "SESSION",
-    "REASON",
-    "METADATA",
-)
 _FLEXIBLE = ("NAME", "KEY", "OWNER", "IDENTITY", "REASON", "ASKED BY", "METADATA")
 """Clients choose the values of these columns, so they may be long."""
 
@@ -54,102 +23,83 @@ INDENT = "  "
 def locks_table(holders: "Sequence[Holder]", waiters: "Sequence[Waiter]" = ()) -> list[str]:
     """Returns the table of `lockd list`, sorted by name, with each lock's holders and then its waiters in order."""
     has_modes = _needs_mode(holders) or _needs_mode(waiters)
-    rows = [
-        (
-            (each.name, 0, each.token),
-            (
-                escaped(each.name),
-                "holder" if waiters else "",
-                mode_of(each) if has_modes else "",
-                str(each.token),
-                escaped(each.owner),
-                escaped(each.identity),
-                duration(each.age),
-                _remaining(each),
-                escaped(each.reason),
-                _asker(each),
-            ),
-        )
-        for each in holders
-    ] + [
-        (
-            (each.name, 1, each.position),
-            (
-                escaped(each.name),
-                str(each.position + 1),
-                mode_of(each) if has_modes else "",
-                "",
-                escaped(each.owner),
-                escaped(each.identity),
-                duration(each.waited),
-                "",
-                escaped(each.reason),
-                "",
-            ),
-        )
-        for each in waiters
-    ]
-    return _fitted(
-        _LISTED, [row for _, row in sorted(rows, key=lambda pair: pair[0])], last_resort=("IDENTITY", "REASON")
-    )
+
+    def row(each: "Holder | Waiter", position: str, age: float, holder: "Holder | None" = None) -> dict[str, str]:
+        return {
+            "NAME": escaped(each.name),
+            "POSITION": position,
+            "MODE": mode_of(each) if has_modes else "",
+            "TOKEN": str(holder.token) if holder else "",
+            "OWNER": escaped(each.owner),
+            "IDENTITY": escaped(each.identity),
+            "AGE": duration(age),
+            "REMAINING": _remaining(holder) if holder else "",
+            "REASON": escaped(each.reason),
+            "ASKED BY": _asker(holder) if holder else "",
+        }
+
+    rows = [((each.name, 0, each.token), row(each, "holder" if waiters else "", each.age, each)) for each in holders]
+    rows += [((each.name, 1, each.position), row(each, str(each.position + 1), each.waited)) for each in waiters]
+    return _fitted([cells for _, cells in sorted(rows, key=lambda pair: pair[0])], last_resort=("IDENTITY", "REASON"))
 
 
 def holders_table(holders: "Sequence[Holder]") -> list[str]:
     """Returns the table of holders for `lockd info`. No value in it is ever shortened."""
     has_modes = _needs_mode(holders)
     rows = [
-        (
-            str(each.token),
-            mode_of(each) if has_modes else "",
-            escaped(each.tree),
-            escaped(each.key),
-            str(each.attempt or ""),
-            escaped(each.owner),
-            escaped(each.identity),
-            duration(each.age),
-            _remaining(each),
-            str(each.session_id) if each.session_id else "",
-            str(each.count) if each.count > 1 else "",
-            str(each.names) if each.names > 1 else "",
-            escaped(each.reason),
-            _asker(each),
-            _metadata(each),
-        )
+        {
+            "TOKEN": str(each.token),
+            "MODE": mode_of(each) if has_modes else "",
+            "TREE": escaped(each.tree),
+            "KEY": escaped(each.key),
+            "ATTEMPT": str(each.attempt or ""),
+            "OWNER": escaped(each.owner),
+            "IDENTITY": escaped(each.identity),
+            "AGE": duration(each.age),
+            "REMAINING": _remaining(each),
+            "SESSION": str(each.session_id) if each.session_id else "",
+            "COUNT": str(each.count) if each.count > 1 else "",
+            "LOCKS": str(each.names) if each.names > 1 else "",
+            "REASON": escaped(each.reason),
+            "ASKED BY": _asker(each),
+            "METADATA": _metadata(each),
+        }
         for each in holders
     ]
-    return _fitted(_HELD, rows, indent=INDENT, flexible=())
+    return _fitted(rows, indent=INDENT, flexible=())
 
 
 def waiters_table(waiters: "Sequence[Waiter]", clock_ms: int) -> list[str]:
     """Returns the table of waiters for `lockd info`, in queue order."""
     rows = [
-        (
-            str(each.position + 1),
-            mode_of(each),
-            escaped(each.tree),
-            escaped(each.key),
-            escaped(each.owner),
-            escaped(each.identity),
-            duration(each.waited),
-            duration(max(0, each.until_ms - clock_ms) / 1000) if each.until_ms else "",
-            str(each.session_id) if each.session_id else "",
-            escaped(each.reason),
-            _metadata(each),
-        )
+        {
+            "POSITION": str(each.position + 1),
+            "MODE": mode_of(each),
+            "TREE": escaped(each.tree),
+            "KEY": escaped(each.key),
+            "OWNER": escaped(each.owner),
+            "IDENTITY": escaped(each.identity),
+            "AGE": duration(each.waited),
+            "TIMEOUT IN": duration(max(0, each.until_ms - clock_ms) / 1000) if each.until_ms else "",
+            "SESSION": str(each.session_id) if each.session_id else "",
+            "REASON": escaped(each.reason),
+            "METADATA": _metadata(each),
+        }
         for each in waiters
     ]
-    return _fitted(_WAITING, rows, indent=INDENT)
+    return _fitted(rows, indent=INDENT)
 
 
 def _fitted(
-    headings: Sequence[str],
-    rows: Sequence[Sequence[str]],
+    rows: Sequence[dict[str, str]],
     *,
     indent: str = "",
     flexible: Sequence[str] = _FLEXIBLE,
     last_resort: Sequence[str] = (),
 ) -> list[str]:
-    lines = aligned(headings, rows, terminal.width() - len(indent), flexible=flexible, last_resort=last_resort)
+    """Formats at least one row, each of which has its cells by heading, to fit the terminal."""
+    headings, cells = list(rows[0]), [list(row.values()) for row in rows]
+    lines = aligned(headings, cells, terminal.width() - len(indent), flexible=flexible, last_resort=last_resort)
     return [f"{indent}{line}".rstrip() for line in lines]
 
 
