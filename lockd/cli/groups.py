@@ -1,6 +1,7 @@
 """Provides the click classes that arrange the commands and options of `lockd` in its help."""
 
-from collections.abc import Iterator, Mapping, MutableMapping, Sequence
+from collections import UserDict
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import click
@@ -52,30 +53,11 @@ class SectionedCommand(click.Command):
             formatter.write_dl(list(rows.values()))
 
 
-class LazyCommands(MutableMapping[str, click.Command]):
+class LazyCommands(UserDict[str, Any]):
     """The commands of a group by name. A command's module is imported only when the command is looked up.
 
-    `modules` maps each name to the module in `lockd.cli` that defines `NAME_command`.
+    It is created from a mapping of each name to the module in `lockd.cli` that defines `NAME_command`.
     """
 
-    def __init__(self, modules: Mapping[str, str]) -> None:
-        self._entries: dict[str, str | click.Command] = dict(modules)
-
-    def __getitem__(self, name: str) -> click.Command:
-        entry = self._entries[name]
-        if isinstance(entry, click.Command):
-            return entry
-        command: click.Command = getattr(import_quickly(f"lockd.cli.{entry}"), f"{name}_command")
-        return command
-
-    def __setitem__(self, name: str, command: click.Command) -> None:
-        self._entries[name] = command
-
-    def __delitem__(self, name: str) -> None:
-        del self._entries[name]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._entries)
-
-    def __len__(self) -> int:
-        return len(self._entries)
+    def __getitem__(self, name: str) -> Any:
+        return getattr(import_quickly(f"lockd.cli.{self.data[name]}"), f"{name}_command")
