@@ -31,5 +31,5 @@ class Problem(NamedTuple):
 
 def name_nodes(nodes: Iterable[int]) -> str:
     """Returns "node 1" or "nodes 1, 2", for a message."""
-    ids = sorted(nodes)
+    ids = sorted(set(nodes))
     return f"node{'s' if len(ids) > 1 else ''} {', '.join(map(str, ids))}"
