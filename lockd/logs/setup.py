@@ -15,7 +15,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable
 from types import TracebackType
-from typing import Literal, TextIO, get_args
+from typing import Literal, TextIO
 
 import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
@@ -26,8 +26,6 @@ from lockd.logs.writer import LogQueue, Rank
 
 Format = Literal["auto", "json", "text"]
 Level = Literal["debug", "info", "warning", "error"]
-FORMATS: tuple[Format, ...] = get_args(Format)
-LEVELS: tuple[Level, ...] = get_args(Level)
 
 AUDIT_LOGGER = "lockd.audit"
 GRPC_LOGGER = "grpc._cython.cygrpc"

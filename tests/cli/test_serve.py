@@ -1,6 +1,7 @@
 """Tests how `lockd serve` reports configuration errors, before the node starts."""
 
 from pathlib import Path
+from typing import get_args
 
 import pytest
 from click.testing import CliRunner, Result
@@ -38,4 +39,4 @@ def test_invalid_configuration_exits_78_without_a_traceback(
 
 
 def test_log_option_choices_match_the_logs_module() -> None:
-    assert (FORMATS, LEVELS) == (setup.FORMATS, setup.LEVELS)
+    assert (get_args(setup.Format), get_args(setup.Level)) == (FORMATS, LEVELS)

@@ -4,12 +4,13 @@ import io
 import json
 import logging
 import warnings
+from typing import get_args
 
 import pytest
 import structlog
 
 from lockd.access import audit
-from lockd.logs.setup import LEVELS, Format, Level, configure_logging
+from lockd.logs.setup import Format, Level, configure_logging
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
 from lockd.serving.refusals import Refusals
@@ -95,7 +96,7 @@ def test_messages_below_the_log_level_are_dropped() -> None:
     assert [line["event"] for line in json_lines(stream)] == ["yes", "now"]
 
 
-@pytest.mark.parametrize("level", LEVELS)
+@pytest.mark.parametrize("level", get_args(Level))
 def test_audit_log_is_written_at_every_level(level: Level) -> None:
     stream = io.StringIO()
     configure_logging(level, "json", stream)
