@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any, cast
 
 import pytest
 from structlog.testing import capture_logs
@@ -56,7 +57,7 @@ class Member:
 
 
 def said(member: Member, *moments: float) -> list[str]:
-    leaderless = LeaderlessWarning(lambda: member, lambda: member.peer_leaders, 1000, now=0.0)
+    leaderless = LeaderlessWarning(lambda: cast("Any", member), lambda: member.peer_leaders, 1000, now=0.0)
     with capture_logs() as logs:
         for moment in moments:
             leaderless.poll(moment)
@@ -97,7 +98,7 @@ def test_node_whose_peer_has_a_leader_points_at_its_link_to_that_leader(connecte
 
 
 def test_leaderless_warning_ignores_time_spent_joining():
-    leaderless = LeaderlessWarning(Member, dict, 1000, now=0.0)
+    leaderless = LeaderlessWarning(cast("Any", Member), dict, 1000, now=0.0)
     with capture_logs() as logs:
         leaderless.poll(5 * FIRST_S, votes=False)
         leaderless.poll(5 * FIRST_S + 1)
