@@ -7,11 +7,6 @@ __all__ = ["Self", "StrEnum", "Unpack", "add_note"]
 if sys.version_info >= (3, 11):
     from enum import StrEnum
     from typing import Self, Unpack
-
-    def add_note(error: BaseException, note: str) -> None:
-        """Adds a note to an exception."""
-        error.add_note(note)
-
 else:
     from enum import Enum
 
@@ -22,6 +17,7 @@ else:
 
         __str__ = str.__str__
 
-    def add_note(error: BaseException, note: str) -> None:
-        """Adds a note to an exception's `__notes__`. Python 3.10 does not print them in tracebacks."""
-        vars(error).setdefault("__notes__", []).append(note)
+
+def add_note(error: BaseException, note: str) -> None:
+    """Adds a note to an exception's `__notes__`. Python 3.10 does not print them in tracebacks."""
+    vars(error).setdefault("__notes__", []).append(note)
