@@ -96,7 +96,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=harness.count, default=5)
     parser.add_argument("--baseline", default="1fb6998b", help="the commit to compare with; default: release 0.18")
     options = parser.parse_args()
-    rows = []
+    rows: list[list[str]] = []
     with harness.workspace(options.folder) as folder, ExitStack() as stack:
         old, clock = harness.code_of(options.baseline, folder), FakeClock(folder / "clock", NOW)
         sides = {

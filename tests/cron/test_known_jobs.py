@@ -1,9 +1,12 @@
 """Tests that the scheduler reads the records of all its jobs, and with few calls."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from lockd.cron.connection import known_jobs
 from lockd_client import AsyncLockdClient, InvalidArgument, PermissionDenied
+from lockd_client._arguments import build
 from lockd_client._rpc import runs
 from tests.support.cluster import running
 
@@ -31,10 +34,10 @@ async def test_jobs_are_read_together_and_those_of_others_are_skipped(lockd_serv
     monkeypatch.setattr(runs, "NAMED_PAGE", 10)
     own = [f"{folder}/{number}" for folder in "az" for number in range(10)]
     record(lockd_server.client(), [*own, *(f"other/{number}" for number in range(50))])
-    calls, build = [], runs.build
-    monkeypatch.setattr(runs, "build", lambda kind, **fields: calls.append(fields) or build(kind, **fields))
+    requests = Mock(wraps=build)
+    monkeypatch.setattr(runs, "build", requests)
     assert await found(lockd_server.async_client(), own) == own
-    assert len(calls) == 3  # One is for the longest name.
+    assert requests.call_count == 3  # One is for the longest name.
 
 
 @pytest.mark.slow
