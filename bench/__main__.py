@@ -15,6 +15,7 @@ BENCHMARKS = {
     "single-calls": "How well concurrent unary calls share log entries. About 4 minutes.",
     "capacity": "Thousands of idle and waiting clients. About 6 minutes.",
     "many-locks": "Holding and expiring 100,000 locks. About 2 minutes.",
+    "long-lists": "Reading 5,000 holders and waiters of one lock through each interface. About 1 minute.",
     "job-arrays": "Job arrays of 10,000 beside an unrelated client. About 1 minute.",
     "greedy": "How much a greedy caller slows down another. About 2 minutes.",
     "overload": "How often a lock changes hands when it has too many requests. About 8 minutes.",

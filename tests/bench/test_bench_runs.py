@@ -229,3 +229,10 @@ def test_sqlite_handover_benchmark_prints_a_ratio_to_its_baseline(tmp_path):
     table = rows(printed("sqlite_handover", *few, "--folder", str(tmp_path)))
     assert all(float(table[f"{journal}, this checkout"][0]) > 0 for journal in ("DELETE", "WAL"))
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.long_bench
+def test_long_lists_benchmark_prints_its_table(tmp_path):
+    table = rows(printed("long_lists", "--count", "30", "--folder", str(tmp_path)))
+    assert table["gRPC Get"][0] == "60"
+    assert list(tmp_path.iterdir()) == []
