@@ -124,7 +124,7 @@ def main() -> None:
     with harness.workspace(options.folder) as folder, Cluster(folder) as cluster, ExitStack() as stack:
         ports = {id: free_port() for id in cluster.nodes}
         for id, node in cluster.nodes.items():
-            node.options = ("--http", f"127.0.0.1:{ports[id]}")
+            node.options = ["--http", f"127.0.0.1:{ports[id]}"]
         cluster.start()
         leader = cluster.wait_until_healthy()
         client = stack.enter_context(cluster.client(leader))

@@ -6,9 +6,11 @@ functions raise Refused with a message that names the invalid field and its limi
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, NamedTuple
 
 from lockd.access.validation import (
+    check_at_most,
     check_key,
     check_metadata,
     check_name,
@@ -80,8 +82,7 @@ def _check_once(command: c.Acquire, once: c.Once) -> None:
         raise invalid("period_ms", f"is {once.period_ms}; it must divide a day ({DAY_MS}), or be a week ({7 * DAY_MS})")
     if once.keep_ms < once.period_ms:
         raise invalid("keep_ms", f"is {once.keep_ms}; it must be at least period_ms, which is {once.period_ms}")
-    if once.keep_ms > RUN_KEEP_MAX_MS:
-        raise invalid("keep_ms", f"is {once.keep_ms}; the limit is {RUN_KEEP_MAX_MS}")
+    check_at_most("keep_ms", once.keep_ms, RUN_KEEP_MAX_MS)
     if command.reentrant:
         raise invalid("reentrant", "cannot be combined with a key")
 
@@ -96,13 +97,9 @@ def _check_schedule(once: c.Once, schedule: c.Schedule) -> None:
     elif not schedule.due_in_ms:
         raise invalid("due_in_ms", "is 0; schedule requires the time until the next run is due")
     check_text("schedule", schedule.text, SCHEDULE_BYTES_MAX)
-    for field, value, limit in (
-        ("due_in_ms", schedule.due_in_ms, RUN_KEEP_MAX_MS),
-        ("due_unix_ms", schedule.due_unix_ms, UNIX_MAX_MS),
-        ("allowance_ms", schedule.allowance_ms, RUN_KEEP_MAX_MS),
-    ):
-        if value > limit:
-            raise invalid(field, f"is {value}; the limit is {limit}")
+    check_at_most("due_in_ms", schedule.due_in_ms, RUN_KEEP_MAX_MS)
+    check_at_most("due_unix_ms", schedule.due_unix_ms, UNIX_MAX_MS)
+    check_at_most("allowance_ms", schedule.allowance_ms, RUN_KEEP_MAX_MS)
     if once.keep_ms < schedule.due_in_ms:
         raise invalid("keep_ms", f"is {once.keep_ms}; it must be at least due_in_ms, which is {schedule.due_in_ms}")
 
@@ -142,13 +139,8 @@ def _check_set(wants: tuple[c.Want, ...], slots: tuple[c.Slots, ...], limits: Li
             raise invalid(f"{at}name", "is a duplicate; a request may name each lock only once")
         seen[name] = at
     for each in slots:
-        _check_slots(f"{seen[each.name]}take", each.take)
-        _check_slots(f"{seen[each.name]}slots", each.limit)
-
-
-def _check_slots(field: str, count: int) -> None:
-    if count > SLOTS_MAX:
-        raise invalid(field, f"is {count}; the limit is {SLOTS_MAX}")
+        check_at_most(f"{seen[each.name]}take", each.take, SLOTS_MAX)
+        check_at_most(f"{seen[each.name]}slots", each.limit, SLOTS_MAX)
 
 
 def check_convert(command: c.Convert, limits: Limits) -> None:
@@ -176,11 +168,11 @@ def check_ask(command: c.Ask, limits: Limits) -> None:
 
 def check_set_size(command: c.SetSize, limits: Limits) -> None:
     check_name(command.name, limits)
-    _check_slots("size", command.size)
+    check_at_most("size", command.size, SLOTS_MAX)
     check_request(command.request)
 
 
-def check_prefix_page(command: c.ListSizes | c.ListPeriodicJobs | c.ListRuns, limits: Limits) -> None:
+def check_prefix_page(command: c.ListHolds | c.ListSizes | c.ListPeriodicJobs | c.ListRuns, limits: Limits) -> None:
     check_text("prefix", command.prefix, limits.name_bytes, "name_bytes")
     check_text("after", command.after, limits.name_bytes, "name_bytes")
     check_page(command.limit, limits)
@@ -233,8 +225,7 @@ def check_release(command: c.Release, limits: Limits) -> None:
 
 
 def _check_stop(command: c.Release) -> None:
-    if command.stop_ms > STOP_WAIT_MAX_MS:
-        raise invalid("stop_ms", f"is {command.stop_ms}; the limit is {STOP_WAIT_MAX_MS}")
+    check_at_most("stop_ms", command.stop_ms, STOP_WAIT_MAX_MS)
     if command.succeeded:
         raise invalid("succeeded", "cannot be combined with stop_ms; work that is stopped never records a success")
     if not command.token:
@@ -274,12 +265,10 @@ def check_get(command: c.Get, limits: Limits) -> None:
 
 
 def check_list(command: c.ListHolds, limits: Limits) -> None:
-    check_text("prefix", command.prefix, limits.name_bytes, "name_bytes")
-    check_text("after", command.after, limits.name_bytes, "name_bytes")
+    check_prefix_page(command, limits)
     check_text("owner", command.owner, limits.owner_bytes, "owner_bytes")
     if command.token:
         check_token(command.token)
-    check_page(command.limit, limits)
 
 
 def check_token_of_name(command: c.CheckToken, limits: Limits) -> None:
@@ -519,6 +508,11 @@ def _always(_command: c.Command, _state: State) -> bool:
     return True
 
 
+_PREFIX_PAGE = Rule(
+    check=check_prefix_page, role=Role.READ, names=lambda command, _state: (command.prefix,), is_read_only=True
+)
+_OPERATOR = partial(Rule, role=Role.ADMIN, unrestricted_only=True)
+
 RULES: Mapping[type, Rule] = {
     c.Acquire: Rule(check=check_acquire, role=Role.LOCK, names=_wanted, is_recorded=True),
     c.Release: Rule(
@@ -567,18 +561,14 @@ RULES: Mapping[type, Rule] = {
     c.Get: Rule(check=check_get, role=Role.READ, names=_named, is_read_only=True),
     c.ListHolds: Rule(check=check_list, role=Role.READ, names=_listed, is_read_only=True),
     c.CheckToken: Rule(check=check_token_of_name, role=Role.READ, names=_named, is_read_only=True),
-    c.ListSizes: Rule(
-        check=check_prefix_page, role=Role.READ, names=lambda command, _state: (command.prefix,), is_read_only=True
-    ),
+    c.ListSizes: _PREFIX_PAGE,
     c.ListRuns: Rule(
         check=check_list_runs,
         role=Role.READ,
         names=lambda command, _state: (command.name or command.prefix,),
         is_read_only=True,
     ),
-    c.ListPeriodicJobs: Rule(
-        check=check_prefix_page, role=Role.READ, names=lambda command, _state: (command.prefix,), is_read_only=True
-    ),
+    c.ListPeriodicJobs: _PREFIX_PAGE,
     c.ForgetRun: Rule(
         check=check_forget_run,
         role=Role.LOCK,
@@ -590,37 +580,12 @@ RULES: Mapping[type, Rule] = {
     c.Register: Rule(check=check_register, role=Role.LOCK, names=_of_entry),
     c.Unregister: Rule(check=check_unregister, role=Role.LOCK, names=_to_unregister),
     c.ListRegistered: Rule(check=check_list_registered, role=Role.READ, names=_of_entry, is_read_only=True),
-    c.CreateCredential: Rule(
-        check=check_create_credential,
-        role=Role.ADMIN,
-        unrestricted_only=True,
-        is_recorded=True,
-        audit=_audit_create_credential,
-    ),
-    c.RevokeCredential: Rule(
-        check=check_revoke_credential,
-        role=Role.ADMIN,
-        unrestricted_only=True,
-        has_priority=True,
-        audit=_audit_revoke_credential,
-    ),
-    c.ChangeMember: Rule(
-        check=check_change_member,
-        role=Role.ADMIN,
-        unrestricted_only=True,
-        has_priority=True,
-        audit=_audit_change_member,
-    ),
-    c.SetQuota: Rule(
-        check=check_set_quota,
-        role=Role.ADMIN,
-        unrestricted_only=True,
-        has_priority=True,
-        is_recorded=True,
-        audit=_audit_set_quota,
-    ),
+    c.CreateCredential: _OPERATOR(check=check_create_credential, is_recorded=True, audit=_audit_create_credential),
+    c.RevokeCredential: _OPERATOR(check=check_revoke_credential, has_priority=True, audit=_audit_revoke_credential),
+    c.ChangeMember: _OPERATOR(check=check_change_member, has_priority=True, audit=_audit_change_member),
+    c.SetQuota: _OPERATOR(check=check_set_quota, has_priority=True, is_recorded=True, audit=_audit_set_quota),
     c.ListQuotas: Rule(check=lambda _command, _limits: None, role=Role.READ, is_read_only=True),
-    c.ListCredentials: Rule(check=check_list_credentials, role=Role.ADMIN, unrestricted_only=True, is_read_only=True),
+    c.ListCredentials: _OPERATOR(check=check_list_credentials, is_read_only=True),
 }
 
 BREAK = replace(RULES[c.Release], role=Role.ADMIN, names=_to_break, by_token=True, audit=_audit_break)
@@ -630,7 +595,7 @@ STOP = replace(RULES[c.Release], audit=_audit_break)
 """This rule applies to a Release with `stop_ms` but without `force`, which can break only the caller's own hold."""
 
 
-_NODE_COMMAND = Rule(check=lambda _command, _limits: None, role=Role.ADMIN, unrestricted_only=True)
+_NODE_COMMAND = _OPERATOR(check=lambda _command, _limits: None)
 
 
 def rule_of(command: c.Command) -> Rule:

@@ -56,9 +56,20 @@ def check_token(token: int) -> None:
         raise invalid("token", f"is {token}; it must be 1 to {TOKEN_MAX}")
 
 
+def check_at_most(field: str, value: int, most: int, limit: str = "") -> None:
+    if value > most:
+        raise invalid(field, f"is {value}; the limit is {most}", limit)
+
+
 def check_page(limit: int, limits: Limits) -> None:
-    if limit > limits.list_page_max:
-        raise invalid("limit", f"is {limit}; the limit is {limits.list_page_max}", "list_page_max")
+    check_at_most("limit", limit, limits.list_page_max, "list_page_max")
+
+
+def bounded(field: str, value: int, *, default: int, most: int) -> int:
+    """Returns the value of a numeric field, or its default if it is 0. Raises Refused if it is too large."""
+    if value > most:
+        raise invalid(field, f"is {value}; it must be 1 to {most}, or 0 for {default}")
+    return value or default
 
 
 # -- request ids

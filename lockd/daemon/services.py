@@ -30,16 +30,14 @@ from lockd.redis_port.commands import Commands
 from lockd.server.api import METHODS, ROUTES, LoggedRpcs
 from lockd.server.services.backup import BackupService
 from lockd.server.services.diagnosis import DiagnosisService
-from lockd.server.services.grace import GraceService
 from lockd.server.services.history import HistoryService
 from lockd.server.services.lockapi import Locking
 from lockd.server.services.overview import Overview
 from lockd.server.services.reports import ReportService
-from lockd.server.services.resolve import ResolveService
 from lockd.server.services.search import SearchService
 from lockd.server.services.status import ClusterService
+from lockd.server.services.steering import OperatorService
 from lockd.server.services.stream import Pace, Streams
-from lockd.server.services.transfer import TransferService
 from lockd.server.services.watch import Watches
 from lockd.server.services.watch_hub import WatchHub
 from lockd.serving.grpc.callers import Callers
@@ -88,7 +86,7 @@ class Services:
             serves_redis=config.redis_listen is not None,
         )
         self.admission = Admission(replica, limits, policy, self.connection_limits)
-        self.watch_hub = WatchHub(replica.state.scalars.revision, limits.events_kept_max, limits.watchers_max)
+        self.watch_hub = WatchHub(replica.state.scalars.revision, limits.events_kept_max)
         calls = self._calls = CallMetrics(spans.if_configured())
         self._locks, self._writes = LockMetrics(), WriteMetrics()
         refusals, shared = Refusals(), SharedLimits(SendBuffers(limits.unsent_bytes_max))
@@ -125,10 +123,8 @@ class Services:
             ReportService(self.admission, history, wall),
             cluster,
             diagnosis,
-            TransferService(replica, policy),
+            OperatorService(replica, policy),
             BackupService(replica, policy, self._addresses, __version__, limits.ttl_max_ms),
-            GraceService(replica, policy),
-            ResolveService(replica, policy),
         )
         services: dict[ServiceDescriptor, tuple[object, ...]] = dict.fromkeys(_LOCKD.values(), parts)
         services[_LOCKAPI["Locking"]] = (Locking(self.admission),)

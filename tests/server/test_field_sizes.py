@@ -41,6 +41,7 @@ EXAMPLES: dict[str, list[dict[str, Any]]] = {
     "TakeOver": [{"token": 1, "ttl_ms": 30_000}],
     "Ask": [{"token": 1}],
     "SetSize": [{"name": "a"}],
+    "Get": [{"name": "a", "after": "\x1f1.1.1.1"}],
     "ListRuns": [{"after": "1:a"}, {"name": "a"}],
     "ForgetRun": [{"name": "a", "key": "k"}, {"prefix": "a", "after": "1:a"}],
     "CheckToken": [{"name": "a", "token": 1}],

@@ -149,7 +149,7 @@ def test_access_token_and_registry_lists_are_paginated_by_size():
     entries = tuple((id, "é" * 256) for id in range(1, 10_001))
     answer = registry.list_registered_response(o.Registered(RegistryKind.CLIENT, entries), 1)
     assert pb.ListRegisteredResponse(**answer).ByteSize() < BYTES_MAX
-    assert answer["next"] == answer["entries"][-1]["id"] == len(answer["entries"]) < 10_000
+    assert answer["next"] == answer["entries"][-1].id == len(answer["entries"]) < 10_000
 
 
 def test_long_deadlock_cycle_is_truncated_to_fit_the_response():

@@ -1,6 +1,6 @@
 """Checks that the server's tables cover every call, error reason, outcome and kind of event."""
 
-from typing import get_args
+from typing import get_args, get_type_hints
 
 import grpc
 import pytest
@@ -126,6 +126,8 @@ def test_every_state_machine_result_type_maps_to_a_response_or_an_error_or_is_in
 def test_every_response_outcome_can_be_encoded(outcome):
     fitting = 0
     for method in METHODS.values():
+        if not isinstance(outcome, next(iter(get_type_hints(method.encode).values()))):
+            continue
         try:
             fields = method.encode(outcome, 1234)
         except (AssertionError, Refused):

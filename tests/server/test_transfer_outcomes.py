@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 from structlog.testing import capture_logs
 
-from lockd.server.services import transfer
+from lockd.server.services import steering
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
@@ -37,22 +37,22 @@ class Leader:
 
 @pytest.fixture(autouse=True)
 def _no_waiting(monkeypatch):
-    monkeypatch.setattr(transfer, "CATCH_UP_S", 0)
-    monkeypatch.setattr(transfer, "TAKE_OVER_S", 0)
+    monkeypatch.setattr(steering, "CATCH_UP_S", 0)
+    monkeypatch.setattr(steering, "TAKE_OVER_S", 0)
 
 
 async def request(leader, to):
-    return await transfer.TransferService(leader, Mock()).Transfer(pb.TransferRequest(to_node=to), Caller("ann"))
+    return await steering.OperatorService(leader, Mock()).Transfer(pb.TransferRequest(to_node=to), Caller("ann"))
 
 
 async def test_leadership_transfer_without_a_target_succeeds_if_one_voter_is_caught_up():
-    leader = Leader({2: transfer.LAG_MAX, 3: transfer.LAG_MAX - 1}, successor=3)
+    leader = Leader({2: steering.LAG_MAX, 3: steering.LAG_MAX - 1}, successor=3)
     with capture_logs() as log:
         assert (await request(leader, 0)).leader_id == 3
     assert [(line["outcome"], line["leader"]) for line in log if line.get("to") == "any"] == [("done", 3)]
 
 
-@pytest.mark.parametrize("lags", [{3: 0}, {2: transfer.LAG_MAX, 3: 0}], ids=["down", "lagging"])
+@pytest.mark.parametrize("lags", [{3: 0}, {2: steering.LAG_MAX, 3: 0}], ids=["down", "lagging"])
 async def test_leadership_transfer_to_a_node_that_is_down_or_lagging_is_refused(lags):
     leader = Leader(lags)
     with pytest.raises(Refused, match="node 2 is down or lags behind; node 1 remains the leader") as refusal:
@@ -71,7 +71,7 @@ async def test_leadership_transfer_that_times_out_is_cancelled_and_logged_as_not
 
 async def test_leadership_transfer_is_aborted_when_its_rpc_is_cancelled(monkeypatch):
     """Otherwise the leader would append no more entries."""
-    monkeypatch.setattr(transfer, "TAKE_OVER_S", TIMEOUT_S)
+    monkeypatch.setattr(steering, "TAKE_OVER_S", TIMEOUT_S)
     leader = Leader({2: 0})
     call = asyncio.create_task(request(leader, 2))
     await asyncio.sleep(0)

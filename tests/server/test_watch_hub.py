@@ -15,9 +15,9 @@ def event(revision: int, *names: str) -> Event:
     return Event(revision=revision, kind=EventKind.GRANTED, wants=wants, clock_ms=0)
 
 
-def fed(*names: str, kept_max: int = 100, watchers_max: int = 10) -> WatchHub:
+def fed(*names: str, kept_max: int = 100) -> WatchHub:
     """Returns a hub that has published one grant for each of the names."""
-    feed = WatchHub(0, kept_max, watchers_max)
+    feed = WatchHub(0, kept_max)
     for name in names:
         publish(feed, name)
     return feed
@@ -64,7 +64,7 @@ def test_watch_from_a_compacted_revision_is_refused():
 
 
 def test_watch_from_a_revision_before_the_node_restarted_is_refused():
-    feed = WatchHub(7, 100, 10)
+    feed = WatchHub(7, 100)
     assert feed.first == 8
     with pytest.raises(Refused):
         feed.watch("", 7)
@@ -122,12 +122,9 @@ async def test_watcher_stops_collecting_events_when_its_node_stops():
     assert raised.value.reason is Reason.STOPPING
 
 
-def test_watcher_over_the_limit_is_refused_until_another_closes():
-    feed = fed(watchers_max=2)
+def test_closed_watcher_gets_no_events():
+    feed = fed()
     first, _ = feed.watch("a", 0), feed.watch("a", 0)
-    with pytest.raises(Refused, match="watchers_max: 2 of 2 are in use") as raised:
-        feed.watch("b", 0)
-    assert raised.value.reason is Reason.LIMIT_REACHED
     first.close()
     first.close()
     feed.watch("b", 0)

@@ -8,6 +8,7 @@ from lockd.history.query import HistoryQuery, HistoryRow, read
 from lockd.history.recorder import History
 from lockd.history.records import Cursor
 from lockd.server.services import paging, translate
+from lockd.server.services.stall import staleness_of
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
 from lockd.serving.limits.slots import FairSlots
@@ -36,7 +37,6 @@ class HistoryService:
             validation.check_text("prefix", query.prefix, admission.limits.name_bytes, "name_bytes")
         validation.check_text("after", message.after, AFTER_BYTES_MAX)
         admission.policy.check_read(caller.credential, query.name or query.prefix)
-        replica = admission.replica
         with self._slots.slot(caller.key):
             page = await read(self._history, query)
         may_see = admission.policy.name_filter(caller.credential)
@@ -46,7 +46,7 @@ class HistoryService:
             clock_ms=admission.clock_ms,
             complete_since_ms=page.complete_since_ms,
             complete_since_unix_ms=page.complete_since_wall_ms,
-            staleness=pb.Staleness(applied_index=replica.log.applied, news_age_ms=replica.news_age_ms),
+            staleness=staleness_of(admission.replica),
         )
 
 

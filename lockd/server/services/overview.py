@@ -23,6 +23,7 @@ from lockd.machine.transaction import holder
 from lockd.machine.wants import TREE_MODES
 from lockd.owners import owner_matches
 from lockd.server.services import paging, translate
+from lockd.server.services.stall import staleness_of
 from lockd.serving.caller import Caller
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -68,14 +69,14 @@ class Overview:
                     found.append(_awaited(state, want, waiter))
                     last = waiter.arrival  # the cursor must not reveal a hidden waiter
                     if message.token and waiter.key in state.waiters:
-                        found[-1].waiter.CopyFrom(pb.Waiter(**translate.waiter(describe_waiter(state, waiter, want))))
+                        found[-1].waiter.CopyFrom(translate.waiter(describe_waiter(state, waiter, want)))
                         await asyncio.sleep(0)  # Finding its position takes a pass over the queue.
         return pb.ListAwaitedResponse(
             locks=found,
             next=next_,
             hides_nothing=hides_nothing,
             clock_ms=admission.clock_ms,
-            staleness=self._staleness(),
+            staleness=staleness_of(admission.replica),
         )
 
     async def ListSessions(self, message: pb.ListSessionsRequest, caller: Caller) -> pb.ListSessionsResponse:  # noqa: N802 - gRPC's name
@@ -101,12 +102,8 @@ class Overview:
             sessions=[_session(state, lease) for lease in page],
             next=page[-1].id if len(found) > limit else 0,
             clock_ms=admission.clock_ms,
-            staleness=self._staleness(),
+            staleness=staleness_of(admission.replica),
         )
-
-    def _staleness(self) -> pb.Staleness:
-        replica = self._admission.replica
-        return pb.Staleness(applied_index=replica.log.applied, news_age_ms=replica.news_age_ms)
 
 
 async def _in_chunks(rows: Iterable[Row]) -> AsyncIterator[Row]:

@@ -65,24 +65,15 @@ _FIELDS: dict[c.QuotaResource, Literal["holds", "waiters", "sessions", "runs"]] 
 }
 
 
-def set_quota_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    return {"quota": next(iter(_quotas(_done(outcome).bounds)), None), "clock_ms": clock_ms}
+def set_quota_response(outcome: o.QuotaSet, clock_ms: int) -> Fields:
+    return {"quota": next(_quotas(outcome.bounds), None), "clock_ms": clock_ms}
 
 
-def remove_quota_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    return {"removed": _done(outcome).was_there, "clock_ms": clock_ms}
+def remove_quota_response(outcome: o.QuotaSet, clock_ms: int) -> Fields:
+    return {"removed": outcome.was_there, "clock_ms": clock_ms}
 
 
-def _done(outcome: o.Outcome) -> o.QuotaSet:
-    """Returns the outcome of a SetQuota command. Raises Refused if the request was cancelled."""
-    if isinstance(outcome, o.Cancelled):
-        raise Refused(Reason.CANCELLED)
-    assert isinstance(outcome, o.QuotaSet)
-    return outcome
-
-
-def list_quotas_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    assert isinstance(outcome, o.Quotas)
+def list_quotas_response(outcome: o.Quotas, clock_ms: int) -> Fields:
     return {"quotas": list(_quotas(outcome.bounds)), "clock_ms": clock_ms}
 
 

@@ -37,19 +37,16 @@ def _kind(number: int) -> c.RegistryKind:
     return kind
 
 
-def register_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    assert isinstance(outcome, o.Registered)
+def register_response(outcome: o.Registered, clock_ms: int) -> Fields:
     ((id, _),) = outcome.entries
     return {"id": id, "clock_ms": clock_ms}
 
 
-def unregister_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    assert isinstance(outcome, o.Unregistered)
+def unregister_response(outcome: o.Unregistered, clock_ms: int) -> Fields:
     return {"removed": outcome.found and not outcome.in_use, "in_use": outcome.in_use, "clock_ms": clock_ms}
 
 
-def list_registered_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    assert isinstance(outcome, o.Registered)
-    page = paging.registered(outcome)
-    entries = [{"id": id, "name": name} for id, name in page.entries]
-    return {"entries": entries, "next": page.next, "clock_ms": clock_ms}
+def list_registered_response(outcome: o.Registered, clock_ms: int) -> Fields:
+    page = paging.fitting(pb.RegistryEntry(id=id, name=name) for id, name in outcome.entries)
+    last = page[-1].id if len(page) < len(outcome.entries) else outcome.next
+    return {"entries": page, "next": last, "clock_ms": clock_ms}

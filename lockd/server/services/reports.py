@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from lockd.access.admission import Admission
-from lockd.access.validation import check_name, check_text, invalid
+from lockd.access.validation import bounded, check_at_most, check_name, check_text, invalid
 from lockd.history.recorder import History
 from lockd.history.view import open_view
 from lockd.raft.errors import RaftError
@@ -18,6 +18,7 @@ from lockd.server.reports.source import Selection, Source
 from lockd.server.reports.spans import Claim, Period, Scope
 from lockd.server.reports.steps import Steps
 from lockd.server.reports.timeline import Layout, timeline
+from lockd.server.services.stall import staleness_of
 from lockd.serving.caller import Caller
 from lockd.serving.limits.slots import SHARE, FairSlots
 from lockd_client.proto import lockd_pb2 as pb
@@ -48,7 +49,7 @@ class ReportService:
         self._turn = asyncio.Lock()
 
     async def Report(self, message: pb.ReportRequest, caller: Caller) -> pb.ReportResponse:  # noqa: N802 - gRPC's name
-        limit = _bounded("limit", message.limit, default=10, most=100)
+        limit = bounded("limit", message.limit, default=10, most=100)
         scope = self._scope(message.prefix, caller)
         return await self._over_period(message, scope, caller, lambda selection: report(selection, limit))
 
@@ -63,12 +64,12 @@ class ReportService:
         return await self._over_period(message, scope, caller, lambda selection: timeline(selection, layout))
 
     async def Activity(self, message: pb.ActivityRequest, caller: Caller) -> pb.ActivityResponse:  # noqa: N802 - gRPC's name
-        buckets = _bounded("buckets", message.buckets, default=120, most=500)
+        buckets = bounded("buckets", message.buckets, default=120, most=500)
         scope = self._scope(message.prefix, caller)
         return await self._over_period(message, scope, caller, lambda selection: activity(selection, buckets))
 
     async def Blockers(self, message: pb.BlockersRequest, caller: Caller) -> pb.BlockersResponse:  # noqa: N802 - gRPC's name
-        limits, limit = self._admission.limits, _bounded("limit", message.limit, default=10, most=100)
+        limits, limit = self._admission.limits, bounded("limit", message.limit, default=10, most=100)
         check_name(message.name, limits)
         check_text("owner", message.owner, limits.owner_bytes, "owner_bytes")
         visible = self._scope("", caller)
@@ -85,16 +86,15 @@ class ReportService:
             raise invalid("without_owner", "cannot be combined with owner; give one of them")
         if message.group_by not in (pb.BY_LOCK, pb.BY_OWNER):
             raise invalid("group_by", f"is {message.group_by}; it must be BY_LOCK or BY_OWNER")
-        if message.offset > OFFSET_MAX:
-            raise invalid("offset", f"is {message.offset}; the limit is {OFFSET_MAX}")
+        check_at_most("offset", message.offset, OFFSET_MAX)
         return Layout(
             by_owner=message.group_by == pb.BY_OWNER,
             name_contains=message.name_contains.casefold(),
             owner_contains=message.owner_contains.casefold(),
             owner="" if message.without_owner else message.owner or None,
             offset=message.offset,
-            limit=_bounded("limit", message.limit, default=50, most=200),
-            columns=_bounded("columns", message.columns, default=1_000, most=4_000),
+            limit=bounded("limit", message.limit, default=50, most=200),
+            columns=bounded("columns", message.columns, default=1_000, most=4_000),
         )
 
     def _scope(self, prefix: str, caller: Caller) -> Scope:
@@ -137,7 +137,7 @@ class ReportService:
             is_current = await self._catch_up()
             async with self._turn:
                 with await open_view(history) as view:
-                    staleness = pb.Staleness(applied_index=replica.log.applied, news_age_ms=replica.news_age_ms)
+                    staleness = staleness_of(replica)
                     source = Source(
                         view,
                         replica.state,
@@ -161,13 +161,6 @@ class ReportService:
         except RaftError:
             return False
         return True
-
-
-def _bounded(field: str, value: int, *, default: int, most: int) -> int:
-    """Returns the value of a numeric field, or its default if it is 0. Raises Refused if it is too large."""
-    if value > most:
-        raise invalid(field, f"is {value}; it must be 1 to {most}, or 0 for {default}")
-    return value or default
 
 
 def _check_period(message: PeriodRequest) -> None:

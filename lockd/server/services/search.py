@@ -231,6 +231,7 @@ def _message(state: State, row: _Row, may_see: Callable[[str], bool]) -> pb.Sear
         size = state.sizes.get(row.name)
         found.size, found.slots_held = size.size if size else 0, slots_held(state, row.name)
         shown = shown or list(holders(state, row.name, 1))
-    for fields in translate.holders(shown):
-        found.holder.CopyFrom(pb.Holder(**fields | {"metadata": {}}))
+    for each in translate.holders(shown):
+        found.holder.CopyFrom(each)
+        found.holder.metadata.clear()
     return found

@@ -1,10 +1,15 @@
-"""Decides when a node has stalled, so that the clients that wait for its news should turn to another node."""
+"""Says how stale a node is, and decides when it has stalled, so that its clients should turn to another node."""
 
 from lockd.raft.api import ReplicaApi
 from lockd.serving.errors import Reason, Refused
+from lockd_client.proto import lockd_pb2 as pb
 
 STALLED_S = 2.0
 """A node has stalled when a write has taken this long, or when it has been without a leader for this long."""
+
+
+def staleness_of(replica: ReplicaApi) -> pb.Staleness:
+    return pb.Staleness(applied_index=replica.log.applied, news_age_ms=replica.news_age_ms)
 
 
 def stall_of(replica: ReplicaApi) -> Refused | None:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from time import time
-from typing import Any, Final
+from typing import Final
 
 from lockd import build_info
 from lockd.access.authorization import AccessPolicy
@@ -118,8 +118,9 @@ class ClusterService:
         replica = self._replica
         status = replica.status()
         support = replica.version_support()
-        scalars = replica.state.scalars
-        expires = self._expires()
+        state, scalars = replica.state, replica.state.scalars
+        expires, space = self._expires(), self._disk.space()
+        median_s, longest_s = self._writes.latest
         return pb.StatusResponse(
             node_id=replica.me,
             version=self._version,
@@ -153,7 +154,10 @@ class ClusterService:
                 for peer in sorted(status.others)
             ],
             unix_ms=int(time() * 1000),
-            **self._disk_fields(),
+            disk_free_bytes=space.free,
+            disk_bytes=space.size,
+            write_us=int(median_s * 1e6),
+            write_max_us=int(longest_s * 1e6),
             members=list_members(replica.me, status, self.addresses),
             slow_disk=status.slow_disk,
             members_settled=status.is_settled,
@@ -163,7 +167,13 @@ class ClusterService:
             restored_token=status.restored_token,
             problems=_problems(status),
             warnings=self._warnings(),
-            **self._totals(),
+            held_locks=len(state.holds),
+            request_records=len(state.records),
+            waiters=len(state.waiters),
+            sessions=state.sessions_count,
+            state_bytes=state.bytes,
+            refused=self._refusals.counts,
+            recently_refused=self._refusals.recent,
         )
 
     def _warnings(self) -> list[pb.Problem]:
@@ -179,29 +189,6 @@ class ClusterService:
 
     def _expiry(self, client: ExpiringClient) -> pb.Problem:
         return pb.Problem(kind="certificates", node_id=self._replica.me, message=client.message)
-
-    def _disk_fields(self) -> dict[str, Any]:
-        space = self._disk.space()
-        median_s, longest_s = self._writes.latest
-        return {
-            "disk_free_bytes": space.free,
-            "disk_bytes": space.size,
-            "write_us": int(median_s * 1e6),
-            "write_max_us": int(longest_s * 1e6),
-        }
-
-    def _totals(self) -> dict[str, Any]:
-        """Returns the usage totals across all callers."""
-        state = self._replica.state
-        return {
-            "held_locks": len(state.holds),
-            "request_records": len(state.records),
-            "waiters": len(state.waiters),
-            "sessions": state.sessions_count,
-            "state_bytes": state.bytes,
-            "refused": self._refusals.counts,
-            "recently_refused": self._refusals.recent,
-        }
 
 
 def _problems(status: ReplicaStatus) -> list[pb.Problem]:

@@ -33,33 +33,25 @@ def revoke_token(message: pb.RevokeTokenRequest, call: c.CallId, _context: Reque
     return c.RevokeCredential(call=call, id=message.token_id)
 
 
-def create_token_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    """Builds the response to CreateToken. Raises Refused if the request was cancelled."""
-    match outcome:
-        case o.CredentialCreated(id):
-            return {"token_id": id, "clock_ms": clock_ms}
-        case o.Cancelled():
-            raise Refused(Reason.CANCELLED)
-    raise AssertionError(f"a CreateToken cannot end as {outcome}")
+def create_token_response(outcome: o.CredentialCreated, clock_ms: int) -> Fields:
+    return {"token_id": outcome.id, "clock_ms": clock_ms}
 
 
-def list_tokens_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    assert isinstance(outcome, o.Credentials)
-    page = paging.credentials(outcome)
-    tokens = [
-        {
-            "token_id": each.id,
-            "name": each.name,
-            "role": each.role.value,
-            "prefixes": each.prefixes,
-            "created_ms": each.created_ms,
-            "created_by": each.created_by,
-        }
-        for each in page.entries
-    ]
-    return {"tokens": tokens, "next": page.next, "clock_ms": clock_ms}
+def list_tokens_response(outcome: o.Credentials, clock_ms: int) -> Fields:
+    page = paging.fitting(
+        pb.AccessToken(
+            token_id=each.id,
+            name=each.name,
+            role=each.role.name,
+            prefixes=each.prefixes,
+            created_ms=each.created_ms,
+            created_by=each.created_by,
+        )
+        for each in outcome.entries
+    )
+    last = page[-1].token_id if len(page) < len(outcome.entries) else outcome.next
+    return {"tokens": page, "next": last, "clock_ms": clock_ms}
 
 
-def revoke_token_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    assert isinstance(outcome, o.CredentialRevoked)
+def revoke_token_response(outcome: o.CredentialRevoked, clock_ms: int) -> Fields:
     return {"revoked": outcome.found, "clock_ms": clock_ms}

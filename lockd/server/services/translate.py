@@ -6,6 +6,8 @@ another.
 """
 
 import hashlib
+import re
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache
 from typing import Any, TypeVar
@@ -18,6 +20,7 @@ from lockd.access.idless_calls import generate_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.constants import DAY_MS, NAMES_PER_REQUEST_MAX, RUN_KEEP_MAX_MS
+from lockd.machine.queries import place_after
 from lockd.machine.tables import Asked, CycleLink, Run, Stop
 from lockd.machine.wants import EXCLUSIVE_MODES, TREE_MODES, slots_of
 from lockd.server.services import paging
@@ -29,6 +32,9 @@ RUN_KEEP_MS = 30 * DAY_MS
 
 METADATA_ENTRIES_MAX = 32 * 1024
 """More distinct keys than this exceed every permitted value of `limits.metadata_bytes`."""
+
+_IN_LOCK = re.compile(r"(.*)\x1f(\d{1,18})\.(\d{1,18})\.(\d{1,18})\.(\d{1,18})", re.ASCII)
+"""Matches a `next` that points into a lock: its name, a control character that no name contains, and a place."""
 
 Value = TypeVar("Value")
 Fields = dict[str, Any]
@@ -300,14 +306,14 @@ def is_locked(message: pb.IsLockedRequest, call: c.CallId, _context: RequestCont
 
 
 def get(message: pb.GetRequest, call: c.CallId, _context: RequestContext) -> c.Get:
-    rest, resume = paging.start(message.after)
+    rest, resume = _start(message.after)
     if rest:
         raise validation.invalid("after", "must be the `next` value of an earlier Get")
     return c.Get(call=call, name=message.name, limit=message.limit or paging.LIMIT, resume=resume)
 
 
 def list_holds(message: pb.ListRequest, call: c.CallId, _context: RequestContext) -> c.ListHolds:
-    after, resume = paging.start(message.after)
+    after, resume = _start(message.after)
     return c.ListHolds(
         call=call,
         prefix=message.prefix,
@@ -319,6 +325,12 @@ def list_holds(message: pb.ListRequest, call: c.CallId, _context: RequestContext
         with_waiters=message.with_waiters,
         token=message.token,
     )
+
+
+def _start(after: str) -> tuple[str, tuple[int, ...]]:
+    """Splits the `after` of a request into a lock name and the place within that lock, which may be empty."""
+    found = _IN_LOCK.fullmatch(after)
+    return (found[1], tuple(map(int, found.groups()[1:]))) if found else (after, ())
 
 
 def check_token(message: pb.CheckTokenRequest, call: c.CallId, _context: RequestContext) -> c.CheckToken:
@@ -358,11 +370,7 @@ def lock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
         case o.TimedOut(conflict):
             return {"outcome": pb.TIMED_OUT, "clock_ms": clock_ms, **_conflict(conflict)}
         case o.Deadlock(cycle):
-            return {
-                "outcome": pb.DEADLOCK,
-                "cycle": [_link(link) for link in paging.cycle(cycle)],
-                "clock_ms": clock_ms,
-            }
+            return {"outcome": pb.DEADLOCK, "cycle": paging.fitting(map(_link, cycle)), "clock_ms": clock_ms}
         case o.UpgradeRefused(token):
             return {"outcome": pb.UPGRADE_REFUSED, "token": token, "clock_ms": clock_ms}
         case o.Lost(token):
@@ -428,35 +436,24 @@ def renew_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     raise AssertionError(f"a Renew cannot end as {outcome}")
 
 
-def open_session_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    """Builds the response to OpenSession. Raises Refused if the request was cancelled."""
-    match outcome:
-        case o.Opened(session, lease_remaining_ms, ttl_ms):
-            return {
-                "session_id": session,
-                "lease_remaining_ms": lease_remaining_ms,
-                "ttl_ms": ttl_ms,
-                "clock_ms": clock_ms,
-            }
-        case o.Cancelled():
-            raise Refused(Reason.CANCELLED)
-    raise AssertionError(f"an OpenSession cannot end as {outcome}")
+def open_session_response(outcome: o.Opened, clock_ms: int) -> Fields:
+    return {
+        "session_id": outcome.session,
+        "lease_remaining_ms": outcome.lease_remaining_ms,
+        "ttl_ms": outcome.ttl_ms,
+        "clock_ms": clock_ms,
+    }
 
 
-def keep_alive_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    if isinstance(outcome, o.Kept):
-        return {"lease_remaining_ms": outcome.lease_remaining_ms, "clock_ms": clock_ms, "taken": outcome.taken}
-    raise AssertionError(f"a KeepAlive cannot end as {outcome}")
+def keep_alive_response(outcome: o.Kept, clock_ms: int) -> Fields:
+    return {"lease_remaining_ms": outcome.lease_remaining_ms, "clock_ms": clock_ms, "taken": outcome.taken}
 
 
-def close_session_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    if isinstance(outcome, o.Closed):
-        return {"clock_ms": clock_ms}
-    raise AssertionError(f"a CloseSession cannot end as {outcome}")
+def close_session_response(_outcome: o.Closed, clock_ms: int) -> Fields:
+    return {"clock_ms": clock_ms}
 
 
-def is_locked_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    assert isinstance(outcome, o.LockState)
+def is_locked_response(outcome: o.LockState, clock_ms: int) -> Fields:
     return {
         "is_locked": outcome.holders_count > 0,
         "holders": holders(outcome.holders),
@@ -466,12 +463,11 @@ def is_locked_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     }
 
 
-def get_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    assert isinstance(outcome, o.LockState)
-    held, queued, _, rest = paging.lock_page("", outcome.holders, outcome.waiters, outcome.resume, outcome.has_more)
+def get_response(outcome: o.LockState, clock_ms: int) -> Fields:
+    held, queued, rest = _of_one_lock("", outcome.holders, outcome.waiters, outcome.resume, outcome.has_more)
     return {
-        "holders": list(map(_holder, held)),
-        "waiters": list(map(waiter, queued)),
+        "holders": held,
+        "waiters": queued,
         "next": rest,
         "splits_locks": True,
         "holders_count": outcome.holders_count,
@@ -484,20 +480,41 @@ def get_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     }
 
 
-def list_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    assert isinstance(outcome, o.HoldPage)
-    held, queued, rest = paging.page(outcome)
-    return {
-        "holders": list(map(_holder, held)),
-        "waiters": list(map(waiter, queued)),
-        "next": rest,
-        "splits_locks": True,
-        "clock_ms": clock_ms,
-    }
+def list_response(outcome: o.HoldPage, clock_ms: int) -> Fields:
+    """Builds a page of the whole locks that fit. Only a lock that fills a page by itself is split."""
+    locks = defaultdict[str, tuple[list[o.Holder], list[o.WaiterInfo]]](lambda: ([], []))
+    for hold in outcome.holders:
+        locks[hold.name][0].append(hold)
+    for wait in outcome.waiters:
+        locks[wait.name][1].append(wait)
+    page: Fields = {"holders": [], "waiters": [], "splits_locks": True, "clock_ms": clock_ms}
+    size, last = 0, ""
+    for name in sorted(locks):
+        has_more = outcome.has_more and name == outcome.next
+        held, queued, rest = _of_one_lock(name, *locks[name], outcome.resume, has_more)
+        size += sum([each.ByteSize() for each in (*held, *queued)])
+        if last and size > paging.BYTES_MAX:
+            return page | {"next": last}
+        page["holders"] += held
+        page["waiters"] += queued
+        if rest:
+            return page | {"next": rest}
+        last = name
+    return page | {"next": outcome.next}
 
 
-def check_token_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    assert isinstance(outcome, o.TokenState)
+def _of_one_lock(
+    name: str, holds: Sequence[o.Holder], waits: Sequence[o.WaiterInfo], resume: tuple[int, ...], has_more: bool
+) -> tuple[list[pb.Holder], list[pb.Waiter], str]:
+    """Returns the holders and waiters of one lock that fit in a response, and `next` if any are left."""
+    held, queued = holders(holds), paging.fitting(map(waiter, waits))
+    if not has_more and len(held) == len(holds) and len(queued) == len(waits):
+        return held, queued, ""
+    place = place_after(holds[: len(held)], waits[: len(queued)], resume)
+    return held, queued, f"{name}\x1f{'.'.join(map(str, place))}"
+
+
+def check_token_response(outcome: o.TokenState, clock_ms: int) -> Fields:
     return {
         "is_current": outcome.is_current,
         "holders": holders(outcome.holders),
@@ -510,64 +527,59 @@ def check_token_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 # -- parts
 
 
-def holders(found: Iterable[o.Holder]) -> list[Fields]:
-    """Converts the holders of one lock into message fields, keeping as many as fit in a response."""
-    return [_holder(holder) for holder in paging.of_one_lock(found)]
+def holders(found: Iterable[o.Holder]) -> list[pb.Holder]:
+    """Converts as many holders of one lock as fit in a response."""
+    return paging.fitting(map(_holder, found))
 
 
-def _holder(holder: o.Holder) -> Fields:
-    fields = {
-        "name": holder.name,
-        "mode": mode_number(holder.mode),
-        "token": holder.token,
-        "owner": holder.owner,
-        "session_id": holder.session,
-        "agent": holder.agent,
-        "acquired_ms": holder.acquired_ms,
-        "ttl_ms": holder.ttl_ms,
-        "lease_remaining_ms": holder.lease_remaining_ms,
-        "reason": holder.reason,
-        "metadata": dict(holder.metadata),
-        "count": holder.count,
-        "names": holder.names,
-        "identity": holder.identity,
-    }
-    if holder.tree:
-        fields["tree"] = holder.tree
-    if holder.slots:
-        fields |= {"held_slots": holder.slots.held, "slots": holder.slots.limit}
-    if holder.run_key:
-        fields |= {"key": holder.run_key, "run_attempt": holder.run_attempt}
-    if holder.asked:
-        fields["asked"] = asked(holder.asked)
-    if holder.in_use:
-        fields["in_use"] = True
-    if holder.stop:
-        fields["stopping"] = asked(holder.stop)
-    return fields
+def _holder(holder: o.Holder) -> pb.Holder:
+    return pb.Holder(
+        name=holder.name,
+        mode=mode_number(holder.mode),
+        token=holder.token,
+        owner=holder.owner,
+        session_id=holder.session,
+        agent=holder.agent,
+        acquired_ms=holder.acquired_ms,
+        ttl_ms=holder.ttl_ms,
+        lease_remaining_ms=holder.lease_remaining_ms,
+        reason=holder.reason,
+        metadata=dict(holder.metadata),
+        count=holder.count,
+        names=holder.names,
+        identity=holder.identity,
+        tree=holder.tree,
+        held_slots=holder.slots.held if holder.slots else None,
+        slots=holder.slots.limit if holder.slots else 0,
+        key=holder.run_key,
+        run_attempt=holder.run_attempt if holder.run_key else 0,
+        asked=asked(holder.asked),
+        in_use=holder.in_use,
+        stopping=asked(holder.stop),
+    )
 
 
-def waiter(waiter: o.WaiterInfo) -> Fields:
-    return {
-        "name": waiter.name,
-        "mode": mode_number(waiter.mode),
-        "position": waiter.position,
-        "owner": waiter.owner,
-        "session_id": waiter.session,
-        "agent": waiter.agent,
-        "since_ms": waiter.since_ms,
-        "until_ms": waiter.until_ms,
-        "reason": waiter.reason,
-        "metadata": dict(waiter.metadata),
-        "identity": waiter.identity,
-        "tree": waiter.tree,
-        "take": waiter.slots.take if waiter.slots else 0,
-        "slots": waiter.slots.limit if waiter.slots else 0,
-        "arrival": waiter.arrival,
-        "passes": waiter.passes,
-        "key": waiter.run_key,
-        "offered_to_node": waiter.offered_to_node,
-    }
+def waiter(waiter: o.WaiterInfo) -> pb.Waiter:
+    return pb.Waiter(
+        name=waiter.name,
+        mode=mode_number(waiter.mode),
+        position=waiter.position,
+        owner=waiter.owner,
+        session_id=waiter.session,
+        agent=waiter.agent,
+        since_ms=waiter.since_ms,
+        until_ms=waiter.until_ms,
+        reason=waiter.reason,
+        metadata=dict(waiter.metadata),
+        identity=waiter.identity,
+        tree=waiter.tree,
+        take=waiter.slots.take if waiter.slots else 0,
+        slots=waiter.slots.limit if waiter.slots else 0,
+        arrival=waiter.arrival,
+        passes=waiter.passes,
+        key=waiter.run_key,
+        offered_to_node=waiter.offered_to_node,
+    )
 
 
 def asked(found: Asked | Stop | None) -> Fields | None:
@@ -652,5 +664,5 @@ def _conflict(conflict: o.Conflict) -> Fields:
     }
 
 
-def _link(link: CycleLink) -> Fields:
-    return {"owner": link.owner, "session_id": link.session, "agent": link.agent, "name": link.name}
+def _link(link: CycleLink) -> pb.CycleLink:
+    return pb.CycleLink(owner=link.owner, session_id=link.session, agent=link.agent, name=link.name)

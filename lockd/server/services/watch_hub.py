@@ -13,7 +13,6 @@ from itertools import islice
 from lockd.machine.outcomes import Event
 from lockd.machine.wants import TREE_MODES
 from lockd.serving.errors import Reason, Refused
-from lockd.serving.limits.slots import check_limit
 
 
 class Watcher:
@@ -102,16 +101,14 @@ class Watcher:
 class WatchHub:
     """Retains the recent lock events of a node, and routes new ones to the watchers of matching prefixes."""
 
-    def __init__(self, revision: int, retained_max: int, watchers_max: int) -> None:
+    def __init__(self, revision: int, retained_max: int) -> None:
         """Creates the hub. `revision` is that of the last event that this node has applied."""
         self.revision, self.retained_max = revision, retained_max
-        self._watchers_max = watchers_max
         self._retained: deque[Event] = deque(maxlen=retained_max)
         self._watchers: dict[str, dict[Watcher, None]] = {}
         """The open watchers, by prefix."""
         self._lengths: Counter[int] = Counter()
         """The number of watchers for each length of prefix."""
-        self._count = 0
         self._failure: Refused | None = None
         self._checked_at = revision
 
@@ -130,7 +127,7 @@ class WatchHub:
             self._reset(reached)
         self.revision = revision
         self._retained.extend(events)
-        if self._count:
+        if self._watchers:
             for event in events:
                 for watcher in self._watchers_of(event):
                     watcher.put(event)
@@ -140,11 +137,10 @@ class WatchHub:
         """Opens a watcher, which the caller must close. It starts at `from_revision`, which may lie ahead, or now if
         that is 0.
 
-        Raises Refused with COMPACTED, LIMIT_REACHED or STOPPING.
+        Raises Refused with COMPACTED or STOPPING.
         """
         if self._failure:
             raise self._failure
-        check_limit("watchers_max", self._count, self._watchers_max)
         if 0 < from_revision < self.first:
             raise Refused(
                 Reason.COMPACTED,
@@ -155,14 +151,12 @@ class WatchHub:
             watcher.replay(self._retained, from_revision - self.first)
         self._watchers.setdefault(prefix, {})[watcher] = None
         self._lengths[len(prefix)] += 1
-        self._count += 1
         return watcher
 
     def forget(self, watcher: Watcher) -> None:
         of_prefix = self._watchers.get(watcher.prefix, {})
         if watcher in of_prefix:
             del of_prefix[watcher]
-            self._count -= 1
             self._lengths[len(watcher.prefix)] -= 1
             if not self._lengths[len(watcher.prefix)]:
                 del self._lengths[len(watcher.prefix)]

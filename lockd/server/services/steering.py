@@ -1,4 +1,4 @@
-"""Implements ClusterService.Transfer, which moves leadership to another node without failing any call."""
+"""Implements Transfer, Resolve and ShortenGrace, with which an operator steers one node's replica."""
 
 import asyncio
 from collections.abc import Callable
@@ -6,6 +6,7 @@ from collections.abc import Callable
 from lockd.access import audit
 from lockd.access.authorization import AccessPolicy
 from lockd.raft.api import ReplicaAdmin
+from lockd.raft.safeguards.divergence import Resolution
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
@@ -21,13 +22,13 @@ LAG_MAX = 256
 POLL_S = 0.005
 
 
-class TransferService:
+class OperatorService:
     def __init__(self, replica: ReplicaAdmin, policy: AccessPolicy) -> None:
         self._replica = replica
         self._policy = policy
 
     async def Transfer(self, message: pb.TransferRequest, caller: Caller) -> pb.TransferResponse:  # noqa: N802 - gRPC's name
-        """Transfers leadership to the requested voter, or to any other one.
+        """Transfers leadership to the requested voter, or to any other one, without failing any call.
 
         Raises Refused if the caller is not an unrestricted admin, this node is not the leader, or no voter takes over
         in time.
@@ -74,6 +75,46 @@ class TransferService:
             replica.transfer_leadership(frozenset())
         if not is_done:
             raise Refused(Reason.BUSY, f"node {who} did not take over in time; see `lockd status` for the leader")
+
+    async def Resolve(self, message: pb.ResolveRequest, caller: Caller) -> pb.ResolveResponse:  # noqa: N802 - gRPC's name
+        """Applies a choice between diverged states to this node, and answers once it is on disk.
+
+        Raises Refused if the caller is not an unrestricted admin, or the chosen node is not a member.
+        """
+        self._policy.check_operator(caller.credential)
+        replica = self._replica
+        keep = message.keep_node
+        status = replica.status()
+        members = sorted(status.voters | status.learners | {replica.me})
+        if keep not in members:
+            known = ", ".join(map(str, members))
+            raise Refused(Reason.INVALID_ARGUMENT, f"keep_node: {keep} is not a member; the members are {known}")
+        resolution = replica.resolve_divergence(keep)
+        outcome = "not done" if resolution is Resolution.NOT_COMPARED else "done"
+        audit.log_action("divergence resolved", outcome, caller, keep=keep, rejected=resolution is Resolution.REJECTED)
+        await replica.persisted()
+        return pb.ResolveResponse(kept=resolution is Resolution.KEPT, rejected=resolution is Resolution.REJECTED)
+
+    async def ShortenGrace(self, message: pb.ShortenGraceRequest, caller: Caller) -> pb.ShortenGraceResponse:  # noqa: N802 - gRPC's name
+        """Makes a restored cluster's grace period end within the requested time, and returns what is left of it.
+
+        Raises Refused if the caller is not an unrestricted admin, or if this node cannot tell that the call worked.
+        """
+        self._policy.check_operator(caller.credential)
+        replica = self._replica
+        status = replica.status()
+        grace = status.grace
+        if grace is None and (status.has_joined or status.is_restored):
+            return pb.ShortenGraceResponse()
+        if grace is None or grace.node != replica.me:
+            where = f"node {grace.node}" if grace else "the node on which it was"
+            raise Refused(Reason.NO_LEADER, f"the backup was not restored on node {replica.me}; send this to {where}")
+        remaining_ms = min(grace.remaining_ms, message.remaining_ms)
+        replica.shorten_grace(remaining_ms)
+        audit.log_action(
+            "grace period shortened", "done", caller, remaining_ms=remaining_ms, previous_ms=grace.remaining_ms
+        )
+        return pb.ShortenGraceResponse(remaining_ms=remaining_ms)
 
 
 async def _wait_until(condition: Callable[[], bool], within_s: float) -> bool:
