@@ -209,3 +209,14 @@ def test_event_list_says_when_it_omits_older_jobs_of_other_programs(service: Ser
     assert run(service, "list", "dump_dna").stderr == ""
     hive.job("dump_dna", "FAILED")
     assert "older jobs of dump_dna that other programs created are not" in run(service, "list", "dump_dna").stderr
+
+
+@pytest.mark.slow
+def test_event_field_is_read_from_a_file_only_if_that_is_json(service: Service, tmp_path: Path) -> None:
+    file = tmp_path / "genes"
+    file.write_text("ENSG01\nENSG02\n")
+    assert "must be JSON" in run(service, "submit", "listed", "x", "--field", f"genes@{file}").stderr
+    file.write_text('["ENSG01", "ENSG02"]')
+    submitted = run(service, "submit", "listed", "x", "--field", f"genes@{file}", "--field", "by=@ann", "-o", "json")
+    (job,) = json.loads(submitted.stdout)["jobs"]
+    assert job["event"] == {"type": "listed", "genome": "x", "genes": ["ENSG01", "ENSG02"], "by": "@ann"}

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
 SUBMIT_TIMEOUT_S = 60.0
 EXACT_MAX = 2**53
+FIELD_MIB_MAX = 4
 STATES = ("queued", "running", "waiting", "succeeded", "failed", "cancelled")
 
 _SHOWN_AS = {"submitted": "queued", "complete": "succeeded"}
@@ -98,7 +99,12 @@ def worker_command(**given: Any) -> None:
 @click.argument("type", type=TEXT)
 @click.argument("genome", type=TEXT)
 @click.option(
-    "--field", "fields", type=TEXT, multiple=True, metavar="NAME=VALUE", help="Extra event field. Repeatable."
+    "--field",
+    "fields",
+    type=TEXT,
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Extra event field. NAME@FILE reads a long value, as JSON, from a file. Repeatable.",
 )
 @click.option(
     "--if-running",
@@ -122,6 +128,7 @@ def submit_command(
     Examples:
       lockd event submit new_assembly homo_sapiens
       lockd event submit new_genebuild mus_musculus --field event_id=17 --follow
+      lockd event submit new_genebuild mus_musculus --field genes@genes.json
     """
     event = {**dict(map(_field, fields)), "type": type, "genome": genome}
     with connected(access, EventStub) as service:
@@ -140,18 +147,27 @@ def submit_command(
 
 def _field(text: str) -> tuple[str, Any]:
     """Splits the argument of --field into a name and a value, which is parsed as JSON if possible."""
+    from lockd_client._config import files
+
     name, equals, value = text.partition("=")
-    if not equals or not name:
-        raise click.UsageError(f"--field requires NAME=VALUE, not {escaped(text)}")
-    refuse_password(
-        f"--field {escaped(name)}", value, "Send it with POST /jobs instead; see docs/workflows/services.md"
-    )
+    file = ""
+    if not equals:
+        name, _, file = text.partition("@")
+    if not name or not (equals or file):
+        raise click.UsageError(f"--field requires NAME=VALUE or NAME@FILE, not {escaped(text)}")
+    option = f"--field {escaped(name)}"
+    refuse_password(option, value, "Put it in a file as JSON, and write NAME@FILE")
     try:
-        return name, json.loads(value, parse_int=partial(_exact_integer, name))
-    except ValueError:
+        source = files.text(files.read(file, FIELD_MIB_MAX)) if file else value
+        return name, json.loads(source, parse_int=partial(_exact_integer, name))
+    except OSError as error:
+        exits.fail(f"{option}: {escaped(file)}: {error.strerror}", exits.IO)
+    except ValueError as error:
+        if file:
+            exits.fail(f'{option}: {escaped(file)} must be JSON, such as ["a", "b"]: {error}', exits.DATA)
         return name, value
     except RecursionError:
-        raise click.UsageError(f"--field {escaped(name)} is nested too deeply") from None
+        raise click.UsageError(f"{option} {files.TOO_DEEP}") from None
 
 
 def _exact_integer(name: str, digits: str) -> int:

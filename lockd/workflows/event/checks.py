@@ -10,9 +10,10 @@ from lockd.workflows.event.lookups import Lookups, Process
 from lockd.workflows.event.portable import EXACT_MAX
 from lockd.workflows.jobs.values import Rejected
 
-EVENT_MAX: Final = 100_000  # bytes of JSON; a command receives the event in one environment variable
+EVENT_MAX: Final = 3_000_000  # bytes of JSON, which fit into one gRPC response and one packet of MySQL 5.7
 GENOME_MAX: Final = 255  # bytes
 DEPTH_MAX: Final = 50
+KEY_MAX: Final = 1000  # characters; protobuf's JSON parser copies a key for each item beneath it
 
 _NAME_MAX: Final = 100  # characters of a field name or a value in an error message
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
@@ -100,8 +101,8 @@ class _Normalizer:
         if len(path) > self._depth_max:
             raise Rejected(_name(path[:1]), f"is nested more than {self._depth_max} levels deep")
         self._size += 2 + len(value) if isinstance(value, str) else 2
-        if self._size > 2 * EVENT_MAX:  # a smaller event is measured exactly, which gives a better message
-            raise Rejected("event", f"has more than {2 * EVENT_MAX} bytes as JSON; the limit is {EVENT_MAX}")
+        if self._size > EVENT_MAX:
+            raise Rejected("event", f"has more than the limit of {EVENT_MAX} bytes as JSON")
         match value:
             case None | bool() | int():
                 return value
@@ -114,6 +115,8 @@ class _Normalizer:
                     raise Rejected(_name(path), "contains a lone surrogate")
                 return value
             case Mapping():
+                if any(len(str(key)) > KEY_MAX for key in value):
+                    raise Rejected(_name(path), f"has a key that is longer than the limit of {KEY_MAX} characters")
                 return {self.value(str(key), path): self.value(each, (*path, str(key))) for key, each in value.items()}
             case list() | tuple():
                 return [self.value(each, (*path, index)) for index, each in enumerate(value)]

@@ -56,7 +56,8 @@ def test_event_type_without_processes_is_accepted_and_starts_no_jobs(events):
         (EVENT | {"size": float("nan")}, "event.size: is not a valid JSON number"),
         (EVENT | {"a": [{"b": "\ud800"}]}, "event.a[0].b: contains a lone surrogate"),
         (EVENT | {"a": {1, 2}}, "event.a: has the type set"),
-        (EVENT | {"a": "x" * 100_000}, "event: has 100"),
+        pytest.param(EVENT | {"a": "x" * 3_000_000}, "event: has more than the limit of 3000000 bytes", id="long"),
+        pytest.param(EVENT | {"a": "é" * 500_000}, "event: has 30000", id="escaped"),
     ],
 )
 def test_rejected_event_starts_no_jobs(events, jobs, hive, given, reason):

@@ -77,7 +77,7 @@ def test_invalid_event_field_gets_status_400_with_the_reason_and_is_reported(ser
         f'"at": {10**400}': "event.at: is an integer beyond 2^53",
         '"\\ud800": 1': "lone surrogate",
         f'"deep": {nested(600)}': "event.deep: is nested more than 50 levels deep",
-        f'"{"k" * 500_000}": [{"0," * 200_000}0]': "the limit is 100000",
+        f'"{"k" * 500_000}": [{"0," * 200_000}0]': "longer than the limit of 1000 characters",
         '"genome": 9606': "genome: must be a JSON string",
         '"type": ["listed"]': "type: must be a JSON string",
     }

@@ -42,6 +42,10 @@ from lockd.workflows.event.ehive.tables import (
 )
 from lockd.workflows.steps import Failed
 
+_DATA_MAX: Final = (
+    "SELECT character_maximum_length FROM information_schema.columns"
+    " WHERE table_schema = DATABASE() AND table_name = 'analysis_data' AND column_name = 'data'"
+)
 _COUNTED: Final = {  # the column of analysis_stats that counts each status, besides total_job_count
     tables.SEMAPHORED: "semaphored_job_count",
     tables.READY: "ready_job_count",
@@ -222,6 +226,14 @@ def _new_job(connection: Connection, analysis: int, input: Mapping[str, Any]) ->
     """Stores an input if it is too long for a job's row, and returns the statement that inserts that row."""
     text = perl.write(input)
     if len(text) > INPUT_MAX:
+        # A server without strict mode would cut the input off.
+        if connection.dialect.name == "mysql" and len(text) > (
+            limit := connection.exec_driver_sql(_DATA_MAX).scalar_one()
+        ):
+            raise Failed(
+                f"the event has {len(text)} bytes in eHive, and the limit of this pipeline's analysis_data is {limit}. "
+                "To raise it, run there: ALTER TABLE analysis_data MODIFY data MEDIUMTEXT"
+            )
         checksum = hashlib.md5(text.encode(), usedforsecurity=False).hexdigest()
         row = connection.execute(insert(analysis_data).values(md5sum=checksum, data=text))
         text = f"{EXTENDED}{row.lastrowid}"

@@ -1,0 +1,39 @@
+"""An event with 100,000 gene IDs reaches its process whole."""
+
+import json
+
+import pytest
+
+from lockd.workflows.event import Events, Rejected, Settings, State
+from lockd.workflows.event.ehive import read_state
+from tests.workflows.event.hives import write_lookups
+from tests.workflows.event.progress import is_now
+
+pytestmark = pytest.mark.slow
+
+GENES = [f"ENSMUSG{number:011}.12" for number in range(100_000)]
+
+
+def test_command_gets_a_large_event_on_standard_input_and_a_notice_in_the_variable(tmp_path, jobs, lockd_client, serve):
+    command = ["sh", "-c", f'cat > {tmp_path}/received; echo "$EVENT"']
+    (tmp_path / "types").write_text(json.dumps({"new": ["copy"]}))
+    (tmp_path / "processes").write_text(json.dumps({"copy": {"command": command}}))
+    settings = Settings.of({"event_lookup": tmp_path / "types", "process_lookup": tmp_path / "processes"})
+    events = Events(settings, jobs, lockd_client)
+    serve(events)
+    event = {"type": "new", "genome": "mus_musculus", "genes": GENES}
+    (job,) = events.submit(event)
+    assert "read it from standard input" in str(is_now(events, job, State.COMPLETE).output)
+    assert json.loads((tmp_path / "received").read_text()) == event
+
+
+def test_ehive_job_gets_a_large_event_once_its_pipeline_can_store_it(tmp_path, either_hive, jobs, lockd_client):
+    events = Events(write_lookups(tmp_path, either_hive), jobs, lockd_client)
+    event = {"type": "assembled", "genome": "mus_musculus", "genes": GENES}
+    if either_hive.address.engine == "mysql":
+        with pytest.raises(Rejected, match="analysis_data is 65535") as refused:
+            events.submit(event)
+        assert either_hive.jobs() == {}
+        either_hive.execute(str(refused.value).partition("run there: ")[2])
+    (job,) = events.submit(event)
+    assert read_state(either_hive.address, int(job.id)).input["event"]["genes"] == GENES
