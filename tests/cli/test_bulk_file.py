@@ -62,6 +62,7 @@ def test_bulk_handover_parser_preserves_comment_text_and_line_numbers() -> None:
         ('{"src_uri": "a", "comment": "\\ud800"}', "line 1: comment is not a valid string"),
         ('{"src_uri": "a", "srcUri": "b"}', "line 1: src_uri is given twice"),
         (f'["{HUMAN}"]', "the array must contain objects"),
+        pytest.param("\n" * 100_001, "limit of 100000 lines", id="long"),
         pytest.param("[" * 100_000, "nested more than 50 levels deep", id="deep"),
     ],
 )

@@ -10,6 +10,7 @@ from typing import Any
 
 from lockd_client._config.files import TOO_DEEP
 
+LINES_MAX = 100_000
 FIELDS = ("src_uri", "tgt_uri", "contact", "comment")
 
 Entry = tuple[int, dict[str, str]]
@@ -18,7 +19,7 @@ Entry = tuple[int, dict[str, str]]
 _ALIASES = {"source": "src_uri", "target": "tgt_uri", "srcuri": "src_uri", "tgturi": "tgt_uri"}
 _DELIMITERS = "\t;,"
 _INVISIBLE = "\ufeff\u200b"  # These also end up inside a line or a quoted cell, where decoding leaves them.
-_SKIPPED = re.compile(rf"(?:[\s,;{_INVISIBLE}]|\"\"|(?:#|//|```).*|sep=.(?=\n))*")
+_SKIPPED = re.compile(rf"(?:[\s,;{_INVISIBLE}]+|\"\"|(?:#|//|```).*|sep=.(?=\n))*")
 _URI_AND_SEPARATOR = re.compile(
     r"(.*?/\w*(?:core|rnaseq|cdna|otherfeatures|variation|funcgen|compara|ancestral)\w*_\d+(?:\.\w+)?(?:\?[^\s,;]*)?)"
     r"([\s,;]|$)"
@@ -38,6 +39,8 @@ def entries(text: str, note: Callable[[str], None] = lambda _message: None) -> I
 
     A line that cannot be parsed raises `BadLine`. `note` is told of each title row and column that is skipped.
     """
+    if text.count("\n") > LINES_MAX:
+        raise BadLine(f"the file has more than the limit of {LINES_MAX} lines")
     return _Parser(text, note).entries()
 
 
