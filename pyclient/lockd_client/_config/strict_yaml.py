@@ -38,9 +38,7 @@ def load(text: str, *, error_prefix: str = "is not YAML") -> Any:
     Raises BadFile for invalid YAML. The message gives the line number but does not quote the line, which may hold a
     secret.
     """
-    text = re.sub(
-        r"(?m)(?<![ \t]) *\t[ \t]*$", "", text
-    )  # YAML allows a tab at the end of a line, but PyYAML does not.
+    text = re.sub(r"(?m)(?<![ \t]) *\t[ \t]*$", "", text)  # YAML allows a trailing tab, but PyYAML does not.
     try:
         return yaml.load(text, _Loader)  # noqa: S506  # _Loader is a SafeLoader
     except yaml.MarkedYAMLError as error:
