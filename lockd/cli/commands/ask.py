@@ -40,7 +40,7 @@ def ask_command(
     """Ask the holders of the lock NAME to release it, and list them. If there are none, the exit code is 1.
 
     This forces nothing, and does not wait. A holder reacts only if it listens, as `lockd run --when-asked` does. A
-    holder that was asked before keeps the first request.
+    holder that was asked before keeps the first request. A request cannot be withdrawn.
 
     \b
     Examples:

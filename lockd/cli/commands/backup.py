@@ -53,7 +53,7 @@ def backup_command(file: str, allow_incomplete: bool, output: str, cluster: Clus
 
     A regular file is replaced only once the new backup is verified and on disk. If it holds a backup of another
     cluster, or one with later changes, that is kept under another name. Symbolic links are followed. Pipes and devices
-    are written to directly, and - means stdout.
+    are written to directly, so a failure leaves partial output there, and - means stdout.
 
     Use `lockd restore` to create a cluster from the backup, and `lockd restore --check FILE` to verify it. The backup
     does not include lock history, cluster.yml, certificates or secrets.

@@ -57,7 +57,8 @@ def cron_command(file: Path, check: bool, job_name: str | None, catch_up: float,
       0 4 * * *  pg_dump shop > shop.sql && gzip -f shop.sql
 
     Each start, each result and the jobs' output go to stdout. Changes to FILE take effect by themselves, unless it has
-    errors. SIGTERM, SIGQUIT or Ctrl-C lets running jobs finish, a second one stops them, and a third kills them.
+    errors. SIGTERM, SIGQUIT or Ctrl-C lets running jobs finish, a second one stops them, and a third kills them. If
+    only this process is killed, they finish under their locks, but their further output is lost.
 
     \b
     Examples:

@@ -42,7 +42,8 @@ def grace_command(end: bool, end_in: float | None, yes: bool, output: str, clust
     when they have all been stopped, or when the old cluster has been down for longer than the longest TTL that your
     programs use. Otherwise a lock can have two holders. Shortening it requires the admin role.
 
-    The grace period does not begin to run until all nodes of the new cluster have started.
+    The grace period does not begin to run until all nodes of the new cluster have started. At first, only the
+    restored node knows the tokens from `lockd token create`, so include it in your endpoints if you use one.
 
     \b
     Examples:

@@ -171,7 +171,7 @@ class _Queries:
 
         Args:
             prefix: Include only locks whose names begin with this.
-            from_revision: The revision of the first event to yield. With 0, the watch starts now.
+            from_revision: This cluster's revision of the first event to yield. With 0, the watch starts now.
 
         Raises:
             Compacted: The node no longer has the events from that revision.

@@ -111,7 +111,7 @@ class _Runs:
         can raise `LockTimeout` or `AttemptsExhausted` without running, and `SuccessNotRecorded` after it has run.
 
         With `at_least`, there is no run record. A call returns None if another one is running or started less than
-        that long ago, even if it failed.
+        that long ago, even if it failed. In a Celery task, a failure releases the lock, so that a retry can run.
 
         Args:
             name: The name of the lock, or a function that computes it from the arguments of the call.
