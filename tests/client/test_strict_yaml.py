@@ -75,7 +75,7 @@ def test_yaml_error_names_the_cause_without_quoting_the_file(text: str, message:
     [
         ("a: 1\n  b: s3cret", "line 2.*check the indentation"),
         ("a:\n    b: 1\n  c: s3cret", "line 3.*check the indentation"),
-        ("a: 1\npassword:s3cret\nb: 2", "write name: value, with a space"),
+        ("a: 1\npassword:s3cret\nb: 2", "put a plain space after a colon"),
         ("a: {password:s3cret}", r"runs into its value \(line 1\)"),
         ("a: {password=s3cret}", r"runs into its value \(line 1\)"),
         ('a: "C:\\Users\\s3cret"', "backslashes in single quotes"),

@@ -21,7 +21,7 @@ _CAUSES: Final = {
     r"found character '\\t'.*": "found a tab, where YAML allows only spaces",
     r"expected <block end>, but found.*": "this does not fit what comes before: check the indentation, quotes and tabs",
     r"(found unknown escape|expected escape sequence).*": "put text with backslashes in single quotes",
-    r"values are not allowed here|expected ':'": r"\g<0> (write name: value, with a space, and check the indentation)",
+    r"values are not allowed here|expected ':'": r"\g<0> (put a plain space after a colon, and check the indentation)",
 }
 """Rewords those of PyYAML's messages that quote the file, or that do not say what to do."""
 
