@@ -65,6 +65,11 @@ def test_commands_find_a_hold_beyond_the_first_page_by_its_token(cluster, client
     assert len(client.holders("ref")) == len(tokens)
 
 
+def test_refused_conversion_says_that_more_holders_may_block_it(cluster, tokens):
+    refused = run(cluster.nodes[1].endpoint, "convert", "ref", "--token", str(tokens[0]))
+    assert "There may be more:\nlockd list ref" in refused.stderr
+
+
 def test_explain_has_no_doubts_about_many_holders_while_nobody_waits(client, tokens):
     assert client.explain("ref").is_whole
 

@@ -7,10 +7,12 @@ import click
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
 from lockd.cli.options import cluster_options, output_option
+from lockd.cli.output.hints import command_line
 from lockd.cli.output.locks import all_json, as_json, describe_holder
 from lockd.cli.params import NAME, TOKEN
 from lockd.cli.wants import describe_too_few_slots, mode_options, parse_wants
 from lockd.escape import escaped
+from lockd.machine.constants import HOLDERS_REPORTED_MAX
 
 
 @click.command("convert", short_help="Upgrade, downgrade or resize a hold without releasing it.")
@@ -53,4 +55,6 @@ def convert_command(
     if not answer.acquired:
         what = escaped(", ".join(want.name for want in wants))
         lines = [describe_holder(holder) for holder in others] or [f"waiters or a lock delay block {what}"]
+        if len(answer.holders) >= HOLDERS_REPORTED_MAX:
+            lines += ["There may be more:", command_line("list", wants[0].name)]
         exits.fail("\n".join([f"token {token} was not converted, and keeps its locks", *lines]), exits.ANSWER_IS_NO)

@@ -21,13 +21,12 @@ from lockd.cli.output.wait_status import showing_wait_status
 from lockd.cli.params import PREFIX, REASON, TEXT, WAIT
 from lockd.cli.wants import Want
 from lockd.escape import escaped
+from lockd.machine.constants import HOLDERS_REPORTED_MAX
 
 if TYPE_CHECKING:
     from lockd_client import Holder
 
 WAIT_S = 60.0
-HOLDERS_REPORTED = 32
-"""A node names at most this many of the holders that block a request."""
 
 
 @click.command("freeze", short_help="Stop all locking under a prefix, for maintenance.")
@@ -84,7 +83,7 @@ def _refusal(prefix: str, reason: str, wait: float, left: "tuple[Holder, ...]") 
     if not left:
         return f"{head}: earlier waiters or a lock delay block it; {see('list --waiters')}"
     lines = [f"{head}. These holders are left:", *(f"  {describe_holder(holder)}" for holder in left)]
-    if len(left) >= HOLDERS_REPORTED:
+    if len(left) >= HOLDERS_REPORTED_MAX:
         lines += ["There may be more:", command_line("list", prefix)]
     if not all(map(is_freeze, left)):
         lines += ["To ask them to finish:", ask_line(prefix, reason, "--tree")]
