@@ -36,6 +36,11 @@ def timestamp(unix_ms: int) -> str:
     return f"{datetime.fromtimestamp(unix_ms / 1000).astimezone():%Y-%m-%d %H:%M:%S}" if unix_ms else ""
 
 
+def actor(label: str, identity: str) -> str:
+    """Names who has done something. Anyone can give any label, so the authenticated identity comes first."""
+    return f"{identity} (label {label})" if identity and label and identity != label else identity or label
+
+
 def counted(count: int, noun: str) -> str:
     """Returns a count with its noun in the singular or plural, such as `1 lock` or `3 locks`."""
     return f"{count} {noun}{'' if count == 1 else 's'}"

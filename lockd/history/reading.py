@@ -31,8 +31,10 @@ from lockd.history.records import (
     row_key,
 )
 from lockd.history.view import HistoryView
+from lockd.machine.outcomes import EventKind
 from lockd.machine.tables import Hold, Waiter
 from lockd.raft.errors import CodecError
+from lockd.wording import actor
 
 
 def notable(view: HistoryView, from_ms: int, until_ms: int) -> Iterator[Row | None]:
@@ -131,6 +133,13 @@ def unsorted_row(view: HistoryView, key: bytes) -> Row | None:
         row.asked_ms = view.number(WAITS, row.token, row.began_ms)
         row.has_refused = bool(view.number(REFUSED, row.token))
     return row
+
+
+def breaker(view: HistoryView, row: Row) -> str:
+    """Names who broke a hold. A notable row has only their label, so this reads their identity from ROWS."""
+    name = row.wants[0].name
+    data = view.get(row_key(name, row.revision)) if row.end is EventKind.BROKEN else None
+    return actor(row.by, decode_past(name, data).by_identity) if data else row.by
 
 
 def _named_row(view: HistoryView, key: bytes) -> Row | None:

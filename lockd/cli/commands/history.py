@@ -24,6 +24,7 @@ from lockd.cli.params import NAME
 from lockd.cli.periods import PointInTime
 from lockd.escape import escaped
 from lockd.run.descriptions import describe_asker
+from lockd.wording import actor
 
 if TYPE_CHECKING:
     from lockd_client import History, HistoryEntry, LockdClient
@@ -173,7 +174,7 @@ def _describe_end(each: "HistoryEntry") -> str:
     if each.succeeded and word == "released":
         return "succeeded"
     if each.by or each.by_identity:
-        word += f" by {escaped(each.by or each.by_identity)}"
+        word += f" by {escaped(actor(each.by, each.by_identity))}"
     if each.key:
         word += " after success" if each.succeeded else " without success"
     return f"{word}: {escaped(each.why)}" if each.why else word

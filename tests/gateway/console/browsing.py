@@ -3,16 +3,16 @@
 import contextlib
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import httpx
 from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-untyped]  # it ships no types
-from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
+from playwright.sync_api import Browser, Locator, Page, Route, expect, sync_playwright
 
 from tests.support.cluster import Cluster
-from tests.support.eventually import TIMEOUT_S
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 
 CHROMIUM = os.environ.get("CHROMIUM") or shutil.which("chromium-headless-shell") or shutil.which("chromium")
@@ -129,6 +129,43 @@ def check(page: Page) -> None:
     assert page.evaluate(f"axe.run({only_colours}).then(found => found.violations)") == []
     assert fits(page)
     assert not (words := split_words(page)), f"{page.url} breaks these words: {words}"
+
+
+def press(page: Page, text: str) -> None:
+    page.get_by_role("button", name=text, exact=True).click()
+
+
+def fill(page: Page, fields: dict[str, str]) -> None:
+    """Fills in the fields of the open dialog, by their labels."""
+    for label, text in fields.items():
+        page.get_by_role("dialog").get_by_label(label, exact=True).fill(text)
+
+
+def lose_response(page: Page, url: str) -> None:
+    """Lets the next change that is sent to a URL arrive, and drops its response."""
+    lost: list[Route] = []
+
+    def lose(route: Route) -> None:
+        if lost or route.request.method == "GET":
+            route.continue_()
+        else:
+            lost.append(route)
+            route.fetch()
+            route.abort()
+
+    page.route(url, lose)
+
+
+def hold_back(page: Page, url: str) -> Callable[[], None]:
+    """Keeps the next request to a URL from being sent, and returns a function that sends it."""
+    held: list[Route] = []
+    page.route(url, lambda route: held.append(route), times=1)
+
+    def send() -> None:
+        eventually(lambda: page.title() and held)  # Playwright calls the handler only during one of its own calls.
+        held[0].continue_()
+
+    return send
 
 
 def enter(page: Page, secret: str) -> None:

@@ -109,7 +109,7 @@ def test_console_respects_the_role_and_prefixes_of_an_access_token(chromium: Bro
         with looking(chromium, cluster.url(), ignore_https_errors=True) as page:
             page.goto("/")
             enter(page, "not a token of this cluster, at all")
-            expect(page.get_by_text("is not authenticated")).to_be_visible()
+            expect(page.get_by_text("Unknown access token")).to_be_visible()
             enter(page, cluster.secured.secret("dashboard"))
             expect(page.get_by_role("link", name="db/main")).to_be_visible()
             expect(page.get_by_role("button", name="Acquire a lock")).to_be_hidden()
@@ -125,13 +125,11 @@ def test_console_respects_the_role_and_prefixes_of_an_access_token(chromium: Bro
             page.get_by_role("link", name="Quotas", exact=True).click()
             expect(page.get_by_text("No sizes are set.")).to_be_visible()
             expect(page.get_by_role("link", name="Fine: Certificates valid for")).to_be_visible()
-            page.goto("/ui/lock?name=ci/build")  # Only the identity that holds a lock can release it.
+            page.goto("/ui/lock?name=ci/build")  # Only its holder or an admin can break a lock.
             expect(page.locator("#todo button")).to_have_text(["Ask to release…"])
             page.get_by_role("button", name="Sign out").click()
             enter(page, cluster.secured.secret("admin"))
-            expect(page.locator("#todo button")).to_have_text(
-                ["Ask to release…", "Release as owner…", "Break by force…"]
-            )
+            expect(page.locator("#todo button")).to_have_text(["Ask to release…", "Break by force…"])
             page.get_by_role("link", name="Tokens").click()
             page.get_by_role("button", name="Create a token").click()
             page.get_by_label("Name", exact=True).fill("backup")

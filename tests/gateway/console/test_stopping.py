@@ -1,4 +1,4 @@
-"""Tests how the console stops a holder before it releases or breaks its lock."""
+"""Tests how the console stops a holder before it breaks its lock."""
 
 import base64
 import re
@@ -58,9 +58,8 @@ def test_break_waits_for_the_holder_and_reports_its_confirmation(
         expect(page.get_by_text("This lock is free.")).to_be_visible()
 
 
-@pytest.mark.parametrize("button", ["Release", "Break"])
 def test_silent_holder_gets_its_whole_lease_and_one_request_id_despite_errors(
-    page: Page, node: Nodes, token: str, button: str
+    page: Page, node: Nodes, token: str
 ) -> None:
     bodies: list[Any] = []
 
@@ -74,15 +73,11 @@ def test_silent_holder_gets_its_whole_lease_and_one_request_id_despite_errors(
 
     page.route("**/v1/unlock", lose_an_answer)
     page.goto("/ui/lock?name=job")
-    if button == "Break":
-        submit_break(page)
-    else:
-        page.get_by_role("button", name="Release as owner…").click()
-        page.get_by_role("button", name="Release", exact=True).click()
+    submit_break(page)
     warning = "worker did not confirm that it has stopped. It may still be working."
     expect(page.locator("#notices")).to_contain_text(warning)
     assert bodies == [bodies[0]] * 3
-    assert (bodies[0]["stopMs"], bodies[0].get("force", False)) == (-1, button == "Break")
+    assert (bodies[0]["stopMs"], bodies[0]["force"]) == (-1, True)
 
 
 @pytest.mark.usefixtures("token")

@@ -1,6 +1,6 @@
 // Follows the chain of waits behind a lock: its holders may be waiting for other locks, and so may their holders.
 
-import { awaited, get } from "./api.js";
+import { ask, get } from "./api.js";
 
 export const HOLDERS_MAX = 32; // The chain is followed through at most this many holders.
 
@@ -14,7 +14,7 @@ export async function chainOf(name, lock) {
       if (!agent || found.has(token) || found.size === HOLDERS_MAX) continue;
       const waits = [];
       found.set(token, waits);
-      for (const each of (await awaited({ token })).locks) {
+      for (const each of (await ask("GET", "awaited", { query: { token } })).locks) {
         if (!seen.has(each.name)) {
           seen.set(each.name, await get(each.name));
           todo.push(seen.get(each.name));

@@ -5,7 +5,7 @@ import { byId, cell, h, put, said } from "./dom.js";
 import { pager } from "./forms.js";
 import { live } from "./frame.js";
 import { modeOf, slotRanges } from "./modes.js";
-import { outcome, timelineOf } from "./spans.js";
+import { actor, outcome, timelineOf } from "./spans.js";
 import { briefMoment, plural, preciseDuration } from "./times.js";
 
 const ROWS = 20;
@@ -21,6 +21,9 @@ export async function loadHistory(name, after, limit) {
   }
 }
 
+/** The entries of current holds that have been loaded, by fencing token. Only the history knows their dates. */
+export const recorded = new Map();
+
 /** Keeps the page's history table up to date, and returns a function that reloads it. */
 export function showHistory(name) {
   const pages = pager(() => reload());
@@ -28,6 +31,9 @@ export function showHistory(name) {
   function show(found) {
     const entries = found?.entries ?? [];
     const byToken = new Map(entries.map((entry) => [entry.token, entry]));
+    for (const entry of entries) {
+      if (entry.end === "EVENT_UNSPECIFIED") recorded.set(entry.token, entry);
+    }
     // Current holds are shown above the history, unless they replaced an earlier hold.
     const shown = entries.filter((entry) => entry.end !== "EVENT_UNSPECIFIED" || entry.replaces !== "0");
     byId("history-part").hidden = !found;
@@ -61,7 +67,7 @@ function replacement(entry, token, other, direction) {
 }
 
 function line(entry, byToken) {
-  const { token, replaces, replacedBy, asked } = entry;
+  const { token, owner, identity, replaces, replacedBy, asked } = entry;
   const [began, waited, outage] = [entry.beganUnixMs, entry.waitedMs, entry.outageMs].map(Number);
   const lasted = entry.end === "EVENT_UNSPECIFIED" ? null : Number(entry.endedMs) - Number(entry.beganMs) + outage;
   const span = { ...entry, kind: token === "0" ? "SPAN_WAIT" : "SPAN_HOLD", durationMs: lasted };
@@ -69,7 +75,13 @@ function line(entry, byToken) {
   return h(
     "tr",
     { key: `${token} ${entry.revision}` },
-    h("th", { scope: "row" }, said(entry.owner || "someone"), entry.reason && note(said(entry.reason))),
+    h(
+      "th",
+      { scope: "row" },
+      said(owner || identity || "someone"),
+      owner && identity && owner !== identity && note("identity ", said(identity)),
+      entry.reason && note(said(entry.reason)),
+    ),
     cell("Start", began > 0 && h("a", { href: timelineOf(span) }, briefMoment(began, true))),
     cell("Held for", token === "0" ? "never granted" : lasted !== null && preciseDuration(lasted)),
     cell("Waited", token === "0" ? preciseDuration(lasted) : waited > 0 && preciseDuration(waited)),
@@ -85,8 +97,7 @@ function line(entry, byToken) {
       replacedBy === "0" ? outcome(span) : replacement(entry, replacedBy, byToken.get(replacedBy), "to"),
       entry.refused > 0 && note(`turned ${plural(entry.refused, "attempt", "attempts")} away`),
       outage > 0 && note(`no leader for ${preciseDuration(outage)}`),
-      asked &&
-        note("asked by ", said(asked.by || asked.byIdentity || "someone"), asked.reason && [": ", said(asked.reason)]),
+      asked && note("asked by ", actor(asked), asked.reason && [": ", said(asked.reason)]),
     ),
   );
 }

@@ -5,7 +5,7 @@ import { badge } from "./badges.js";
 import { cell, h, said } from "./dom.js";
 import { node } from "./frame.js";
 import { lockLink } from "./links.js";
-import { failureNote, runBadge, runner } from "./runs.js";
+import { failureNote, hasFailed, recordOf, runBadge, runner } from "./runs.js";
 import { briefMoment, count, duration } from "./times.js";
 
 const JOBS_PER_CALL = 1000;
@@ -39,6 +39,12 @@ export async function loadJobs(prefix, most, signal) {
   return { jobs: worstFirst(jobs.values()), isCut: false };
 }
 
+/** Marks the jobs whose failed run has no record any more, and so may run again. */
+export async function markForgotten(jobs, signal) {
+  const failed = jobs.filter((job) => hasFailed(job.lastAttempt));
+  await Promise.all(failed.map(async (job) => (job.isForgotten = !(await recordOf(job.lastAttempt, signal)))));
+}
+
 const note = (...text) => h("small", {}, text);
 
 function status({ overdue, overdueUnixMs, failed, lastAttempt }) {
@@ -52,17 +58,32 @@ function attempt(run) {
   return [runner(run), note(`attempt ${count(run.attempts)} ${outcome}`, when)];
 }
 
+// The key of a period is its start, as in 2026-03-29/1d. Only that of a short period has a time zone, which is UTC.
+const PERIOD_KEY = /^(\d{4}-\d\d-\d\d)(T\d\d:\d\d(?::\d\d)?)?(Z?)\/\d+[dhms]$/;
+
+/** Says when a job is next due. With a period, that is when the next one starts, which only the key tells. */
+function nextDue({ periodMs, lastAttempt, dueUnixMs }) {
+  const [, date, time = "T00:00", isUtc] = (periodMs > 0 && lastAttempt.key.match(PERIOD_KEY)) || [];
+  const start = Date.parse(`${date}${time}Z`) + Number(periodMs);
+  if (start && !isUtc) {
+    const withoutZone = new Date(start).toISOString().slice(0, -1);
+    return [briefMoment(Date.parse(withoutZone)), note("in the job's time zone")];
+  }
+  const due = start || dueUnixMs;
+  const left = due - node.unixMs;
+  return [briefMoment(due), note(left > 0 ? `in ${duration(left)}` : `${duration(-left)} ago`)];
+}
+
 export function jobRow(job) {
-  const { name, periodMs, schedule, lastSuccess, dueUnixMs } = job;
+  const { name, periodMs, schedule, lastSuccess } = job;
   const at = lastSuccess?.endedUnixMs;
-  const left = dueUnixMs - node.unixMs;
   const often = schedule ? h("code", {}, said(schedule)) : `every ${duration(periodMs)}`;
   return h(
     "tr",
     { key: name },
     h("th", { scope: "row" }, lockLink(name), note(often)),
-    cell("Status", status(job)),
-    cell("Next due", [briefMoment(dueUnixMs), note(left > 0 ? `in ${duration(left)}` : `${duration(-left)} ago`)]),
+    cell("Status", status(job), job.isForgotten && note("may run again")),
+    cell("Next due", nextDue(job)),
     cell("Last success", lastSuccess ? [briefMoment(at), note(`${duration(node.unixMs - at)} ago`)] : "none recorded"),
     cell("Last attempt", attempt(job.lastAttempt)),
   );

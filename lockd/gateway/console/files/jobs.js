@@ -4,7 +4,7 @@ import { tally } from "./badges.js";
 import { byId, h, put } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
 import { live } from "./frame.js";
-import { jobRow, loadJobs } from "./job_list.js";
+import { jobRow, loadJobs, markForgotten } from "./job_list.js";
 import { count, plural } from "./times.js";
 
 const ROWS = 50;
@@ -14,9 +14,15 @@ const EVERY_MS = 10_000;
 const pages = pager(() => reload(), 0);
 const wanted = searchForm(byId("search"), pages.restart);
 
-const load = (signal) => loadJobs(wanted().prefix, JOBS_MAX, signal);
+async function load(signal) {
+  const { prefix } = wanted();
+  const found = await loadJobs(prefix, JOBS_MAX, signal);
+  const rows = found.jobs.slice(pages.cursor(), pages.cursor() + ROWS);
+  await markForgotten(rows, signal);
+  return { ...found, prefix, rows };
+}
 
-function show({ jobs, isCut }) {
+function show({ jobs, isCut, prefix, rows }) {
   const overdue = jobs.filter((job) => job.overdue).length;
   const failed = jobs.filter((job) => job.failed).length;
   put(
@@ -29,10 +35,11 @@ function show({ jobs, isCut }) {
   );
   put(byId("cut"), isCut && `Only ${count(jobs.length)} of the jobs are listed and counted. Type a prefix to see others.`);
   const end = pages.cursor() + ROWS;
-  put(byId("rows"), jobs.slice(pages.cursor(), end).map(jobRow));
+  put(byId("rows"), rows.map(jobRow));
   byId("table").hidden = !jobs.length;
-  byId("none").hidden = jobs.length > 0;
-  pages.show(end < jobs.length ? end : 0, Math.ceil(jobs.length / ROWS));
+  byId("none").hidden = jobs.length > 0 || Boolean(prefix);
+  byId("no-match").hidden = jobs.length > 0 || !prefix;
+  pages.show(end < jobs.length ? end : 0, { pages: Math.ceil(jobs.length / ROWS), isEmpty: !rows.length });
 }
 
 const reload = live(load, show, EVERY_MS, { ticks: false });

@@ -1,17 +1,21 @@
 // The page of one lock: its holders, what they are waiting for, its queue, its history and suggested actions.
 
-import { askFor, breakHold, release, setSize, take } from "./actions.js";
+import { take } from "./acquiring.js";
+import { askFor, breakHold, release, setSize } from "./actions.js";
 import { get } from "./api.js";
 import { badge } from "./badges.js";
 import { HOLDERS_MAX, chainOf } from "./chain.js";
+import { ELECTION_MS } from "./coverage.js";
 import { byId, facts, h, put, said } from "./dom.js";
 import { button, isMine, live, may } from "./frame.js";
-import { showHistory } from "./history.js";
+import { recorded, showHistory } from "./history.js";
 import { lockLink, pageUrl } from "./links.js";
 import { isFreeze, modeOf, nameOf, slotRanges } from "./modes.js";
-import { showRuns } from "./runs.js";
+import { showRuns } from "./run_records.js";
 import { semaphoreOf, slotMap } from "./slots.js";
-import { clock, count, duration, moment, plural } from "./times.js";
+import { actor } from "./spans.js";
+import { clock, count, duration, plural, wallMoment } from "./times.js";
+import { canStop } from "./unlocking.js";
 
 const name = new URLSearchParams(location.search).get("name") ?? "";
 const POLL_MS = 1000;
@@ -45,9 +49,9 @@ function show(lock) {
   put(byId("todo"), todo(lock));
   byId("slots-part").hidden = !semaphore;
   put(byId("slots"), semaphore && [slotMap(lock, semaphore), sizeLine(lock)]);
-  const { holder } = rootOf(lock);
+  const holder = rootOf(lock);
   const root = holder && isOnlyObstacle(lock, holder) && holder.token;
-  const cards = lock.holders.map((each) => holderCard(each, { readAtMs: lock.clockMs, isRoot: each.token === root }));
+  const cards = lock.holders.map((each) => holderCard(each, each.token === root));
   put(byId("holders"), cards);
   put(byId("holders-more"), more(lock.holdersCount, lock.holders.length, "holders"));
   byId("holders-part").hidden = !lock.holders.length;
@@ -88,7 +92,6 @@ const waitsOf = (holder) => chain.get(holder.token) ?? [];
 const who = (each) => h("strong", {}, said(each.owner || "an unnamed owner"));
 const because = (each) => (each.reason ? [" (", said(each.reason), ")"] : "");
 const heldFor = (holder) => duration(clock() - Number(holder.acquiredMs));
-const leftOf = (holder, readAtMs) => Number(readAtMs) + Number(holder.leaseRemainingMs) - clock();
 
 // -- the summary
 
@@ -167,18 +170,18 @@ function reasons(holders, above) {
 
 // -- what to do
 
-/** Returns the holders at the ends of the chain, which wait for nothing, each with the clock of its response. */
+/** Returns the holders at the ends of the chain, which wait for nothing. */
 function roots(lock, seen = new Set()) {
   return lock.holders.flatMap((holder) => {
     if (seen.has(holder.token)) return [];
     seen.add(holder.token);
     const waits = waitsOf(holder);
-    return waits.length ? waits.flatMap((each) => roots(each.lock, seen)) : [{ holder, readAtMs: lock.clockMs }];
+    return waits.length ? waits.flatMap((each) => roots(each.lock, seen)) : [holder];
   });
 }
 
-/** Returns the holder that ultimately blocks this lock, with the clock of its response. */
-const rootOf = (lock) => roots(lock)[0] ?? { holder: lock.holders[0], readAtMs: lock.clockMs };
+/** Returns the holder that ultimately blocks this lock. */
+const rootOf = (lock) => roots(lock)[0] ?? lock.holders[0];
 
 function todo(lock) {
   if (!lock.holders.length) {
@@ -190,12 +193,12 @@ function todo(lock) {
         )
       : "";
   }
-  const { holder, readAtMs } = rootOf(lock);
+  const holder = rootOf(lock);
   const heading = h("h2", {}, lock.waitersCount ? "What to do" : "If you need it");
   if (!isOnlyObstacle(lock, holder)) {
     return [heading, h("p", { class: "hint" }, "Ask one of the holders below to release it, or wait for them.")];
   }
-  const steps = isFreeze(holder) ? thawSteps(holder) : releaseSteps(holder, readAtMs);
+  const steps = isFreeze(holder) ? thawSteps(holder) : releaseSteps(holder);
   return [
     heading,
     h(
@@ -225,7 +228,7 @@ const thawSteps = (holder) => [
   ],
 ];
 
-function releaseSteps(holder, readAtMs) {
+function releaseSteps(holder) {
   const it = () =>
     holder.tree ? ["the tree lock on ", nameOf(holder)] : holder.name === name ? "it" : lockLink(holder.name);
   if (holder.stopping) {
@@ -237,7 +240,7 @@ function releaseSteps(holder, readAtMs) {
   return [
     askStep(holder, ["release ", it()]),
     Number(holder.ttlMs)
-      ? ["Or wait: ", it(), ` expires in ${duration(leftOf(holder, readAtMs))} unless its holder renews it.`]
+      ? ["Or wait: ", it(), ` expires in ${duration(holder.leaseRemainingMs)} unless its holder renews it.`]
       : "This lock never expires, so waiting will not help if its holder has crashed.",
     holder.inUse
       ? ["Or break ", it(), ", which tells the holder to stop."]
@@ -247,13 +250,16 @@ function releaseSteps(holder, readAtMs) {
 
 /** Returns the Ask, Release and Break buttons of a holder. They name the lock if it is not this page's lock. */
 function buttons(holder) {
+  // A holder that is working has to be told to stop first, which always counts as a break.
+  const isOwn = may("LOCK") && isMine(holder);
+  const mayBreak = may("ADMIN") || (isOwn && canStop(holder));
   const what = () => (holder.name === name && !holder.tree ? "" : [" ", nameOf(holder)]);
   return h(
     "p",
     { class: "buttons" },
     may("LOCK") && !holder.asked && button("Ask to release…", () => askFor(holder, reload)),
-    may("LOCK") && isMine(holder) && button(["Release", what(), " as owner…"], () => release(holder, reload)),
-    may("ADMIN") && button(["Break", what(), " by force…"], () => breakHold(holder, reload), "danger"),
+    isOwn && !canStop(holder) && button(["Release", what(), " as owner…"], () => release(holder, reload)),
+    mayBreak && button(["Break", what(), " by force…"], () => breakHold(holder, reload), "danger"),
   );
 }
 
@@ -261,11 +267,12 @@ function buttons(holder) {
 
 const askedText = (asked) => [
   `${duration(clock() - Number(asked.sinceMs))} ago by `,
-  said(asked.by || asked.byIdentity || "someone"),
+  actor(asked),
   because(asked),
 ];
 
-function holderCard(holder, { readAtMs, isRoot }) {
+function holderCard(holder, isRoot) {
+  const { beganUnixMs, outageMs } = recorded.get(holder.token) ?? {};
   const metadata = Object.entries(holder.metadata).map(([key, value]) => [said(key), ": ", said(value), h("br")]);
   return h(
     "li",
@@ -277,14 +284,14 @@ function holderCard(holder, { readAtMs, isRoot }) {
       holder.asked && [" ", badge("asked to release")],
       holder.stopping && [" ", badge("told to stop")],
     ),
-    ending(holder, readAtMs),
+    ending(holder),
     h(
       "dl",
       {},
       facts([
         ["Reason", holder.reason && said(holder.reason)],
-        ["Since", moment(holder.acquiredMs)],
-        ["Held for", heldFor(holder)],
+        ["Since", beganUnixMs > 0 && wallMoment(beganUnixMs)],
+        ["Held for", [heldFor(holder), outageMs >= ELECTION_MS && `, and ${duration(outageMs)} without a leader`]],
         ["Mode", modeOf(holder)],
         ["Run", holder.key && [said(holder.key), `, attempt ${count(holder.runAttempt)}`]],
         ["Prefix", holder.tree && lockLink(holder.tree)],
@@ -307,8 +314,8 @@ function holderCard(holder, { readAtMs, isRoot }) {
   );
 }
 
-function ending(holder, readAtMs) {
-  const [left, ttl] = [leftOf(holder, readAtMs), Number(holder.ttlMs)];
+function ending(holder) {
+  const [left, ttl] = [Number(holder.leaseRemainingMs), Number(holder.ttlMs)];
   if (holder.stopping) return h("p", { class: "ending" }, "Ends when its holder has stopped, or its time is over");
   if (!ttl) return h("p", { class: "ending" }, "Never expires");
   const value = Math.max(0, Math.min(left, ttl));

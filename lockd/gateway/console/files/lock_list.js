@@ -1,13 +1,13 @@
 // The list of current locks with its search form. The overview shows its first rows, and the Locks page all of them.
 
-import { search } from "./api.js";
+import { ask } from "./api.js";
 import { badge } from "./badges.js";
 import { byId, cell, h, joined, put, said } from "./dom.js";
 import { isBound, node } from "./frame.js";
 import { loadHistory } from "./history.js";
 import { lockLink, onlyOwner, pageUrl } from "./links.js";
 import { isFreeze, modeOf } from "./modes.js";
-import { briefMoment, clock, count, duration, moment, plural } from "./times.js";
+import { briefMoment, clock, count, duration, plural } from "./times.js";
 
 const ORDERS = { name: "ORDER_NAME", owner: "ORDER_OWNER", age: "ORDER_AGE", waiters: "ORDER_WAITERS" };
 const WHOLE_LABEL = /^[^@]+@.+:\d+$/; // A label of the form user@host:pid names one owner, unlike a user or a host.
@@ -16,7 +16,7 @@ const WHOLE_LABEL = /^[^@]+@.+:\d+$/; // A label of the form user@host:pid names
 export function findLocks({ prefix, owner, mode, session, awaited, group, sort = "" }, limit, after = "") {
   const query = { prefix, owner, mode, sessionId: session, onlyAwaited: Boolean(awaited), group: Boolean(group) };
   const order = { order: ORDERS[sort.replace("-", "")], reverse: sort.startsWith("-") };
-  return search({ ...query, ...order, limit, after }, node.prefixes[0]);
+  return ask("GET", "search", { query: { ...query, ...order, limit, after } });
 }
 
 /** Loads one page of the list. If the search is for a name that is not in it, this also loads that name's history. */
@@ -27,11 +27,11 @@ export async function loadLocks(wanted, limit, after) {
   return { ...found, wanted, latest: history?.entries[0] };
 }
 
-export function showLocks({ rows, wanted, latest, clockMs }) {
+export function showLocks({ rows, wanted, latest }) {
   const isSearched = ["prefix", "owner", "mode", "session", "awaited"].some((name) => wanted[name]);
   put(
     byId("rows"),
-    rows.map((row) => (row.locks > 1 ? groupRow(row, wanted) : lockRow(row, clockMs))),
+    rows.map((row) => (row.locks > 1 ? groupRow(row, wanted) : lockRow(row))),
   );
   byId("table").hidden = !rows.length;
   byId("none").hidden = rows.length > 0;
@@ -59,11 +59,7 @@ function pastLinks({ prefix, owner }, latest, rows) {
 
 const queue = (row) => row.waitersCount > 0 && badge("waiting", `${count(row.waitersCount)} waiting`);
 
-const heldFor = (holder) =>
-  cell(
-    "Held for",
-    holder && h("span", { title: moment(holder.acquiredMs) }, duration(clock() - Number(holder.acquiredMs))),
-  );
+const heldFor = (holder) => cell("Held for", holder && duration(clock() - Number(holder.acquiredMs)));
 
 function mode({ holder, size, slotsHeld }) {
   if (!holder) return null;
@@ -72,15 +68,15 @@ function mode({ holder, size, slotsHeld }) {
   return slotsHeld && total ? `${count(slotsHeld)} of ${plural(total, "slot", "slots")}` : modeOf(holder);
 }
 
-/** Says when the hold in a row expires, unless it is renewed. `readAtMs` is the clock of the row's response. */
-function expiry({ holder, holdersCount }, readAtMs) {
+/** Says when the hold in a row expires, unless it is renewed. */
+function expiry({ holder, holdersCount }) {
   if (!holder) return null;
-  const left = Number(readAtMs) + Number(holder.leaseRemainingMs) - clock();
-  const when = Number(holder.ttlMs) ? h("span", { title: "unless it is renewed" }, duration(left)) : "never";
+  const left = duration(holder.leaseRemainingMs);
+  const when = Number(holder.ttlMs) ? h("span", { title: "unless it is renewed" }, left) : "never";
   return [when, holdersCount > 1 && h("small", {}, "first holder")];
 }
 
-function lockRow(row, readAtMs) {
+function lockRow(row) {
   const { name, holder, holdersCount } = row;
   const others = holdersCount > 1 && ` and ${count(holdersCount - 1)} more`;
   const asked = holder?.asked && [" ", badge("asked")];
@@ -92,7 +88,7 @@ function lockRow(row, readAtMs) {
     h("th", { scope: "row" }, lockLink(name)),
     cell("Held by", holder ? [said(holder.owner || "someone"), others, stopping || asked, reason] : "no one"),
     heldFor(holder),
-    cell("Expires in", expiry(row, readAtMs)),
+    cell("Expires in", expiry(row)),
     cell("Mode", mode(row)),
     cell("Queue", queue(row)),
   );

@@ -1,6 +1,6 @@
 // The Locks page, which searches, sorts and groups the locks that are held or waited for.
 
-import { take } from "./actions.js";
+import { take } from "./acquiring.js";
 import { byId, h, joined, put, said } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
 import { button, live, may } from "./frame.js";
@@ -18,7 +18,7 @@ function show(found) {
   showLocks(found);
   put(byId("summary"), summary());
   put(byId("where"), where(found));
-  pages.show(found.next, Math.ceil(found.totalRows / ROWS));
+  pages.show(found.next, { pages: Math.ceil(found.totalRows / ROWS), isEmpty: !found.rows.length });
   byId("take").hidden = !may("LOCK");
   const sort = found.wanted.sort || "name";
   for (const each of sortButtons) {

@@ -1,6 +1,6 @@
 // The console's front page: jobs in trouble, recent activity, who is waiting now, and a search of locks and jobs.
 
-import { take } from "./actions.js";
+import { take } from "./acquiring.js";
 import { Problem, scan } from "./api.js";
 import { badge, tally } from "./badges.js";
 import { activityCharts } from "./charts.js";
@@ -8,14 +8,14 @@ import { hasAllWaits, lengthOf, showCoverage, unknownIn } from "./coverage.js";
 import { byId, h, put, said } from "./dom.js";
 import { searchForm } from "./forms.js";
 import { live, may, node } from "./frame.js";
-import { jobRow, loadJobs } from "./job_list.js";
+import { jobRow, loadJobs, markForgotten } from "./job_list.js";
 import { lockLink, pageUrl } from "./links.js";
 import { findLocks, loadLocks, showLocks, summary } from "./lock_list.js";
 import { isFreeze } from "./modes.js";
 import { periodPicker } from "./period.js";
 import { whyFailed } from "./runs.js";
 import { timelineOf, timelineOfRefusals } from "./spans.js";
-import { briefMoment, clock, count, duration, plural, preciseDuration, syncClock } from "./times.js";
+import { briefMoment, clock, count, duration, plural, preciseDuration } from "./times.js";
 
 const ROWS = 10;
 const LINES = 3;
@@ -82,7 +82,9 @@ function attentionLine({ name, overdue, overdueUnixMs, failed, lastAttempt }) {
 async function findJobs(signal) {
   const { prefix } = wanted();
   try {
-    return prefix ? { prefix, ...(await loadJobs(prefix, JOBS_SEARCHED, signal)) } : { jobs: [] };
+    const found = prefix ? await loadJobs(prefix, JOBS_SEARCHED, signal) : { jobs: [] };
+    await markForgotten(found.jobs.slice(0, ROWS), signal);
+    return { prefix, ...found };
   } catch (problem) {
     if (problem instanceof Problem && problem.status !== 401) return { jobs: [], problem };
     throw problem;
@@ -106,11 +108,10 @@ const drawCharts = activityCharts(byId("charts"), (range) => location.assign(pag
 /** Returns the period since the cluster began, in whole minutes, or null if that is not shorter than the usual one. */
 async function loadLifetime(signal) {
   const durationMs = USUAL_HOURS * 60 * MINUTE_MS;
-  syncClock(node.clockMs);
-  if (clock() >= durationMs) return null;
+  if (node.clockMs >= durationMs) return null;
   const { coverage, buckets } = await scan("activity", { durationMs, buckets: USUAL_HOURS }, signal);
   // The cluster clock starts at 0, and stops while there is no leader.
-  const age = coverage.outages.reduce((sum, outage) => sum + lengthOf(outage), clock());
+  const age = coverage.outages.reduce((sum, outage) => sum + lengthOf(outage), Number(node.clockMs));
   const until = Number(coverage.untilUnixMs);
   const from = until - (Math.floor(age / MINUTE_MS) + 1) * MINUTE_MS;
   const earlier = buckets.filter((bucket) => bucket.fromUnixMs <= from).slice(0, -1);

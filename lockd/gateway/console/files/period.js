@@ -1,7 +1,9 @@
 // The period that a page describes. Its address has either `last`, such as 6h, or `from` and `until` in Unix ms.
 
+import { refusal } from "./api.js";
 import { byId, h } from "./dom.js";
 import { fromAddress, setAddress } from "./forms.js";
+import { node } from "./frame.js";
 
 const HOUR_MS = 3_600_000;
 export const LONGEST_MS = 31 * 24 * HOUR_MS;
@@ -22,9 +24,17 @@ const inputValue = (unixMs) =>
 
 const LATEST_MS = Date.UTC(9999, 0);
 
-/** Returns a period as parameters of an API call. */
-export const queryOf = ({ last, from, until }) =>
-  last ? { durationMs: RECENT.get(last)[1] } : { fromUnixMs: from, untilUnixMs: until };
+function mistakeIn(from, until) {
+  if (from > Math.max(Date.now(), node?.unixMs ?? 0)) return "“From” must be in the past.";
+  return from > 0 && until > from && until - from <= LONGEST_MS ? "" : "“Until” must be after “From”, by at most 31 days.";
+}
+
+/** Returns a period as parameters of an API call. Throws a Problem if it cannot be shown. */
+export function queryOf({ last, from, until }) {
+  if (last) return { durationMs: RECENT.get(last)[1] };
+  if (mistakeIn(from, until)) throw refusal(mistakeIn(from, until));
+  return { fromUnixMs: from, untilUnixMs: until };
+}
 
 /** Connects the page's period fields, and calls `changed` when the user picks another period. */
 export function periodPicker(standard, changed) {
@@ -50,7 +60,7 @@ export function periodPicker(standard, changed) {
     choice.value = suggested && !chosen() ? automatic.value : last;
     for (const input of [fromInput, untilInput]) input.parentElement.hidden = Boolean(choice.value);
     if (!last) [fromInput.value, untilInput.value] = [from, until].map(inputValue);
-    untilInput.setCustomValidity("");
+    byId("period-error").textContent = "";
   }
 
   function set({ last, from, until }) {
@@ -68,10 +78,8 @@ export function periodPicker(standard, changed) {
   };
   fromInput.onchange = untilInput.onchange = () => {
     const [from, until] = [fromInput, untilInput].map((input) => new Date(input.value).getTime());
-    const isValid = from > 0 && until > from && until - from <= LONGEST_MS;
-    untilInput.setCustomValidity(isValid ? "" : "The end must be after the start, by at most 31 days.");
-    byId("period-error").textContent = untilInput.validationMessage;
-    if (!isValid) return;
+    byId("period-error").textContent = mistakeIn(from, until);
+    if (mistakeIn(from, until)) return;
     setAddress({ last: "", from, until });
     changed();
   };

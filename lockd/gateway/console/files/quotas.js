@@ -1,7 +1,7 @@
 // The Quotas page, which shows how much of each quota is used, and the sizes of semaphores.
 
 import { setSize } from "./actions.js";
-import { ask, requestId } from "./api.js";
+import { ask, refusal } from "./api.js";
 import { badge, toneOf } from "./badges.js";
 import { byId, cell, gauge, h, put, said } from "./dom.js";
 import { pager } from "./forms.js";
@@ -12,6 +12,7 @@ import { count } from "./times.js";
 const LIMITS = { holds: "Held locks", waiters: "Waiters", sessions: "Sessions", runs: "Run records" };
 const EVERY_MS = 5000;
 const ROWS = 50;
+const LIMIT_MAX = 2 ** 32 - 1;
 
 function usage(used, most, isNearlyFull = false) {
   const state = !most ? "blocked" : used >= most ? "used up" : isNearlyFull && "nearly used up";
@@ -67,25 +68,32 @@ function edit(quota) {
     .map(([name, label]) =>
       field(
         label,
-        h("input", { name, type: "number", min: 0, value: quota?.[name]?.most }),
+        h("input", { name, type: "number", min: 0, max: LIMIT_MAX, value: quota?.[name]?.most }),
         name === "sessions" && "Only for an identity.",
       ),
     );
-  const hint = h("p", {}, "A limit that you leave empty stays as it is. A limit of 0 blocks all new requests.");
+  const empty = quota ? "Clear a limit to remove it, which lifts the others for an instant." : "Fill in at least one.";
+  const hint = h("p", {}, `${empty} A limit of 0 blocks all new requests.`);
   const title = quota ? ["Change the quota of ", said(quota.prefix || quota.identity)] : "Add a quota";
   dialog(title, [!quota && subject, limits, hint], "Save", async ({ kind, subject, ...given }) => {
     const which = quota ? { prefix: quota.prefix, identity: quota.identity } : { [kind]: subject };
     const numbers = Object.entries(given).filter(([, value]) => value !== "");
-    await ask("POST", "quotas", { body: { ...which, ...Object.fromEntries(numbers), request: requestId() } });
+    if (!numbers.length) throw refusal(quota ? "To remove all limits, use “Remove…”." : "Fill in at least one limit.");
+    // The API cannot remove a single limit. Neither call has a request ID, because a repeat must make both again.
+    if (Object.keys(given).some((name) => quota?.[name] && given[name] === "")) {
+      tell("The quota may have no limits until you have saved it.", "failed");
+      await ask("DELETE", "quotas", { query: which });
+    }
+    await ask("POST", "quotas", { body: { ...which, ...Object.fromEntries(numbers) } });
     tell("The quota was saved.");
     reloadQuotas();
   });
 }
 
 function remove({ prefix, identity }) {
-  const act = async () => {
-    await ask("DELETE", "quotas", { query: { prefix, identity } });
-    tell("The quota was removed.");
+  const act = async (_given, { isRepeat }) => {
+    const { removed } = await ask("DELETE", "quotas", { query: { prefix, identity } });
+    tell(removed || isRepeat ? "The quota was removed." : "The quota had already been removed.");
     reloadQuotas();
   };
   const text = h("p", {}, "Its limits no longer apply to new requests.");
@@ -116,7 +124,7 @@ function showSizes({ sizes, next }) {
   byId("sizes-table").hidden = !sizes.length;
   byId("sizes-none").hidden = sizes.length > 0;
   byId("set-size").hidden = !may("ADMIN");
-  pages.show(next);
+  pages.show(next, { isEmpty: !sizes.length });
 }
 
 function sizeRow({ name, size, held, waiters }) {

@@ -5,7 +5,7 @@ import { byId, cell, h, put, said } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
 import { button, dialog, isMine, live, may, node, tell } from "./frame.js";
 import { pageUrl } from "./links.js";
-import { clock, duration, plural } from "./times.js";
+import { duration, plural } from "./times.js";
 import { stopSession } from "./unlocking.js";
 
 const ROWS = 100;
@@ -15,19 +15,15 @@ const wanted = searchForm(byId("search"), pages.restart);
 
 const load = () => ask("GET", "sessions", { query: { ownerPart: wanted().owner, after: pages.cursor(), limit: ROWS } });
 
-function show({ sessions, next, clockMs }) {
-  put(
-    byId("rows"),
-    sessions.map((session) => line(session, clockMs)),
-  );
+function show({ sessions, next }) {
+  put(byId("rows"), sessions.map(line));
   byId("table").hidden = !sessions.length;
   byId("none").hidden = sessions.length > 0;
   byId("none").textContent = wanted().owner ? "No sessions match this search." : "No sessions are open.";
-  pages.show(next);
+  pages.show(next, { isEmpty: !sessions.length });
 }
 
-function line(session, readAtMs) {
-  const left = Number(readAtMs) + Number(session.leaseRemainingMs) - clock();
+function line(session) {
   const locks = (many, one, more, awaited) =>
     many
       ? h("a", { href: pageUrl("locks", { session: session.sessionId, awaited }) }, plural(many, one, more))
@@ -39,7 +35,7 @@ function line(session, readAtMs) {
     cell("Session", session.sessionId),
     cell("Holds", locks(session.holds, "lock", "locks")),
     cell("Waiting", locks(session.waiters, "request", "requests", "on")),
-    cell("Expires in", duration(left)),
+    cell("Expires in", duration(session.leaseRemainingMs)),
     h(
       "td",
       {},

@@ -32,10 +32,16 @@ export function ending(span) {
   return ENDS[span.end] ?? (isWait(span) ? "still waiting" : "still held");
 }
 
+/** Names who broke a hold or asked for it. Anyone can give any label, so the authenticated identity comes first. */
+export function actor({ by, byIdentity }) {
+  const label = by && byIdentity && by !== byIdentity && [" (label ", said(by), ")"];
+  return [said(byIdentity || by || "someone"), label];
+}
+
 /** Returns how a span or a history entry ended, with who ended it and why. */
 export function outcome(span) {
   const why = span.why && span.why !== ending(span) && [": ", said(span.why)];
-  return [ending(span), span.by && [" by ", said(span.by)], why];
+  return [ending(span), (span.by || span.byIdentity) && [" by ", actor(span)], why];
 }
 
 /** Returns the fields of the timeline's address that select a span. */

@@ -1,12 +1,13 @@
 // The tokens page, which creates, lists and revokes access tokens.
 
-import { Problem, ask, requestId } from "./api.js";
-import { byId, h, put, said } from "./dom.js";
+import { Problem, ask, refusal } from "./api.js";
+import { byId, cell, h, put, said } from "./dom.js";
 import { dialog, field, live, node, tell } from "./frame.js";
-import { moment } from "./times.js";
+import { clock, duration } from "./times.js";
 
 const ROLES = { READ: "inspect locks", LOCK: "also acquire and release locks", ADMIN: "full access" };
 const PAGES_MAX = 100;
+const NAME_RULE = "made of letters, digits and the characters . _ @ : - only";
 
 async function load() {
   const tokens = [];
@@ -44,9 +45,11 @@ function line(token) {
     "tr",
     { key: token.tokenId },
     h("th", { scope: "row" }, said(token.name)),
-    h("td", { "data-label": "Role" }, token.role.toLowerCase()),
-    h("td", { "data-label": "Prefixes" }, prefixes.length ? prefixes : "all locks"),
-    h("td", { "data-label": "Created" }, moment(token.createdMs), token.createdBy && [" by ", said(token.createdBy)]),
+    cell("ID", token.tokenId),
+    cell("Role", token.role.toLowerCase()),
+    cell("Prefixes", prefixes.length ? prefixes : "all locks"),
+    cell("Age", h("span", { title: "not counting outages" }, duration(clock() - token.createdMs))),
+    cell("Created by", said(token.createdBy)),
     h("td", {}, h("button", { type: "button", class: "danger", onclick: () => revoke(token) }, "Revoke…")),
   );
 }
@@ -57,9 +60,9 @@ function revoke(token) {
     ["Revoke token ", String(token.tokenId), " of ", said(token.name), "?"],
     text,
     "Revoke",
-    async () => {
-      await ask("DELETE", `tokens/${token.tokenId}`);
-      tell(["The token of ", said(token.name), " was revoked."]);
+    async (_given, { isRepeat }) => {
+      const { revoked } = await ask("DELETE", `tokens/${token.tokenId}`);
+      tell(["The token of ", said(token.name), revoked || isRepeat ? " was revoked." : " had already been revoked."]);
       reload();
     },
     "danger",
@@ -70,6 +73,14 @@ function revoke(token) {
 function newSecret() {
   const text = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(32))));
   return `lockd_${text.replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "")}`;
+}
+
+function prefixesIn(text) {
+  const [odd] = text.match(/[*;"'‘-‟]/) ?? [];
+  if (odd) throw refusal(`“Prefixes” contains ${odd}, which would be part of a name. Write them like this: ci/ db/`);
+  const prefixes = text.split(/[\s,]+/).filter(Boolean);
+  if (text && !prefixes.length) throw refusal("“Prefixes” contains no prefix. Leave it empty for all locks.");
+  return prefixes;
 }
 
 function make() {
@@ -83,24 +94,32 @@ function make() {
   const fields = [
     field(
       "Name",
-      h("input", { name: "name", required: true, maxlength: 64, pattern: "[A-Za-z0-9._@:\\-]+" }),
-      "The caller's identity. Use letters, digits and . _ @ : -",
+      h("input", { name: "name", required: true, maxlength: 64, pattern: "[\\w.@:\\-]+", title: NAME_RULE }),
+      `The caller's identity. It must be ${NAME_RULE}.`,
     ),
     field("Role", h("select", { name: "role" }, options)),
     field(
       "Prefixes",
       h("input", { name: "prefixes", spellcheck: "false" }),
-      "Lock name prefixes, separated by spaces. Leave empty for all locks.",
+      "Lock name prefixes, separated by spaces or commas. Leave empty for all locks.",
     ),
   ];
-  dialog("Create an access token", fields, "Create", async ({ name, role, prefixes }) => {
-    const secret = newSecret();
+  const secret = newSecret(); // A repeated submission must be for the same token.
+  let dismiss;
+  dialog("Create an access token", fields, "Create", async ({ name, role, prefixes }, { request }) => {
     const hash = new Uint8Array(await crypto.subtle.digest("SHA-256", new TextEncoder().encode(secret)));
     const secretSha256 = btoa(String.fromCharCode(...hash));
-    const names = prefixes.split(/\s+/).filter(Boolean);
-    await ask("POST", "tokens", { body: { name, role, prefixes: names, secretSha256, request: requestId() } });
+    try {
+      await ask("POST", "tokens", { body: { name, role, prefixes: prefixesIn(prefixes), secretSha256, request } });
+    } catch (problem) {
+      const unseen = " may have been created, but was not shown. If you do not get to see it, revoke it below.";
+      if (problem.mayBeDone) dismiss = tell(["A token of ", said(name), unseen], "failed");
+      throw problem;
+    } finally {
+      reload();
+    }
+    dismiss?.();
     showSecret(name, secret);
-    reload();
   });
 }
 
@@ -114,7 +133,7 @@ function showSecret(name, secret) {
     try {
       await navigator.clipboard.writeText(secret);
     } catch {
-      throw new Problem(0, "", "The browser blocked the clipboard. Copy the token manually", "");
+      throw refusal("The browser blocked the clipboard. Copy the token manually.");
     }
     tell("The token was copied.");
   });

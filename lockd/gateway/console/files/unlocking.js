@@ -4,7 +4,7 @@ import { Problem, ask, get, requestId } from "./api.js";
 import { said } from "./dom.js";
 import { tell } from "./frame.js";
 import { isFreeze, nameOf } from "./modes.js";
-import { clock, moment } from "./times.js";
+import { wallMoment } from "./times.js";
 
 /** The values of `stopMs`, which says how long a holder gets to stop. */
 export const STOP_MS = { wholeLease: -1, atOnce: 0 };
@@ -15,20 +15,13 @@ const POLL_MIN_MS = 100;
 const POLL_MAX_MS = 1000;
 const TRANSIENT = [0, 429, 502, 503, 504];
 
-/** Returns a dialog's function that sends an Unlock with the given fields. If the user submits the same fields again
- *  after an error, it reuses the request ID. It returns at the first answer, and any wait goes on in the background.
- */
-export function unlocker(holder, verb, done) {
-  const requests = new Map();
-  return async (fields) => {
-    const key = JSON.stringify(fields);
-    if (!requests.has(key)) requests.set(key, requestId());
-    const body = { token: holder.token, name: holder.tree ? "" : holder.name, request: requests.get(key), ...fields };
-    const answer = await ask("POST", "unlock", { body });
-    if (answer.outcome === "STOPPING") follow(holder, verb, body).then(done);
-    else report(holder, verb, answer);
-    done();
-  };
+/** Sends an Unlock with the given fields. It returns at the first answer, and any wait goes on in the background. */
+export async function unlock(holder, fields, verb, done) {
+  const body = { token: holder.token, name: holder.tree ? "" : holder.name, ...fields };
+  const answer = await ask("POST", "unlock", { body });
+  if (answer.outcome === "STOPPING") follow(holder, verb, body).then(done);
+  else report(holder, verb, answer);
+  done();
 }
 
 /** Returns whether a hold has a holder that could confirm a stop. No process stays behind a freeze. */
@@ -83,8 +76,8 @@ async function waitText(holder) {
   const lock = await get(holder.name, HOLDERS_MAX).catch(() => null); // It may have renewed since the page was drawn.
   const now = lock?.holders.find((each) => each.token === holder.token);
   if (!now) return [told, ", or else for its lease to end."];
-  const end = Math.max(Number(lock.clockMs) + Number(now.leaseRemainingMs), clock() + STOP_WAIT_MIN_MS);
-  return [told, `, or else for its lease to end: until ${moment(end)}.`];
+  const end = Date.now() + Math.max(now.leaseRemainingMs, STOP_WAIT_MIN_MS);
+  return [told, `, or else for its lease to end: until ${wallMoment(end)}.`];
 }
 
 /** Repeats a request until its holder has stopped, its time is over or `closed` aborts, and returns the last answer. */
@@ -118,6 +111,8 @@ function report(holder, verb, answer) {
     const remains = answer.holders.some((each) => each.token === holder.token);
     const why = remains ? "belongs to another identity" : "was already released";
     tell([nameOf(holder), ` ${why}. Nothing was changed.`], "failed");
+  } else if (answer.count) {
+    tell([nameOf(holder), " was released once, but is still held, because it was acquired several times."], "failed");
   } else if (answer.confirmed) {
     tell([ended, who(holder), " confirmed that it has stopped."]);
   } else if (answer.toldToStop || canStop(holder)) {

@@ -61,39 +61,20 @@ const REQUEST_LIFETIME_MS = 240_000;
 /** Returns a new request ID, with which a change takes effect only once. Its hex digits are valid base64 too. */
 export function requestId() {
   const id = [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
-  return { id, notAfterMs: Math.round(clock()) + REQUEST_LIFETIME_MS };
+  return { id, notAfterMs: clock() + REQUEST_LIFETIME_MS };
 }
-
-const CLOCK_EVERY_MS = 30_000;
-let clockAsked = -Infinity;
-
-/** Reads from this node's local state, which adds nothing to the Raft log. The cluster clock in such a response may
- *  be stale, so a small query occasionally goes to the leader, only to update the clock.
- */
-function read(path, query, prefix) {
-  if (performance.now() - clockAsked > CLOCK_EVERY_MS) {
-    clockAsked = performance.now();
-    ask("GET", "locks", { query: { prefix, limit: 1 } }).catch(() => {});
-  }
-  return ask("GET", path, { query });
-}
-
-/** Searches the current locks. `allowed` is a prefix that the user may read, with which the clock is updated. */
-export const search = (query, allowed) => read("search", query, allowed);
 
 const HISTORY_TIMEOUT_MS = 60_000;
 
 /** Makes one of the calls that scan the history, which can take a busy node several seconds. */
 export const scan = (path, query, signal) => ask("GET", path, { query, signal, timeoutMs: HISTORY_TIMEOUT_MS });
 
-/** Lists the locks that have waiters, longest wait first. */
-export const awaited = (query) => ask("GET", "awaited", { query });
-
+/** Reads a lock from this node's local state, which adds nothing to the Raft log. */
 export async function get(name, limit = 100) {
   const query = { limit, consistency: "STALE" };
-  if (name !== "." && name !== "..") return read(`locks/${encodeURIComponent(name)}`, query, name);
+  if (name !== "." && name !== "..") return ask("GET", `locks/${encodeURIComponent(name)}`, { query });
   // Browsers resolve "." and ".." in a URL path even when they are escaped, so look these names up with List.
-  const found = await read("locks", { ...query, prefix: name, withWaiters: true }, name);
+  const found = await ask("GET", "locks", { query: { ...query, prefix: name, withWaiters: true } });
   const [holders, waiters] = [found.holders, found.waiters].map((rows) => rows.filter((row) => row.name === name));
   return {
     ...found,

@@ -22,7 +22,11 @@ function valueOf(input) {
 
 const namedInputs = (form) => [...form.elements].filter((input) => input.name);
 
-const labelOf = (input) => `“${input.labels[0].textContent.trim()}”`;
+/** Returns a field's label in quotes, or null. This also works in a closed dialog, where `labels` is empty. */
+function labelOf(input) {
+  const label = input.closest(".field")?.querySelector("label");
+  return label && `“${label.textContent.trim()}”`;
+}
 
 /** Says what is wrong with a field, or returns "". A field with a pattern describes it in its title. */
 function mistakeIn(input) {
@@ -31,6 +35,7 @@ function mistakeIn(input) {
   const { validity } = Object.assign(input.cloneNode(), { value });
   const unseen = input.nodeName === "INPUT" && isTyped(input) && value.match(INVISIBLE);
   if (unseen) return `${labelOf(input)} contains the invisible character ${codePoint(unseen[0])}. Type it again.`;
+  if (value.length > input.dataset.most) return `${labelOf(input)} has more than ${count(input.dataset.most)} characters.`;
   if (validity.valid && !input.validity.badInput) return "";
   if (input.type === "number") {
     return `${labelOf(input)} must be a whole number from ${count(input.min)} to ${count(input.max)}.`;
@@ -45,7 +50,7 @@ const FIELD_NAME = /^(?:[a-z]+\.)?([a-z_]+)(?:\[\d+\])?(?= )|(?<=^|[ `])([a-z]+(
 
 /** Returns a problem as a sentence, with the labels of the page's fields in place of the API's names for them. */
 export function inWords({ message }, form = document) {
-  const inputs = [...form.querySelectorAll("[name]")].filter((input) => input.labels?.length);
+  const inputs = [...form.querySelectorAll("[name]")].filter(labelOf);
   const text = message.replace(FIELD_NAME, (found, first, later) => {
     const name = (first ?? later).replace(/_(.)/g, (_, letter) => letter.toUpperCase());
     const input = inputs.find((each) => (each.dataset.field ?? each.name) === name);
@@ -152,7 +157,9 @@ export function pager(turned, first = "", prefix = "") {
   return {
     restart,
     cursor: () => cursors.at(-1),
-    show(next, pages = 0) {
+    /** Updates the buttons. If the last page has become empty, it turns back. */
+    show(next, { pages = 0, isEmpty = false } = {}) {
+      if (isEmpty && next === first && cursors.length > 1) return part("previous").onclick();
       part("pages").hidden = cursors.length === 1 && next === first;
       part("page").textContent = `Page ${count(cursors.length)}${pages >= cursors.length ? ` of ${count(pages)}` : ""}`;
       part("first").disabled = part("previous").disabled = cursors.length === 1;

@@ -205,6 +205,8 @@ let fields = 0;
 /** Wraps an input with its label and an optional hint. */
 export function field(label, input, hint) {
   input.id = `field-${++fields}`;
+  if (input.maxLength > 0) input.dataset.most = input.maxLength;
+  input.removeAttribute("maxlength"); // The browser would silently cut pasted text, so the form checks the length.
   if (hint) input.setAttribute("aria-describedby", `${input.id}-hint`);
   return h(
     "div",

@@ -1,15 +1,16 @@
 // Tracks the cluster clock, and formats times and numbers for display.
 
-let ahead = -Infinity;
+let latest = 0;
 
-/** Updates the estimated cluster clock from a response. A lagging node reports an old time, so the latest wins. */
 export function syncClock(clockMs) {
-  const clock = Number(clockMs);
-  if (clock) ahead = Math.max(ahead, clock - performance.now());
+  latest = Number(clockMs) || latest;
 }
 
-/** Returns the estimated current time on the cluster clock, in milliseconds. */
-export const clock = () => (ahead === -Infinity ? 0 : ahead + performance.now());
+/** Returns the cluster clock of the latest response, in milliseconds.
+ *
+ *  That clock stands still without a leader. So it is never advanced here, and its times cannot be turned into dates.
+ */
+export const clock = () => latest;
 
 const UNITS = [
   ["d", 86_400],
@@ -34,9 +35,6 @@ export function duration(ms) {
 }
 
 const MOMENT = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" });
-
-/** Formats a time on the cluster clock as a local date and time. */
-export const moment = (clockMs) => MOMENT.format(new Date(Date.now() - (clock() - Number(clockMs))));
 
 export const wallMoment = (unixMs) => MOMENT.format(new Date(Number(unixMs)));
 

@@ -1,0 +1,25 @@
+// The fields that several dialogs share.
+
+import { h } from "./dom.js";
+import { field, node } from "./frame.js";
+
+const NAME = "lockd.name";
+
+export const keepName = (name) => localStorage.setItem(NAME, name);
+
+/** Returns the name that others see as the lock's owner. */
+const myName = () => node?.identity || (localStorage.getItem(NAME) ?? "");
+
+export const nameField = () =>
+  field(
+    "Your name",
+    h("input", { name: "owner", required: true, maxlength: 256, value: myName(), autocomplete: "name" }),
+    "Shown to other users.",
+  );
+
+export const choice = (name, options) =>
+  h(
+    "select",
+    { name },
+    options.map(([text, value]) => h("option", { value }, text)),
+  );
