@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from lockd.escape import escaped
 from lockd.run.descriptions import describe_asker
-from lockd.wording import duration, time_of_day
+from lockd.wording import duration
 
 if TYPE_CHECKING:
     from lockd_client import Event, Lock, LockdClient
@@ -34,7 +34,7 @@ def describe_lease(lock: "Lock", token: int, *, only_errors: bool = False) -> st
 
 
 def describe_loss(client: "LockdClient", names: Sequence[str], token: int, *, may_remain: bool = False) -> Ending:
-    """Describes how a hold ended, such as `the lock a was broken by ann@web1:7 at 03:12:07, 5.0s ago: host is down`.
+    """Describes how a hold ended, such as `the lock a was broken by ann@web1:7 5.0s ago: host is down`.
 
     If the reason cannot be found in time, the description is just `the lock a was lost`. Pass `may_remain` if the
     hold was not released, so that a break may still be waiting for it.
@@ -86,7 +86,7 @@ def _find_end(client: "LockdClient", name: str, token: int) -> Ending:
 
 
 def _describe_event(event: "Event", ago: float) -> str:
-    when = f" at {time_of_day(-ago)}, {duration(ago)} ago" if ago >= 1 else ""
+    when = f" {duration(ago)} ago" if ago >= 1 else ""
     if event.kind == "EXPIRED":
         return f"lost{when}: it was not renewed in time"
     if event.replaced_by:

@@ -13,7 +13,6 @@ from tests.conventions.sources import ROOT
 pytestmark = pytest.mark.slow
 
 SHOWN = re.compile(r"^\$ lockd explain (\S+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
-TIME_OF_DAY = re.compile(r"since \d\d:\d\d")
 
 
 def report(client: LockdClient) -> None:
@@ -37,4 +36,4 @@ def test_explain_prints_the_documented_output(lockd_server: InProcessLockd) -> N
         said = run(lockd_server.endpoint, "explain", name).stdout
     reporting.join()
     waiting.join()
-    assert TIME_OF_DAY.sub("since 02:00", said) == shown
+    assert said == shown

@@ -70,7 +70,7 @@ def test_locking_a_held_lock_exits_1_and_describes_the_holder(node: FakeNode) ->
     node.clock_ms += 192_000
     refused = run(node, "lock", "a")
     assert (refused.exit_code, refused.stdout) == (1, "")
-    told = r"lockd: a is held by ann for 3m12s \(since \d\d:\d\d UTC\): token 1, expires in 1m00s, reason: tests\n"
+    told = r"lockd: a is held by ann for 3m12s: token 1, expires in 1m00s, reason: tests\n"
     assert re.fullmatch(told, refused.stderr)
 
 

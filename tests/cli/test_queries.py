@@ -160,8 +160,8 @@ def test_info_shows_holders_waiters_and_the_lock_delay(node: FakeNode, monkeypat
         {"job": "17"},
     )
     refused = run(node, "wait", "a", "--timeout", "0").stderr.splitlines()
-    assert refused[1].startswith("a is held by ann for 3m12s (since ")
-    assert refused[1].endswith("): token 5, expires in 12s unless its session is kept alive, one of 3 locks")
+    assert refused[1].startswith("a is held by ann for 3m12s: ")
+    assert refused[1].endswith(": token 5, expires in 12s unless its session is kept alive, one of 3 locks")
     assert refused[2:] == [
         "a is blocked by a lock delay for another 1.5s",
         "a has 7 waiters",

@@ -51,7 +51,7 @@ def test_waiting_lock_shows_the_holder_and_queue_position(endpoint: str) -> None
     with LockdClient(endpoints=[endpoint]) as client:
         first = client.try_lock("crane", ttl=60, owner="ann", reason="beams")
         with typed(endpoint, "lock", "crane", "--wait", "60") as bob:
-            bob.sees("waiting for crane, which is held by ann since ")
+            bob.sees("waiting for crane, which is held by ann for ")
             bob.sees("(beams); you are next")
             with typed(endpoint, "lock", "crane", "--wait", "60") as eve:
                 eve.sees("1 ahead of you")
@@ -67,7 +67,7 @@ def test_waiting_lock_shows_the_holder_and_queue_position(endpoint: str) -> None
 def test_wait_command_shows_who_holds_the_lock_on_a_terminal(endpoint: str) -> None:
     token = run(endpoint, "lock", "kiln", "--owner", "ann").stdout.strip()
     with typed(endpoint, "wait", "kiln") as terminal:
-        terminal.sees("waiting for kiln, which is held by ann since ")
+        terminal.sees("waiting for kiln, which is held by ann for ")
         run(endpoint, "unlock", "kiln", "--token", token)
         assert terminal.ends_with() == 0
 
@@ -109,6 +109,12 @@ def test_break_prompts_for_a_reason(endpoint: str) -> None:
         terminal.type("y\n")
         assert terminal.ends_with() == 0
     assert run(endpoint, "list", "saw").stdout == ""
+
+
+def test_watch_shows_the_age_of_a_past_event_because_its_date_is_unknown(endpoint: str) -> None:
+    run(endpoint, "lock", "anvil", "--ttl", "2")
+    with typed(endpoint, "watch", "anvil", "--from", "1") as terminal:
+        terminal.sees("s ago  granted")
 
 
 def test_watch_shows_the_time_of_each_event_on_a_terminal(endpoint: str) -> None:

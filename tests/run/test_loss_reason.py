@@ -39,7 +39,7 @@ def test_lost_lock_message_says_whether_the_lock_was_released_broken_taken_over_
     assert re.fullmatch(
         r"the lock a was lost.*: it was not renewed in time", describe_loss(client, ["a"], expired).text
     )
-    assert re.search(r" at \d\d:\d\d:\d\d, 40(\.\d)?s ago: host is down", describe_loss(client, ["a"], broken).text)
+    assert re.search(r"by ann 40(\.\d)?s ago: host is down", describe_loss(client, ["a"], broken).text)
 
 
 @pytest.mark.slow

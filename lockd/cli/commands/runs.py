@@ -1,7 +1,10 @@
 """Implements `lockd runs`, which lists and forgets run records and scheduled jobs."""
 
+import re
 import time
+from contextlib import suppress
 from dataclasses import asdict
+from datetime import datetime, timedelta
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -27,6 +30,7 @@ if TYPE_CHECKING:
 
 _RUN_HEADINGS = ("NAME", "KEY", "STATE", "REASON", "ATTEMPTS", "WHEN", "TOOK", "OWNER", "EXPIRES IN")
 _JOB_HEADINGS = ("NAME", "SCHEDULE", "STATE", "REASON", "ATTEMPTS", "LAST SUCCESS", "NEXT DUE", "BY")
+_PERIOD_KEY = re.compile(r"(\d{4}-[-\dT:Z]+)/\d+[dhms]")
 
 _output_options = combined(output_option, click.option("--json", "as_data", is_flag=True, help="Same as -o json."))
 
@@ -204,9 +208,19 @@ def _job_row(job: "PeriodicJob") -> tuple[str, ...]:
         describe_failure(job.last_attempt),
         str(job.last_attempt.attempts),
         _minute(success.ended or success.began) if success else "never",
-        _minute(job.due_at) if job.due_at else "",
+        _next_due(job),
         escaped(success.owner) if success else "",
     )
+
+
+def _next_due(job: "PeriodicJob") -> str:
+    """Says when a job is next due. With a period, that is when the next one starts, which only the key tells."""
+    key = _PERIOD_KEY.fullmatch(job.last_attempt.key) if job.every else None
+    with suppress(ValueError, OverflowError):  # Callers of the API choose their own keys.
+        if key:
+            start = datetime.fromisoformat(key[1]) + timedelta(seconds=job.every)
+            return _minute(start.timestamp()) if start.tzinfo else f"{start:%Y-%m-%d %H:%M} (job's zone)"
+    return _minute(job.due_at) if job.due_at else ""
 
 
 def _minute(unix_time: float) -> str:

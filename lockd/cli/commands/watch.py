@@ -20,7 +20,7 @@ from lockd.cli.options import (
 from lockd.cli.output.hints import command_line, note_wildcard
 from lockd.cli.output.locks import as_json, describe_mode
 from lockd.cli.output.terminal import is_terminal, print_stderr
-from lockd.cli.output.text import local_time
+from lockd.cli.output.text import duration, local_time
 from lockd.cli.params import TEXT
 from lockd.escape import escaped
 
@@ -94,13 +94,12 @@ def _line(event: "Event") -> str:
 def _formatter_with_local_time(status: "Status") -> "Callable[[Event], str]":
     """Returns a function that formats events with the time of day.
 
-    New events get this host's current time. For past events, the time is estimated from the cluster clock.
+    New events get this host's current time. Past events get their age, because the cluster clock skips outages.
     """
-    began = time.time() - status.clock_ms / 1000
 
     def line(event: "Event") -> str:
-        moment = time.time() if event.revision > status.revision else began + event.clock_ms / 1000
-        return _format(event, local_time(moment))
+        age = duration((status.clock_ms - event.clock_ms) / 1000)
+        return _format(event, local_time(time.time()) if event.revision > status.revision else f"{age} ago")
 
     return line
 

@@ -6,7 +6,7 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 from lockd.cli.output.hints import command_line
-from lockd.cli.output.text import counted, duration, since
+from lockd.cli.output.text import counted, duration
 from lockd.escape import escaped
 from lockd.run.descriptions import describe_asker
 
@@ -15,9 +15,6 @@ if TYPE_CHECKING:
 
 HOLDERS_SHOWN = 5
 """A message lists at most this many holders of one lock."""
-
-MINUTE_S = 60.0
-"""A hold that is at least this old is shown with the time of day at which it began."""
 
 RENEWED_S = 0.2
 """A lease counts as renewed if it started at least this long after the grant."""
@@ -28,7 +25,6 @@ SHARED = "SHARED"
 
 def describe_holder(holder: "Holder") -> str:
     """Returns a line that says who holds a lock, for how long, until when and why."""
-    age = duration(holder.age) + (f" (since {since(holder.age)})" if holder.age >= MINUTE_S else "")
     parts = [f"token {holder.token}", _describe_expiry(holder)]
     if holder.identity:
         parts.append(f"identity {escaped(holder.identity)}")
@@ -39,7 +35,7 @@ def describe_holder(holder: "Holder") -> str:
     if holder.reason:
         parts.append(f"reason: {escaped(holder.reason)}")
     by = f" by {escaped(holder.owner)}" if holder.owner else ""
-    return f"{_describe_held(holder)}{by} for {age}: {', '.join(parts)}"
+    return f"{_describe_held(holder)}{by} for {duration(holder.age)}: {', '.join(parts)}"
 
 
 def describe_owner(owner: str) -> str:

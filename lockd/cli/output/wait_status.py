@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from lockd.cli.output.locks import delay_remaining, describe_owner, describe_usage, is_free, is_freeze
 from lockd.cli.output.terminal import print_stderr
-from lockd.cli.output.text import counted, duration, since
+from lockd.cli.output.text import counted, duration
 from lockd.cli.wants import Want
 from lockd.escape import escaped
 
@@ -101,4 +101,4 @@ def _holder(holder: "Holder", name: str) -> str:
     held = holder.tree or holder.name
     through = f" through {escaped(held)}" if held != name else ""
     why = f" ({escaped(holder.reason)})" if holder.reason else ""
-    return f"{describe_owner(holder.owner)}{through} since {since(holder.age)}{why}"
+    return f"{describe_owner(holder.owner)}{through} for {duration(holder.age)}{why}"

@@ -78,6 +78,15 @@ def test_info_and_explain_show_the_run_once_keys_of_holders_and_waiters(lockd, l
 
 
 @pytest.mark.slow
+def test_periodic_job_is_next_due_when_its_next_period_starts(lockd, sh):
+    assert sh.run("lockd run daily --every 1d --timezone Asia/Tokyo -- true")[0] == 0
+    assert sh.run("lockd run hourly --every 1h -- true")[0] == 0
+    _, daily, hourly = lockd("runs", "jobs").stdout.splitlines()
+    assert " 00:00 (job's zone) " in daily
+    assert re.search(r"\d:\d\d +[-\d]+ \d\d:00 ", hourly)
+
+
+@pytest.mark.slow
 def test_periodic_job_is_listed_until_it_is_retired(lockd, sh):
     assert sh.run("lockd run backup --every 1w --timezone Asia/Tokyo -- true")[0] == 0
     assert re.search(r"^backup +7d +succeeded +1 +20", lockd("runs", "jobs").stdout, re.MULTILINE)

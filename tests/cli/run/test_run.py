@@ -255,7 +255,7 @@ def test_broken_lock_kills_the_command_at_once(node: FakeNode) -> None:
         )
         node.lose(token)
         assert process.popen.wait(TIMEOUT_S) == 75
-        how = r"the lock a was broken by ann@web1:7 at \d\d:\d\d:\d\d, 1m05s ago: its host\\nis gone"
+        how = r"the lock a was broken by ann@web1:7 1m05s ago: its host\\nis gone"
         assert re.fullmatch(rf"lockd: {STAMP}: {how}; sh was killed\n", process.popen.communicate()[1])
 
 

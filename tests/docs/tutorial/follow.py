@@ -38,7 +38,6 @@ CHANGING = {
     r"\d\d:\d\d UTC": "TIME",
     r"\b\d+m\d\ds\b|\b\d+(\.\d)?s\b": "SPAN",
     r"never renewed|renewed SPAN ago": "RENEWED",
-    r" \(since TIME\)": "",
     r"\[\d\] \d+": "[JOB] PROCESS",
     r"(leader|follower) +\d+ +\d+ +\d+ ": "ROLE ",
     r"node \d is the leader": "node N is the leader",

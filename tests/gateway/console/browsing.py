@@ -9,7 +9,7 @@ from typing import Any
 
 import httpx
 from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-untyped]  # it ships no types
-from playwright.sync_api import Browser, Locator, Page, Route, expect, sync_playwright
+from playwright.sync_api import Browser, Locator, Page, Route, ViewportSize, expect, sync_playwright
 
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
@@ -31,7 +31,7 @@ ODD_NAMES = (
 )
 """These names must appear as text, and must not widen a page."""
 
-PHONE = {"width": 390, "height": 844}
+PHONE: ViewportSize = {"width": 390, "height": 844}
 
 
 class Nodes(Cluster):
