@@ -3,6 +3,7 @@
 import asyncio
 import time
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from structlog.testing import capture_logs
@@ -11,6 +12,7 @@ from lockd.access.admission import Answer, Pending
 from lockd.access.idless_calls import generate_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
+from lockd.raft.errors import NoLeader
 from lockd.serving.caller import Caller
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.calls import ask, refused
@@ -183,3 +185,9 @@ async def test_waiter_limit_per_name_applies_to_tree_locks():
             assert (await stream.result()).lock.outcome == pb.QUEUED
             await stream.send(pb.Operation(id=2, lock=request))
             assert (await stream.result()).error.message.startswith("waiters_per_name_max")
+
+
+async def test_node_that_cannot_catch_up_with_a_restricted_callers_token_says_that_it_has_no_leader(monkeypatch):
+    async with running(auth=AUTH) as node:
+        monkeypatch.setattr(type(node.replica.calls), "pass_barrier", AsyncMock(side_effect=NoLeader("none")))
+        assert (await refused(node, "Ask", TEAM, token=99)).reason == "NO_LEADER"
