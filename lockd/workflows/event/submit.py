@@ -88,7 +88,10 @@ def jobs_of_request(jobs: Jobs, request: str, event: Mapping[str, Any]) -> tuple
 
     Raises IdConflict if they belong to a different event.
     """
-    found = jobs.list(kind=KIND, labels={"request": request}).jobs[::-1]
+    pages = [jobs.list(kind=KIND, labels={"request": request})]
+    while pages[-1].before:
+        pages.append(jobs.list(kind=KIND, labels={"request": request}, before=pages[-1].before))
+    found = tuple(job for page in pages for job in page.jobs)[::-1]
     if not all(_is_of(event, job) for job in found):
         raise IdConflict(f"a different event already has the id {request}")
     return found

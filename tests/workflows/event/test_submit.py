@@ -11,7 +11,8 @@ from sqlalchemy import text
 from lockd.workflows import event
 from lockd.workflows.databases import connected
 from lockd.workflows.event import State
-from lockd.workflows.jobs import Database, DatabaseDown, IdConflict, Jobs, UnknownJob
+from lockd.workflows.event.submit import jobs_of_request
+from lockd.workflows.jobs import Database, DatabaseDown, IdConflict, Jobs, Submission, UnknownJob
 from lockd.workflows.jobs.claims import Claim
 from lockd.workflows.steps import TryAgain
 
@@ -265,3 +266,9 @@ def test_repeated_event_is_recognised_after_its_passwords_were_erased(events, jo
     claim.write({"state": "SUCCEEDED", "ended_ms": 1})
     assert "S3cret" not in str(jobs.get("event", first[0].task).spec)
     assert [job.task for job in events.submit(given, id="friday")] == [job.task for job in first]
+
+
+def test_repeated_event_gets_all_its_jobs_even_if_they_fill_several_pages(jobs: Jobs) -> None:
+    event = {"type": "wide", "genome": "mus"}
+    ids = [jobs.submit("event", Submission({"event": event}, {"request": "friday"})).id for _ in range(101)]
+    assert [job.id for job in jobs_of_request(jobs, "friday", event)] == ids
