@@ -20,6 +20,7 @@ from lockd.workflows.event.lookups import Lookups, Process
 from lockd.workflows.event.portable import is_same_json
 from lockd.workflows.event.values import KIND
 from lockd.workflows.jobs import DatabaseDown, IdConflict, Job, Jobs, Submission, UnknownJob
+from lockd.workflows.jobs.sessions import TooLarge
 from lockd.workflows.jobs.values import Rejected
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, TryAgain
@@ -35,7 +36,7 @@ def create_jobs(
     """Creates the jobs of the event with this `id`, and returns them in the order of `processes`.
 
     `request` is the caller's own id, by which jobs_of_request() finds them. Raises TryAgain if a database is
-    unreachable, Rejected if a pipeline cannot take the job, or IdConflict if `id` belongs to a different event.
+    unreachable, Rejected if a database cannot take the job, or IdConflict if `id` belongs to a different event.
     """
     by_hive = defaultdict(list)
     for process in processes:
@@ -64,7 +65,7 @@ def create_jobs(
     except IdConflict:  # a concurrent call with the same id may have won
         _withdraw(created)
         return jobs_of_event(jobs, id, event, processes)
-    except Failed as error:
+    except (Failed, TooLarge) as error:
         _withdraw(created)
         raise Rejected("type", f"{event['type']} cannot be started: {error}") from None
     except BaseException:

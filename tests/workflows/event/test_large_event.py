@@ -1,11 +1,14 @@
 """An event with 100,000 gene IDs reaches its process whole."""
 
 import json
+from contextlib import closing
 
 import pytest
 
 from lockd.workflows.event import Events, Rejected, Settings, State
 from lockd.workflows.event.ehive import read_state
+from lockd.workflows.jobs import Database, Jobs
+from tests.support import databases
 from tests.workflows.event.hives import write_lookups
 from tests.workflows.event.progress import is_now
 
@@ -37,3 +40,13 @@ def test_ehive_job_gets_a_large_event_once_its_pipeline_can_store_it(tmp_path, e
         either_hive.execute(str(refused.value).partition("run there: ")[2])
     (job,) = events.submit(event)
     assert read_state(either_hive.address, int(job.id)).input["event"]["genes"] == GENES
+
+
+@pytest.mark.external
+def test_event_too_large_for_the_job_database_is_refused_with_its_limit(settings, hive, lockd_client):
+    with databases.mariadb(0, "--max-allowed-packet=1M") as url, closing(Database(url)) as database:
+        events = Events(settings, Jobs(database), lockd_client)
+        with pytest.raises(Rejected, match="max_allowed_packet is 1048576"):
+            events.submit({"type": "mixed", "genome": "mus_musculus", "genes": GENES})
+        assert events.jobs.list().jobs == ()
+    assert hive.jobs() == {}

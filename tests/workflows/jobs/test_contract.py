@@ -214,7 +214,8 @@ def test_job_with_the_largest_event_and_output_succeeds_and_is_listed(jobs: Jobs
         run.show_output({"stdout": output})
         run.remember(output=output)
 
-    jobs.submit(KIND, Submission({"event": "x" * EVENT_MAX}, {"process": "dump"}, id="a"))
+    size = 1_000_000 if "old" in case else EVENT_MAX  # The old servers take packets of 1 MiB.
+    jobs.submit(KIND, Submission({"event": "x" * size}, {"process": "dump"}, id="a"))
     common = CommonSettings(jobs_uri="", lockd=LockdSettings(endpoints=tuple(cluster.endpoints())))
     workers = WorkerPool(
         jobs, Workflow(KIND, (Step("work", work),)), common, prepare_report=lambda _job, report: report
