@@ -17,6 +17,8 @@ from tests.suites.linearizability.history import (
     Renew,
     Unlock,
 )
+from tests.suites.linearizability.lock_objects import COMPUTING
+from tests.suites.linearizability.turns import TTL_S
 
 RACE_SHARE = 0.1
 """A renewal races with its expiry if it is sent within this share of the TTL before or after that."""
@@ -59,8 +61,12 @@ def count_calls(history: Sequence[Call], elections: Sequence[float] = ()) -> dic
         "renewals": renewal_outcomes.count((Renew, "RENEWED")),
         "renewals refused": renewal_outcomes.count((Renew, "NOT_HELD")),
         "renewals racing with their expiry": sum(
-            abs(call.sent - before.sent - renewal.ttl_s) < RACE_SHARE * renewal.ttl_s
-            for before, call, renewal in renewals
+            abs(call.sent - before.sent - getattr(before.operation, "ttl_s", 0)) < RACE_SHARE * TTL_S
+            for before, call, _ in renewals
+        ),
+        "late renewals after a longer TTL": sum(
+            isinstance(before.operation, Renew) and call.sent - before.sent > TTL_S and before.operation.ttl_s > TTL_S
+            for before, call, _ in renewals
         ),
         ACROSS_ELECTIONS: sum(
             any(before.sent < time < call.answered for time in elections) for before, call, _ in renewals
@@ -84,6 +90,9 @@ def count_beliefs(beliefs: Sequence[Belief], reads: Sequence[Call], conditions: 
         "asyncio lock objects": sum(belief.is_async for belief in beliefs),
         "pairs of lock objects granted in order": sum({*pair} <= owners for pair in ordered),
         "holds of several TTLs": sum(belief.until - belief.began > 2 * belief.ttl_s for belief in beliefs),
+        "holds that outlasted their TTL in a C call": sum(
+            belief.holder.name.startswith(COMPUTING.name) and not belief.is_lost for belief in tested
+        ),
         "locks lost": sum(belief.is_lost for belief in beliefs),
         "healthy holders": sum(each in HEALTHY for each in health),
         **{each.value: health.count(each) for each in Health},

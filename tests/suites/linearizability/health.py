@@ -16,8 +16,11 @@ from tests.suites.linearizability.history import Belief, Violation
 RECONNECT_S = 10.0
 GAP_S = 0.5
 """A reader that gets no response for longer than this has met an outage."""
-STALL_SHARE = 1 / 8
-"""A holder is left out if the machine stalled for this share of its TTL."""
+STALL_SHARE, STALLS_SHARE = 1 / 8, 1 / 3
+"""A holder is left out if one stall of the machine took the first share of its TTL, or all before a loss the second.
+
+Under load, short stalls follow each other. A renewal needs many turns, so it is late by their sum.
+"""
 LEAD_S = 1.0
 """A loss is blamed on what happened during the holder's last TTL, and for this long before it."""
 
@@ -52,10 +55,13 @@ class Conditions:
         """Judges a lost holder by the time before its loss, and any other by its whole hold."""
         period = Span((belief.until - belief.ttl_s if belief.is_lost else belief.began) - LEAD_S, belief.left)
         survives_s = (belief.ttl_s - RECONNECT_S) / 2
-        outage_s = _longest(self._of_the_cluster if survives_s > GAP_S else self._of_a_node, period)
+        outage_s = max(_lengths(self._of_the_cluster if survives_s > GAP_S else self._of_a_node, period))
         if belief.is_cut_off:
             return Health.CUT_OFF
-        if _longest(self._stalls, period) >= STALL_SHARE * belief.ttl_s:
+        stalls_s = _lengths(self._stalls, period)
+        if max(stalls_s) >= STALL_SHARE * belief.ttl_s:
+            return Health.STALL
+        if belief.is_lost and sum(stalls_s) >= STALLS_SHARE * belief.ttl_s:
             return Health.STALL
         if not outage_s:
             return Health.UNDISTURBED
@@ -66,7 +72,7 @@ def check_health(beliefs: Iterable[Belief], conditions: Conditions) -> None:
     """Raises Violation if a holder lost its lock although the manual says that it would keep it."""
     for belief in beliefs:
         if belief.is_lost and conditions.health_of(belief) in HEALTHY:
-            raise Violation(f"A healthy holder has lost its lock:\n{belief}")
+            raise Violation(f"A healthy holder has lost its lock:\n{belief}\n{belief.error}")
 
 
 def _gaps(times: Iterable[float]) -> list[Span]:
@@ -75,7 +81,7 @@ def _gaps(times: Iterable[float]) -> list[Span]:
     return [Span(before, after) for before, after in pairwise(ends) if after - before > GAP_S]
 
 
-def _longest(spans: Iterable[Span], period: Span) -> float:
-    """Returns the whole length of the longest span that overlaps a period."""
+def _lengths(spans: Iterable[Span], period: Span) -> list[float]:
+    """Returns the whole length of each span that overlaps a period, or a single 0 if none does."""
     overlapping = (span for span in spans if span.began < period.ended and period.began < span.ended)
-    return max((span.ended - span.began for span in overlapping), default=0.0)
+    return [span.ended - span.began for span in overlapping] or [0.0]

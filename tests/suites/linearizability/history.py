@@ -163,6 +163,8 @@ class Belief:
     left: float
     """When the `with` statement ended, which includes the release."""
     is_lost: bool = False
+    error: str = ""
+    """The message of the LockLost that the program got."""
     is_cut_off: bool = False
     """Whether the test took this holder's network away."""
     is_async: bool = False

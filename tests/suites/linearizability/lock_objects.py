@@ -41,6 +41,9 @@ LASTING = (
     Habit(f"{OBJECTS}default-ttl-for-long", 30, (3, 4)),
 )
 """By the manual's rule, the TTLs of 16, 20 and 30 seconds survive outages of 3, 5 and 10 seconds."""
+COMPUTING = Habit(f"{OBJECTS}computing", 20, (1.1, 1.5))
+COMPUTING_AT_ONE_NODE = Habit(f"{OBJECTS}computing-at-one-node", 6, (1.1, 2))
+"""This program knows only one node, so faults make it lose its lock in the middle of a C call."""
 
 
 class Program:
@@ -60,6 +63,9 @@ class Program:
         self._turns = 0
         self._belief: Belief | None = None
 
+    def finish(self) -> None:
+        self.is_finishing = True
+
     def run_blocking(self) -> None:
         with LockdClient(endpoints=self._endpoints) as client:
             while not self.is_finishing:
@@ -78,7 +84,7 @@ class Program:
         """Yields the arguments of `lock()`, and records the belief if the lock was acquired."""
         self._turns += 1
         self._belief = None
-        is_lost = False
+        error = ""
         try:
             yield {
                 "name": self._habit.name,
@@ -88,15 +94,21 @@ class Program:
                 "reentrant": self._proxy is None and self._rng.random() < SESSION_CHANCE,
                 "wait": self._rng.choice([SHORT_WAIT_S, LONG_WAIT_S, LONG_WAIT_S]),
             }
-        except LockLost:
-            is_lost = True
+        except LockLost as lost:
+            error = str(lost)
         except (LockTimeout, OutcomeUnknown, SessionLost, Unavailable):
             pass  # A wait or a release has outlasted a fault.
-        self._record(is_lost=is_lost, is_async=is_async)
+        self._record(error, is_async=is_async)
 
-    def _record(self, *, is_lost: bool, is_async: bool) -> None:
+    def _record(self, error: str, *, is_async: bool) -> None:
         if self._belief is not None:
-            self.beliefs.append(replace(self._belief, left=self._now(), is_lost=is_lost, is_async=is_async))
+            self._keep(replace(self._belief, left=self._now(), is_lost=bool(error), error=error, is_async=is_async))
+
+    def _keep(self, belief: Belief) -> None:
+        self.beliefs.append(belief)
+
+    def _compute(self, seconds: float) -> None:
+        """Does the work of a hold that is to last this much longer. An ordinary program only polls its lock."""
 
     def _work(self, lock: Any, options: dict[str, Any]) -> Iterator[bool]:
         """Yields False for as long as the program keeps the lock, and notes until when it was told that it has it.
@@ -112,10 +124,14 @@ class Program:
                 self._proxy.delay(SLOW_LINK_S)
                 faults.callback(self._proxy.delay, 0)
             try:
-                while (now := self._now()) < ends and lock.owned and not self.is_finishing:
+                while lock.owned:
+                    now = self._now()
                     deadline = now + lock.remaining()
                     was_renewed = began < promised < deadline - POLL_S
-                    promised = max(promised, deadline)
+                    promised = max(promised, deadline) if deadline > now else promised
+                    if now >= ends or self.is_finishing:
+                        break
+                    self._compute(ends - now)
                     if self._proxy and was_renewed and not is_cut_off:
                         faults.enter_context(self._proxy.blocked())
                         is_cut_off = True

@@ -8,6 +8,7 @@ with a DeadlockError, before the model had checked anything.
 """
 
 import asyncio
+import os
 import runpy
 import sys
 from collections.abc import Callable, Sequence
@@ -104,6 +105,18 @@ def moved_waiter_loses_its_place() -> Patch:
     return patch.object(locking, "_retry_waiting", to_the_end)
 
 
+def renewal_keeps_the_old_ttl() -> Patch:
+    """A renewal is acknowledged with the TTL that it asks for, but extends the lease by the one that it had."""
+
+    def renew(txn: Transaction, command: c.Renew) -> Outcome:
+        hold = txn.state.holds.get(command.token)
+        ttl_ms = txn.state.leases[hold.lease].ttl_ms if hold and hold.lease else command.ttl_ms
+        outcome = locking.renew(txn, replace(command, ttl_ms=ttl_ms))
+        return Renewed(command.ttl_ms) if isinstance(outcome, Renewed) else outcome
+
+    return patch_handler(c.Renew, renew)  # type: ignore[no-any-return]  # it returns a patch
+
+
 def early_keep_alive_is_ignored() -> Patch:
     """A keep-alive is acknowledged without extending a session that has more than half of its TTL left."""
 
@@ -128,17 +141,24 @@ def client_stops_renewing_after_a_failover() -> Patch:
     return patch.object(Engine, "_fail_link", forgetful)
 
 
+def busy_program_renews_alone() -> Patch:
+    """The programs that this process starts have no renewal process."""
+    return patch.dict(os.environ, LOCKD_RENEWAL_PROCESS="0")
+
+
 IN_NODES: dict[str, Callable[[], Patch]] = {
     "renewal-before-commit": renewal_is_acknowledged_before_it_is_committed,
     "leader-shortens-leases": new_leader_shortens_leases,
     "granted-twice": waiter_is_granted_twice,
     "granted-after-timeout": waiter_is_granted_after_its_timeout,
     "moved-waiter-loses-place": moved_waiter_loses_its_place,
+    "renewal-keeps-ttl": renewal_keeps_the_old_ttl,
     "keep-alive-ignored": early_keep_alive_is_ignored,
 }
 IN_CLIENT: dict[str, Callable[[], Patch]] = {
     "lease-from-response": a_lease_counts_from_the_answer,
     "no-renewal-after-failover": client_stops_renewing_after_a_failover,
+    "no-renewal-process": busy_program_renews_alone,
 }
 
 

@@ -22,7 +22,7 @@ def belief(holder: Holder, began: float, until: float) -> Belief:
 
 
 def loss(ttl_s: float) -> Belief:
-    return Belief(ANN, ttl_s, began=10, until=90, left=90, is_lost=True)
+    return Belief(ANN, ttl_s, began=10, until=90, left=90, is_lost=True, error="No renewal succeeded.")
 
 
 def conditions(*outages: Span, nodes: int = 3, stalls: tuple[Span, ...] = ()) -> Conditions:
@@ -84,7 +84,7 @@ def test_lock_object_that_had_to_ask_again_has_overtaken_nobody():
 )
 def test_loss_of_a_healthy_holder_fails(lost, during):
     check_health([replace(lost, is_lost=False)], during)
-    with pytest.raises(Violation, match="A healthy holder has lost its lock"):
+    with pytest.raises(Violation, match=r"A healthy holder has lost its lock:\n.*\nNo renewal succeeded"):
         check_health([lost], during)
 
 
@@ -95,6 +95,7 @@ def test_loss_of_a_healthy_holder_fails(lost, during):
         (loss(30), conditions(Span(40, 61)), Health.LONG_OUTAGE),
         (loss(2), conditions(Span(88, 89), nodes=1), Health.LONG_OUTAGE),
         (loss(2), conditions(stalls=(Span(88, 88.3),)), Health.STALL),
+        (loss(16), conditions(stalls=(Span(80, 81.9), Span(82, 83.9), Span(84, 85.9))), Health.STALL),
         (replace(loss(30), is_cut_off=True), conditions(), Health.CUT_OFF),
     ],
 )

@@ -1,6 +1,6 @@
 """Defines what clients do in one turn. A turn ends every hold and session that it began, so the model keeps few."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from tests.suites.linearizability.client import PAUSE_MAX_S, Client
 from tests.suites.linearizability.stub_client import StubClient
@@ -13,6 +13,7 @@ MODES = ("EXCLUSIVE", "SHARED")
 
 TTL_S = 2.0
 """This is the shortest TTL that a cluster allows by default."""
+RENEWAL_TTLS_S = (TTL_S, TTL_S, 1.5 * TTL_S)
 SHORT_WAIT_S, LONG_WAIT_S = 0.2, 5.0
 RACE_S = 0.15
 """A late renewal is sent up to about this long before or after its lease ends."""
@@ -65,9 +66,9 @@ def wait_in_session(client: StubClient) -> None:
 
 
 def renew_until_late(client: Client) -> None:
-    """Takes a lock, renews it in time for a while, and then just as it expires."""
+    """Takes a lock, renews it in time for a while, and then just as it expires. The TTL of the renewals varies."""
     if token := client.lock({_pick_name(client): "SHARED"}, TTL_S):
-        _renew_until_late(client, lambda: client.renew(token, TTL_S))
+        _renew_until_late(client, lambda ttl_s: client.renew(token, ttl_s), RENEWAL_TTLS_S)
         client.unlock(token)
 
 
@@ -75,7 +76,7 @@ def keep_alive_until_late(client: StubClient) -> None:
     """Takes a lock in a session, renews that in time for a while, and then just as it expires."""
     if session := client.open_session(TTL_S):
         client.lock({_pick_name(client): "SHARED"}, 0, session=session)
-        _renew_until_late(client, lambda: client.keep_alive(session, TTL_S))
+        _renew_until_late(client, lambda ttl_s: client.keep_alive(session, ttl_s), [TTL_S])
         client.close_session(session)
 
 
@@ -99,16 +100,19 @@ def read_queue(client: StubClient) -> None:
     client.get(_pick_name(client))
 
 
-def _renew_until_late(client: Client, renew: Callable[[], bool]) -> None:
+def _renew_until_late(client: Client, renew: Callable[[float], bool], ttls_s: Sequence[float]) -> None:
+    ttl_s = TTL_S
     for _ in range(client.rng.randint(1, TIMELY_RENEWALS_MAX)):
         sleep_in_real_time(client.rng.uniform(0, TTL_S / 4))
-        if not renew() or client.is_finishing:
+        ttl_s = client.rng.choice(ttls_s)
+        if not renew(ttl_s) or client.is_finishing:
             return
     is_renewed = True
     while is_renewed and not client.is_finishing:
-        due = client.calls[-1].sent + TTL_S + client.rng.uniform(-RACE_S, RACE_S)
+        due = client.calls[-1].sent + ttl_s + client.rng.uniform(-RACE_S, RACE_S)
         sleep_in_real_time(due - client.now() - PAUSE_MAX_S / 2)
-        is_renewed = renew()
+        ttl_s = client.rng.choice(ttls_s)
+        is_renewed = renew(ttl_s)
 
 
 def _pick_name(client: Client) -> str:

@@ -11,11 +11,20 @@ from typing import Any
 from tests.integration.raw import Raw
 from tests.suites.faults.network import Network
 from tests.suites.linearizability import turns
+from tests.suites.linearizability.busy_holders import BusyProcess
 from tests.suites.linearizability.client import Client
 from tests.suites.linearizability.health import Conditions, Span
 from tests.suites.linearizability.history import Belief, Call
 from tests.suites.linearizability.library_client import LibraryClient
-from tests.suites.linearizability.lock_objects import BUSY, CUT_OFF, LASTING, Habit, Program
+from tests.suites.linearizability.lock_objects import (
+    BUSY,
+    COMPUTING,
+    COMPUTING_AT_ONE_NODE,
+    CUT_OFF,
+    LASTING,
+    Habit,
+    Program,
+)
 from tests.suites.linearizability.stub_client import StubClient
 from tests.suites.linearizability.turns import LEASES, OBJECTS, TRIES, WAITS
 from tests.support.cluster import Cluster
@@ -39,7 +48,7 @@ class Workload:
         self.writers: list[Client] = []
         """The clients that never wait, and that move to another node when theirs fails."""
         self._probes: list[Client] = []
-        self._programs: list[Program] = []
+        self._programs: list[Program | BusyProcess] = []
         self._stalls: list[Span] = []
         self._nodes = nodes
         self._endpoints = endpoints
@@ -99,6 +108,9 @@ class Workload:
             for habit in (BUSY, BUSY, *own_locks):
                 self._start_program(kind, habit)
             self._start_program(kind, CUT_OFF, proxy)
+        kinds = self._rng("kinds").sample(["blocking", "asyncio"], 2)
+        self._start_busy_process(kinds[0], COMPUTING, len(self._endpoints))
+        self._start_busy_process(kinds[1], COMPUTING_AT_ONE_NODE, 1)
         self._repeat(lambda client: client.get(BUSY.name), self.stub_client(OBJECTS))
         self._repeat(lambda client: client.list_all(), self.stub_client(OBJECTS))
 
@@ -110,6 +122,13 @@ class Workload:
         self._programs.append(program)
         run = program.run_blocking if kind == "blocking" else lambda: asyncio.run(program.run_async())
         self._program_futures.append(self.pool.submit(run))
+
+    def _start_busy_process(self, kind: str, habit: Habit, nodes: int) -> None:
+        name = f"{kind}{len(self._programs)}"
+        rng = self._rng(name)
+        process = BusyProcess(kind, name, habit, rng.sample([*self._endpoints.values()], nodes), rng, self.began)
+        self._programs.append(process)
+        self._program_futures.append(self.pool.submit(process.run))
 
     def histories(self) -> dict[str, list[Call]]:
         """Returns the calls that have been answered so far, for each group."""
@@ -165,7 +184,7 @@ class Workload:
 
     def _end_programs(self) -> None:
         for program in self._programs:
-            program.is_finishing = True
+            program.finish()
 
     def _end_turns(self) -> None:
         self._is_finishing = True
@@ -183,7 +202,7 @@ class Workload:
         self._futures += [self.pool.submit(repeat, client) for client in clients]
 
     def _watch_for_stalls(self) -> None:
-        """Records each time that this process, in which all lock objects live, was kept from running."""
+        """Records each time that this process, in which most lock objects live, was kept from running."""
         woke = time.monotonic() - self.began
         while not self._is_finishing:
             due = woke + STALL_POLL_S
