@@ -212,7 +212,7 @@ def test_memory_persistence_is_refused_for_several_nodes(tmp_path):
         ("nodes: [{id: 1, host: 127.0.0.1}]\nheartbeat_ms: 300\n", "heartbeat_ms: 300 is not below a third of"),
         ("nodes: [{id: 1, host: 10.1.2.3}]\n", "insecure: 10.1.2.3:2080 is not a loopback address"),
         ('{"1": "127.0.0.1"}', "\"1\": '127.0.0.1' is not host:port"),
-        ('{"1": "127.0.0.1:2080", "1": "127.0.0.1:2090"}', "1 appears twice"),
+        ('{"1": "127.0.0.1:2080", "1": "127.0.0.1:2090"}', "has 1 twice"),
     ],
 )
 def test_node_refuses_to_start_with_invalid_cluster_file(tmp_path, content, said):
