@@ -61,11 +61,10 @@ def count_calls(history: Sequence[Call], elections: Sequence[float] = ()) -> dic
         "renewals": renewal_outcomes.count((Renew, "RENEWED")),
         "renewals refused": renewal_outcomes.count((Renew, "NOT_HELD")),
         "renewals racing with their expiry": sum(
-            abs(call.sent - before.sent - getattr(before.operation, "ttl_s", 0)) < RACE_SHARE * TTL_S
-            for before, call, _ in renewals
+            abs((call.sent - before.sent) / _ttl_of(before) - 1) < RACE_SHARE for before, call, _ in renewals
         ),
         "late renewals after a longer TTL": sum(
-            isinstance(before.operation, Renew) and call.sent - before.sent > TTL_S and before.operation.ttl_s > TTL_S
+            isinstance(before.operation, Renew) and min(call.sent - before.sent, _ttl_of(before)) > TTL_S
             for before, call, _ in renewals
         ),
         ACROSS_ELECTIONS: sum(
@@ -102,6 +101,11 @@ def count_beliefs(beliefs: Sequence[Belief], reads: Sequence[Call], conditions: 
 def missing(counts: dict[str, int], but: Collection[str] = ()) -> list[str]:
     """Returns the kinds of event that a run needs, and that have not occurred."""
     return [kind for kind, number in counts.items() if not number and kind not in (*OPTIONAL, *but)]
+
+
+def _ttl_of(call: Call) -> float:
+    assert isinstance(call.operation, Lock | Renew | OpenSession | KeepAlive)
+    return call.operation.ttl_s
 
 
 def _renewals(history: Sequence[Call]) -> Iterator[tuple[Call, Call, Renew | KeepAlive]]:
