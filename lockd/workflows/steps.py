@@ -54,42 +54,33 @@ class Run(Store, Protocol):
     @property
     def spec(self) -> Mapping[str, Any]:
         """The job's input, as it was submitted."""
-        ...
 
     def stored_spec(self) -> Mapping[str, Any]:
         """Reads the job's input again, with what the service has changed since this run began. Raises Stopped."""
-        ...
 
     def show_output(self, output: Mapping[str, Any]) -> None:
         """Stores the output so far in the job's memory, also while the job is being stopped. It never raises."""
-        ...
 
     def report(self, message: str, level: str = "INFO") -> None:
         """Adds a report to the job, logs it, and queues it for delivery. `level` is INFO, WARN or ERROR."""
-        ...
 
     def status(self, message: str) -> None:
         """Replaces the job's message without adding a report. Use it for a status that changes every few seconds."""
-        ...
 
     def notify(self, message: str, level: str | None) -> None:
         """Replaces the job's message from another thread, and with a `level` also adds a report.
 
         This works while a cancellation is pending too. It never raises, and drops a message that cannot be stored.
         """
-        ...
 
     def progress(self, complete: int, total: int) -> None:
         """Stores how many parts of the job are complete. Call it before the report that announces the progress."""
-        ...
 
     def set_mark(self, name: str, mark: Mark | None) -> None:
         """Durably stores or replaces the job's mark of this name, or removes it if `mark` is None. Raises Stopped."""
-        ...
 
     def newer_marks(self, subject: str) -> Sequence[tuple[str, Mark]]:
         """Returns the marks of the jobs that were submitted later, newest first, with their ids. Raises Stopped."""
-        ...
 
     def lock(
         self,
@@ -110,7 +101,6 @@ class Run(Store, Protocol):
 
         Raises Stopped, or Failed if waiting would cause a deadlock.
         """
-        ...
 
     def take_slots(self, names: Collection[str], size: int) -> None:
         """Takes one slot of each of these semaphores at once, and waits for them like lock(). unlock() releases them.
@@ -118,33 +108,27 @@ class Run(Store, Protocol):
         Each semaphore has `size` slots. To rule out deadlocks, take slots after all other locks, and release them
         before taking another lock. Raises Stopped, or Failed if waiting would cause a deadlock.
         """
-        ...
 
     def unlock(self, *names: str) -> None:
         """Releases locks. A group that was acquired together stays held until its last name is released.
 
         Raises Stopped if a lock had already been lost.
         """
-        ...
 
     def check(self) -> None:
         """Raises Stopped if this worker must stop running the job. Call it before every irreversible action."""
-        ...
 
     def lease_remaining(self) -> float:
         """Returns the seconds until the job's locks expire unless they are renewed. Any thread may call it."""
-        ...
 
     def is_halted(self) -> bool:
         """Returns whether this worker has been told to stop running the job. Any thread may call it."""
-        ...
 
     def pause(self, seconds: float) -> None:
         """Sleeps between two polls, and raises Stopped as soon as this worker must stop running the job.
 
         A pause counts as progress unless it is 0, so the next transient error starts a new `outage_max` timeout.
         """
-        ...
 
 
 current_run: ContextVar[Run | None] = ContextVar("run", default=None)

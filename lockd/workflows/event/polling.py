@@ -63,13 +63,3 @@ class Poller:
             batch = {id: self._pending.pop(id) for id in list(islice(self._pending, BATCH))}
             self._is_running = bool(batch)
             return batch
-
-
-class Pollers:
-    """The pollers of all pipelines."""
-
-    def __init__(self) -> None:
-        self._pollers: dict[Address, Poller] = {}
-
-    def of(self, address: Address) -> Poller:
-        return self._pollers.setdefault(address, Poller(address))

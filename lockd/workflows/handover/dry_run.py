@@ -2,7 +2,7 @@
 
 import threading
 import uuid
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -17,6 +17,7 @@ from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps import datachecks
 from lockd.workflows.handover.steps.drop_superseded import would_drop
+from lockd.workflows.memory import Values
 from lockd.workflows.steps import Failed, Mark, Run, Stopped, TryAgain
 from lockd.workflows.subprocesses import KEEPALIVE_TIMEOUT_S
 
@@ -90,43 +91,18 @@ class _TransientRun:
         self.job_id = f"dry-run-{uuid.uuid4()}"
         self.spec = spec
         self._abort = abort
-        self._memory: dict[str, Any] = {}
+        memory = Values()
+        self.recall, self.remember = memory.recall, memory.remember
+
+    def _ignore(self, *_args: object, **_kwargs: object) -> None: ...
+
+    show_output = report = status = notify = progress = set_mark = lock = take_slots = unlock = _ignore
 
     def stored_spec(self) -> Mapping[str, Any]:
         return self.spec
 
-    def recall(self, key: str, default: Any = None) -> Any:
-        return self._memory.get(key, default)
-
-    def remember(self, **values: Any) -> None:
-        self._memory |= values
-
-    def show_output(self, output: Mapping[str, Any]) -> None: ...
-
-    def report(self, message: str, level: str = "INFO") -> None: ...
-
-    def status(self, message: str) -> None: ...
-
-    def notify(self, message: str, level: str | None) -> None: ...
-
-    def progress(self, complete: int, total: int) -> None: ...
-
-    def set_mark(self, name: str, mark: Mark | None) -> None: ...
-
     def newer_marks(self, subject: str) -> Sequence[tuple[str, Mark]]:
         return ()
-
-    def lock(
-        self,
-        *,
-        exclusive: Collection[str] = (),
-        shared: Collection[str] = (),
-        identities: Mapping[str, str] | None = None,
-    ) -> None: ...
-
-    def take_slots(self, names: Collection[str], size: int) -> None: ...
-
-    def unlock(self, *names: str) -> None: ...
 
     def lease_remaining(self) -> float:
         return KEEPALIVE_TIMEOUT_S  # A dry run holds no locks that could expire.

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost, NewReport, PrepareReport
 from lockd.workflows.jobs.database import DatabaseDown
-from lockd.workflows.jobs.locks import Deadlock, JobLocks, LocksLost
+from lockd.workflows.jobs.locks import JobLocks, LocksLost
 from lockd.workflows.jobs.retry import backoff_delay
 from lockd.workflows.jobs.sessions import TooLarge
 from lockd.workflows.jobs.slots import Slot
@@ -126,7 +126,7 @@ class JobRun:
         for name, identity in (identities or {}).items():
             was_shared = self._identities.get(name, (identity, True))[1]
             self._identities[name] = identity, names[name] and was_shared
-        self._release(before.keys() - self._identity_locks().keys())
+        self._locks.release(before.keys() - self._identity_locks().keys())
         if self._identities:
             self._acquire(self._identity_locks())
 
@@ -150,23 +150,15 @@ class JobRun:
                     self._locks.release(self._identity_locks())
                     wanted = self._locks.keep(names)
                 self._wait_for(wanted, slots)
-        except LocksLost as error:
+        except LocksLost:
             self.check()
-            raise Stopped(str(error)) from error
-        except Deadlock as error:
-            raise Failed(f"waiting for its locks would cause a deadlock: {error}") from error
+            raise
         self.check()
 
     def unlock(self, *names: str) -> None:
         before = self._identity_locks()
         self._identities = {name: each for name, each in self._identities.items() if name not in names}
-        self._release([*before.keys() - self._identity_locks().keys(), *names])
-
-    def _release(self, names: Collection[str]) -> None:
-        try:
-            self._locks.release(names)
-        except LocksLost as error:
-            raise Stopped(str(error)) from error
+        self._locks.release([*before.keys() - self._identity_locks().keys(), *names])
 
     def check(self) -> None:
         with self._halted:
@@ -174,10 +166,7 @@ class JobRun:
         if halts:
             loss = self._locks.loss
             raise Stopped("; ".join(loss if halt is Halt.LOST and loss else halt.value for halt in halts))
-        try:
-            self._locks.check()
-        except LocksLost as error:
-            raise Stopped(str(error)) from error
+        self._locks.check()
 
     def pause(self, seconds: float) -> None:
         self._slots.settle(self._slot)
@@ -331,7 +320,7 @@ class JobRun:
                 self._owners = owners
 
     def _wait_for(self, wanted: dict[str, bool], slots: int) -> None:
-        """Marks the job WAITING and blocks until it has the locks. Raises LocksLost, Deadlock or Stopped."""
+        """Marks the job WAITING and blocks until it has the locks. Raises Failed or Stopped."""
         self._owners = self._locks.blockers(wanted)
         self._wants_slots = bool(slots)
         waits = {"state": State.WAITING, "waits_for": list(self._owners)}

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 import structlog
 
-from lockd.workflows.steps import TryAgain
+from lockd.workflows.steps import Failed, Stopped, TryAgain
 from lockd_client import LockdClient, Slots
 from lockd_client.errors import DeadlockError, LockdError, LockLost, NotOwned, SessionLost
 from lockd_client.locks import Lock, Session
@@ -25,12 +25,8 @@ HOLDERS_MAX = 10  # the most owners that a waiting job lists
 log = structlog.get_logger("lockd.workflows")
 
 
-class LocksLost(Exception):
+class LocksLost(Stopped):
     """One of the job's locks may have passed to another owner, or the job's session was closed."""
-
-
-class Deadlock(Exception):
-    """Waiting for the requested locks would cause a deadlock. The message describes the cycle."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +111,7 @@ class JobLocks:
         """Acquires all of the locks or none. `names` maps each name to whether it is shared.
 
         If `slots` is not 0, the names are semaphores of that size, and one slot of each is taken. Returns False if a
-        lock is taken and `blocking` is false. Raises LocksLost or Deadlock.
+        lock is taken and `blocking` is false. Raises LocksLost, or Failed if waiting would cause a deadlock.
         """
         return self._acquire(self._lock(names, slots), blocking=blocking)
 
@@ -232,7 +228,7 @@ class JobLocks:
         except DeadlockError as error:
             cycle = " -> ".join(f"{link.owner} waits for {link.name}" for link in error.cycle)
             if len(error.cycle) > 1 or any(names & held.modes.keys() for held in self._holds):
-                raise Deadlock(cycle) from error
+                raise Failed(f"waiting for its locks would cause a deadlock: {cycle}") from error
             self._doubtful |= names  # the blocking lock is left over from an earlier attempt
             raise TryAgain(cycle) from error
         except LockdError:

@@ -6,6 +6,7 @@ An outage of the broker or the mail server therefore delays no job, and no repor
 import socket
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import structlog
@@ -23,23 +24,13 @@ log = structlog.get_logger("lockd.workflows.reports")
 _LOGGED = {Level.INFO: "info", Level.WARN: "warning", Level.ERROR: "error"}
 
 
-class Reports:
-    """Logs and delivers the reports of a service or worker. It is thread-safe.
-
-    start() begins sending the queued reports, including those that an earlier process left behind.
-    """
+class Reports(ReportSender):
+    """Logs and delivers the reports of a service or worker. It is thread-safe."""
 
     def __init__(self, database: Database, common: CommonSettings) -> None:
+        super().__init__(database, common)
         self._database, self._common = database, common
-        self._host = socket.gethostname()
-        self._sender = ReportSender(database, common)
-
-    def start(self) -> None:
-        self._sender.start()
-
-    def stop(self) -> None:
-        """Stops sending. Unsent reports stay in the queue for the next process."""
-        self._sender.stop()
+        self._for_amqp = partial(for_amqp, host=socket.gethostname())
 
     def prepare(self, job: Job, report: NewReport) -> NewReport:
         """Logs a report that is about to be stored with its job, and returns it with the messages to deliver."""
@@ -51,27 +42,20 @@ class Reports:
         text = mask_passwords(message)
         self._log(kind, "", Level.ERROR, text)
         if self._common.report_server:
+            content = self._for_amqp(kind=kind, id="", spec=spec, progress=(0, 0), level=Level.ERROR, message=text)
             with self._database.writing() as connection:
-                enqueue_deliveries(connection, [self._for_amqp(kind, "", spec, (0, 0), Level.ERROR, text)])
+                enqueue_deliveries(connection, [Delivery("amqp", content)])
 
     def _log(self, kind: str, id: str, level: Level, message: str) -> None:
         getattr(log, _LOGGED[level])(message, kind=kind, job=id)
 
     def _deliveries(self, job: Job, report: NewReport) -> list[Delivery]:
         found = []
+        about: dict[str, Any] = {"kind": job.kind, "id": job.id, "spec": job.spec, "message": report.message}
         if self._common.report_server:
             progress = job.progress_complete, job.progress_total
-            found.append(self._for_amqp(job.kind, job.id, job.spec, progress, report.level, report.message))
+            found.append(Delivery("amqp", self._for_amqp(**about, progress=progress, level=report.level)))
         contact = job.labels.get("contact")
         if report.level is Level.ERROR and contact and self._common.smtp_server:
-            mail = for_mail(kind=job.kind, id=job.id, spec=job.spec, to=contact, message=report.message)
-            found.append(Delivery("mail", mail))
+            found.append(Delivery("mail", for_mail(**about, to=contact)))
         return found
-
-    def _for_amqp(
-        self, kind: str, id: str, spec: Mapping[str, Any], progress: tuple[int, int], level: Level, message: str
-    ) -> Delivery:
-        content = for_amqp(
-            kind=kind, id=id, spec=spec, progress=progress, level=level, message=message, host=self._host
-        )
-        return Delivery("amqp", content)

@@ -4,6 +4,6 @@ main                          the entry points of a service and of a worker; sta
 server                        the gRPC and HTTP listeners
 handovers, events             the gRPC methods of each service
 rest_handovers, rest_events   their HTTP routes, including those of Ensembl's REST APIs
-job_api, paging               the code that both services' methods share
+job_api, paging, rest         the code that both services share
 callers                       authentication and authorization
 """

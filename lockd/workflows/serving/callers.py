@@ -36,11 +36,13 @@ VERIFYING_MAX = 16
 ASK_INTERVAL_S = 5.0
 """A cluster without authentication is asked this often whether it has got some."""
 
+_EVERYTHING = Grant("", Role.ADMIN, ())
+
 log = structlog.get_logger("lockd.workflows")
 
 
-class NoAuth:
-    """Allows every caller to do everything, for a service that requires no access tokens."""
+class Callers:
+    """Enforces the role and the prefixes of each caller. This base class requires no tokens, and allows everything."""
 
     requires_tokens = False
 
@@ -48,56 +50,6 @@ class NoAuth:
 
     async def identity(self, _authorization: Sequence[str], _certificate: Certificate | None) -> Identity:
         return Identity()
-
-    def role(self, _caller: Caller) -> Role:
-        return Role.ADMIN
-
-    def check(self, _caller: Caller, _role: Role, _names: Iterable[str] = ()) -> None: ...
-
-    def covers(self, _caller: Caller, _names: Iterable[str]) -> bool:
-        return True
-
-    def prefixes(self, _caller: Caller) -> tuple[str, ...]:
-        return ()
-
-    async def close(self) -> None: ...
-
-
-class _CacheEntry(NamedTuple):
-    grant: Grant
-    at: float
-
-
-class TokenAuth:
-    """Requires an access token of the lockd cluster from each caller, and enforces its role and prefixes."""
-
-    requires_tokens = True
-
-    def __init__(self, lockd: LockdSettings) -> None:
-        """Prepares the connections to lockd. Raises InvalidArgument if the settings are invalid."""
-        self._nodes = LockdNodes(lockd)
-        if self.requires_tokens and self._nodes.exposure:
-            raise InvalidArgument(self._nodes.exposure)
-        self._cache: OrderedDict[str, _CacheEntry] = OrderedDict()
-        """The verified tokens by their hash, with the most recently verified one last."""
-        self._slots = asyncio.Semaphore(VERIFYING_MAX)
-
-    def start(self) -> None: ...
-
-    async def identity(self, authorization: Sequence[str], _certificate: Certificate | None) -> Identity:
-        """Returns the identity of the caller's access token. Raises Refused if it is missing or cannot be verified."""
-        secret = secret_of(authorization)
-        if not secret:
-            raise Refused(
-                Reason.UNAUTHENTICATED,
-                "the call has no token: send a lockd access token in the header, authorization: Bearer TOKEN "
-                "(LOCKD_TOKEN, --token-file)",
-            )
-        credential = hashlib.sha256(secret.encode("utf-8", "surrogatepass")).hexdigest()
-        cached = self._cache.get(credential)
-        if cached is None or time.monotonic() - cached.at > CACHE_S:
-            cached = await self._verify(secret, credential, cached)
-        return Identity(cached.grant.name, credential)
 
     def role(self, caller: Caller) -> Role:
         """Returns the role of the caller's access token. Raises Refused if the token is no longer cached."""
@@ -121,6 +73,46 @@ class TokenAuth:
     def prefixes(self, caller: Caller) -> tuple[str, ...]:
         """Returns the prefixes of the caller's token. A token without any may use every name. Raises Refused."""
         return tuple(self._grant(caller).prefixes)
+
+    async def close(self) -> None: ...
+
+    def _grant(self, caller: Caller) -> Grant:
+        return _EVERYTHING
+
+
+class _CacheEntry(NamedTuple):
+    grant: Grant
+    at: float
+
+
+class TokenAuth(Callers):
+    """Requires an access token of the lockd cluster from each caller, and enforces its role and prefixes."""
+
+    requires_tokens = True
+
+    def __init__(self, lockd: LockdSettings) -> None:
+        """Prepares the connections to lockd. Raises InvalidArgument if the settings are invalid."""
+        self._nodes = LockdNodes(lockd)
+        if self.requires_tokens and self._nodes.exposure:
+            raise InvalidArgument(self._nodes.exposure)
+        self._cache: OrderedDict[str, _CacheEntry] = OrderedDict()
+        """The verified tokens by their hash, with the most recently verified one last."""
+        self._slots = asyncio.Semaphore(VERIFYING_MAX)
+
+    async def identity(self, authorization: Sequence[str], _certificate: Certificate | None) -> Identity:
+        """Returns the identity of the caller's access token. Raises Refused if it is missing or cannot be verified."""
+        secret = secret_of(authorization)
+        if not secret:
+            raise Refused(
+                Reason.UNAUTHENTICATED,
+                "the call has no token: send a lockd access token in the header, authorization: Bearer TOKEN "
+                "(LOCKD_TOKEN, --token-file)",
+            )
+        credential = hashlib.sha256(secret.encode("utf-8", "surrogatepass")).hexdigest()
+        cached = self._cache.get(credential)
+        if cached is None or time.monotonic() - cached.at > CACHE_S:
+            cached = await self._verify(secret, credential, cached)
+        return Identity(cached.grant.name, credential)
 
     async def close(self) -> None:
         await self._nodes.close()
@@ -184,7 +176,7 @@ class ClusterAuth(TokenAuth):
         await super().close()
 
     def _grant(self, caller: Caller) -> Grant:
-        return super()._grant(caller) if self.requires_tokens else Grant("", Role.ADMIN, ())
+        return super()._grant(caller) if self.requires_tokens else _EVERYTHING
 
     async def _keep_asking(self) -> None:
         while not self.requires_tokens:
@@ -210,12 +202,9 @@ def _grant_from(status: pb.StatusResponse) -> Grant:
     return Grant(status.identity, Role(status.caller_role), tuple(status.prefixes))
 
 
-Callers = NoAuth | TokenAuth
-
-
 def callers_of(requires_tokens: bool | None, common: CommonSettings) -> Callers:
     """Returns the authentication that ListenSettings.requires_tokens selects. Raises InvalidArgument."""
     if requires_tokens is None:
         shares_jobs = bool(common.broker_uri) or not common.jobs_uri.startswith("sqlite")
         return ClusterAuth(common.lockd, shares_jobs=shares_jobs)
-    return TokenAuth(common.lockd) if requires_tokens else NoAuth()
+    return TokenAuth(common.lockd) if requires_tokens else Callers()

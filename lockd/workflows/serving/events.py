@@ -9,7 +9,6 @@ from typing import Any, TypeVar
 
 import structlog
 
-from lockd import __version__
 from lockd.logs.setup import AUDIT_LOGGER
 from lockd.machine.commands import Role
 from lockd.serving.caller import Caller
@@ -22,7 +21,7 @@ from lockd.workflows.event.values import ALL_LOCKS, KIND, lock_of
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.event_messages import from_struct, job_message, job_messages
 from lockd.workflows.serving.health import ServiceHealth
-from lockd.workflows.serving.job_api import JobApi, Reject, page_size, page_start
+from lockd.workflows.serving.job_api import JobApi, Reject, page_size, page_start, states_of
 from lockd.workflows.serving.paging import PageBuilder
 from lockd_client.proto import event_pb2 as pb
 
@@ -36,8 +35,6 @@ FOREIGN_TIMEOUT_S = 5.0
 """List waits this many seconds for the eHive jobs of other programs, and then answers without them."""
 
 REPORT_BYTES = 512 * 1024  # The job itself may take 3 MiB of a response, and gRPC clients accept 4.
-
-_STATE_NAMES = {number: name for name, number in pb.State.items()}
 
 _REPORTED_DEPTH_MAX = 20
 _REPORTED_TEXT_MAX = 300
@@ -97,9 +94,7 @@ class EventService:
         self._callers.check(caller, Role.READ)
         if message.process and not await self._api.run(partial(self._events.knows, message.process)):
             raise Refused(Reason.NOT_FOUND, f"there is no process {message.process[:200]}")
-        names = {_STATE_NAMES.get(number, str(number)) for number in message.states}
-        if unknown := names - set(event.State):
-            raise Refused(Reason.INVALID_ARGUMENT, f"states: {', '.join(unknown)} is not a job state")
+        names = states_of(message.states, pb.State.DESCRIPTOR)
         page: PageBuilder[pb.Job] = PageBuilder(page_size(message.page_size))
         before = page_start(message.page_token.removeprefix(FOREIGN_PAGE))
         if not message.genome.isprintable() or (message.process and not self._covers_process(caller, message.process)):
@@ -163,14 +158,8 @@ class EventService:
         return pb.ListTypesResponse(types=found, processes=self._events.settings.lookups.processes)
 
     async def Status(self, message: pb.StatusRequest, caller: Caller) -> pb.StatusResponse:  # noqa: N802 - gRPC's name
-        return pb.StatusResponse(
-            version=__version__,
-            identity=caller.identity,
-            caller_role=self._callers.role(caller).name,
-            trouble=self._health.problem,
-            lockd_console=self._health.lockd_console,
-            jobs=self._health.shown_counts if self._callers.covers(caller, [ALL_LOCKS]) else {},
-        )
+        counts = self._health.latest.shown_counts if self._callers.covers(caller, [ALL_LOCKS]) else {}
+        return pb.StatusResponse(**self._health.status_for(caller), jobs=counts)
 
     async def _add_foreign_jobs(
         self, page: PageBuilder[pb.Job], process: str, before: int, convert: Callable[[event.EventJob], pb.Job | None]

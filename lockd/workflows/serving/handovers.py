@@ -8,7 +8,6 @@ from typing import Any
 
 import structlog
 
-from lockd import __version__
 from lockd.logs.setup import AUDIT_LOGGER
 from lockd.machine.commands import Role
 from lockd.serving.caller import Caller
@@ -20,7 +19,7 @@ from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.required_checks import OwnChecks
 from lockd.workflows.handover.workflow import KIND, STEP_NAMES, place_of
-from lockd.workflows.jobs import Backlog, Job, Page, Submission, UnknownJob
+from lockd.workflows.jobs import Backlog, Job, Page, State, Submission, UnknownJob
 from lockd.workflows.jobs.context import storable
 from lockd.workflows.jobs.store import PAGE_MAX
 from lockd.workflows.jobs.tables import ID_MAX
@@ -55,6 +54,11 @@ class HandoverService:
         self._health, self._reject = health, reject
         self._backlog = Backlog(api.jobs.database, KIND, place_of)
         self._dry_runs = FairSlots("dry_runs_max", DRY_RUNS_MAX)
+
+    async def report_bad_request(self, caller: Caller, given: Mapping[str, str], reason: str) -> None:
+        """Reports a request that cannot be parsed, given its readable fields and the reason."""
+        self._callers.check(caller, Role.LOCK)
+        await self._api.run(lambda: self._reject(_reportable(given), reason))
 
     async def Submit(self, message: pb.SubmitRequest, caller: Caller) -> pb.SubmitResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.LOCK)
@@ -95,7 +99,7 @@ class HandoverService:
         self._callers.check(caller, Role.READ)
         release = str(message.release) if message.release else ""
         labels = {"contact": message.contact, "release": release, "database": message.database}
-        states = states_of(message.states, pb.State.Name)
+        states = set(map(State, states_of(message.states, pb.State.DESCRIPTOR)))
         size, before = page_size(message.page_size), page_start(message.page_token)
 
         def visible_page() -> Page:
@@ -156,13 +160,9 @@ class HandoverService:
                 await send(pb.WatchResponse(handover=shown, reports=batch).SerializeToString())
 
     async def Status(self, message: pb.StatusRequest, caller: Caller) -> pb.StatusResponse:  # noqa: N802 - gRPC's name
-        counts = {} if self._callers.prefixes(caller) else self._health.counts  # totals include others' handovers
+        counts = {} if self._callers.prefixes(caller) else self._health.latest.counts  # They include others' handovers.
         return pb.StatusResponse(
-            version=__version__,
-            identity=caller.identity,
-            caller_role=self._callers.role(caller).name,
-            trouble=self._health.problem,
-            lockd_console=self._health.lockd_console,
+            **self._health.status_for(caller),
             jobs={state.name: count for state, count in counts.items()},
             has_staging=self._settings.secondary_staging is not None,  # It defaults to the main one.
         )
@@ -183,7 +183,7 @@ class HandoverService:
                 return existing, True
             submission = self._validate(given, caller)
         except handover.Rejected as error:
-            self._reject(reportable(given), str(error))
+            self._reject(_reportable(given), str(error))
             raise
         if caller.identity:
             submission = replace(submission, labels={**submission.labels, "submitted_by": caller.identity})
@@ -273,7 +273,7 @@ def _fields(message: pb.SubmitRequest) -> dict[str, Any]:
     return {field.name: value for field, value in message.ListFields() if field.name != "unless_submitted"}
 
 
-def reportable(given: Mapping[str, str]) -> dict[str, str]:
+def _reportable(given: Mapping[str, str]) -> dict[str, str]:
     """Returns the fields of a rejected request for a report. Its URIs may be malformed, so text before an @ is cut."""
     fields = dict(given)
     for name in fields.keys() & {"src_uri", "tgt_uri"}:

@@ -8,6 +8,7 @@ import math
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Executor
 from dataclasses import dataclass, replace
+from typing import Any
 
 import structlog
 from prometheus_client import GCCollector, ProcessCollector
@@ -58,7 +59,7 @@ class ServiceHealth:
         """The URL of lockd's own console, to which the service's pages link, if it is known."""
         self.count_shown: Callable[[], Mapping[str, int]] = dict
         """Counts the jobs by the states of the service's API, if those are not the job engine's. It may block."""
-        self._status = _Status({}, {}, "it has not been checked yet", "")
+        self.latest = _Status({}, {}, "it has not been checked yet", "")
         self._check: asyncio.Future[_Status] | None = None
 
     async def watch(self) -> None:
@@ -77,12 +78,12 @@ class ServiceHealth:
         else:
             uri = self._jobs.database.safe_uri
             status = self._failed(f"the job database {uri} does not answer, or is locked by another transaction")
-        if status.problem != self._status.problem:
+        if status.problem != self.latest.problem:
             if status.problem:
                 log.warning("jobs are blocked", reason=status.problem)
             else:
                 log.info("jobs are no longer blocked")
-        self._status = status
+        self.latest = status
 
     def _poll(self) -> _Status:
         try:
@@ -97,20 +98,22 @@ class ServiceHealth:
         return _Status(counts, shown, "", self._problem())
 
     def _failed(self, reason: str) -> _Status:
-        return replace(self._status, database=reason, problem=reason)
+        return replace(self.latest, database=reason, problem=reason)
 
     @property
     def problem(self) -> str:
         """The reason why jobs cannot run, or an empty string if they can."""
-        return self._status.problem
+        return self.latest.problem
 
-    @property
-    def counts(self) -> Mapping[State, int]:
-        return self._status.counts
-
-    @property
-    def shown_counts(self) -> Mapping[str, int]:
-        return self._status.shown_counts
+    def status_for(self, caller: Caller) -> dict[str, Any]:
+        """Returns the fields that the StatusResponse of both services has, except the numbers of jobs."""
+        return {
+            "version": __version__,
+            "identity": caller.identity,
+            "caller_role": self._callers.role(caller).name,
+            "trouble": self.problem,
+            "lockd_console": self.lockd_console,
+        }
 
     # ---- the interface that lockd.serving.http.monitoring uses
 
@@ -123,7 +126,7 @@ class ServiceHealth:
 
     def ready(self) -> Checks:
         """Returns the readiness checks. lockd is not among them, since jobs can be submitted while it is down."""
-        return {"running": "the service is stopping" if self.is_stopping else "", "database": self._status.database}
+        return {"running": "the service is stopping" if self.is_stopping else "", "database": self.latest.database}
 
     def text(self, accepted: str, credential: str) -> tuple[bytes, str]:
         """Returns the metrics and their media type. A caller with prefixes gets no totals, which count others' jobs."""
@@ -162,7 +165,7 @@ class _Families(Collector):
         if not self._has_totals:
             return
         jobs = Gauge("lockd_workflow_jobs", "Jobs of this service, by state.", labels=["state"])
-        for state, count in health.counts.items():
+        for state, count in health.latest.counts.items():
             jobs.add_metric([state], count)
         yield jobs
         yield counter(

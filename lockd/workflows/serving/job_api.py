@@ -2,12 +2,14 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 from itertools import accumulate
 from typing import Any, TypeVar
+
+from google.protobuf.descriptor import EnumDescriptor
 
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
@@ -154,15 +156,12 @@ def page_start(page_token: str) -> int:
     return int(page_token or 0)
 
 
-def states_of(numbers: Sequence[int], names: Callable[[int], str]) -> Collection[State]:
-    """Converts the enum numbers in a request to job states. Raises Refused for a number that is not one."""
-    found = []
+def states_of(numbers: Sequence[int], enum: EnumDescriptor) -> set[str]:
+    """Returns the names of the job states in a request. Raises Refused for a number that is not one."""
     for number in numbers:
-        try:
-            found.append(State(names(number)))
-        except ValueError:
-            raise Refused(Reason.INVALID_ARGUMENT, f"states: {number} is not a job state") from None
-    return found
+        if not number or number not in enum.values_by_number:
+            raise Refused(Reason.INVALID_ARGUMENT, f"states: {number} is not a job state")
+    return {enum.values_by_number[number].name for number in numbers}
 
 
 def report_fields(report: Report) -> dict[str, Any]:

@@ -6,15 +6,14 @@ from functools import partial
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from google.protobuf.message import Message
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
-from starlette.types import Receive, Scope, Send
 
-from lockd.serving.caller import Caller
-from lockd.serving.http import messages, requests
+from lockd.serving.http import messages
 from lockd.serving.http.calls import HttpContext
-from lockd.serving.http.compat import CompatEndpoint, CompatRequest, invalid, root
-from lockd.serving.http.openapi.document import Api, CompatApis
+from lockd.serving.http.compat import CompatEndpoint, CompatRequest, invalid
+from lockd.serving.http.openapi.document import Api
 from lockd.serving.http.openapi.schemas import (
     COMPAT_PREFIX,
     JsonObject,
@@ -26,7 +25,7 @@ from lockd.serving.http.openapi.schemas import (
 )
 from lockd.serving.http.routes import Route as ApiRoute
 from lockd.workflows.passwords import mask_passwords
-from lockd.workflows.serving.diagnosis import DIAGNOSIS_ROUTE
+from lockd.workflows.serving import rest
 from lockd.workflows.serving.event_messages import from_struct
 from lockd.workflows.serving.events import EventService
 from lockd_client.proto import event_pb2 as pb
@@ -63,36 +62,8 @@ _STATUS = {
 }
 
 
-def overrides(calls: EventService, context: HttpContext) -> list[BaseRoute]:
-    return [Route("/v1/jobs", _Submit(calls, context), methods=["POST"])]
-
-
-class _Submit:
-    """Answers POST /v1/jobs. Unlike the generated route, it validates the event before protobuf parses it."""
-
-    def __init__(self, calls: EventService, context: HttpContext) -> None:
-        self._calls, self._context = calls, context
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        context = self._context
-        method, _ = context.method(SERVICE, "Submit")
-
-        async def answer(caller: Caller) -> Response:
-            with context.calls.count_refusals("Submit"):
-                body = await requests.json_body(scope, receive, context.message_bytes)
-                given = CompatRequest(context, caller, scope, body.strip() or b"{}").json().get("event", {})
-                message = await self._calls.parse(
-                    given, caller, partial(messages.from_json, method.input_type, body, {})
-                )
-            found = await requests.cancel_on_disconnect(context.invoke(SERVICE, "Submit", message, caller), receive)
-            return Response(messages.to_json(found), media_type="application/json")
-
-        await context.serve(answer, scope, receive, send)
-
-
 def routes(calls: EventService, context: HttpContext) -> list[BaseRoute]:
     endpoints = {
-        "/ping": CompatEndpoint(context, GET=_ping),
         JOBS: CompatEndpoint(context, POST=partial(_submit, calls)),
         f"{JOBS}/{{process}}": CompatEndpoint(context, GET=_list),
         f"{JOBS}/{{process}}/{{id}}": CompatEndpoint(context, GET=_get, DELETE=_delete),
@@ -100,12 +71,15 @@ def routes(calls: EventService, context: HttpContext) -> list[BaseRoute]:
         "/events": CompatEndpoint(context, GET=_events),
         "/processes": CompatEndpoint(context, GET=_processes),
     }
-    found: list[BaseRoute] = [root(lambda: JSONResponse({"title": TITLE}))]
-    return found + [Route(path, endpoint, methods=endpoint.methods) for path, endpoint in endpoints.items()]
+    submit = Route("/v1/jobs", rest.Submit(context, SERVICE, partial(_parse, calls)), methods=["POST"])
+    return [submit, *rest.compat_routes(context, TITLE, endpoints)]
 
 
-async def _ping(_request: CompatRequest) -> Response:
-    return JSONResponse({"status": "ok"})
+async def _parse(calls: EventService, request: CompatRequest) -> Message:
+    """Parses the body of POST /v1/jobs. The event is validated before protobuf sees it."""
+    given = request.json().get("event", {}) if request.body.strip() else {}
+    build = partial(messages.from_json, pb.SubmitRequest.DESCRIPTOR, request.body, {})
+    return await calls.parse(given, request.caller, build)
 
 
 async def _submit(calls: EventService, request: CompatRequest) -> Response:
@@ -143,8 +117,8 @@ async def _list(request: CompatRequest) -> Response:
         if not page:
             missing = quote(listed.missing[:500], safe=" :;")
             return JSONResponse(found, headers={"Lockd-Missing": missing} if missing else None)
-    rest = urlencode({"process": process, "pageToken": page})
-    return JSONResponse(found, headers={"Link": f'<../v1/jobs?{rest}>; rel="next"'})
+    query = urlencode({"process": process, "pageToken": page})
+    return JSONResponse(found, headers={"Link": f'<../v1/jobs?{query}>; rel="next"'})
 
 
 async def _get(request: CompatRequest) -> Response:
@@ -232,20 +206,12 @@ def _job_json(job: pb.Job) -> Any:
 
 # ---- the OpenAPI description
 
-_INTRODUCTION = """\
-Starts the processes that are configured for each type of event, and tracks them until they end.
-
-- Errors have a `reason`. URIs in responses contain no passwords.
-- Times are in milliseconds. 64-bit integers are strings in responses; requests may use strings or numbers.
-- If the service requires authentication, send a lockd access token: `Authorization: Bearer TOKEN`.
-"""
-
 _TEXT, _OBJECT = {"type": "string"}, {"type": "object"}
 _ID: JsonObject = {"type": ["integer", "string"]}
 _TAG = "Ensembl's event service"
 
 
-def _compat_description() -> CompatApis:
+def _describe() -> Api:
     started = {"type": "object", "properties": {"process": _TEXT, "job": _ID, "task": _TEXT, "page": _TEXT}}
     schemas: JsonObject = {
         "Event": {
@@ -290,9 +256,6 @@ def _compat_description() -> CompatApis:
         parameter("id", "query", _TEXT, "Repeating an event with the same id changes nothing."),
     ]
     paths: JsonObject = {
-        "/ping": {
-            "get": compat_operation(_TAG, "Check that the service is up", {"200": json_response("It is up.", _OBJECT)})
-        },
         "/events": {"get": compat_operation(_TAG, "List the event types", {"200": names})},
         "/processes": {"get": compat_operation(_TAG, "List the processes", {"200": names})},
         JOBS: {
@@ -327,15 +290,8 @@ def _compat_description() -> CompatApis:
             )
         },
     }
-    tag = {"name": _TAG, "description": "Routes for existing clients of Ensembl's event service."}
-    return CompatApis(tags=[tag], paths=paths, schemas=schemas)
+    summary = "Starts the processes that are configured for each type of event, and tracks them until they end."
+    return rest.describe("event", summary, pb.DESCRIPTOR, ROUTES, paths, schemas)
 
 
-API = Api(
-    title="lockd: events",
-    introduction=_INTRODUCTION,
-    protocol=pb.DESCRIPTOR,
-    routes=ROUTES,
-    compat=_compat_description(),
-    forwarded=(DIAGNOSIS_ROUTE,),
-)
+API = _describe()

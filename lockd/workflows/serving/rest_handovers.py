@@ -4,7 +4,7 @@ Ensembl's older clients use /handovers and its newer ones use /jobs. Both paths 
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -12,17 +12,16 @@ from typing import Any
 from urllib.parse import urlencode
 
 from google.protobuf.json_format import MessageToDict
+from google.protobuf.message import Message
 from starlette.datastructures import Headers
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
-from starlette.types import Receive, Scope, Send
 
-from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
-from lockd.serving.http import messages, requests
+from lockd.serving.http import messages
 from lockd.serving.http.calls import HttpContext
-from lockd.serving.http.compat import CompatEndpoint, CompatRequest, check_unicode, invalid, root
-from lockd.serving.http.openapi.document import Api, CompatApis
+from lockd.serving.http.compat import CompatEndpoint, CompatRequest, check_unicode, invalid
+from lockd.serving.http.openapi.document import Api
 from lockd.serving.http.openapi.schemas import (
     COMPAT_PREFIX,
     JsonObject,
@@ -35,7 +34,8 @@ from lockd.serving.http.openapi.schemas import (
 from lockd.serving.http.routes import Route as ApiRoute
 from lockd.workflows.jobs.store import RETRY_REQUESTED
 from lockd.workflows.passwords import mask_passwords
-from lockd.workflows.serving.diagnosis import DIAGNOSIS_ROUTE
+from lockd.workflows.serving import rest
+from lockd.workflows.serving.handovers import HandoverService
 from lockd_client.proto import handover_pb2 as pb
 
 SERVICE = "HandoverService"
@@ -48,9 +48,6 @@ LISTED_MAX = 10_000
 ROLLBACK_S = 25.0  # how long /jobs/restart waits for a running handover to stop
 ROLLBACK_POLL_S = 0.2
 TASKS = ("datacheck", "dbcopy", "metadata")
-
-ReportBadRequest = Callable[[Caller, Mapping[str, str], str], Awaitable[None]]
-"""A callback that reports a request which cannot be parsed, given its readable fields and the reason."""
 
 _FIELDS = {
     name: field.name
@@ -80,90 +77,67 @@ ROUTES = (
 )
 
 
-class Rest:
-    """Implements the REST API of Ensembl's handover service on top of the gRPC methods."""
-
-    def __init__(self, release: int | None, report: ReportBadRequest) -> None:
-        """Creates the API. A list shows the handovers of `release` by default, or all of them if it is None."""
-        self._release, self._report = release, report
-
-    def routes(self, context: HttpContext) -> list[BaseRoute]:
-        all = CompatEndpoint(context, GET=self._list, POST=self._submit)
-        one = CompatEndpoint(context, GET=_get, DELETE=_delete)
-        ping = CompatEndpoint(context, GET=_ping)
-        stop = CompatEndpoint(context, GET=_stop, POST=_stop)
-        restart = CompatEndpoint(context, GET=_restart, POST=_restart)
-        return [
-            root(lambda: JSONResponse({"title": TITLE})),
-            Route("/ping", ping, methods=ping.methods),
-            Route("/jobs/stop/{token}", stop, methods=stop.methods),
-            Route("/jobs/restart", restart, methods=restart.methods),
-            *(Route(base, all, methods=all.methods) for base in BASES),
-            *(Route(f"{base}/{{token}}{end}", one, methods=one.methods) for base in BASES for end in ("", "/")),
-        ]
-
-    def overrides(self, context: HttpContext) -> list[BaseRoute]:
-        """Returns a POST /v1/handovers that also reports a body it cannot read, like any other rejected submission."""
-        method, _ = context.method(SERVICE, "Submit")
-
-        async def submit(scope: Scope, receive: Receive, caller: Caller) -> Response:
-            body = await requests.json_body(scope, receive, context.message_bytes)
-            try:
-                with context.calls.count_refusals("Submit"):
-                    message = messages.from_json(method.input_type, body, {})
-            except Refused as refused:
-                reason = mask_passwords(str(refused))
-                await self._report(caller, {}, reason)
-                raise invalid(reason) from None
-            found = await requests.cancel_on_disconnect(context.invoke(SERVICE, "Submit", message, caller), receive)
-            return Response(messages.to_json(found), media_type="application/json")
-
-        class Submit:
-            async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-                await context.serve(partial(submit, scope, receive), scope, receive, send)
-
-        return [Route("/v1/handovers", Submit(), methods=["POST"])]
-
-    async def _list(self, request: CompatRequest) -> Response:
-        wanted = request.query("release", "format")
-        release = wanted.get("release", str(self._release or 0))
-        if not (release.isascii() and release.isdecimal() and len(release) < 9):
-            raise invalid(f"release is {release[:40]!r}; it must be a number, such as 100")
-        found: list[pb.Handover] = []
-        page = ""
-        while len(found) < LISTED_MAX:
-            message = pb.ListRequest(release=int(release), page_size=min(1000, LISTED_MAX), page_token=page)
-            listed: pb.ListResponse = await request.invoke(SERVICE, "List", message)
-            found += listed.handovers
-            page = listed.next_page_token
-            if not page:
-                break
-        content = [_handover_json(each, each.token, each.message, each.changed_ms) for each in found]
-        rest = urlencode({"release": release, "pageToken": page})
-        return JSONResponse(content, headers={"Link": f'<v1/handovers?{rest}>; rel="next"'} if page else None)
-
-    async def _submit(self, request: CompatRequest) -> Response:
-        """Submits a handover. Unknown fields are ignored, because older clients send some."""
-        fields: dict[str, Any] = {}
-        try:
-            body = request.json()
-            _read_fields(body, fields)
-            dry_run, drops = _flag(body, "dry_run", "dryRun"), _flag(body, "drop_unreadable", "dropUnreadable")
-        except Refused as refused:
-            await self._report(request.caller, fields, str(refused))
-            raise
-        message = pb.SubmitRequest(**fields, drop_unreadable=drops)
-        if dry_run:
-            forecast = await request.invoke(SERVICE, "DryRun", message)
-            return JSONResponse(
-                MessageToDict(forecast, preserving_proto_field_name=True, always_print_fields_with_no_presence=True)
-            )
-        found: pb.SubmitResponse = await request.invoke(SERVICE, "Submit", message)
-        return JSONResponse(found.handover.token)
+def routes(calls: HandoverService, release: int | None, context: HttpContext) -> list[BaseRoute]:
+    """Returns the routes. A list shows the handovers of `release` by default, or all of them if it is None."""
+    all = CompatEndpoint(context, GET=partial(_list, release), POST=partial(_submit, calls))
+    one = CompatEndpoint(context, GET=_get, DELETE=_delete)
+    endpoints = {
+        "/jobs/stop/{token}": CompatEndpoint(context, GET=_stop, POST=_stop),
+        "/jobs/restart": CompatEndpoint(context, GET=_restart, POST=_restart),
+        **dict.fromkeys(BASES, all),
+        **{f"{base}/{{token}}{end}": one for base in BASES for end in ("", "/")},
+    }
+    submit = Route("/v1/handovers", rest.Submit(context, SERVICE, partial(_parse, calls)), methods=["POST"])
+    return [submit, *rest.compat_routes(context, TITLE, endpoints)]
 
 
-async def _ping(_request: CompatRequest) -> Response:
-    return JSONResponse({"status": "ok"})
+async def _parse(calls: HandoverService, request: CompatRequest) -> Message:
+    """Parses the body of POST /v1/handovers, and reports one that it cannot read like any other rejected submission."""
+    try:
+        return messages.from_json(pb.SubmitRequest.DESCRIPTOR, request.body, {})
+    except Refused as refused:
+        reason = mask_passwords(str(refused))
+        await calls.report_bad_request(request.caller, {}, reason)
+        raise invalid(reason) from None
+
+
+async def _list(default_release: int | None, request: CompatRequest) -> Response:
+    wanted = request.query("release", "format")
+    release = wanted.get("release", str(default_release or 0))
+    if not (release.isascii() and release.isdecimal() and len(release) < 9):
+        raise invalid(f"release is {release[:40]!r}; it must be a number, such as 100")
+    found: list[pb.Handover] = []
+    page = ""
+    while len(found) < LISTED_MAX:
+        message = pb.ListRequest(release=int(release), page_size=min(1000, LISTED_MAX), page_token=page)
+        listed: pb.ListResponse = await request.invoke(SERVICE, "List", message)
+        found += listed.handovers
+        page = listed.next_page_token
+        if not page:
+            break
+    content = [_handover_json(each, each.token, each.message, each.changed_ms) for each in found]
+    query = urlencode({"release": release, "pageToken": page})
+    return JSONResponse(content, headers={"Link": f'<v1/handovers?{query}>; rel="next"'} if page else None)
+
+
+async def _submit(calls: HandoverService, request: CompatRequest) -> Response:
+    """Submits a handover. Unknown fields are ignored, because older clients send some."""
+    fields: dict[str, Any] = {}
+    try:
+        body = request.json()
+        _read_fields(body, fields)
+        dry_run, drops = _flag(body, "dry_run", "dryRun"), _flag(body, "drop_unreadable", "dropUnreadable")
+    except Refused as refused:
+        await calls.report_bad_request(request.caller, fields, str(refused))
+        raise
+    message = pb.SubmitRequest(**fields, drop_unreadable=drops)
+    if dry_run:
+        forecast = await request.invoke(SERVICE, "DryRun", message)
+        return JSONResponse(
+            MessageToDict(forecast, preserving_proto_field_name=True, always_print_fields_with_no_presence=True)
+        )
+    found: pb.SubmitResponse = await request.invoke(SERVICE, "Submit", message)
+    return JSONResponse(found.handover.token)
 
 
 def _flag(body: Mapping[str, Any], name: str, json_name: str) -> bool:
@@ -292,19 +266,11 @@ def format_time(at_ms: int) -> str:
 
 # ---- the OpenAPI description
 
-_INTRODUCTION = """\
-Checks each submitted database, copies it to its target, and announces the change.
-
-- Errors have a `reason`. URIs in responses contain no passwords.
-- Times are in milliseconds. 64-bit integers are strings in responses; requests may use strings or numbers.
-- If the service requires authentication, send a lockd access token: `Authorization: Bearer TOKEN`.
-"""
-
 _TEXT, _NUMBER = {"type": "string"}, {"type": "integer"}
 _TAG = "Ensembl's handover service"
 
 
-def _compat_description() -> CompatApis:
+def _describe() -> Api:
     names = _handover_json(pb.Handover(), "", "", 0)
     properties = {name: _NUMBER if name.startswith("progress") else _TEXT for name in names}
     schemas: JsonObject = {
@@ -321,8 +287,7 @@ def _compat_description() -> CompatApis:
     token = json_response("The handover ID.", _TEXT)
     by_token = parameter("token", "path", _TEXT, "The handover ID.")
     release = parameter("release", "query", _NUMBER, "List only the handovers of this release, such as 100.")
-    pinged = json_response("It is up.", {"type": "object"})
-    paths: JsonObject = {"/ping": {"get": compat_operation(_TAG, "Check that the service is up", {"200": pinged})}}
+    paths: JsonObject = {}
     for base in BASES:
         body = schema("HandoverRequest")
         paths[base] = {
@@ -348,15 +313,8 @@ def _compat_description() -> CompatApis:
         paths[path] = {"get": operation, "post": operation}
     deletion = compat_operation(_TAG, "Delete the handover whose ID is `restart`", {"200": token, **missing})
     paths["/jobs/restart"]["delete"] = deletion
-    tag = {"name": _TAG, "description": "Routes for existing clients of Ensembl's handover service."}
-    return CompatApis(tags=[tag], paths=paths, schemas=schemas)
+    summary = "Checks each submitted database, copies it to its target, and announces the change."
+    return rest.describe("handover", summary, pb.DESCRIPTOR, ROUTES, paths, schemas)
 
 
-API = Api(
-    title="lockd: handovers",
-    introduction=_INTRODUCTION,
-    protocol=pb.DESCRIPTOR,
-    routes=ROUTES,
-    compat=_compat_description(),
-    forwarded=(DIAGNOSIS_ROUTE,),
-)
+API = _describe()

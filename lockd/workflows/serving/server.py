@@ -50,19 +50,18 @@ POLL_S = 1.0
 DAY_S = 24 * 3600
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class ServiceDefinition:
     """Describes the API and web pages that one service offers.
 
-    `implementation` has a method for each call. `compat_routes` adds the routes of Ensembl's REST API, and `overrides`
-    replaces generated ones.
+    `implementation` has a method for each call. `routes` adds those of Ensembl's REST API, and may replace generated
+    ones.
     """
 
     api: Api
     implementation: object
-    compat_routes: Callable[[HttpContext], list[BaseRoute]]
+    routes: Callable[[HttpContext], list[BaseRoute]]
     console: console.Console
-    overrides: Callable[[HttpContext], list[BaseRoute]]
 
 
 class Server:
@@ -84,11 +83,10 @@ class Server:
         http = HttpContext(services, callers, refusals, shared_limits, MESSAGE_BYTES, health.calls, health)
         self._diagnosis = Diagnosis(http, lockd)
         routes = [
-            *definition.overrides(http),
+            *definition.routes(http),
             *api_routes(definition.api.routes, http),
             Route(DIAGNOSIS.path, self._diagnosis, methods=[DIAGNOSIS.verb]),
             *console.routes(definition.console),
-            *definition.compat_routes(http),
             *openapi_routes.routes(definition.api),
             *monitoring.routes(http),
         ]

@@ -15,7 +15,7 @@ from lockd.workflows.jobs import Backlog, Database, DatabaseDown, Jobs, Submissi
 from lockd.workflows.jobs.broker import BrokerNotifier
 from lockd.workflows.jobs.claims import Claim
 from lockd.workflows.serving import health as health_module
-from lockd.workflows.serving.callers import NoAuth
+from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.health import ServiceHealth
 from lockd.workflows.serving.job_api import THREADS, JobApi
 from lockd.workflows.settings import CommonSettings, LockdSettings
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def health(jobs: Jobs) -> Iterator[ServiceHealth]:
     with ThreadPoolExecutor(1) as threads:
-        yield ServiceHealth("event", jobs, lambda: "", CallMetrics(), threads, NoAuth())
+        yield ServiceHealth("event", jobs, lambda: "", CallMetrics(), threads, Callers())
 
 
 async def is_stuck(health: ServiceHealth) -> bool:
@@ -65,7 +65,7 @@ async def test_service_is_stuck_while_a_table_is_missing(health: ServiceHealth, 
 async def test_service_is_not_stuck_while_requests_occupy_all_its_threads(local_jobs: Jobs) -> None:
     done = threading.Event()
     with closing(JobApi(local_jobs)) as api:
-        health = ServiceHealth("event", local_jobs, lambda: "", CallMetrics(), api.health_thread, NoAuth())
+        health = ServiceHealth("event", local_jobs, lambda: "", CallMetrics(), api.health_thread, Callers())
         requests = asyncio.gather(*(api.run(done.wait) for _ in range(THREADS)))
         await asyncio.sleep(0)  # The requests reach their threads first.
         try:

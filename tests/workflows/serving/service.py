@@ -16,7 +16,7 @@ from lockd.serving.metrics.calls import CallMetrics
 from lockd.workflows import handover
 from lockd.workflows.jobs import Database, Jobs, Level, State, tables
 from lockd.workflows.jobs.store import update_job
-from lockd.workflows.serving.callers import Callers, NoAuth
+from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.health import ServiceHealth
 from lockd.workflows.serving.job_api import JobApi
 from lockd.workflows.serving.listen_settings import ListenSettings
@@ -70,7 +70,7 @@ async def serving(
         make = handover_service(handover.Settings.of({"staging_uri": f"sqlite:///{folder}/staging/"}, folder))
     rejected: list[str] = []
     jobs = Jobs(Database(f"sqlite:///{folder}/jobs.db"))
-    desk, callers = JobApi(jobs), callers or NoAuth()
+    desk, callers = JobApi(jobs), callers or Callers()
     condition = ServiceHealth(kind, jobs, lambda: "", CallMetrics(), desk.health_thread, callers)
     condition.lockd_console = CONSOLE
     offer = make(desk, callers, condition, lambda _given, said: rejected.append(said))

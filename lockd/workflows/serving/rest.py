@@ -1,0 +1,73 @@
+"""Builds the parts of the HTTP routes and of the OpenAPI description that both services have."""
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+
+from google.protobuf.descriptor import FileDescriptor
+from google.protobuf.message import Message
+from starlette.responses import JSONResponse, Response
+from starlette.routing import BaseRoute, Route
+from starlette.types import Receive, Scope, Send
+
+from lockd.serving.caller import Caller
+from lockd.serving.http import messages, requests
+from lockd.serving.http.calls import HttpContext
+from lockd.serving.http.compat import CompatEndpoint, CompatRequest, root
+from lockd.serving.http.openapi.document import Api, CompatApis
+from lockd.serving.http.openapi.schemas import JsonObject, compat_operation, json_response
+from lockd.serving.http.routes import Route as ApiRoute
+from lockd.workflows.serving.diagnosis import DIAGNOSIS_ROUTE
+
+_CONVENTIONS = """\
+- Errors have a `reason`. URIs in responses contain no passwords.
+- Times are in milliseconds. 64-bit integers are strings in responses; requests may use strings or numbers.
+- If the service requires authentication, send a lockd access token: `Authorization: Bearer TOKEN`.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Submit:
+    """Answers a POST like the generated route of Submit, but `parse` converts the body and reports an invalid one."""
+
+    context: HttpContext
+    service: str
+    parse: Callable[[CompatRequest], Awaitable[Message]]
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async def answer(caller: Caller) -> Response:
+            with self.context.calls.count_refusals("Submit"):
+                body = await requests.json_body(scope, receive, self.context.message_bytes)
+                request = CompatRequest(self.context, caller, scope, body)
+                message = await self.parse(request)
+            found = await requests.cancel_on_disconnect(request.invoke(self.service, "Submit", message), receive)
+            return Response(messages.to_json(found), media_type="application/json")
+
+        await self.context.serve(answer, scope, receive, send)
+
+
+def compat_routes(context: HttpContext, title: str, endpoints: Mapping[str, CompatEndpoint]) -> list[BaseRoute]:
+    """Returns the routes of one of Ensembl's REST APIs: its endpoints by path, and the two that all of them have."""
+
+    async def ping(_request: CompatRequest) -> Response:
+        return JSONResponse({"status": "ok"})
+
+    by_path = {"/ping": CompatEndpoint(context, GET=ping), **endpoints}
+    routes = (Route(path, endpoint, methods=endpoint.methods) for path, endpoint in by_path.items())
+    return [root(lambda: JSONResponse({"title": title})), *routes]
+
+
+def describe(
+    kind: str, summary: str, proto: FileDescriptor, routes: tuple[ApiRoute, ...], paths: JsonObject, schemas: JsonObject
+) -> Api:
+    """Describes the API of the service `kind`. `paths` and `schemas` are those of Ensembl's service of that kind."""
+    tag, is_up = f"Ensembl's {kind} service", json_response("It is up.", {"type": "object"})
+    paths = {"/ping": {"get": compat_operation(tag, "Check that the service is up", {"200": is_up})}, **paths}
+    tags = [{"name": tag, "description": f"Routes for existing clients of {tag}."}]
+    return Api(
+        title=f"lockd: {kind}s",
+        introduction=f"{summary}\n\n{_CONVENTIONS}",
+        protocol=proto,
+        routes=routes,
+        compat=CompatApis(tags=tags, paths=paths, schemas=schemas),
+        forwarded=(DIAGNOSIS_ROUTE,),
+    )
