@@ -13,6 +13,7 @@ from pathlib import Path
 from bench import harness
 from bench.figures import table, with_range
 from lockd.workflows.event import Events, Settings, State
+from lockd.workflows.event.values import KIND, stored_states
 from lockd.workflows.jobs import Database, Jobs
 from lockd_client import LockdClient
 from tests.support.ports import free_port
@@ -46,7 +47,7 @@ def service(folder: Path, count: int) -> Iterator[Events]:
 
 def milliseconds_of(events: Events, states: list[State], labels: Mapping[str, str]) -> float:
     began = time.thread_time()
-    events.list(states=states, labels=labels, before=0, limit=100)
+    events.jobs.list(kind=KIND, states=stored_states(states), labels=labels, limit=100)
     return 1000 * (time.thread_time() - began)
 
 

@@ -53,6 +53,17 @@ def test_event_cli_can_show_and_delete_the_jobs_of_a_submitted_event(service: Se
 
 
 @pytest.mark.slow
+def test_event_cli_says_that_an_event_was_repeated_and_shows_the_reports_of_its_job(service: Service) -> None:
+    first, second = (run(service, "submit", "listed", "mus", "--field", "event_id=17") for _ in range(2))
+    assert first.stderr == ""
+    assert "had already been submitted" in second.stderr
+    job = first.stdout.split()
+    run(service, "cancel", *job)
+    assert "WARN: Event cancelled before it started" in run(service, "get", *job).stdout
+    assert json.loads(run(service, "get", *job, "-o", "json").stdout)["reports"][0]["level"] == "WARN"
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "code", "said"),
     [

@@ -4,7 +4,7 @@ import json
 import os
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
@@ -174,6 +174,18 @@ def connected(access: Access, stub: Callable[[Connection], Stub]) -> Iterator[St
         exits.fail(escaped(error.last_error), exits.DATA)
     with closing(ChannelPool(credentials)) as channels:
         yield stub(Connection(access, settings.endpoints[0], channels))
+
+
+def listed(call: Callable[..., Any], rows_of: Callable[[Any], Iterable[Reply]], limit: int) -> list[Reply]:
+    """Follows the pages of a List call until it has `limit` rows, or all of them."""
+    found: list[Reply] = []
+    token = ""
+    while (size := min(PAGE_SIZE, limit - len(found))) > 0:
+        page = call(page_size=size, page_token=token)
+        found += rows_of(page)
+        if not (token := page.next_page_token):
+            break
+    return found
 
 
 def refuse_password(name: str, text: str, instead: str) -> None:

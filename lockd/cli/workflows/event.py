@@ -4,7 +4,7 @@ import json
 import queue
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -12,12 +12,7 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.groups import OrderedGroup
-from lockd.cli.options import (
-    follow_option,
-    last_option,
-    output_option,
-    yes_option,
-)
+from lockd.cli.options import follow_option, last_option, output_option, yes_option
 from lockd.cli.output import terminal
 from lockd.cli.output.hints import command_line, note_more
 from lockd.cli.output.locks import as_json
@@ -25,8 +20,9 @@ from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import duration, timestamp
 from lockd.cli.params import TEXT
-from lockd.cli.workflows.client import PAGE_SIZE, as_dict, connected, new_request_id, refuse_password
+from lockd.cli.workflows.client import as_dict, connected, listed, new_request_id, refuse_password
 from lockd.cli.workflows.options import listen_options, run, server_options
+from lockd.cli.workflows.output import details
 from lockd.cli.workflows.services import EVENT, Access, service_options
 from lockd.cli.workflows.stubs import EventStub
 from lockd.escape import escaped
@@ -132,7 +128,10 @@ def submit_command(
     """
     event = {**dict(map(_field, fields)), "type": type, "genome": genome}
     with connected(access, EventStub) as service:
-        jobs = service.submit(event=event, if_running=if_running.upper(), id=new_request_id()).jobs
+        found = service.submit(event=event, if_running=if_running.upper(), id=new_request_id())
+        jobs = found.jobs
+        if found.existed:
+            print_stderr("this event had already been submitted, so nothing new was started")
         if follow and jobs:
             _follow(service, jobs, output)
             return
@@ -232,24 +231,23 @@ def _watch(
 @output_option
 @service_options(EVENT)
 def get_command(process: str, id: str, follow: bool, output: str, access: Access) -> None:
-    """Show the job ID of PROCESS: its state, what it is waiting for, and its output.
+    """Show the job ID of PROCESS: its state, what it is waiting for, its output and its reports.
 
     \b
     Example:
       lockd event get dump_dna 21
     """
     with connected(access, EventStub) as service:
-        job = service.get(process=process, id=id).job
+        found = service.get(process=process, id=id)
         if follow:
-            _follow(service, [job], output)
-            return
-    if output == "json":
-        click.echo(as_json(as_dict(job)))
-        return
-    click.echo("\n".join(_details(job)))
+            _follow(service, [found.job], output)
+        elif output == "json":
+            click.echo(as_json(as_dict(found.job) | {"reports": list(map(as_dict, found.reports))}))
+        else:
+            click.echo(_details(found.job, found.reports))
 
 
-def _details(job: "pb.Job") -> Iterator[str]:
+def _details(job: "pb.Job", reports: Sequence["pb.Report"] = ()) -> str:
     content = as_dict(job)
     facts = {
         "Job": escaped(f"{job.process} {job.id}"),
@@ -261,9 +259,7 @@ def _details(job: "pb.Job") -> Iterator[str]:
         "Submitted": timestamp(job.created_ms),
         "Finished": timestamp(job.completed_ms),
     }
-    for name, value in facts.items():
-        if value:
-            yield f"{name:10} {value}"
+    return details(facts, reports)
 
 
 def _state_line(job: "pb.Job") -> str:
@@ -307,17 +303,14 @@ def list_command(process: str, genome: str, states: tuple[str, ...], limit: int,
     """
     in_protocol = {shown: name for name, shown in _SHOWN_AS.items()}
     wanted = [in_protocol.get(state, state).upper() for state in states]
-    found: list[pb.Job] = []
-    token = ""
+
+    def jobs_of(page: "pb.ListResponse") -> Sequence["pb.Job"]:
+        if page.missing:
+            print_stderr(escaped(page.missing))
+        return page.jobs
+
     with connected(access, EventStub) as service:
-        while (size := min(PAGE_SIZE, limit + 1 - len(found))) > 0:
-            page = service.list(process=process, genome=genome, states=wanted, page_size=size, page_token=token)
-            found += page.jobs
-            if page.missing:
-                print_stderr(escaped(page.missing))
-            token = page.next_page_token
-            if not token:
-                break
+        found = listed(partial(service.list, process=process, genome=genome, states=wanted), jobs_of, limit + 1)
     if output == "json":
         click.echo(as_json({"jobs": list(map(as_dict, found[:limit]))}))
     elif found:
@@ -434,6 +427,6 @@ def delete_command(process: str, id: str, yes: bool, access: Access) -> None:
     with connected(access, EventStub) as service:
         if not yes:
             job = service.get(process=process, id=id).job
-            print_stderr("\n".join(_details(job)))
+            print_stderr(_details(job))
             terminal.confirm("Delete it?")
         service.delete(process=process, id=id)

@@ -3,8 +3,9 @@
 import re
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from importlib import resources
 from typing import TYPE_CHECKING, Any
 
@@ -12,12 +13,7 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.groups import OrderedGroup
-from lockd.cli.options import (
-    follow_option,
-    last_option,
-    output_option,
-    yes_option,
-)
+from lockd.cli.options import follow_option, last_option, output_option, yes_option
 from lockd.cli.output import terminal
 from lockd.cli.output.hints import command_line, is_given, note_more
 from lockd.cli.output.locks import as_json
@@ -25,9 +21,10 @@ from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import duration, timestamp
 from lockd.cli.params import TEXT
-from lockd.cli.workflows.client import PAGE_SIZE, as_dict, connected, new_request_id, refuse_password, resolve_paths
+from lockd.cli.workflows.client import as_dict, connected, listed, new_request_id, refuse_password, resolve_paths
 from lockd.cli.workflows.handover_bulk import SUBMIT_TIMEOUT_S, bulk_command, drop_unreadable_option
 from lockd.cli.workflows.options import listen_options, run, server_options
+from lockd.cli.workflows.output import details, message_text, report_line
 from lockd.cli.workflows.services import HANDOVER, Access, service_options
 from lockd.cli.workflows.stubs import HandoverStub
 from lockd.escape import escaped
@@ -180,7 +177,7 @@ def _dry_run(fields: dict[str, Any], output: str, access: Access) -> None:
         }
         for label, values in rows.items():
             for value in values:
-                click.echo(f"{label:14} {_message(value)}")
+                click.echo(f"{label:14} {message_text(value)}")
     if forecast.problems:
         exits.fail("the handover would fail; nothing was changed", exits.ANSWER_IS_NO)
 
@@ -221,7 +218,7 @@ def _follow(service: HandoverStub, token: str, output: str, *, after: int = 0, e
                     )
                 else:
                     for report in new_reports:
-                        progress.print_line(_report_line(report))
+                        progress.print_line(report_line(report))
                 progress.set(_activity(handover, reported), handover.progress_complete, handover.progress_total)
     except KeyboardInterrupt:
         print_stderr(f"\nThe handover keeps running. To follow it again:\n{_follow_line(token)}")
@@ -242,17 +239,7 @@ def _activity(handover: "pb.Handover", reported: str) -> str:
         return f"waiting for {escaped(', '.join(handover.waits_for))}"
     if _state(handover) == "QUEUED":
         return escaped(handover.message or "queued")
-    return escaped(handover.step) if handover.message in ("", reported) else _message(handover.message)
-
-
-def _report_line(report: "pb.Report") -> str:
-    level = "" if report.level == "INFO" else f"{report.level}: "
-    return f"{timestamp(report.time_ms)}  {level}{_message(report.message)}"
-
-
-def _message(text: str) -> str:
-    """Escapes a message for the terminal, but keeps its backslashes, because it may have SQL for the user to paste."""
-    return escaped(text, keep="\\")
+    return escaped(handover.step) if handover.message in ("", reported) else message_text(handover.message)
 
 
 @handover_command.command("get", short_help="Show one handover and its reports.")
@@ -279,11 +266,7 @@ def get_command(id_or_database: str, follow: bool, output: str, access: Access) 
     if output == "json":
         click.echo(as_json(as_dict(found.handover) | {"reports": list(map(as_dict, found.reports))}))
         return
-    click.echo("\n".join(_details(found.handover, found.reports)))
-    if found.reports:
-        click.echo("\nReports")
-    for report in found.reports:
-        click.echo(f"  {_report_line(report)}")
+    click.echo(_details(found.handover, found.reports))
 
 
 def _resolve_id(service: HandoverStub, id_or_database: str) -> str:
@@ -292,7 +275,7 @@ def _resolve_id(service: HandoverStub, id_or_database: str) -> str:
     return found[0].token if found else id_or_database
 
 
-def _details(handover: "pb.Handover", reports: Sequence["pb.Report"] = ()) -> Iterator[str]:
+def _details(handover: "pb.Handover", reports: Sequence["pb.Report"] = ()) -> str:
     is_reported = bool(reports) and reports[-1].message == handover.message
     state = _state(handover)
     waits = f", blocked by {', '.join(handover.waits_for)}" if handover.waits_for else ""
@@ -310,9 +293,7 @@ def _details(handover: "pb.Handover", reports: Sequence["pb.Report"] = ()) -> It
         "Finished": timestamp(handover.ended_ms),
         "ID": handover.token,
     }
-    for name, value in facts.items():
-        if value:
-            yield f"{name:10} {escaped(value)}"
+    return details({name: escaped(value) for name, value in facts.items()}, reports)
 
 
 def _state(handover: "pb.Handover") -> str:
@@ -353,18 +334,8 @@ def list_command(
         note_more(limit, "handovers")
 
 
-def _list_handovers(
-    service: HandoverStub, limit: int, *, release: int, contact: str, states: Sequence[str] = ()
-) -> list["pb.Handover"]:
-    found: list[pb.Handover] = []
-    token = ""
-    while (size := min(PAGE_SIZE, limit - len(found))) > 0:
-        page = service.list(release=release, contact=contact, states=states, page_size=size, page_token=token)
-        found += page.handovers
-        token = page.next_page_token
-        if not token:
-            break
-    return found
+def _list_handovers(service: HandoverStub, limit: int, **filters: Any) -> list["pb.Handover"]:
+    return listed(partial(service.list, **filters), lambda page: page.handovers, limit)
 
 
 def _show(found: Sequence["pb.Handover"], output: str) -> None:
@@ -383,7 +354,7 @@ def _row(handover: "pb.Handover") -> tuple[str, ...]:
         f"{handover.progress_complete}/{handover.progress_total}",
         duration(time.time() - handover.created_ms / 1000),
         escaped(handover.contact),
-        _message(f"waiting for {', '.join(handover.waits_for)}" if handover.waits_for else handover.message),
+        message_text(f"waiting for {', '.join(handover.waits_for)}" if handover.waits_for else handover.message),
         escaped(handover.token),
     )
 
@@ -458,7 +429,7 @@ def cancel_command(id_or_database: str, follow: bool, output: str, access: Acces
         if follow:
             _follow(service, token, output, after=known, expected="CANCELLED")
         else:
-            click.echo(as_json(as_dict(found)) if output == "json" else _message(found.message))
+            click.echo(as_json(as_dict(found)) if output == "json" else message_text(found.message))
 
 
 def _last_report(service: HandoverStub, token: str) -> int:
@@ -484,7 +455,7 @@ def delete_command(id_or_database: str, yes: bool, access: Access) -> None:
         token = _resolve_id(service, id_or_database)
         if not yes:
             found = service.get(token=token).handover
-            print_stderr("\n".join(_details(found)))
+            print_stderr(_details(found))
             terminal.confirm("Delete it?")
         service.delete(token=token)
 

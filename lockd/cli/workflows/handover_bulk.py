@@ -11,9 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import click
 
 from lockd.cli import exits
-from lockd.cli.options import (
-    output_option,
-)
+from lockd.cli.options import output_option
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import print_stderr
 from lockd.cli.params import TEXT

@@ -4,7 +4,7 @@ import json
 import re
 import uuid
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import cached_property, partial
@@ -30,11 +30,10 @@ from lockd.workflows.event.values import (
     name_of,
     shown_state,
     state_of,
-    stored_states,
     view_of,
     view_of_foreign,
 )
-from lockd.workflows.jobs import Backlog, Job, Jobs, Page, UnknownJob, WrongState
+from lockd.workflows.jobs import Backlog, Job, Jobs, UnknownJob, WrongState
 from lockd.workflows.jobs.backlog import EXPLAIN_AGE_S
 from lockd.workflows.jobs.tables import ID_MAX as TASK_MAX
 from lockd.workflows.jobs.values import FINAL, Rejected
@@ -46,7 +45,6 @@ from lockd_client import LockdClient, LockdError
 IfRunning = Literal["wait", "refuse"]
 ID_MAX: Final = TASK_MAX - PROCESS_MAX - 1
 FOREIGN_MAX: Final = 100
-LIST_BATCH: Final = 50  # jobs that list() loads at a time
 MARIADB_DEPTH_MAX: Final = 29  # its JSON columns refuse 32 levels, and an event is stored inside another object
 UNFINISHED: Final = frozenset(EngineState) - FINAL
 
@@ -146,19 +144,6 @@ class Events:
             return True
         is_valid = len(process) <= PROCESS_MAX and process.isprintable()
         return is_valid and bool(self.jobs.list(kind=KIND, labels={"process": process}, limit=1).jobs)
-
-    def list(self, *, states: Collection[State], labels: Mapping[str, str], before: int, limit: int) -> Page:
-        """Returns a page of stored jobs like Jobs.list(), but selects them by the states that callers see."""
-        found: list[Job] = []
-        while True:
-            stored = stored_states(states)
-            page = self.jobs.list(kind=KIND, states=stored, labels=labels, before=before, limit=LIST_BATCH)
-            found += (job for job in page.jobs if not states or state_of(job) in states)
-            before = page.before
-            if len(found) > limit:
-                return Page(tuple(found[:limit]), found[limit - 1].number)
-            if len(found) == limit or not before:
-                return Page(tuple(found), before)
 
     def counts(self) -> Mapping[str, int]:
         """Returns the number of stored jobs in each of the states that callers see."""

@@ -82,7 +82,6 @@ class EventJob:
 def view_of(job: Job) -> EventJob:
     """Returns a job of this service as callers see it. A damaged job is named by its labels."""
     process, id = name_of(job)
-    genome = job.labels.get("genome")
     return EventJob(
         process=process,
         id=id,
@@ -98,7 +97,7 @@ def view_of(job: Job) -> EventJob:
         output=_displayable(EventMemory.of(job.memory).output, "output"),
         created=job.created,
         completed=job.ended,
-        locks=(lock_of(process, genome) if genome else ALL_LOCKS,),
+        locks=locks_of(job),
     )
 
 
@@ -106,6 +105,12 @@ def name_of(job: Job) -> tuple[str, str]:
     """Returns the process and the id by which callers know a job."""
     event_id, _, process = job.id.rpartition(":")
     return process, str(job.spec.get("job") or job.labels.get("job") or event_id)
+
+
+def locks_of(job: Job) -> tuple[str]:
+    """Returns the names that a caller's prefixes must cover to see a job."""
+    genome = job.labels.get("genome")
+    return (lock_of(name_of(job)[0], genome) if genome else ALL_LOCKS,)
 
 
 def label_of(job: Job) -> str:

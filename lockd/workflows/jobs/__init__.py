@@ -15,7 +15,7 @@ broker            wakes workers on other machines through RabbitMQ
 from lockd.workflows.jobs.backlog import Backlog
 from lockd.workflows.jobs.database import Database, DatabaseDown, WrongDatabase
 from lockd.workflows.jobs.pool import WorkerPool
-from lockd.workflows.jobs.store import IdConflict, Jobs, JobUpdate, UnknownJob, WrongState
+from lockd.workflows.jobs.store import IdConflict, Jobs, UnknownJob, WrongState
 from lockd.workflows.jobs.values import Job, Level, Page, Report, State, Submission
 
 __all__ = [
@@ -24,7 +24,6 @@ __all__ = [
     "DatabaseDown",
     "IdConflict",
     "Job",
-    "JobUpdate",
     "Jobs",
     "Level",
     "Page",

@@ -7,7 +7,7 @@ import uuid
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, delete, false, func, insert, select, update
 from sqlalchemy.exc import IntegrityError
@@ -42,13 +42,6 @@ class IdConflict(ValueError):
 
 class WrongState(Exception):
     """A request is not possible in the job's current state, such as retrying a running job. The message says why."""
-
-
-class JobUpdate(NamedTuple):
-    """A job's current state, with the reports that were added since the previous update."""
-
-    job: Job
-    reports: tuple[Report, ...]
 
 
 class Jobs:

@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, TypeVar
@@ -17,7 +17,8 @@ from lockd.serving.grpc.rpc import Send
 from lockd.workflows import event
 from lockd.workflows.event import checks
 from lockd.workflows.event.portable import portable
-from lockd.workflows.event.values import ALL_LOCKS, KIND, lock_of
+from lockd.workflows.event.values import ALL_LOCKS, KIND, lock_of, locks_of, state_of, stored_states
+from lockd.workflows.jobs import Job
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.event_messages import from_struct, job_message, job_messages
 from lockd.workflows.serving.health import ServiceHealth
@@ -94,20 +95,26 @@ class EventService:
         self._callers.check(caller, Role.READ)
         if message.process and not await self._api.run(partial(self._events.knows, message.process)):
             raise Refused(Reason.NOT_FOUND, f"there is no process {message.process[:200]}")
-        names = states_of(message.states, pb.State.DESCRIPTOR)
+        states = set(map(event.State, states_of(message.states, pb.State.DESCRIPTOR)))
         page: PageBuilder[pb.Job] = PageBuilder(page_size(message.page_size))
         before = page_start(message.page_token.removeprefix(FOREIGN_PAGE))
         if not message.genome.isprintable() or (message.process and not self._covers_process(caller, message.process)):
             return pb.ListResponse()
 
+        def is_wanted(state: event.State, locks: Iterable[str]) -> bool:
+            return (not states or state in states) and self._callers.covers(caller, locks)
+
+        def convert_stored(job: Job) -> pb.Job | None:
+            return job_message(self._events.view(job)) if is_wanted(state_of(job), locks_of(job)) else None
+
         def convert(job: event.EventJob) -> pb.Job | None:
-            is_wanted = (not names or job.state.name in names) and message.genome in ("", _genome(job))
-            return job_message(job) if is_wanted and self._callers.covers(caller, job.locks) else None
+            has_genome = message.genome in ("", (job.event or {}).get("genome"))
+            return job_message(job) if has_genome and is_wanted(job.state, job.locks) else None
 
         if not message.page_token.startswith(FOREIGN_PAGE):
             labels = {name: value for name in ("process", "genome") if (value := getattr(message, name))}
-            load = partial(self._events.list, states=set(map(event.State, names)), labels=labels)
-            before = await self._api.run(partial(page.fill, load, before, lambda job: convert(self._events.view(job))))
+            load = partial(self._api.jobs.list, kind=KIND, states=stored_states(states), labels=labels)
+            before = await self._api.run(partial(page.fill, load, before, convert_stored))
             if before:
                 return pb.ListResponse(jobs=page.messages, next_page_token=str(before))
         return await self._add_foreign_jobs(page, message.process, before, convert)
@@ -233,7 +240,3 @@ def _reportable(given: Any) -> Mapping[str, Any]:
         return fields
     names = (name for name in ("type", "genome") if isinstance(fields.get(name), str))
     return {name: fields[name] for name in names if len(fields[name]) <= _REPORTED_TEXT_MAX}
-
-
-def _genome(job: event.EventJob) -> str:
-    return str((job.event or {}).get("genome") or "")

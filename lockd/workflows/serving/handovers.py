@@ -19,9 +19,8 @@ from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.required_checks import OwnChecks
 from lockd.workflows.handover.workflow import KIND, STEP_NAMES, place_of
-from lockd.workflows.jobs import Backlog, Job, Page, State, Submission, UnknownJob
+from lockd.workflows.jobs import Backlog, Job, State, Submission, UnknownJob
 from lockd.workflows.jobs.context import storable
-from lockd.workflows.jobs.store import PAGE_MAX
 from lockd.workflows.jobs.tables import ID_MAX
 from lockd.workflows.memory import JobMemory
 from lockd.workflows.passwords import MASK, mask_passwords
@@ -100,30 +99,15 @@ class HandoverService:
         release = str(message.release) if message.release else ""
         labels = {"contact": message.contact, "release": release, "database": message.database}
         states = set(map(State, states_of(message.states, pb.State.DESCRIPTOR)))
-        size, before = page_size(message.page_size), page_start(message.page_token)
+        wanted = {name: value for name, value in labels.items() if value}
+        load = partial(self._api.jobs.list, kind=KIND, states=states, labels=wanted)
+        page: PageBuilder[pb.Handover] = PageBuilder(page_size(message.page_size))
 
-        def visible_page() -> Page:
-            """Fills the page with the caller's own handovers, so that its gaps say nothing about those of others."""
-            wanted = {name: value for name, value in labels.items() if value}
-            visible: list[Job] = []
-            start, batch = before, PAGE_MAX if self._callers.prefixes(caller) else size
-            while True:
-                page = self._api.jobs.list(kind=KIND, states=states, labels=wanted, before=start, limit=batch)
-                visible += [job for job in page.jobs if self._is_visible(job, caller)]
-                if len(visible) > size or (len(visible) == size == batch and page.before):
-                    return Page(tuple(visible[:size]), visible[size - 1].number)
-                if not page.before:
-                    return Page(tuple(visible), 0)
-                start = page.before
+        def convert(job: Job) -> pb.Handover | None:
+            return self._explained(job) if self._is_visible(job, caller) else None
 
-        def response() -> pb.ListResponse:
-            found = visible_page()
-            page: PageBuilder[pb.Handover] = PageBuilder(size)
-            left_out = next((job for job in found.jobs if not page.add(self._explained(job))), None)
-            token = left_out.number + 1 if left_out else found.before
-            return pb.ListResponse(handovers=page.messages, next_page_token=str(token or ""))
-
-        return await self._api.run(response)
+        before = await self._api.run(partial(page.fill, load, page_start(message.page_token), convert))
+        return pb.ListResponse(handovers=page.messages, next_page_token=str(before or ""))
 
     async def Retry(self, message: pb.RetryRequest, caller: Caller) -> pb.RetryResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.LOCK)

@@ -14,18 +14,7 @@ from google.protobuf.descriptor import EnumDescriptor
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
 from lockd.serving.limits.slots import FairSlots
-from lockd.workflows.jobs import (
-    DatabaseDown,
-    IdConflict,
-    Job,
-    Jobs,
-    JobUpdate,
-    Level,
-    Report,
-    State,
-    UnknownJob,
-    WrongState,
-)
+from lockd.workflows.jobs import DatabaseDown, IdConflict, Job, Jobs, Level, Report, State, UnknownJob, WrongState
 from lockd.workflows.jobs.store import PAGE_MAX, REPORTS_MAX
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, TryAgain
@@ -93,8 +82,8 @@ class JobApi:
 
         return await self.run(read)
 
-    async def watch(self, caller: Caller, kind: str, id: str) -> AsyncIterator[JobUpdate]:
-        """Yields a job's current state, and then each change until the job ends or is deleted. Raises Refused."""
+    async def watch(self, caller: Caller, kind: str, id: str) -> AsyncIterator[tuple[Job, Sequence[Report]]]:
+        """Yields a job with its new reports, now and after each change, until it ends or is deleted. Raises Refused."""
         with self._watchers.slot(caller.key):
             last, pause, began = 0, POLL_S[0], time.monotonic()
             before: Job | None = None
@@ -104,12 +93,12 @@ class JobApi:
                 except Refused as refused:
                     if before is None or refused.reason is not Reason.NOT_FOUND:
                         raise
-                    yield JobUpdate(replace(before, state=State.CANCELLED), ())  # the job has been deleted
+                    yield replace(before, state=State.CANCELLED), ()  # the job has been deleted
                     return
                 if before is None or job.revision != before.revision or reports:
                     before, pause = job, POLL_S[0]
                     last = reports[-1].id if reports else last
-                    yield JobUpdate(job, reports)
+                    yield job, reports
                     if len(reports) >= REPORTS_MAX:
                         continue
                 if job.state.is_final:
@@ -121,10 +110,10 @@ class JobApi:
                 await asyncio.sleep(pause)
                 pause = min(1.5 * pause, POLL_S[1])
 
-    def _read_update(self, kind: str, id: str, after: int) -> JobUpdate:
+    def _read_update(self, kind: str, id: str, after: int) -> tuple[Job, Sequence[Report]]:
         """Reads the job before its reports, so that a job which has ended always comes with its final report."""
         job = self.jobs.get(kind, id)
-        return JobUpdate(job, self.jobs.reports(kind, id, after=after))
+        return job, self.jobs.reports(kind, id, after=after)
 
 
 async def _run_in_thread(threads: ThreadPoolExecutor, work: Callable[[], T]) -> T:

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
-from google.protobuf.descriptor import FileDescriptor
+from google.protobuf.descriptor import Descriptor, FileDescriptor
 from google.protobuf.message import Message
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
@@ -31,14 +31,16 @@ class Submit:
 
     context: HttpContext
     service: str
-    parse: Callable[[CompatRequest], Awaitable[Message]]
+    parse: Callable[[CompatRequest, Descriptor], Awaitable[Message]]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        method, _ = self.context.method(self.service, "Submit")
+
         async def answer(caller: Caller) -> Response:
             with self.context.calls.count_refusals("Submit"):
                 body = await requests.json_body(scope, receive, self.context.message_bytes)
                 request = CompatRequest(self.context, caller, scope, body)
-                message = await self.parse(request)
+                message = await self.parse(request, method.input_type)
             found = await requests.cancel_on_disconnect(request.invoke(self.service, "Submit", message), receive)
             return Response(messages.to_json(found), media_type="application/json")
 

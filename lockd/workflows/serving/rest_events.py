@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
@@ -75,10 +76,10 @@ def routes(calls: EventService, context: HttpContext) -> list[BaseRoute]:
     return [submit, *rest.compat_routes(context, TITLE, endpoints)]
 
 
-async def _parse(calls: EventService, request: CompatRequest) -> Message:
+async def _parse(calls: EventService, request: CompatRequest, kind: Descriptor) -> Message:
     """Parses the body of POST /v1/jobs. The event is validated before protobuf sees it."""
     given = request.json().get("event", {}) if request.body.strip() else {}
-    build = partial(messages.from_json, pb.SubmitRequest.DESCRIPTOR, request.body, {})
+    build = partial(messages.from_json, kind, request.body, {})
     return await calls.parse(given, request.caller, build)
 
 

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 from urllib.parse import urlencode
 
+from google.protobuf.descriptor import Descriptor
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 from starlette.datastructures import Headers
@@ -91,10 +92,10 @@ def routes(calls: HandoverService, release: int | None, context: HttpContext) ->
     return [submit, *rest.compat_routes(context, TITLE, endpoints)]
 
 
-async def _parse(calls: HandoverService, request: CompatRequest) -> Message:
+async def _parse(calls: HandoverService, request: CompatRequest, kind: Descriptor) -> Message:
     """Parses the body of POST /v1/handovers, and reports one that it cannot read like any other rejected submission."""
     try:
-        return messages.from_json(pb.SubmitRequest.DESCRIPTOR, request.body, {})
+        return messages.from_json(kind, request.body, {})
     except Refused as refused:
         reason = mask_passwords(str(refused))
         await calls.report_bad_request(request.caller, {}, reason)

@@ -6,6 +6,7 @@ import pytest
 
 from lockd.workflows import subprocesses
 from lockd.workflows.event import State, ehive
+from lockd.workflows.event.values import stored_states
 from lockd.workflows.jobs import WrongState, erasure
 from lockd.workflows.jobs.claims import Claim
 from lockd.workflows.steps import TryAgain
@@ -119,8 +120,8 @@ def test_each_job_is_listed_and_counted_under_the_state_that_it_shows(events, hi
         expected = Counter([*wanted.values(), State.SUBMITTED])
         assert events.counts() == expected
         for state in State:
-            page = events.list(states={state}, labels={}, before=0, limit=expected[state])
-            assert [events.view(job).state for job in page.jobs] == [state] * expected[state]
+            page = events.jobs.list(states=stored_states({state}))
+            assert [events.view(job).state for job in page.jobs].count(state) == expected[state]
 
 
 @pytest.mark.linux

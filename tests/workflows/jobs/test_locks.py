@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from lockd.workflows.jobs.locks import Deadlock, JobLocks, LocksLost
-from lockd.workflows.steps import TryAgain
+from lockd.workflows.jobs.locks import JobLocks, LocksLost
+from lockd.workflows.steps import Failed, TryAgain
 from lockd_client import LockdClient
 from lockd_client.errors import OutcomeUnknown
 from tests.support.cluster import Cluster, running
@@ -84,7 +84,7 @@ def test_job_lock_upgrade_is_blocked_by_another_shared_holder(job_locks: JobLock
 
 def test_job_gets_a_deadlock_error_if_it_upgrades_one_of_several_locks_acquired_together(job_locks: JobLocks) -> None:
     assert take(job_locks, a=True, b=False)
-    with pytest.raises(Deadlock, match="handover:a waits for a"):
+    with pytest.raises(Failed, match="deadlock: handover:a waits for a"):
         take(job_locks, a=False)
 
 

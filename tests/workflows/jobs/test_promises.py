@@ -9,7 +9,8 @@ from unittest.mock import Mock
 import pytest
 
 from lockd.workflows.jobs import DatabaseDown, Level, State, Submission, claims, locks
-from lockd.workflows.jobs.locks import Deadlock, JobLocks, LocksLost
+from lockd.workflows.jobs.locks import JobLocks, LocksLost
+from lockd.workflows.steps import Failed
 from lockd_client import LockdClient
 from lockd_client.errors import OutcomeUnknown
 from lockd_client.locks import Lock
@@ -118,7 +119,7 @@ def test_job_names_the_owner_that_it_would_wait_for_and_detects_a_deadlock_with_
         lockd_server.until_waiting("target")
         assert job_locks.blockers({"source": False}) == ("other",)
         assert job_locks.blockers({"source": True}) == ()
-        with pytest.raises(Deadlock):
+        with pytest.raises(Failed, match="would cause a deadlock"):
             job_locks.acquire({"source": False}, blocking=True)
 
 

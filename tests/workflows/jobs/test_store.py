@@ -132,9 +132,10 @@ def test_job_update_stream_ends_when_the_job_is_deleted(local_jobs: Jobs) -> Non
 
     async def watch(desk: JobApi) -> None:
         updates = desk.watch(caller, "handover", "a")
-        assert (await anext(updates)).job.state is State.QUEUED
+        job, _ = await anext(updates)
+        assert job.state is State.QUEUED
         jobs.delete("handover", "a")
-        assert [each.job.state async for each in updates] == [State.CANCELLED]
+        assert [job.state async for job, _ in updates] == [State.CANCELLED]
         with pytest.raises(Refused, match="there is no job a"):
             await anext(desk.watch(caller, "handover", "a"))
 

@@ -93,6 +93,7 @@ def test_oversized_handover_report_list_is_truncated_by_get_and_split_by_the_wat
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(paging, "RESPONSE_BYTES", 2500)
+    monkeypatch.setattr("lockd.workflows.serving.handovers.RESPONSE_BYTES", 2500)
 
     async def go() -> None:
         async with serving(tmp_path) as service:

@@ -11,9 +11,11 @@ from sqlalchemy import update
 from lockd.workflows.event import Events
 from lockd.workflows.jobs import Level, tables
 from lockd.workflows.jobs.trace import StepTime, Trace, join
+from lockd.workflows.serving.callers import TokenAuth
 from lockd.workflows.serving.main import event_service
 from lockd.workflows.settings import LockdSettings
-from tests.gateway.console.browsing import ODD_NAMES, PHONE, browser, check, fits, looking, nodes
+from tests.gateway.console.browsing import ODD_NAMES, PHONE, browser, check, enter, fits, looking, nodes
+from tests.support.cluster import GRANTS
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import CONSOLE, Service, started
@@ -153,6 +155,26 @@ def test_workflow_web_ui_shows_the_job_created_for_a_submitted_event(
         page.get_by_role("button", name="Cancel…").click()
         page.get_by_role("button", name="Stop it").click()
         expect(page.get_by_text("cancelled", exact=True)).to_be_visible()
+
+
+def test_token_for_a_prefix_sees_its_jobs_behind_more_than_a_page_of_others(
+    chromium: Browser,
+    tmp_path: Path,
+    events: Events,  # noqa: F811
+) -> None:
+    for genome in ("mus", *(f"other_{number}" for number in range(60))):
+        events.submit({"type": "listed", "genome": genome})
+    bob = {"name": "bob", "role": "lock", "prefixes": ["event:list:mus"]}
+    with nodes(tmp_path / "lockd", 1, tls="none", auth={**GRANTS, "tokens": [*GRANTS["tokens"], bob]}) as cluster:
+        lockd = LockdSettings(endpoints=tuple(cluster.endpoints()), cacert=str(cluster.folder / "pki/ca.crt"))
+        with (
+            started(tmp_path, kind="event", make=event_service(events), callers=TokenAuth(lockd)) as service,
+            looking(chromium, url(service)) as page,
+        ):
+            page.goto("/")
+            enter(page, (cluster.folder / "pki/bob.token").read_text())
+            expect(page.locator("#rows th a")).to_have_text(["mus · list"])
+            expect(page.locator("#pages")).to_be_hidden()
 
 
 def submit(service: Service, uri: str, contact: str) -> str:

@@ -207,10 +207,9 @@ export function jobList(load, line, nothing) {
     put(byId("rows"), rows.map(line));
     byId("table").hidden = !rows.length;
     byId("none").hidden = rows.length > 0;
-    const onFirstPage = Object.values(wanted()).some(Boolean) ? "No results match this search." : nothing;
-    byId("none").textContent = pages.cursor() ? "There is nothing on this page." : onFirstPage;
+    byId("none").textContent = Object.values(wanted()).some(Boolean) ? "No results match this search." : nothing;
     put(byId("missing"), Boolean(missing) && h("p", { class: "note" }, "This list is not complete: ", said(missing)));
-    pages.show(next);
+    pages.show(next, { isEmpty: !rows.length });
   }
 
   if (sessionStorage.getItem(NOTICE)) tell(said(sessionStorage.getItem(NOTICE)));
