@@ -177,12 +177,15 @@ def test_release_is_offered_only_where_it_is_a_normal_release(page: Page, client
     assert client.history("iced/").entries[0].end is EventKind.RELEASED
 
 
-def test_list_turns_back_when_its_last_page_becomes_empty(page: Page, node: Nodes, client: LockdClient) -> None:
+def test_list_keeps_its_page_until_that_becomes_empty(page: Page, node: Nodes, client: LockdClient) -> None:
     for number in range(50):
         client.Lock(f"many/{number}")
     last = node.post("lock", name="many/last")["token"]
     page.goto("/ui/locks?prefix=many/")
     press(page, "Next")
+    page.get_by_role("link", name="many/last").click()
+    expect(page.get_by_text("has held this lock")).to_be_visible()
+    page.go_back()
     expect(page.locator("#rows tr")).to_have_count(1)
     node.post("unlock", token=last)
     expect(page.locator("#rows tr")).to_have_count(50)

@@ -102,7 +102,7 @@ export function setAddress(fields) {
     if (value) query.set(name, value);
     else query.delete(name);
   }
-  history.replaceState(null, "", query.size ? `?${query}` : location.pathname);
+  history.replaceState(history.state, "", query.size ? `?${query}` : location.pathname);
 }
 
 export const fromAddress = (name) => new URLSearchParams(location.search).get(name) ?? "";
@@ -145,9 +145,11 @@ export function searchForm(form, changed, pauseMs = TYPING_MS) {
  */
 export function pager(turned, first = "", prefix = "") {
   const part = (id) => byId(prefix + id);
-  const cursors = [first]; // The start of each page up to the current one.
+  // The start of each page up to the current one. The browser's history keeps them for its Back button.
+  const cursors = history.state?.[`${prefix}cursors`] ?? [first];
   const turn = (change) => () => {
     change();
+    history.replaceState({ ...history.state, [`${prefix}cursors`]: cursors }, "");
     part("next").onclick = null; // Its cursor belongs to the page that was left.
     turned();
   };
