@@ -189,7 +189,7 @@ def _with_password(uri: str, prompt: str) -> str:
     if terminal.is_terminal(sys.stdin):
         secret = click.prompt(prompt, hide_input=True, err=True)
     else:
-        secret = sys.stdin.readline().rstrip("\r\n")
+        secret = sys.stdin.readline(65_536).rstrip("\r\n")  # The service refuses a URI long before that.
     scheme, _, rest = uri.partition("://")
     user, _, location = rest.rpartition("@")
     return f"{scheme}://{user}:{quote(secret, safe='')}@{location}"

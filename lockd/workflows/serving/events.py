@@ -37,6 +37,7 @@ FOREIGN_TIMEOUT_S = 5.0
 
 REPORT_BYTES = 512 * 1024  # The job itself may take 3 MiB of a response, and gRPC clients accept 4.
 
+_REPORTED_BYTES_MAX = 100_000
 _REPORTED_DEPTH_MAX = 20
 _REPORTED_TEXT_MAX = 300
 
@@ -236,7 +237,7 @@ class EventService:
 def _reportable(given: Any) -> Mapping[str, Any]:
     """Returns a refused event in a form that can be stored. An oversized one is reduced to its type and genome."""
     fields: dict[str, Any] = portable(given, _REPORTED_DEPTH_MAX) if isinstance(given, dict) else {}
-    if len(json.dumps(fields)) <= checks.EVENT_MAX:
+    if len(json.dumps(fields)) <= _REPORTED_BYTES_MAX:
         return fields
     names = (name for name in ("type", "genome") if isinstance(fields.get(name), str))
     return {name: fields[name] for name in names if len(fields[name]) <= _REPORTED_TEXT_MAX}

@@ -40,7 +40,7 @@ from lockd.workflows.settings import BadSetting, LockdSettings
 
 log = structlog.get_logger("lockd.workflows")
 
-MESSAGE_BYTES = 1024 * 1024
+MESSAGE_BYTES = 4 * 1024 * 1024
 UNSENT_BYTES = 32 * 1024 * 1024
 CONNECTIONS_MAX = 2000
 RESERVED_DESCRIPTORS = 512  # for the jobs: their databases, files and subprocesses

@@ -20,7 +20,6 @@ from lockd_client.errors import InvalidArgument
 
 RELOAD_S = 1.0
 """The interval at which the files are checked for changes while the client is connected."""
-FILE_BYTES_MAX = 1024 * 1024
 
 WEAKNESSES = {
     "EE_KEY_TOO_SMALL": "has a key that is too weak for this host's OpenSSL: reissue it with a P-256 or RSA-3072 key",
@@ -201,13 +200,9 @@ def _signature(path: Path) -> tuple[int, int, int] | None:
 
 def _content(path: Path, name: str) -> bytes:
     try:
-        with path.open("rb") as file:
-            content = file.read(FILE_BYTES_MAX + 1)
+        return files.read(path)
     except OSError as error:
         raise InvalidArgument(f"{name}: {error.strerror}") from error
-    if len(content) > FILE_BYTES_MAX:
-        raise InvalidArgument(f"{name} has more than {FILE_BYTES_MAX} bytes")
-    return content
 
 
 def _pem(path: Path, name: str, kind: str) -> bytes:

@@ -200,3 +200,13 @@ def test_python_client_warns_if_the_jobs_of_other_programs_cannot_be_listed(http
     hive.execute("DROP TABLE job")
     with pytest.warns(RuntimeWarning, match="is incomplete: jobs of dump_dna that other programs created cannot"):
         assert EventClient(str(http.base_url)).list_jobs("dump_dna") == []
+
+
+def test_event_with_100000_gene_ids_passes_through_each_api(service, http, stub):
+    event = EVENT | {"genes": [f"ENSMUSG{number:011}.12" for number in range(100_000)]}
+    request = pb.SubmitRequest()
+    request.event.update(event)
+    assert event_messages.from_struct(stub.Submit(request).jobs[0].event) == event
+    for path, body in (("/jobs", event), ("/v1/jobs", {"event": event})):
+        http.post(path, json=body).raise_for_status()
+    assert [job.spec["event"] == event for job in service.jobs.list().jobs] == [True] * 3
