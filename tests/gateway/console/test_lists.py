@@ -1,5 +1,7 @@
 """Tests searching, sorting and grouping in the console's lists, and the pages of sessions and quotas."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 from playwright.sync_api import Page, expect
 
@@ -80,3 +82,15 @@ def test_console_can_add_a_quota_show_its_usage_and_remove_it(page: Page, client
     page.get_by_role("button", name="Remove", exact=True).click()
     expect(row(page, "limited/")).to_have_count(0)
     assert client.Lock("limited/b")
+
+
+@pytest.mark.parametrize(("name", "shown"), [("crowded", 100), (".", 1010)])
+def test_console_shows_every_holder_of_a_lock_that_fills_several_pages(page, client, name, shown) -> None:
+    with client.open_session() as session, ThreadPoolExecutor(50) as pool:
+        locks = [client.lock(name, shared=True, session=session, owner=f"w{n}") for n in range(1010)]
+        assert all(pool.map(lambda lock: lock.acquire(), locks))
+        page.goto(f"/ui/lock?name={name}")
+        expect(page.locator("#holders > li")).to_have_count(shown)
+        if shown < len(locks):
+            page.get_by_role("button", name="Show all 1,010 holders").click()
+            expect(page.locator("#holders > li")).to_have_count(len(locks))

@@ -20,7 +20,6 @@ import { canStop } from "./unlocking.js";
 const name = new URLSearchParams(location.search).get("name") ?? "";
 const POLL_MS = 1000;
 const MORE_EVERY_MS = 5000;
-const LIMIT_MAX = 1000;
 const TREES_MAX = 3;
 
 let limit = 100;
@@ -60,18 +59,11 @@ function show(lock) {
   byId("queue-part").hidden = !lock.waiters.length;
 }
 
-/** Offers the holders or waiters that were left out. Beyond the largest page, the timeline has them all. */
+/** Offers the holders or waiters that were left out. */
 function more(total, shown, what) {
   if (total <= shown) return null;
-  if (limit === LIMIT_MAX) {
-    return h(
-      "a",
-      { href: pageUrl("timeline", { name, by: "owner" }) },
-      `See all ${count(total)} ${what} on the timeline`,
-    );
-  }
-  return button(`Show ${count(Math.min(total, LIMIT_MAX) - shown)} more ${what}`, () => {
-    limit = LIMIT_MAX;
+  return button(`Show all ${count(total)} ${what}`, () => {
+    limit = Infinity;
     reload();
   });
 }

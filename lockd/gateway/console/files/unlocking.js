@@ -1,6 +1,6 @@
 // Releases or breaks a hold. A holder that is still working is told to stop first, and the user learns whether it did.
 
-import { Problem, ask, get, requestId } from "./api.js";
+import { Problem, ask, requestId } from "./api.js";
 import { said } from "./dom.js";
 import { tell } from "./frame.js";
 import { isFreeze, nameOf } from "./modes.js";
@@ -10,7 +10,6 @@ import { wallMoment } from "./times.js";
 export const STOP_MS = { wholeLease: -1, atOnce: 0 };
 
 const STOP_WAIT_MIN_MS = 10_000; // The cluster gives a holder this long to stop, even if its lease ends sooner.
-const HOLDERS_MAX = 1000;
 const POLL_MIN_MS = 100;
 const POLL_MAX_MS = 1000;
 const TRANSIENT = [0, 429, 502, 503, 504];
@@ -20,7 +19,7 @@ export async function unlock(holder, fields, verb, done) {
   const body = { token: holder.token, name: holder.tree ? "" : holder.name, ...fields };
   const answer = await ask("POST", "unlock", { body });
   if (answer.outcome === "STOPPING") follow(holder, verb, body).then(done);
-  else report(holder, verb, answer);
+  else await report(holder, verb, answer);
   done();
 }
 
@@ -69,12 +68,14 @@ async function workingHolders(sessionId) {
 
 const who = (holder) => said(holder.owner || "The holder");
 
+/** Returns a hold as it is now, or nothing if it has ended or cannot be read. */
+const current = async ({ token }) => (await ask("GET", "locks", { query: { token } }).catch(() => null))?.holders[0];
+
 /** Says what ends the wait for a holder that has just been told to stop. */
 async function waitText(holder) {
   const told = [who(holder), " has been told to stop using ", nameOf(holder), ". Waiting for it to confirm that"];
   if (!Number(holder.ttlMs)) return [told, ". It has no lease, so there is no time limit."];
-  const lock = await get(holder.name, HOLDERS_MAX).catch(() => null); // It may have renewed since the page was drawn.
-  const now = lock?.holders.find((each) => each.token === holder.token);
+  const now = await current(holder); // It may have renewed since the page was drawn.
   if (!now) return [told, ", or else for its lease to end."];
   const end = Date.now() + Math.max(now.leaseRemainingMs, STOP_WAIT_MIN_MS);
   return [told, `, or else for its lease to end: until ${wallMoment(end)}.`];
@@ -98,17 +99,18 @@ async function outcomeOf(body, closed) {
 async function follow(holder, verb, body) {
   tell(await waitText(holder), "waiting");
   try {
-    report(holder, verb, await outcomeOf(body));
+    await report(holder, verb, await outcomeOf(body));
   } catch (error) {
     if (!(error instanceof Problem)) throw error;
     tell([who(holder), ` was told to stop, but it is unknown whether it has. ${error.message}`], "failed");
   }
 }
 
-function report(holder, verb, answer) {
+async function report(holder, verb, answer) {
   const ended = [nameOf(holder), ` was ${verb}. `];
   if (!answer.released) {
-    const remains = answer.holders.some((each) => each.token === holder.token);
+    // The answer names only the lock's first holders.
+    const remains = answer.holders.some((each) => each.token === holder.token) || (await current(holder));
     const why = remains ? "belongs to another identity" : "was already released";
     tell([nameOf(holder), ` ${why}. Nothing was changed.`], "failed");
   } else if (answer.count) {

@@ -69,19 +69,23 @@ const HISTORY_TIMEOUT_MS = 60_000;
 /** Makes one of the calls that scan the history, which can take a busy node several seconds. */
 export const scan = (path, query, signal) => ask("GET", path, { query, signal, timeoutMs: HISTORY_TIMEOUT_MS });
 
-/** Reads a lock from this node's local state, which adds nothing to the Raft log. */
+const PAGE_MAX = 1000;
+
+/** Reads a lock from this node's local state, which adds nothing to the Raft log. `limit` may be Infinity. */
 export async function get(name, limit = 100) {
-  const query = { limit, consistency: "STALE" };
-  if (name !== "." && name !== "..") return ask("GET", `locks/${encodeURIComponent(name)}`, { query });
   // Browsers resolve "." and ".." in a URL path even when they are escaped, so look these names up with List.
-  const found = await ask("GET", "locks", { query: { ...query, prefix: name, withWaiters: true } });
-  const [holders, waiters] = [found.holders, found.waiters].map((rows) => rows.filter((row) => row.name === name));
-  return {
-    ...found,
-    holders,
-    waiters,
-    holdersCount: holders.length,
-    waitersCount: waiters.length,
-    delayedUntilMs: "0",
-  };
+  const isDots = name === "." || name === "..";
+  const isWhole = isDots || limit > PAGE_MAX;
+  const path = isDots ? "locks" : `locks/${encodeURIComponent(name)}`;
+  const query = { limit: isWhole ? PAGE_MAX : limit, consistency: "STALE" };
+  if (isDots) Object.assign(query, { prefix: name, withWaiters: true });
+  const pages = [await ask("GET", path, { query })];
+  const hasMore = ({ next, holders, waiters }) => next && [...holders, ...waiters].every((row) => row.name <= name);
+  while (isWhole && hasMore(pages.at(-1))) {
+    pages.push(await ask("GET", path, { query: { ...query, after: pages.at(-1).next } }));
+  }
+  const rows = (list) => pages.flatMap((page) => page[list]).filter((row) => row.name === name);
+  const [holders, waiters] = [rows("holders"), rows("waiters")];
+  const counts = { holdersCount: holders.length, waitersCount: waiters.length };
+  return { delayedUntilMs: "0", ...pages.at(-1), holders, waiters, ...(isWhole && counts) };
 }
