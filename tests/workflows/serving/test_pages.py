@@ -157,6 +157,26 @@ def test_workflow_web_ui_shows_the_job_created_for_a_submitted_event(
         expect(page.get_by_text("cancelled", exact=True)).to_be_visible()
 
 
+def test_back_returns_to_the_page_of_the_list_and_an_emptied_page_turns_back(
+    chromium: Browser,
+    tmp_path: Path,
+    events: Events,  # noqa: F811
+) -> None:
+    oldest, *_ = (events.submit({"type": "listed", "genome": f"genome_{number}"})[0] for number in range(51))
+    with (
+        started(tmp_path, kind="event", make=event_service(events)) as service,
+        looking(chromium, url(service)) as page,
+    ):
+        page.goto("/")
+        page.get_by_role("button", name="Next").click()
+        page.get_by_role("link", name="genome_0 · list").click()
+        expect(page.get_by_role("heading", level=1)).to_have_text("genome_0 · list")
+        page.go_back()
+        expect(page.locator("#rows th a")).to_have_text(["genome_0 · list"])
+        events.delete(oldest.process, oldest.id)
+        expect(page.locator("#rows tr")).to_have_count(50)
+
+
 def test_token_for_a_prefix_sees_its_jobs_behind_more_than_a_page_of_others(
     chromium: Browser,
     tmp_path: Path,
