@@ -38,8 +38,8 @@ class Pipe:
         self._world, self._network, self._source, self._target = world, network, source, target
         self._queue: deque[tuple[float, Callable[[], object]]] = deque()
 
-    def send(self, deliver: Callable[..., object], *args: object) -> None:
-        self._queue.append((self._world.now + self._network.delay(), partial(deliver, *args)))
+    def send(self, deliver: Callable[..., object], *args: object, not_before: float = 0.0) -> None:
+        self._queue.append((max(self._world.now, not_before) + self._network.delay(), partial(deliver, *args)))
         if len(self._queue) == 1:
             self._schedule()
 
@@ -86,7 +86,8 @@ class Call:
         self._up.send(self._accept, serve)
 
     def write(self, message: bytes) -> None:
-        self._up.send(self._receive, lockd_pb2.StreamRequest.FromString(message))
+        """Sends a message. If the client has paused itself in this step, the message leaves when it wakes."""
+        self._up.send(self._receive, lockd_pb2.StreamRequest.FromString(message), not_before=self.client.paused_until)
 
     def cancel(self) -> None:
         if self._network.calls.pop(self, False) is None:
