@@ -2,7 +2,9 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Literal
+from typing import Any, Literal, TypeVar
+
+from google.protobuf.message import Message
 
 from lockd_client.clock import deadline_of
 from lockd_client.errors import InvalidArgument
@@ -30,6 +32,16 @@ from lockd_client.values import (
     Waiter,
 )
 
+T = TypeVar("T")
+
+
+def copied(kind: type[T], message: Message, /, **converted: Any) -> T:
+    """Creates a dataclass from the `converted` fields, and from the message's scalars that have the others' names."""
+    for name in vars(kind)["__dataclass_fields__"]:
+        if name not in converted:
+            converted[name] = getattr(message, name)
+    return kind(**converted)
+
 
 def mode_message(shared: bool) -> lockd_pb2.Mode:
     return lockd_pb2.SHARED if shared else lockd_pb2.EXCLUSIVE
@@ -39,6 +51,7 @@ def mode_of(number: int) -> Mode:
     return Mode.SHARED if number == lockd_pb2.SHARED else Mode.EXCLUSIVE
 
 
+_PARTS = {lockd_pb2.VOTES: "votes", lockd_pb2.LEARNS: "learns", lockd_pb2.WAITS: "waits"}
 _KINDS = {number: EventKind[name.removeprefix("EVENT_")] for name, number in lockd_pb2.EventKind.items()}
 OUTCOMES = {number: Outcome[name.removeprefix("OUTCOME_")] for name, number in lockd_pb2.Outcome.items()}
 
@@ -56,40 +69,22 @@ def asked_in(
 
 
 def _asked(asked: lockd_pb2.Asked, clock_ms: int) -> Asked:
-    return Asked(
-        reason=asked.reason,
-        by=asked.by,
-        by_identity=asked.by_identity,
-        since_ms=asked.since_ms,
-        age=max(0, clock_ms - asked.since_ms) / 1000,
-    )
+    return copied(Asked, asked, age=max(0, clock_ms - asked.since_ms) / 1000)
 
 
 def holders_of(messages: Iterable[lockd_pb2.Holder], clock_ms: int) -> tuple[Holder, ...]:
     return tuple(
-        Holder(
-            name=message.name,
-            token=message.token,
-            owner=message.owner,
-            acquired_ms=message.acquired_ms,
+        copied(
+            Holder,
+            message,
             age=max(0, clock_ms - message.acquired_ms) / 1000,
             ttl=message.ttl_ms / 1000,
             lease_remaining=message.lease_remaining_ms / 1000,
-            reason=message.reason,
             metadata=dict(message.metadata),
             mode=mode_of(message.mode),
-            session_id=message.session_id,
-            agent=message.agent,
-            count=message.count,
-            names=message.names,
-            identity=message.identity,
-            tree=message.tree,
             held_slots=tuple(message.held_slots),
-            slots=message.slots,
             asked=asked_in(message, clock_ms),
-            key=message.key,
             attempt=message.run_attempt,
-            in_use=message.in_use,
             stopping=_asked(message.stopping, clock_ms) if message.HasField("stopping") else None,
         )
         for message in messages
@@ -102,25 +97,12 @@ def cycle_of(messages: Iterable[lockd_pb2.CycleLink]) -> tuple[CycleLink, ...]:
 
 def waiters_of(messages: Iterable[lockd_pb2.Waiter], clock_ms: int) -> tuple[Waiter, ...]:
     return tuple(
-        Waiter(
-            name=message.name,
+        copied(
+            Waiter,
+            message,
             mode=mode_of(message.mode),
-            position=message.position,
-            owner=message.owner,
-            session_id=message.session_id,
-            agent=message.agent,
             waited=max(0, clock_ms - message.since_ms) / 1000,
-            until_ms=message.until_ms,
-            reason=message.reason,
             metadata=dict(message.metadata),
-            identity=message.identity,
-            tree=message.tree,
-            take=message.take,
-            slots=message.slots,
-            arrival=message.arrival,
-            passes=message.passes,
-            key=message.key,
-            offered_to_node=message.offered_to_node,
         )
         for message in messages
     )
@@ -165,17 +147,12 @@ def page_of(message: lockd_pb2.ListResponse) -> Page:
 
 
 def lock_info(name: str, message: lockd_pb2.GetResponse) -> LockInfo:
-    return LockInfo(
+    return copied(
+        LockInfo,
+        message,
         name=name,
         holders=holders_of(message.holders, message.clock_ms),
         waiters=waiters_of(message.waiters, message.clock_ms),
-        holders_count=message.holders_count,
-        waiters_count=message.waiters_count,
-        delayed_until_ms=message.delayed_until_ms,
-        clock_ms=message.clock_ms,
-        size=message.size,
-        slots_held=message.slots_held,
-        slots_reserved=message.slots_reserved,
     )
 
 
@@ -189,87 +166,37 @@ def token_check(message: lockd_pb2.CheckTokenResponse) -> TokenCheck:
 
 
 def event_of(message: lockd_pb2.Event) -> Event:
-    return Event(
-        revision=message.revision,
+    return copied(
+        Event,
+        message,
         kind=event_kind(message.kind),
         wants=tuple((want.name, mode_of(want.mode)) for want in message.wants),
-        clock_ms=message.clock_ms,
-        token=message.token,
-        owner=message.owner,
-        session_id=message.session_id,
-        reason=message.reason,
-        by=message.by,
-        by_identity=message.by_identity,
-        by_credential=message.by_credential,
         trees=tuple(want.tree for want in message.wants if want.tree),
         take={want.name: want.take for want in message.wants if want.take},
         held_slots={want.name: tuple(want.held_slots) for want in message.wants if want.held_slots},
-        replaces=message.replaces,
-        replaced_by=message.replaced_by,
     )
 
 
 def status_of(message: lockd_pb2.StatusResponse) -> Status:
-    return Status(
-        node_id=message.node_id,
-        version=message.version,
-        commit=message.commit,
-        role=message.role,
-        leader_id=message.leader_id,
-        leader_address=message.leader_address,
-        term=message.term,
-        epoch=message.epoch,
-        clock_ms=message.clock_ms,
-        commit_index=message.commit_index,
-        applied_index=message.applied_index,
-        first_log_index=message.first_log_index,
-        last_log_index=message.last_log_index,
-        held_locks=message.held_locks,
-        request_records=message.request_records,
-        machine_version=message.machine_version,
-        peers=tuple(
-            Peer(
-                node_id=peer.node_id,
-                address=peer.address,
-                connected=peer.connected,
-                match_index=peer.match_index,
-                machine_version=peer.machine_version,
-            )
-            for peer in message.peers
-        ),
-        waiters=message.waiters,
-        sessions=message.sessions,
-        revision=message.revision,
+    return copied(
+        Status,
+        message,
+        peers=tuple(copied(Peer, peer) for peer in message.peers),
         refused=dict(message.refused),
         recently_refused=dict(message.recently_refused),
-        identity=message.identity,
         prefixes=tuple(message.prefixes),
-        state_bytes=message.state_bytes,
-        state_bytes_max=message.state_bytes_max,
         certificate_expires=message.certificate_expires_ms / 1000,
-        version_in_force=message.version_in_force,
-        max_machine_version=message.max_machine_version,
-        has_next_peer_secret=message.has_next_peer_secret,
         unix_time=message.unix_ms / 1000,
         disk_free=message.disk_free_bytes,
         disk_size=message.disk_bytes,
         write_time=message.write_us / 1e6,
         write_time_max=message.write_max_us / 1e6,
-        members=tuple(_member(member) for member in message.members),
-        members_settled=message.members_settled,
-        members_complaint=message.members_complaint,
+        members=tuple(copied(Member, each, part=_PARTS.get(each.part, "")) for each in message.members),
         quotas=tuple(map(quota, message.quotas)),
-        cluster_id=message.cluster_id,
         restored_from=tuple(message.restored_from),
-        restored_token=message.restored_token,
-        slow_disk=message.slow_disk,
-        problems=tuple(map(_problem, message.problems)),
-        warnings=tuple(map(_problem, message.warnings)),
+        problems=tuple(copied(Problem, each) for each in message.problems),
+        warnings=tuple(copied(Problem, each) for each in message.warnings),
     )
-
-
-def _problem(message: lockd_pb2.Problem) -> Problem:
-    return Problem(kind=message.kind, node_id=message.node_id, message=message.message)
 
 
 def quota(message: lockd_pb2.Quota) -> Quota:
@@ -284,21 +211,6 @@ def quota(message: lockd_pb2.Quota) -> Quota:
         waiters=bound("waiters"),
         sessions=bound("sessions"),
         runs=bound("runs"),
-    )
-
-
-_PARTS = {lockd_pb2.VOTES: "votes", lockd_pb2.LEARNS: "learns", lockd_pb2.WAITS: "waits"}
-
-
-def _member(message: lockd_pb2.Member) -> Member:
-    return Member(
-        node_id=message.node_id,
-        part=_PARTS.get(message.part, ""),
-        priority=message.priority,
-        slow_disk=message.slow_disk,
-        address=message.address,
-        connected=message.connected,
-        behind=message.behind,
     )
 
 
@@ -317,11 +229,6 @@ def role_of(number: int) -> Role | None:
 
 
 def access_token(message: lockd_pb2.AccessToken) -> AccessToken:
-    return AccessToken(
-        id=message.token_id,
-        name=message.name,
-        role=role_of(message.role),
-        prefixes=tuple(message.prefixes),
-        created_ms=message.created_ms,
-        created_by=message.created_by,
+    return copied(
+        AccessToken, message, id=message.token_id, role=role_of(message.role), prefixes=tuple(message.prefixes)
     )
