@@ -34,10 +34,6 @@ class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
         own = self._own()
         return self._lost if own is None else own.lock.lost
 
-    @property
-    def wanted(self) -> asyncio.Event:
-        return self._current().wanted
-
     # These three note the calling task at once, because wait_for() and shield() run the coroutine in another one.
 
     def acquire(self, blocking: bool = True, timeout: float | timedelta = -1) -> Coroutine[Any, Any, bool]:

@@ -12,14 +12,14 @@ from lockd_client._holds.semaphore_base import Acquisition, _Semaphore, noting_r
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync.fifo_mutex import FifoMutex
 from lockd_client.clock import now
-from lockd_client.locks import Lock, _LostEvent
+from lockd_client.locks import Lock, _Event
 
 
 class Semaphore(_Semaphore[Lock], Lock):
     """A lock object for slots, which as many threads can hold at once as the slots allow."""
 
     def __init__(self, new_lock: Callable[[], Lock], caller: Callable[[], str]) -> None:
-        self._lost = _LostEvent()
+        self._lost = _Event()
         super().__init__(new_lock, caller, self._lost)
         self._transport, self.in_session = self._first._transport, self._first.in_session
         self._lanes: dict[int, FifoMutex] = {}
@@ -28,10 +28,6 @@ class Semaphore(_Semaphore[Lock], Lock):
     def lost(self) -> threading.Event:  # type: ignore[override]  # Nothing assigns it in this class.
         own = self._own()
         return self._lost if own is None else own.lock.lost
-
-    @property
-    def wanted(self) -> threading.Event:
-        return self._current().wanted
 
     def acquire(self, blocking: bool = True, timeout: float | timedelta = -1) -> bool:
         return self._take(acquire_timeout(blocking, timeout), None) is not None

@@ -87,15 +87,6 @@ def new_wait_lock() -> WaitLock:
     return lock
 
 
-def callback_runner() -> Callable[[Callable[[], object]], object]:
-    """Returns a function that any thread can use to run a callback that never blocks, such as setting an event.
-
-    Under eventlet, the callback runs in a greenlet of the thread that called `callback_runner()`. Its exceptions go to
-    `threading.excepthook`.
-    """
-    return call_and_report if _eventlet() is None else _dispatcher().submit
-
-
 def spawner(name: str) -> Callable[[Callable[[], object]], object]:
     """Returns a function that any thread can use to start a daemon thread for the application's code.
 

@@ -21,7 +21,6 @@ from lockd_client import (
 )
 from lockd_client._engine import releases
 from lockd_client._engine.operation import Answer
-from lockd_client._holds.wanted import WantedMonitor
 from lockd_client.proto import lockd_pb2
 from tests.client.holds.steps import NOT_HELD, RELEASED, TTL, Steps, describe, grant, play, renewed
 
@@ -329,14 +328,8 @@ def test_release_of_a_detached_lock_spares_its_ticket_and_frees_the_object(drive
 # ---- watching for waiters
 
 
-def start_monitor(driver, lock):
-    return lock.start_monitor(
-        lambda engine, on_ended: WantedMonitor(driver, engine, event=Mock(), start_watch=Mock(), on_ended=on_ended)
-    )
-
-
 def test_each_hold_is_watched_afresh_until_it_ends(driver, lock):
-    monitor = start_monitor(driver, lock)
+    monitor = lock.start_monitor(Mock(), Mock())
     monitor.is_wanted = True
     on_wanted = Mock()
     monitor.on_wanted(on_wanted)
@@ -356,7 +349,7 @@ def test_each_hold_is_watched_afresh_until_it_ends(driver, lock):
 def test_watched_hold_is_lost_if_its_token_is_gone_unless_a_conversion_may_have_replaced_it(
     driver, lock, is_converting
 ):
-    start_monitor(driver, lock)
+    lock.start_monitor(Mock(), Mock())
     (check,) = driver.engine.unfinished
     if is_converting:
         interrupt_conversion(lock)
