@@ -10,8 +10,9 @@ from lockd_client._arguments import acquire_timeout
 from lockd_client._async.any_loop import Event, TaskMutex
 from lockd_client._holds.blocks import Block, PairedExit, claim_block
 from lockd_client._holds.hold_changes import ChangeableLockState
+from lockd_client._holds.lock_base import noting_failure
 from lockd_client._holds.lock_timeout import lock_timeout
-from lockd_client._holds.semaphore_base import Acquisition, _Semaphore, noting_release_failure
+from lockd_client._holds.semaphore_base import Acquisition, _Semaphore
 from lockd_client.aio_locks import AsyncLock
 from lockd_client.clock import now
 from lockd_client.errors import NotOwned
@@ -101,7 +102,7 @@ class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
     async def _give_back(
         self, caller: str, block: Block | str | None, error: BaseException | None, wait: bool | None = None
     ) -> None:
-        with noting_release_failure(error):
+        with noting_failure(error):
             async with AsyncExitStack() as releases:
                 for acquisition in self._take_for_release(caller, block):
                     acquisition.lock._leave_block()

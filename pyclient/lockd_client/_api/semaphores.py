@@ -7,8 +7,9 @@ from datetime import timedelta
 
 from lockd_client._arguments import acquire_timeout
 from lockd_client._holds.blocks import Block, PairedExit, claim_block
+from lockd_client._holds.lock_base import noting_failure
 from lockd_client._holds.lock_timeout import lock_timeout
-from lockd_client._holds.semaphore_base import Acquisition, _Semaphore, noting_release_failure
+from lockd_client._holds.semaphore_base import Acquisition, _Semaphore
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync.fifo_mutex import FifoMutex
 from lockd_client.clock import now
@@ -77,7 +78,7 @@ class Semaphore(_Semaphore[Lock], Lock):
             lane.release()
 
     def _give_back(self, block: Block | str | None, error: BaseException | None, wait: bool | None = None) -> None:
-        with defer_signals, noting_release_failure(error), ExitStack() as releases:
+        with defer_signals, noting_failure(error), ExitStack() as releases:
             for acquisition in self._take_for_release(self._caller(), block):
                 releases.callback(self._finish, acquisition)
                 releases.callback(acquisition.lock.release, wait=wait)
