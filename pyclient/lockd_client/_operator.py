@@ -56,10 +56,9 @@ def transfer(client: LockdClient, leader: str, to: int) -> int:
     """
     return client._transport.ask(
         Call(
-            method=methods.TRANSFER,
-            message=methods.TRANSFER.request(to_node=to),
-            decode=lambda answer, _: int(answer.leader_id),
-            repeat=Repeat.READ,  # repeating the call is harmless
+            methods.TRANSFER,
+            methods.TRANSFER.request(to_node=to),
+            lambda answer, _: int(answer.leader_id),
             endpoint=leader,
         )
     )
@@ -72,10 +71,9 @@ def resolve(client: LockdClient, endpoint: str, keep: int) -> bool | None:
     """
     return client._transport.ask(
         Call(
-            method=methods.RESOLVE,
-            message=methods.RESOLVE.request(keep_node=keep),
-            decode=lambda answer, _: bool(answer.kept) if answer.kept or answer.rejected else None,
-            repeat=Repeat.READ,  # repeating the call is harmless
+            methods.RESOLVE,
+            methods.RESOLVE.request(keep_node=keep),
+            lambda answer, _: bool(answer.kept) if answer.kept or answer.rejected else None,
             endpoint=endpoint,
         )
     )
@@ -85,10 +83,9 @@ def shorten_grace(client: LockdClient, endpoint: str, remaining: float) -> float
     """Asks the restored node to end its grace period within `remaining` seconds, and returns the seconds left."""
     return client._transport.ask(
         Call(
-            method=methods.SHORTEN_GRACE,
-            message=methods.SHORTEN_GRACE.request(remaining_ms=round(remaining * 1000)),
-            decode=lambda answer, _: float(answer.remaining_ms / 1000),
-            repeat=Repeat.READ,  # repeating the call is harmless
+            methods.SHORTEN_GRACE,
+            methods.SHORTEN_GRACE.request(remaining_ms=round(remaining * 1000)),
+            lambda answer, _: float(answer.remaining_ms / 1000),
             endpoint=endpoint,
         )
     )

@@ -8,7 +8,6 @@ from typing import SupportsFloat
 from lockd_client._arguments import build, unix_milliseconds, wrong_type
 from lockd_client._rpc import methods, translate
 from lockd_client._rpc.calls import PAGE, Call, Flow
-from lockd_client._rpc.retry import Repeat
 from lockd_client._rpc.translate import copied
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
@@ -113,9 +112,7 @@ def read(name: str, prefix: str, limit: int, since: float, until: float) -> Flow
             from_unix_ms=unix_milliseconds(since, "since"),
             until_unix_ms=unix_milliseconds(until, "until"),
         )
-        answer: lockd_pb2.HistoryResponse = yield Call(
-            method=methods.HISTORY, message=message, decode=lambda answer, _: answer, repeat=Repeat.READ
-        )
+        answer: lockd_pb2.HistoryResponse = yield Call(methods.HISTORY, message)
         entries += tuple(_entries(answer))
         after = answer.next
         if not after or len(entries) >= limit:

@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from lockd_client._arguments import build, unix_milliseconds
 from lockd_client._rpc import methods, translate
 from lockd_client._rpc.calls import Call
-from lockd_client._rpc.retry import Repeat
 from lockd_client._rpc.translate import copied
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import EventKind, Mode
@@ -237,7 +236,7 @@ def report(prefix: str, since: float, until: float, limit: int) -> Call[Report]:
         until_unix_ms=unix_milliseconds(until, "until"),
         limit=limit,
     )
-    return Call(method=methods.REPORT, message=message, decode=lambda answer, _: _report(answer), repeat=Repeat.READ)
+    return Call(methods.REPORT, message, lambda answer, _: _report(answer))
 
 
 def _report(answer: lockd_pb2.ReportResponse) -> Report:

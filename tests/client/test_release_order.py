@@ -10,7 +10,6 @@ from lockd_client._engine.links import Log
 from lockd_client._engine.operation import Answer
 from lockd_client._rpc import calls, methods
 from lockd_client._rpc.calls import Call
-from lockd_client._rpc.retry import Repeat
 from lockd_client.proto import lockd_pb2
 from lockd_client.proto.lockd_pb2 import LockResponse, Result
 from tests.client.engine_bench import GRANTED, QUEUED, Bench
@@ -93,7 +92,7 @@ def test_renewals_and_releases_are_not_held_back(bench):
 
 @pytest.mark.parametrize("method", [methods.STATUS, methods.HISTORY, methods.REPORT, methods.LIST_AWAITED])
 def test_call_that_a_node_answers_locally_is_not_held_back(bench, method):
-    operation = bench.submit(Call(method, method.request(), lambda answer, _: answer, Repeat.READ))
+    operation = bench.submit(Call(method, method.request()))
     bench.out()
     assert operation.key  # It has been sent.
 

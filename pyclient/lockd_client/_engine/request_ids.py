@@ -7,7 +7,6 @@ from typing import Any
 
 from lockd_client._rpc.calls import Call, OnAbandon
 from lockd_client._rpc.methods import CANCEL
-from lockd_client._rpc.retry import Repeat
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import RequestId
@@ -45,7 +44,7 @@ def cancel(request: RequestId, timeout: float | None = None) -> Call[lockd_pb2.C
         write_id(message, request)
     except (AttributeError, TypeError, ValueError) as error:
         raise InvalidArgument(f"request must be a valid RequestId, not {request!r}") from error
-    return Call(CANCEL, message, lambda answer, _: answer, Repeat.SAFE, timeout=timeout, on_abandon=OnAbandon.FINISH)
+    return Call(CANCEL, message, timeout=timeout, on_abandon=OnAbandon.FINISH)
 
 
 class RequestIds:

@@ -26,7 +26,6 @@ from lockd_client._holds.lock_items import HeldSlots, Items, slots_in
 from lockd_client._holds.session_state import Driver
 from lockd_client._rpc import calls, methods
 from lockd_client._rpc.calls import Call, Flow, OnAbandon
-from lockd_client._rpc.retry import Repeat
 from lockd_client.clock import now
 from lockd_client.errors import ClientClosed, RequestTooOld
 from lockd_client.proto import lockd_pb2
@@ -82,11 +81,9 @@ class Replacement:
         on_slots: Callable[[int, HeldSlots], None],
     ) -> None:
         self.call = Call(
-            method=methods.TAKE_OVER if target is None else methods.CONVERT,
-            message=message,
-            decode=self._decode,
-            repeat=Repeat.SAFE,
-            needs_id=True,
+            methods.TAKE_OVER if target is None else methods.CONVERT,
+            message,
+            self._decode,
             on_abandon=OnAbandon.CANCEL,
             issued=lease.opened,
             undo=self._abandon,

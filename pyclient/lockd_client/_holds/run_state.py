@@ -6,7 +6,6 @@ import math
 from lockd_client._holds.lock_state import LockState
 from lockd_client._rpc import methods, runs
 from lockd_client._rpc.calls import Call, Flow, OnAbandon
-from lockd_client._rpc.retry import Repeat
 from lockd_client._rpc.retry_window import RetryWindow
 from lockd_client.clock import now
 from lockd_client.errors import (
@@ -132,8 +131,6 @@ def _success(token: int, request: RequestId | None, timeout: float | None = None
         methods.UNLOCK,
         lockd_pb2.UnlockRequest(token=token, succeeded=True),
         lambda answer, _: bool(answer.HasField("run")),
-        Repeat.SAFE,
-        needs_id=True,
         request=request,
         timeout=timeout,
         on_abandon=OnAbandon.FINISH,

@@ -55,9 +55,7 @@ class Call(Generic[T]):
     Attributes:
         method: The gRPC method.
         message: The request, without the request id and the attempt number, which each attempt adds to a copy.
-        decode: Converts the response, given the time at which the answered attempt was sent.
-        repeat: When the call may be retried.
-        needs_id: Whether the call needs a request id.
+        decode: Converts the response, given the time at which the answered attempt was sent. The default keeps it.
         request: The id of an earlier call to reuse.
         wait: How many seconds a Lock call may wait in the queue.
         timeout: How many seconds the call may go unanswered, or None for the client's default.
@@ -74,9 +72,7 @@ class Call(Generic[T]):
 
     method: Method[Any, Any]
     message: Message
-    decode: Callable[[Any, float], T]
-    repeat: Repeat
-    needs_id: bool = False
+    decode: Callable[[Any, float], T] = lambda response, _: response
     request: RequestId | None = None
     wait: float = 0.0
     timeout: float | None = None
@@ -88,6 +84,10 @@ class Call(Generic[T]):
     retry_window: RetryWindow | None = None
     is_idempotent: bool = False
     is_essential: bool = False
+
+    @property
+    def repeat(self) -> Repeat:
+        return self.method.repeat
 
     def issued_at(self, time: float) -> "Call[T]":
         """Records when the token or session in this call was requested, and returns the call.
@@ -143,17 +143,13 @@ def unlock(
                 f"stop_within must be at most {STOP_WITHIN_MAX_S} seconds, or math.inf, not {limit:g}"
             )
         message.stop_ms = -1 if limit == math.inf else milliseconds(limit)
-    return Call(
-        methods.UNLOCK, message, _unlock_answer, Repeat.SAFE, needs_id=True, request=request, on_abandon=on_abandon
-    )
+    return Call(methods.UNLOCK, message, _unlock_answer, request=request, on_abandon=on_abandon)
 
 
 def release(token: int, issued: float, on_abandon: OnAbandon = OnAbandon.DROP) -> Call[UnlockAnswer]:
     """Returns the release of a lock object's own hold, which has no arguments to check. See `Call.issued_at()`."""
     message = lockd_pb2.UnlockRequest(token=token)
-    return Call(
-        methods.UNLOCK, message, _unlock_answer, Repeat.SAFE, needs_id=True, on_abandon=on_abandon, issued=issued
-    )
+    return Call(methods.UNLOCK, message, _unlock_answer, on_abandon=on_abandon, issued=issued)
 
 
 _RELEASED = UnlockAnswer(released=True, outcome=Outcome.RELEASED, holders=())
@@ -174,19 +170,19 @@ def _unlock_answer(message: lockd_pb2.UnlockResponse, _sent: float) -> UnlockAns
 
 def renew(token: int, ttl: float | timedelta, timeout: float | None = None) -> Call[RenewAnswer]:
     message = build(lockd_pb2.RenewRequest, token=token, ttl_ms=milliseconds(seconds(ttl, "ttl")))
-    return Call(methods.RENEW, message, translate.renew_answer, Repeat.SAFE, timeout=timeout)
+    return Call(methods.RENEW, message, translate.renew_answer, timeout=timeout)
 
 
 def give_back(token: int) -> Call[UnlockAnswer]:
     """Returns the release of a grant that never reached its caller, which does not count as an attempt at a run."""
     message = lockd_pb2.UnlockRequest(token=token, unused=True)
-    return Call(methods.UNLOCK, message, _unlock_answer, Repeat.SAFE, needs_id=True)
+    return Call(methods.UNLOCK, message, _unlock_answer)
 
 
 def unlock_lost(token: int) -> Call[UnlockAnswer]:
     """Returns the release of a hold whose lease the client has lost. It counts as an expiry, with its lock delay."""
     message = lockd_pb2.UnlockRequest(token=token, lost=True)
-    return Call(methods.UNLOCK, message, _unlock_answer, Repeat.SAFE, needs_id=True)
+    return Call(methods.UNLOCK, message, _unlock_answer)
 
 
 def leave_to_expire(token: int) -> Flow[None]:
@@ -197,7 +193,7 @@ def leave_to_expire(token: int) -> Flow[None]:
     """
     message = lockd_pb2.RenewRequest(token=token, finished=True)
     with suppress(LockdError):
-        answer = yield Call(methods.RENEW, message, translate.renew_answer, Repeat.SAFE, timeout=LEAVE_TIMEOUT_S)
+        answer = yield Call(methods.RENEW, message, translate.renew_answer, timeout=LEAVE_TIMEOUT_S)
         if not answer.renewed:
             confirmation = unlock(token)
             confirmation.timeout = LEAVE_TIMEOUT_S
@@ -211,37 +207,35 @@ def open_session(ttl: float | timedelta, owner: str | None) -> Call[translate.Op
         ttl_ms=milliseconds(seconds(ttl, "ttl")),
         owner=default_owner() if owner is None else owner,
     )
-    return Call(methods.OPEN_SESSION, message, translate.opened, Repeat.SAFE, needs_id=True)
+    return Call(methods.OPEN_SESSION, message, translate.opened)
 
 
 def keep_alive(session_id: int, timeout: float | None = None) -> Call[RenewAnswer]:
     return Call(
-        method=methods.KEEP_ALIVE,
-        message=lockd_pb2.KeepAliveRequest(session_id=session_id),
-        decode=translate.keep_alive_answer,
-        repeat=Repeat.SAFE,
+        methods.KEEP_ALIVE,
+        lockd_pb2.KeepAliveRequest(session_id=session_id),
+        translate.keep_alive_answer,
         timeout=timeout,
     )
 
 
 def close_session(session_id: int) -> Call[None]:
     return Call(
-        method=methods.CLOSE_SESSION,
-        message=lockd_pb2.CloseSessionRequest(session_id=session_id),
-        decode=lambda _answer, _sent: None,
-        repeat=Repeat.SAFE,
+        methods.CLOSE_SESSION,
+        lockd_pb2.CloseSessionRequest(session_id=session_id),
+        lambda _answer, _sent: None,
         on_abandon=OnAbandon.FINISH,
     )
 
 
 def is_locked(name: str) -> Call[bool]:
     message = build(lockd_pb2.IsLockedRequest, name=name)
-    return Call(methods.IS_LOCKED, message, lambda answer, _: bool(answer.is_locked), Repeat.READ)
+    return Call(methods.IS_LOCKED, message, lambda answer, _: bool(answer.is_locked))
 
 
 def get(name: str, limit: int) -> Call[LockInfo]:
     message = build(lockd_pb2.GetRequest, name=name, limit=limit)
-    return Call(methods.GET, message, lambda answer, _: translate.lock_info(name, answer), Repeat.READ)
+    return Call(methods.GET, message, lambda answer, _: translate.lock_info(name, answer))
 
 
 _FILTERS = {
@@ -266,30 +260,26 @@ def page(
         with_waiters=waiters,
         token=token,
     )
-    return Call(methods.LIST, message, lambda answer, _: translate.page_of(answer), Repeat.READ)
+    return Call(methods.LIST, message, lambda answer, _: translate.page_of(answer))
 
 
 def check_token(name: str, token: int) -> Call[TokenCheck]:
     message = build(lockd_pb2.CheckTokenRequest, name=name, token=token)
-    return Call(methods.CHECK_TOKEN, message, lambda answer, _: translate.token_check(answer), Repeat.READ)
+    return Call(methods.CHECK_TOKEN, message, lambda answer, _: translate.token_check(answer))
 
 
 def status(endpoint: str = "") -> Call[Status]:
     return Call(
-        method=methods.STATUS,
-        message=lockd_pb2.StatusRequest(),
-        decode=lambda answer, _: translate.status_of(answer),
-        repeat=Repeat.READ,
-        endpoint=endpoint,
+        methods.STATUS, lockd_pb2.StatusRequest(), lambda answer, _: translate.status_of(answer), endpoint=endpoint
     )
 
 
 def by_name(method: Method[lockapi_pb2.LockName, lockapi_pb2.LockResult], name: str) -> Call[bool]:
     """Returns a Lock or Unlock call in the Go lockd's protocol, which has no request ids."""
     message = build(lockapi_pb2.LockName, name=name)
-    return Call(method, message, lambda answer, _: bool(answer.success), Repeat.ONCE)
+    return Call(method, message, lambda answer, _: bool(answer.success))
 
 
 def is_locked_by_name(name: str) -> Call[bool]:
     message = build(lockapi_pb2.LockName, name=name)
-    return Call(methods.IS_LOCKED_BY_NAME, message, lambda answer, _: bool(answer.is_locked), Repeat.READ)
+    return Call(methods.IS_LOCKED_BY_NAME, message, lambda answer, _: bool(answer.is_locked))

@@ -7,7 +7,6 @@ from dataclasses import replace
 from lockd_client._arguments import build
 from lockd_client._rpc import calls, methods, translate
 from lockd_client._rpc.calls import PAGE, Call, Flow
-from lockd_client._rpc.retry import Repeat
 from lockd_client.errors import Unsupported
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import Holder, LockInfo, Mode, Waiter
@@ -19,7 +18,7 @@ UNCUT_BYTES = 512 * 1024
 def holders(name: str) -> Flow[tuple[Holder, ...]]:
     """Returns all holders of a lock. Raises Unsupported if the node cannot list them all."""
     message = build(lockd_pb2.IsLockedRequest, name=name)  # Unlike Get, this does not describe the waiters.
-    answer = yield Call(methods.IS_LOCKED, message, lambda answer, _: answer, Repeat.READ)
+    answer = yield Call(methods.IS_LOCKED, message)
     if not answer.is_locked or len(answer.holders) == answer.holders_count:
         return translate.holders_of(answer.holders, answer.clock_ms)
     lock = yield from whole_lock(name, with_waiters=False)
@@ -35,7 +34,7 @@ def whole_lock(name: str, *, with_waiters: bool = True) -> Flow[LockInfo]:
     held, queued, after = list[Holder](), list[Waiter](), ""
     while True:
         message = build(lockd_pb2.GetRequest, name=name, limit=PAGE, after=after)
-        answer = yield Call(methods.GET, message, lambda answer, _: answer, Repeat.READ)
+        answer = yield Call(methods.GET, message)
         lock, after = translate.lock_info(name, answer), answer.next
         if not answer.splits_locks:
             return lock
@@ -52,7 +51,7 @@ def whole_lock(name: str, *, with_waiters: bool = True) -> Flow[LockInfo]:
 def page(prefix: str, after: str, owner: str, mode: Mode | None, *, waiters: bool) -> Flow[translate.Page]:
     """Returns a page of the holders or the waiters under a prefix, and warns if the node may have left some out."""
     call = calls.page(prefix, after, owner=owner, mode=mode, waiters=waiters)
-    answer = yield Call(call.method, call.message, lambda answer, _: answer, Repeat.READ)
+    answer = yield Call(call.method, call.message)
     if not answer.splits_locks:
         _warn_if_cut(answer, "waiters" if waiters else "holders")
     return translate.page_of(answer)

@@ -6,7 +6,6 @@ from lockd_client._arguments import build
 from lockd_client._compat import StrEnum
 from lockd_client._rpc import methods, translate
 from lockd_client._rpc.calls import PAGE, Call
-from lockd_client._rpc.retry import Repeat
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import Holder
@@ -35,13 +34,13 @@ _KINDS = {Kind.CLIENT: lockd_pb2.CLIENT, Kind.RESOURCE: lockd_pb2.RESOURCE}
 def register(kind: Kind, name: str) -> Call[int]:
     """Returns the call that registers a name if necessary, and whose result is the name's id."""
     message = build(lockd_pb2.RegisterRequest, kind=_KINDS[kind], name=name)
-    return Call(methods.REGISTER, message, lambda answer, _: int(answer.id), Repeat.SAFE)
+    return Call(methods.REGISTER, message, lambda answer, _: int(answer.id))
 
 
 def unregister(kind: Kind, id: int) -> Call[Removal]:
     """Returns the call that removes a registry entry. A retry after a lost response may report it as missing."""
     message = build(lockd_pb2.UnregisterRequest, kind=_KINDS[kind], id=id)
-    return Call(methods.UNREGISTER, message, lambda answer, _: _removal(answer), Repeat.SAFE)
+    return Call(methods.UNREGISTER, message, lambda answer, _: _removal(answer))
 
 
 def _removal(answer: lockd_pb2.UnregisterResponse) -> Removal:
@@ -55,7 +54,7 @@ def find(kind: Kind, *, name: str = "", id: int = 0) -> Call[Entry | None]:
     if not name and not id:
         raise InvalidArgument("either name or id is required")
     message = build(lockd_pb2.ListRegisteredRequest, kind=_KINDS[kind], limit=1, name=name, id=id)
-    return Call(methods.LIST_REGISTERED, message, lambda answer, _: next(iter(_entries(answer)), None), Repeat.READ)
+    return Call(methods.LIST_REGISTERED, message, lambda answer, _: next(iter(_entries(answer)), None))
 
 
 def page(kind: Kind, after: int) -> Call[tuple[list[Entry], int]]:
@@ -63,10 +62,9 @@ def page(kind: Kind, after: int) -> Call[tuple[list[Entry], int]]:
     end.
     """
     return Call(
-        method=methods.LIST_REGISTERED,
-        message=lockd_pb2.ListRegisteredRequest(kind=_KINDS[kind], after=after, limit=PAGE),
-        decode=lambda answer, _: (_entries(answer), int(answer.next)),
-        repeat=Repeat.READ,
+        methods.LIST_REGISTERED,
+        lockd_pb2.ListRegisteredRequest(kind=_KINDS[kind], after=after, limit=PAGE),
+        lambda answer, _: (_entries(answer), int(answer.next)),
     )
 
 
@@ -79,4 +77,4 @@ def hold(token: int) -> Call[tuple[Holder, ...]]:
     if token <= 0:
         raise InvalidArgument(f"token must be positive, not {token}")
     message = build(lockd_pb2.ListRequest, token=token)
-    return Call(methods.LIST, message, lambda answer, _: translate.page_of(answer).holders, Repeat.READ)
+    return Call(methods.LIST, message, lambda answer, _: translate.page_of(answer).holders)
