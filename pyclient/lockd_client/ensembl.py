@@ -23,7 +23,7 @@ from lockd_client._ensembl.resources import Client as Client
 from lockd_client._ensembl.resources import LockException as LockException
 from lockd_client._ensembl.resources import Resource as Resource
 from lockd_client._ensembl.resources import ResourceLock as ResourceLock
-from lockd_client._rpc import calls
+from lockd_client._rpc import calls, registry
 from lockd_client._rpc.calls import Flow
 from lockd_client._rpc.registry import Entry, Kind
 from lockd_client.client import LockdClient
@@ -125,7 +125,7 @@ class ResourceLocker:
 
     def get_clients(self) -> list[Client]:
         """Return all registered clients, sorted by id."""
-        return [_client(entry) for entry in self._run(resources.entries(Kind.CLIENT))]
+        return [_client(entry) for entry in self._run(registry.entries(Kind.CLIENT))]
 
     def delete_client(self, client: Client | int | str) -> None:
         """Delete a client, given as an object, an id or a name.
@@ -150,7 +150,7 @@ class ResourceLocker:
 
     def get_resources(self) -> list[Resource]:
         """Return all registered resources, sorted by id."""
-        return [_resource(entry) for entry in self._run(resources.entries(Kind.RESOURCE))]
+        return [_resource(entry) for entry in self._run(registry.entries(Kind.RESOURCE))]
 
     def delete_resource(self, resource: Resource | int | str) -> None:
         """Delete a resource, given as an object, an id or a URI.

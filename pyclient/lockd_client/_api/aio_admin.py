@@ -41,13 +41,7 @@ class _Administration:
 
     async def list_tokens(self) -> tuple[AccessToken, ...]:
         """Return the tokens that `create_token()` created, by id. Tokens in `cluster.yml` are not included."""
-        found: tuple[AccessToken, ...] = ()
-        after = 0
-        while True:
-            page, after = await self._transport.ask(admin.list_tokens(after))
-            found += tuple(page)
-            if not after:
-                return found
+        return await self._transport.run(admin.list_tokens())
 
     async def revoke_token(self, id: int) -> bool:
         """Revoke an access token, and return whether it existed.

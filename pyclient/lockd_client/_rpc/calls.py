@@ -109,6 +109,15 @@ def single_call(call: Call[T]) -> Flow[T]:
     return answer
 
 
+def all_pages(method: Method[Any, Any], message: Any) -> Flow[list[Any]]:
+    """Repeats a request for as long as its response names a next page, and returns all responses."""
+    pages = [(yield Call(method, message))]
+    while pages[-1].next:
+        message.after = pages[-1].next
+        pages.append((yield Call(method, message)))
+    return pages
+
+
 def default_owner() -> str:
     """Returns the default owner label of this process, which is `user@host:pid`."""
     return _owner_of(os.getpid())

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from lockd_client._arguments import build
 from lockd_client._compat import StrEnum
 from lockd_client._rpc import methods, translate
-from lockd_client._rpc.calls import PAGE, Call
+from lockd_client._rpc.calls import PAGE, Call, Flow, all_pages
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import Holder
@@ -57,15 +57,10 @@ def find(kind: Kind, *, name: str = "", id: int = 0) -> Call[Entry | None]:
     return Call(methods.LIST_REGISTERED, message, lambda answer, _: next(iter(_entries(answer)), None))
 
 
-def page(kind: Kind, after: int) -> Call[tuple[list[Entry], int]]:
-    """Returns the call for one page of registry entries. Its result includes the next value of `after`, or 0 at the
-    end.
-    """
-    return Call(
-        methods.LIST_REGISTERED,
-        lockd_pb2.ListRegisteredRequest(kind=_KINDS[kind], after=after, limit=PAGE),
-        lambda answer, _: (_entries(answer), int(answer.next)),
-    )
+def entries(kind: Kind) -> Flow[list[Entry]]:
+    """Returns all registry entries of one kind, sorted by id."""
+    message = lockd_pb2.ListRegisteredRequest(kind=_KINDS[kind], limit=PAGE)
+    return [entry for page in (yield from all_pages(methods.LIST_REGISTERED, message)) for entry in _entries(page)]
 
 
 def _entries(answer: lockd_pb2.ListRegisteredResponse) -> list[Entry]:
