@@ -3,11 +3,12 @@
 import math
 from collections.abc import Generator
 from dataclasses import replace
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from lockd_client._rpc import methods, registry, runs
 from lockd_client._rpc.calls import Call
 from lockd_client._rpc.channel_pool import RpcError
+from lockd_client._rpc.methods import AnswerT, Method
 from lockd_client._rpc.retry import AttemptLog, Failure, Repeat
 from lockd_client._sync.responses import read
 from lockd_client.client import LockdClient
@@ -54,14 +55,7 @@ def transfer(client: LockdClient, leader: str, to: int) -> int:
 
     `leader` is the current leader's address. `to` is a node id, or 0 for any node that is up to date.
     """
-    return client._transport.ask(
-        Call(
-            methods.TRANSFER,
-            methods.TRANSFER.request(to_node=to),
-            lambda answer, _: int(answer.leader_id),
-            endpoint=leader,
-        )
-    )
+    return _ask(client, leader, methods.TRANSFER, to_node=to).leader_id
 
 
 def resolve(client: LockdClient, endpoint: str, keep: int) -> bool | None:
@@ -69,26 +63,17 @@ def resolve(client: LockdClient, endpoint: str, keep: int) -> bool | None:
 
     The result is None if the two nodes have not compared their states.
     """
-    return client._transport.ask(
-        Call(
-            methods.RESOLVE,
-            methods.RESOLVE.request(keep_node=keep),
-            lambda answer, _: bool(answer.kept) if answer.kept or answer.rejected else None,
-            endpoint=endpoint,
-        )
-    )
+    answer = _ask(client, endpoint, methods.RESOLVE, keep_node=keep)
+    return answer.kept if answer.kept or answer.rejected else None
 
 
 def shorten_grace(client: LockdClient, endpoint: str, remaining: float) -> float:
     """Asks the restored node to end its grace period within `remaining` seconds, and returns the seconds left."""
-    return client._transport.ask(
-        Call(
-            methods.SHORTEN_GRACE,
-            methods.SHORTEN_GRACE.request(remaining_ms=round(remaining * 1000)),
-            lambda answer, _: float(answer.remaining_ms / 1000),
-            endpoint=endpoint,
-        )
-    )
+    return _ask(client, endpoint, methods.SHORTEN_GRACE, remaining_ms=round(remaining * 1000)).remaining_ms / 1000
+
+
+def _ask(client: LockdClient, endpoint: str, method: Method[Any, AnswerT], **fields: int) -> AnswerT:
+    return client._transport.ask(Call(method, method.request(**fields), endpoint=endpoint))
 
 
 def hold(client: LockdClient, name: str, token: int) -> Holder | None:

@@ -2,25 +2,18 @@
 its metadata.
 """
 
-from lockd_client.values import Event, Holder, Leader, LockInfo, Mode
+from lockd_client.values import Event, Leader, LockInfo, Mode
 
 VALUE = "value"
 """The metadata key under which a leader publishes its value."""
 
 
-def leader_of(holder: Holder) -> Leader:
-    return Leader(
-        value=holder.metadata.get(VALUE, ""),
-        token=holder.token,
-        owner=holder.owner,
-        age=holder.age,
-    )
-
-
 def leader_in(info: LockInfo) -> Leader | None:
     """Returns the leader of an election, or None if its lock is free, shared or held only through a tree lock."""
-    leaders = (holder for holder in info.holders if holder.mode is Mode.EXCLUSIVE and not holder.tree)
-    return next(map(leader_of, leaders), None)
+    for holder in info.holders:
+        if holder.mode is Mode.EXCLUSIVE and not holder.tree:
+            return Leader(value=holder.metadata.get(VALUE, ""), token=holder.token, owner=holder.owner, age=holder.age)
+    return None
 
 
 def concerns(event: Event, name: str) -> bool:

@@ -16,12 +16,6 @@ class Kind(StrEnum):
     RESOURCE = "RESOURCE"  # the name of a lock
 
 
-class Removal(StrEnum):
-    REMOVED = "REMOVED"
-    IN_USE = "IN_USE"  # a hold, a wait or a lock delay refers to the entry, so it stays
-    MISSING = "MISSING"  # the entry does not exist
-
-
 @dataclass(frozen=True, slots=True)
 class Entry:
     id: int
@@ -37,16 +31,10 @@ def register(kind: Kind, name: str) -> Call[int]:
     return Call(methods.REGISTER, message, lambda answer, _: int(answer.id))
 
 
-def unregister(kind: Kind, id: int) -> Call[Removal]:
-    """Returns the call that removes a registry entry. A retry after a lost response may report it as missing."""
+def unregister(kind: Kind, id: int) -> Call[bool]:
+    """Returns the call that removes an entry. Its result is False if a hold, a wait or a lock delay still uses it."""
     message = build(lockd_pb2.UnregisterRequest, kind=_KINDS[kind], id=id)
-    return Call(methods.UNREGISTER, message, lambda answer, _: _removal(answer))
-
-
-def _removal(answer: lockd_pb2.UnregisterResponse) -> Removal:
-    if answer.removed:
-        return Removal.REMOVED
-    return Removal.IN_USE if answer.in_use else Removal.MISSING
+    return Call(methods.UNREGISTER, message, lambda answer, _: answer.removed or not answer.in_use)
 
 
 def find(kind: Kind, *, name: str = "", id: int = 0) -> Call[Entry | None]:

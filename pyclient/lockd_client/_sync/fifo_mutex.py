@@ -32,6 +32,7 @@ class FifoMutex:
         _ALL.add(self)
 
     def _reset(self) -> None:
+        """Frees the mutex. A forked child does that too, because the holder may not exist there."""
         self.agent = ""
         """The label of the thread that holds the mutex, or an empty string."""
         self._uses = 0
@@ -90,10 +91,6 @@ class FifoMutex:
                     self._queue.popleft()
                     self._wake_first()
 
-    def reset_after_fork(self) -> None:
-        """Frees the mutex in a forked child, where its holder may not exist."""
-        self._reset()
-
     def _insert(self, ticket: _Ticket) -> None:
         waiting = (
             index for index, queued in enumerate(self._queue) if queued.thread == ticket.thread and not queued.is_taken
@@ -119,4 +116,4 @@ class FifoMutex:
 
 
 _ALL: weakref.WeakSet[FifoMutex] = weakref.WeakSet()
-process.after_fork_for_each(_ALL, FifoMutex.reset_after_fork)
+process.after_fork_for_each(_ALL, FifoMutex._reset)
