@@ -17,7 +17,8 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any, Literal
 
-from lockd_client._ensembl.http import TIMEOUT_S, Access, Conflict, NoAnswer, NotFound, NotTaken, Service, ServiceError
+from lockd_client._config.settings import ClientArguments
+from lockd_client._ensembl.http import TIMEOUT_S, Conflict, NoAnswer, NotFound, NotTaken, Service, ServiceError
 from lockd_client.errors import InvalidArgument
 
 __all__ = ["Conflict", "EventClient", "NoAnswer", "NotFound", "NotTaken", "ServiceError"]
@@ -48,7 +49,9 @@ class EventClient:
         `timeout` limits each call in seconds, including retries. The other arguments are the credentials and the
         trusted CA, as in LockdClient.
         """
-        access = Access(token=token, token_file=token_file, cacert=cacert, cert=cert, key=key, insecure=insecure)
+        access = ClientArguments(
+            token=token, token_file=token_file, cacert=cacert, cert=cert, key=key, insecure=insecure
+        )
         self._service = Service(uri, timeout, access)
         self.uri = self._service.uri
 

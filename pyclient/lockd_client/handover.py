@@ -22,7 +22,8 @@ from datetime import timedelta
 from typing import Any
 from urllib.parse import urlsplit
 
-from lockd_client._ensembl.http import TIMEOUT_S, Access, Conflict, NoAnswer, NotFound, NotTaken, Service, ServiceError
+from lockd_client._config.settings import ClientArguments
+from lockd_client._ensembl.http import TIMEOUT_S, Conflict, NoAnswer, NotFound, NotTaken, Service, ServiceError
 from lockd_client._ensembl.uris import with_absolute_paths
 from lockd_client.errors import InvalidArgument
 
@@ -59,7 +60,9 @@ class HandoverClient:
         `timeout` limits each call in seconds, including retries. The other arguments are the credentials and the
         trusted CA, as in LockdClient.
         """
-        access = Access(token=token, token_file=token_file, cacert=cacert, cert=cert, key=key, insecure=insecure)
+        access = ClientArguments(
+            token=token, token_file=token_file, cacert=cacert, cert=cert, key=key, insecure=insecure
+        )
         self._service = Service(uri, timeout, access)
         self._access = access
         self.uri = self._service.uri

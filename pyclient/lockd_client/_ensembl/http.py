@@ -13,7 +13,7 @@ import urllib.error
 import urllib.request
 import warnings
 from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import replace
 from datetime import timedelta
 from random import random
 from typing import Any, ClassVar
@@ -77,33 +77,21 @@ class NoAnswer(ServiceError):
     default_reason = "UNAVAILABLE"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Access:
-    """The credentials for a service. As with LockdClient, omitted ones come from the environment or client.toml."""
-
-    token: str | None = None
-    token_file: str | os.PathLike[str] | None = None
-    cacert: str | os.PathLike[str] | None = None
-    cert: str | os.PathLike[str] | None = None
-    key: str | os.PathLike[str] | None = None
-    insecure: bool = False
-
-
 class Service:
     """A JSON client for one HTTP service. It is thread-safe, and keeps no connections open.
 
-    At least `attempts` attempts fit into `timeout`. Failed calls raise LockdError, and the constructor raises
-    InvalidArgument for an invalid setting.
+    Credentials that `access` omits come from the environment or client.toml. At least `attempts` attempts fit into
+    `timeout`. Failed calls raise LockdError, and the constructor raises InvalidArgument for an invalid setting.
     """
 
-    def __init__(self, uri: str, timeout: float | timedelta, access: Access, *, attempts: int = TRIES) -> None:
+    def __init__(self, uri: str, timeout: float | timedelta, access: ClientArguments, *, attempts: int = TRIES) -> None:
         self._attempts = attempts
         self.uri = _checked_uri(uri)
         self._timeout = seconds(timeout, "timeout", allow_zero=False)
         if self._timeout > 86_400:
             raise InvalidArgument(f"timeout must be at most 86400 seconds, not {self._timeout:g}")
         parts = urlsplit(self.uri)
-        settings = resolve(ClientArguments(host="localhost", **asdict(access)), os.environ)
+        settings = resolve(replace(access, host="localhost"), os.environ)
         if parts.scheme == "http":  # ignore the TLS settings, which may be meant for lockd itself
             settings = replace(settings, cacert=None, cert=None, key=None)
         endpoint = f"{parts.hostname}:{parts.port or 80}"
