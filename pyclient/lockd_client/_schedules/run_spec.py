@@ -1,9 +1,8 @@
 """Validates the arguments that give a lock a run record."""
 
 import math
-from dataclasses import dataclass
 from datetime import timedelta, tzinfo
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from lockd_client._arguments import checked_key, milliseconds, seconds, wrong_type
 from lockd_client._schedules.periods import DAY_S, Period, Schedule, checked_schedule, in_units
@@ -37,30 +36,11 @@ class ScheduledRun(NamedTuple):
     """The length of the following period."""
 
 
-@dataclass(frozen=True, init=False, eq=False, repr=False)
 class RunSpec:
     """Says which work a lock is for, by a fixed `key` or by a `schedule`. The constructor raises InvalidArgument."""
 
-    key: str
-    schedule: "Schedule | CronSchedule | None"
-    keep: float
-    attempts: int
     ends_with_block: bool = True
     """This is false if the caller of `__enter__()` records the success itself, after any transaction has ended."""
-    outage_limit: float | None = None
-    """If set, a scheduled run tries for this many seconds to be queued, however long it may wait for the lock."""
-    has_default_ttl: bool = False
-    """Whether the caller gave no TTL, so that it may be changed to fit the cluster's limits."""
-    scheduled_at: float = -math.inf
-    """The Unix time for which `lockd cron` has started this run. A punctual run keeps that period if it has ended."""
-    forget_command: str = FORGET_COMMAND
-    """The command that warnings suggest, without its arguments."""
-    overlaps: bool = False
-    """Whether the run shares its lock with those of other periods."""
-    extra_run: str = ""
-    """If this is a run in addition to the scheduled one, the label that is added to its key."""
-    overdue_after: float = 0.0
-    """The seconds after which a run that is due counts as overdue, or 0 for the default."""
 
     def __init__(
         self,
@@ -86,21 +66,24 @@ class RunSpec:
             raise InvalidArgument(f"key and {kind} cannot be combined: put the key into the name of a scheduled job")
         if not kind and (timezone is not None or overdue_after is not None):
             raise InvalidArgument(f"{'overdue_after' if timezone is None else 'timezone'} requires every or cron")
-        fixed_key = "" if kind else checked_key(key)
-        schedule = _schedule_of(every, cron, timezone)
-        vars(self).update(
-            key=fixed_key,
-            schedule=schedule,
-            keep=_checked_keep(keep, schedule),
-            attempts=_checked_attempts(attempts),
-            overdue_after=_checked_duration(overdue_after, "overdue_after"),
-            outage_limit=outage_limit,
-            has_default_ttl=has_default_ttl,
-            scheduled_at=scheduled_at,
-            forget_command=forget_command,
-            overlaps=overlaps,
-            extra_run=extra_run,
-        )
+        self.key: Final = "" if kind else checked_key(key)
+        self.schedule: Final = _schedule_of(every, cron, timezone)
+        self.keep: Final = _checked_keep(keep, self.schedule)
+        self.attempts: Final = _checked_attempts(attempts)
+        self.overdue_after: Final = _checked_duration(overdue_after, "overdue_after")
+        """The seconds after which a run that is due counts as overdue, or 0 for the default."""
+        self.outage_limit: Final = outage_limit
+        """If set, a scheduled run tries for this many seconds to be queued, however long it may wait for the lock."""
+        self.has_default_ttl: Final = has_default_ttl
+        """Whether the caller gave no TTL, so that it may be changed to fit the cluster's limits."""
+        self.scheduled_at: Final = scheduled_at
+        """The Unix time for which `lockd cron` has started this run. A punctual run keeps that period if it is over."""
+        self.forget_command: Final = forget_command
+        """The command that warnings suggest, without its arguments."""
+        self.overlaps: Final = overlaps
+        """Whether the run shares its lock with those of other periods."""
+        self.extra_run: Final = extra_run
+        """If this is a run in addition to the scheduled one, the label that is added to its key."""
 
     @property
     def length(self) -> int:
