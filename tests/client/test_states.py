@@ -145,6 +145,7 @@ def test_late_progress_report_resumes_renewals_of_a_suspended_lock(
 def test_lock_rejects_a_progress_report_timeout_that_is_not_positive(client: LockdClient, within: float) -> None:
     with pytest.raises(InvalidArgument, match="progress_within"):
         client.lock("a", progress_within=within)
+    client.lock("a", progress_within=math.inf)
 
 
 def test_lock_rejects_a_progress_report_timeout_unless_it_renews_its_own_lease_automatically(

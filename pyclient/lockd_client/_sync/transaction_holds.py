@@ -27,7 +27,7 @@ class _Lock(Protocol):
     """The parts of the blocking client's lock object that a transaction uses."""
 
     _holding: ChangeableLockState
-    _recipe: tuple[Any, tuple[Any, ...]]
+    _client: Any
 
     def convert(self, names: Iterable[str | Tree]) -> bool: ...
 
@@ -62,7 +62,7 @@ class Hold:
 
     def __init__(self, lock: _Lock) -> None:
         self.lock = lock
-        self.client = lock._recipe[0]
+        self.client = lock._client
         self.cover(scopes_of(lock._holding.items))
         self.transactions = 0
         self.open_blocks = 0  # of atomic_lock()
