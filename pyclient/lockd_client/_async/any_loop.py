@@ -4,7 +4,6 @@ import asyncio
 import inspect
 import threading
 from collections.abc import Callable
-from functools import partial
 from typing import Any, Literal
 
 from lockd_client._runtime import poller, process
@@ -42,21 +41,16 @@ def _set(future: asyncio.Future[None]) -> None:
         future.set_result(None)
 
 
-def on_loop(callback: Callable[..., object], find_loop: Callable[[], asyncio.AbstractEventLoop | None]) -> Any:
-    """Wraps a callback so that it runs on the loop that is running now.
-
-    If there is none, or it is not running by then, the callback runs on the loop that `find_loop` returns. If that is
-    not running either, the callback waits for one of the two, or runs in the calling thread if both are closed.
-    """
-    return partial(_call_on_loop, callback, asyncio._get_running_loop(), find_loop)
-
-
-def _call_on_loop(
+def call_on_loop(
     callback: Callable[..., object],
     preferred: asyncio.AbstractEventLoop | None,
     find_loop: Callable[[], asyncio.AbstractEventLoop | None],
     *arguments: object,
 ) -> None:
+    """Runs a callback on the `preferred` loop, or on the one that `find_loop` returns if only that one is running.
+
+    If neither is running, the callback waits for one of the two, or runs in the calling thread if both are closed.
+    """
     for loop in sorted(filter(None, (preferred, find_loop())), key=lambda loop: not loop.is_running()):
         if loop is asyncio._get_running_loop():
             break
