@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any, Literal, TypeVar
+from typing import Any, Final, TypeVar
 
 from google.protobuf.message import Message
 
@@ -157,12 +157,8 @@ def lock_info(name: str, message: lockd_pb2.GetResponse) -> LockInfo:
 
 
 def token_check(message: lockd_pb2.CheckTokenResponse) -> TokenCheck:
-    return TokenCheck(
-        is_current=message.is_current,
-        holders=holders_of(message.holders, message.clock_ms),
-        wanted=message.wanted,
-        asked=asked_in(message, message.clock_ms),
-    )
+    holders = holders_of(message.holders, message.clock_ms)
+    return copied(TokenCheck, message, holders=holders, asked=asked_in(message, message.clock_ms))
 
 
 def event_of(message: lockd_pb2.Event) -> Event:
@@ -200,18 +196,9 @@ def status_of(message: lockd_pb2.StatusResponse) -> Status:
 
 
 def quota(message: lockd_pb2.Quota) -> Quota:
-    def bound(field: Literal["holds", "waiters", "sessions", "runs"]) -> QuotaBound | None:
-        found = getattr(message, field)
-        return QuotaBound(most=found.most, used=found.used) if message.HasField(field) else None
-
-    return Quota(
-        prefix=message.prefix,
-        identity=message.identity,
-        holds=bound("holds"),
-        waiters=bound("waiters"),
-        sessions=bound("sessions"),
-        runs=bound("runs"),
-    )
+    limits: Final = ("holds", "waiters", "sessions", "runs")
+    bounds = {name: copied(QuotaBound, getattr(message, name)) if message.HasField(name) else None for name in limits}
+    return copied(Quota, message, **bounds)
 
 
 _ROLES = {Role.READ: lockd_pb2.READ, Role.LOCK: lockd_pb2.LOCK, Role.ADMIN: lockd_pb2.ADMIN}
