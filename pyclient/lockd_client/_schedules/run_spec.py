@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from lockd_client._schedules.cron import CronSchedule
 
 ATTEMPTS_MAX = 2**32 - 1
+LABEL_BYTES_MAX = 256
 KEEP_MAX_S = 3650 * DAY_S
 ALLOWANCE_MAX_S = DAY_S / 2
 """By default, a job is overdue at most this long after its scheduled time."""
@@ -120,15 +121,24 @@ class RunSpec:
         if isinstance(self.schedule, Schedule):
             message.allowance_ms = milliseconds(self.overdue_after)
         elif self.schedule is not None:
-            from lockd_client._schedules.next_run import NextRun
-
             assert scheduled is not None
-            end = scheduled.period.end
             left = max(0.0, scheduled.due - now())
             # The record must outlast the next period too, for hosts whose clocks are behind.
             message.keep_ms = milliseconds(min(KEEP_MAX_S, max(self.keep, DAY_S, left + scheduled.gap)))
-            allowance = self.overdue_after or min(scheduled.gap / 2, ALLOWANCE_MAX_S)
-            NextRun(self.schedule.label, end, allowance).write(message, unix_now=end - left)
+            # The cluster needs the time of the next run to report the job as overdue.
+            message.schedule = _shortened(self.schedule.label)
+            message.due_in_ms, message.due_unix_ms = _within_limits(left), milliseconds(scheduled.period.end)
+            message.allowance_ms = _within_limits(self.overdue_after or min(scheduled.gap / 2, ALLOWANCE_MAX_S))
+
+
+def _shortened(label: str) -> str:
+    text = " ".join(label.split()).encode()
+    return (text if len(text) <= LABEL_BYTES_MAX else text[: LABEL_BYTES_MAX - 3] + b"...").decode(errors="ignore")
+
+
+def _within_limits(duration: float) -> int:
+    """Converts a duration to milliseconds. The result is at least 1, because 0 means that a field is not set."""
+    return max(1, milliseconds(min(duration, KEEP_MAX_S)))
 
 
 def _schedule_of(
