@@ -17,7 +17,7 @@ from tests.client.programs import run
 @pytest.mark.slow
 @pytest.mark.parametrize("module", ["gevent.monkey", "eventlet.patcher"])
 def test_client_and_its_poller_work_while_gevent_or_eventlet_is_being_imported(module):
-    """An overdue poller asks whether threads are patched. If that ended its thread, nothing would renew the lock."""
+    """The client asks whether threads are patched. If that ended its thread, nothing would renew the lock."""
     script = f"""
         import sys, threading, types
         from lockd_client import LockdClient
@@ -25,7 +25,7 @@ def test_client_and_its_poller_work_while_gevent_or_eventlet_is_being_imported(m
         sys.modules[{module!r}] = types.ModuleType({module!r})
         with LockdClient() as client, client.lock("a", ttl=3600):
             has_run = threading.Event()
-            poller.Job(threading.RLock(), has_run.set).run_at(process.monotonic() + 4 * poller.URGENT_AFTER_S)
+            poller.Job(threading.RLock(), has_run.set).run_at(process.monotonic())
             print(has_run.wait())
     """
     with FakeNode() as node:
