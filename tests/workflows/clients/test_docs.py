@@ -20,13 +20,12 @@ PAGE = DOCS / "workflows/ensembl.md"
 @pytest.mark.timeout(300)
 @pytest.mark.slow
 def test_workflow_client_examples_print_the_documented_output(tmp_path: Path, events: Events) -> None:  # noqa: F811
-    handovers, others = tmp_path / "handovers", tmp_path / "events"
+    handovers = tmp_path / "handovers"
     handovers.mkdir()
-    others.mkdir()
     samples.sqlite(tmp_path / "homo_sapiens_core_100_38.db")
     with ExitStack() as running:
         of_handovers = running.enter_context(started(handovers))
-        of_events = running.enter_context(started(others, kind="event", make=event_service(events)))
+        of_events = running.enter_context(started(tmp_path, kind="event", make=event_service(events)))
         here = {
             "http://localhost:2181": f"http://127.0.0.1:{of_handovers.server.http_port}",
             "http://localhost:2191": f"http://127.0.0.1:{of_events.server.http_port}",
