@@ -25,7 +25,7 @@ import httpx
 import psutil
 
 from bench import figures, harness
-from lockd.history.retention import Retention
+from lockd.config.values import HistoryLimits
 from lockd.machine import commands as c
 from lockd.persistence.open_store import open_store
 from tests.machine.driver import lock, request, unlock
@@ -75,9 +75,9 @@ class Night(NamedTuple):
 
     async def _play(self, path: Path) -> list[list[str]]:
         """Records the night, and returns the size of the history at regular intervals."""
-        length_ms, defaults = self.hours * HOUR_MS, Retention()
+        length_ms, defaults = self.hours * HOUR_MS, HistoryLimits()
         entries = SIZE_SAMPLES * max(self.hours, (self.routine + self.notable) // HOLDS_PER_ENTRY // SIZE_SAMPLES)
-        retention = Retention(
+        retention = HistoryLimits(
             notable_bytes=int(self.limits * defaults.notable_bytes),
             routine_bytes=int(self.limits * defaults.routine_bytes),
         )

@@ -80,13 +80,15 @@ class Compaction:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryLimits:
-    """Sets for how long, and in how much space, a node keeps the history of its locks."""
+    """Sets for how long, and in how many bytes of keys and values, a node keeps the history of its locks."""
 
     notable_ms: int = 30 * 24 * 3600 * 1000
+    """How long notable rows, totals and outages are kept. Nothing is kept longer."""
     notable_bytes: int = 256 * 1024 * 1024
     routine_ms: int = 7 * 24 * 3600 * 1000
     routine_bytes: int = 32 * 1024 * 1024
     parts: int = 128
+    """The number of first parts of lock names that have their own totals and their own share of the space."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,10 +2,10 @@
 
 from collections.abc import AsyncIterator, Callable, Coroutine
 
+from lockd.config.values import HistoryLimits
 from lockd.history.export import HISTORY_ID, export
 from lockd.history.maintenance import Maintenance
 from lockd.history.recorder import History
-from lockd.history.retention import Retention
 from lockd.machine.state import State
 from lockd.raft.journal import WriteBatch
 from lockd.raft.ports import Offload, PeerLink, Store
@@ -19,7 +19,7 @@ class AttachedHistory(History):
         store: Store,
         link: PeerLink,
         offload: Offload,
-        retention: Retention,
+        retention: HistoryLimits,
         state: State,
         batch: WriteBatch,
         wake: Callable[[], None],

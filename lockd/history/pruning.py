@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from functools import partial
 from itertools import chain, takewhile
 
+from lockd.config.values import HistoryLimits
 from lockd.history import jobs, reading
 from lockd.history.coverage import merged
 from lockd.history.incidents import Incidents
@@ -37,7 +38,7 @@ from lockd.history.records import (
     part_key,
     row_key,
 )
-from lockd.history.retention import Retention, fair_share
+from lockd.history.retention import fair_share
 from lockd.history.view import HistoryView, open_view
 
 ROUTINE_FILL = 0.9
@@ -81,13 +82,13 @@ class Pruning:
             async for _ in self._run(self._incidents_job):
                 yield
 
-    async def _run(self, job: Callable[[HistoryView, Retention], jobs.Steps]) -> AsyncIterator[None]:
+    async def _run(self, job: Callable[[HistoryView, HistoryLimits], jobs.Steps]) -> AsyncIterator[None]:
         with await open_view(self._history) as view:
             self._history.filing.close_blocks()
             async for _ in jobs.run(self._history, job(view, self._retention)):
                 yield
 
-    def _incidents_job(self, view: HistoryView, retention: Retention) -> jobs.Steps:
+    def _incidents_job(self, view: HistoryView, retention: HistoryLimits) -> jobs.Steps:
         state = self._history.state
         current = reading.current(view, list(state.holds.values()), list(state.waiters.values()), view.head.clock_ms)
         return _drop_incidents(view, retention, current)
@@ -149,7 +150,7 @@ class _Removal:
 # -- routine rows
 
 
-def _count_routine(view: HistoryView, retention: Retention) -> jobs.Steps:
+def _count_routine(view: HistoryView, retention: HistoryLimits) -> jobs.Steps:
     """Replaces the oldest routine rows of each part by totals, as far as the limits require."""
     summary, removal, share = view.summary, _Removal(), FOREVER
     if summary.routine_bytes > retention.routine_bytes:
@@ -177,7 +178,7 @@ def _count_routine(view: HistoryView, retention: Retention) -> jobs.Steps:
 # -- notable rows
 
 
-def _drop_incidents(view: HistoryView, retention: Retention, current: Iterable[Row]) -> jobs.Steps:
+def _drop_incidents(view: HistoryView, retention: HistoryLimits, current: Iterable[Row]) -> jobs.Steps:
     """Reads all notable rows twice: first to choose incidents, and then to delete their rows."""
     incidents, numbers, parts = Incidents(), array("i"), list[str]()
     removal = _DroppedRows(view, retention.parts)
@@ -233,7 +234,7 @@ class _DroppedRows(_Removal):
 # -- age
 
 
-def _expire(view: HistoryView, retention: Retention) -> jobs.Steps:
+def _expire(view: HistoryView, retention: HistoryLimits) -> jobs.Steps:
     """Deletes everything that ended before the time for notable rows."""
     before_ms = max(view.summary.expired_ms, view.head.clock_ms - retention.notable_ms)
     if not before_ms:

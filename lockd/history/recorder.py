@@ -8,6 +8,7 @@ a peer (backfill.py), and pruning.py removes old ones.
 import asyncio
 import struct
 
+from lockd.config.values import HistoryLimits
 from lockd.history.by_name import RowWriter, time_record
 from lockd.history.contention import Demands
 from lockd.history.filing import Filing
@@ -32,7 +33,6 @@ from lockd.history.records import (
     encode_number,
     number_key,
 )
-from lockd.history.retention import Retention
 from lockd.history.summary import Gap, Summary, decode_summary, first_complete_revision
 from lockd.machine import versions
 from lockd.machine.outcomes import Applied, Ended, EventKind, Refused
@@ -51,14 +51,13 @@ LEADER_CHANGE_MS = 100
 NUMBER_RECORD_BYTES = 19
 """The size of a record in WAITS or REFUSED."""
 
-_DEFAULT_RETENTION = Retention()
 _GRANTED, _WAITING, _RELEASED = EventKind.GRANTED, EventKind.WAITING, EventKind.RELEASED
 
 
 class History:
     """Turns applied entries into history records, and buffers the records until the replica writes them."""
 
-    def __init__(self, store: Store, state: State, offload: Offload, retention: Retention = _DEFAULT_RETENTION) -> None:
+    def __init__(self, store: Store, state: State, offload: Offload, retention: HistoryLimits) -> None:
         """Loads the history's head and summary from the store. Raises JournalCorrupt if they are damaged."""
         self.store, self.offload, self.retention = store, offload, retention
         self.pending: list[tuple[Applied, Scalars, int, bool]] = []

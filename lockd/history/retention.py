@@ -1,25 +1,11 @@
-"""Defines how much history a node keeps, and how applications share that space."""
+"""Defines how much history a node keeps in memory, and how applications share the space."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 
+from lockd.config.values import HistoryLimits
 from lockd.history.records import DAY_MS
 
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Retention:
-    """Contains the limits of a node's history. Sizes count the bytes of keys and values."""
-
-    notable_ms: int = 30 * DAY_MS
-    """How long notable rows, totals and outages are kept. Nothing is kept longer."""
-    notable_bytes: int = 256 * 2**20
-    routine_ms: int = 7 * DAY_MS
-    routine_bytes: int = 32 * 2**20
-    parts: int = 128
-    """The number of first parts of lock names that have their own totals and their own share of the space."""
-
-
-IN_MEMORY = Retention(notable_ms=2 * DAY_MS, notable_bytes=2**20, routine_ms=DAY_MS, routine_bytes=2**19, parts=32)
+IN_MEMORY = HistoryLimits(notable_ms=2 * DAY_MS, notable_bytes=2**20, routine_ms=DAY_MS, routine_bytes=2**19, parts=32)
 """The upper limits for a node that keeps its data in memory."""
 
 

@@ -6,6 +6,7 @@ from typing import Any, cast
 
 import pytest
 
+from lockd.config.values import HistoryLimits
 from lockd.history import query
 from lockd.history.backfill import backfill
 from lockd.history.export import export
@@ -259,8 +260,8 @@ def test_lock_history_restarts_at_a_snapshot_installed_while_fetching_older_hist
         state.set_scalars(revision=revision)
         return state
 
-    theirs = History(MemoryStore({HEAD: Head(5, 1, 0).encoded()}), state(5), offload)
-    mine = History(MemoryStore(), state(3), offload)
+    theirs = History(MemoryStore({HEAD: Head(5, 1, 0).encoded()}), state(5), offload, HistoryLimits())
+    mine = History(MemoryStore(), state(3), offload, HistoryLimits())
 
     class Peer:
         async def fetch(self, *_: object) -> AsyncIterator[bytes]:
@@ -306,4 +307,4 @@ def test_loading_lock_history_with_a_damaged_header_raises_an_error():
     member.kill()
     member.disk.records[b"p/h"] = b"cut"
     with pytest.raises(Exception, match="the history's head is damaged"):
-        History(member.disk, member.replica.state, member._offload)
+        History(member.disk, member.replica.state, member._offload, HistoryLimits())

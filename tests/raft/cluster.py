@@ -9,8 +9,8 @@ from typing import Any
 
 from msgspec import structs
 
+from lockd.config.values import HistoryLimits
 from lockd.history.attached import AttachedHistory
-from lockd.history.retention import Retention
 from lockd.machine import commands as c
 from lockd.machine.constants import VERSION
 from lockd.machine.outcomes import Applied, Outcome
@@ -122,7 +122,7 @@ class Member:
             clock=self,
             rng=random.Random(self.cluster.world.rng.getrandbits(64)),
             offload=self._offload,
-            open_history=partial(AttachedHistory, self.disk, self, self._offload, Retention()),
+            open_history=partial(AttachedHistory, self.disk, self, self._offload, HistoryLimits()),
             settings=replace(
                 self.cluster.settings,
                 machine_version=self.machine_version,

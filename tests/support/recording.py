@@ -9,9 +9,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from lockd.config.values import HistoryLimits
 from lockd.history.pruning import Pruning
 from lockd.history.recorder import History
-from lockd.history.retention import Retention
 from lockd.machine import commands as c
 from lockd.machine.apply import VERSION, apply
 from lockd.machine.outcomes import EventKind
@@ -29,10 +29,10 @@ HUNG = "invoices@batch1:977"
 class Recording:
     """Applies commands, and records and prunes their history as a replica does. It stores no locks and no log."""
 
-    def __init__(self, store: Store, from_unix_ms: int, retention: Retention | None = None) -> None:
+    def __init__(self, store: Store, from_unix_ms: int, retention: HistoryLimits | None = None) -> None:
         self.store, self.state, self._offset_ms = store, State(), from_unix_ms
         self.state.put_node(NodeLease(1, LIFE, FOREVER))
-        self.history = History(store, self.state, _run_at_once, retention or Retention())
+        self.history = History(store, self.state, _run_at_once, retention or HistoryLimits())
         self._pruning = Pruning(self.history)
         self.outage(0)
 

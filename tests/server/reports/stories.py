@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from fractions import Fraction
 from typing import Any
 
+from lockd.config.values import HistoryLimits
 from lockd.history.recorder import History
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
@@ -67,7 +68,7 @@ class Story(Machine):
         self.requests: dict[c.CallId, Request] = {}
         super().__init__()
         self.begin(2, version=VERSION)
-        self.history = History(MemoryStore(), self.state, _no_offload)
+        self.history = History(MemoryStore(), self.state, _no_offload, HistoryLimits())
 
     def apply(self, entry: c.Entry, append_term: int) -> o.Applied:
         applied = super().apply(entry, append_term)

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from lockd.history.retention import Retention
+from lockd.config.values import HistoryLimits
 from lockd.persistence.memory import MemoryStore
 from lockd_client.proto import lockd_pb2 as pb
 from tests.machine.driver import lock, slots, tree, unlock
@@ -18,7 +18,7 @@ START = int(1000 * time.time()) - 8 * HOUR_MS
 
 
 def recording(**retention):
-    return Recording(MemoryStore(), START, Retention(**retention))
+    return Recording(MemoryStore(), START, HistoryLimits(**retention))
 
 
 @asynccontextmanager

@@ -19,8 +19,8 @@ from typing import Any
 from hypothesis import strategies as st
 
 from lockd.clock import SystemClock
+from lockd.config.values import HistoryLimits
 from lockd.history.attached import AttachedHistory
-from lockd.history.retention import Retention
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Granted
 from lockd.persistence.errors import StoreError, StoreInUse
@@ -236,7 +236,7 @@ async def _take_a_turn(
         clock=SystemClock(),
         rng=random.Random(1),
         offload=offload,
-        open_history=partial(AttachedHistory, store, link, offload, Retention()),
+        open_history=partial(AttachedHistory, store, link, offload, HistoryLimits()),
         settings=Settings(),
     )
     if not turn:

@@ -11,8 +11,8 @@ from lockd import __version__
 from lockd.access.admission import Admission
 from lockd.access.authorization import AccessPolicy
 from lockd.config import Limits
+from lockd.config.values import HistoryLimits
 from lockd.history.attached import AttachedHistory
-from lockd.history.retention import Retention
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Applied
 from lockd.metrics.disk import Disk
@@ -40,7 +40,7 @@ from tests.suites.simulation.referee import Referee, Violation
 from tests.suites.simulation.taint import OUTVOTED, TAINTED
 from tests.suites.simulation.world import Process, World
 
-HISTORY = Retention(notable_bytes=20_000, routine_bytes=4_000, parts=4)
+HISTORY = HistoryLimits(notable_bytes=20_000, routine_bytes=4_000, parts=4)
 UNIX_START = 1e9
 """Every simulation starts at this Unix time."""
 
