@@ -16,11 +16,11 @@ the command is stopped, and tracked once the work has been told to stop.
 
 import contextlib
 import errno
+import json
 import math
 import os
 import signal
 import stat
-import struct
 from collections.abc import Callable, Iterator, Mapping, Set
 from typing import NoReturn
 
@@ -48,7 +48,6 @@ _START_WAIT_S = 1.0
 _TERMINAL_POLL_S = 0.2
 _LATE_STOP_S = 3.0
 """A process that stops within this time after its group was given the terminal is continued too."""
-_ENVIRONMENT_MAX = 1 << 20
 _IGNORED_BY_PYTHON = (signal.SIGPIPE, getattr(signal, "SIGXFSZ", signal.SIGPIPE))
 """Python ignores these signals. The command must not inherit that, so their default action is restored."""
 
@@ -149,10 +148,10 @@ class Child:
             self._wants_terminal = False
         if self._wants_terminal:
             self.terminal.give()
-        text = b"".join(_packed(part) for pair in environment.items() for part in pair)
+        text = json.dumps(dict(environment)).encode()
         # A signal may already have killed the child.
         with contextlib.suppress(BrokenPipeError), open(self._write_fd, "wb") as pipe:
-            pipe.write(text + _packed(""))
+            pipe.write(text)
         is_readable(self._started_fd, _START_WAIT_S)  # Until then, it would ignore the signal of --when-wanted.
 
     def enforce(self, time_left: Callable[[], float], stop_timeout: float) -> float:
@@ -511,20 +510,6 @@ def _is_pipe(fd: int) -> bool:
         return False
 
 
-def _packed(part: str) -> bytes:
-    text = os.fsencode(part)
-    return struct.pack("!I", len(text)) + text
-
-
-def _unpacked(text: bytes) -> list[str]:
-    parts, offset = [], 0
-    while offset < len(text):
-        (length,) = struct.unpack_from("!I", text, offset)
-        parts.append(os.fsdecode(text[offset + 4 : offset + 4 + length]))
-        offset += 4 + length
-    return parts
-
-
 # ---- in the child
 
 
@@ -540,10 +525,10 @@ def _run_child(command: list[str], read_fd: int, error_fd: int, parent: int, mas
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         restore_locale()
         with open(read_fd, "rb") as pipe:
-            parts = _unpacked(pipe.read(_ENVIRONMENT_MAX))
-        if not parts:  # The parent closed the pipe without starting the command.
+            text = pipe.read()
+        if not text:  # The parent closed the pipe without starting the command.
             os._exit(0)
-        os.environ.update(zip(parts[:-1:2], parts[1:-1:2], strict=True))
+        os.environ.update(json.loads(text))
         for number in muted:
             signal.signal(number, signal.SIG_DFL)
         os.execvp(command[0], command)  # noqa: S606  # Running the user's command is the purpose.

@@ -305,7 +305,7 @@ def test_signal_between_grant_and_command_start_releases_the_lock(node: FakeNode
 
 def test_signal_during_command_startup_terminates_the_command(node: FakeNode) -> None:
     """The signal goes to the command, so the exit code is 128 + N although the command never ran."""
-    with Started(node, *signalled_at("call", "_packed")) as process:
+    with Started(node, *signalled_at("c_call", "Child.start")) as process:
         assert process.end() == (128 + signal.SIGTERM, "", "")
     assert not node.holds
 
