@@ -285,10 +285,7 @@ class Child:
 
     def remaining_work(self) -> list[Process]:
         """Works like `tracked()`, but confirms an empty result, because a process may fork and exit during a scan."""
-        found = self.tracked()
-        if not found:
-            found = self.tracked()
-        return found
+        return self.tracked() or self.tracked()
 
     def _tracked_among(self, candidates: list[Process]) -> list[Process]:
         found = [process for process in candidates if self._ends_daemons or process.session in self._sessions]

@@ -37,15 +37,8 @@ def kill(group: int, find: Finder) -> bool:
     def scan() -> list[Process]:
         return [process for process in find() if process.pid not in killed and not _cancels_tasks(process)]
 
-    def remaining() -> list[Process]:
-        """Confirms an empty result with a second scan, because a process may fork and exit during the first."""
-        found = scan()
-        if not found:
-            found = scan()
-        return found
-
     _signal_group(group, signal.SIGSTOP)  # It must not work on during the scan, but the scan needs it alive.
-    while found := remaining():
+    while found := scan() or scan():  # A process may fork and exit during the first scan.
         killed.update(process.pid for process in found)
         groups.update(process.group for process in found if process.pid == process.group)
         for process in found:

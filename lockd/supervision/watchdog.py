@@ -194,7 +194,7 @@ class _Guard:
                 return
             self._sleep()
         self._read_orders()
-        self._kill()
+        self._end(killing.kill)
 
     def _read_orders(self) -> None:
         for terminate_at, kill_at, session in _ORDER.iter_unpack(kernel.read_available(self._deadlines)):
@@ -213,11 +213,11 @@ class _Guard:
     def _enforce(self, now: float) -> None:
         if now >= self._kill_at:
             self._terminate_at = self._kill_at = math.inf
-            if self._kill():
+            if self._end(killing.kill):
                 self._report(Report.KILLED)
         elif now >= self._terminate_at:
             self._terminate_at = math.inf
-            if not self._has_terminated and self._terminate():
+            if not self._has_terminated and self._end(killing.terminate):
                 self._has_terminated = True
                 self._report(Report.TERMINATED)
 
@@ -251,15 +251,10 @@ class _Guard:
         except ProcessLookupError:
             return False
 
-    def _terminate(self) -> bool:
-        """Sends SIGTERM to the work, and returns whether there was any."""
+    def _end(self, how: Callable[[int, killing.Finder], bool]) -> bool:
+        """Terminates or kills the work, and returns whether there was any."""
         has_group = self._group_exists()
-        return killing.terminate(self._command, self._survivors) or has_group
-
-    def _kill(self) -> bool:
-        """Kills the work, and returns whether there was any."""
-        has_group = self._group_exists()
-        return killing.kill(self._command, self._survivors) or has_group
+        return how(self._command, self._survivors) or has_group
 
     def _survivors(self) -> list[Process]:
         """Returns the processes that must not outlive the lock, which are all except detached daemons."""
