@@ -3,9 +3,10 @@
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import takewhile
+from pathlib import Path
 
-from lockd.persistence.errors import StoreClosed
-from lockd.persistence.snapshot_files import check_name, check_offset, no_such_file
+from lockd.persistence.errors import StoreClosed, StoreFailed
+from lockd.persistence.snapshot_files import check_name, check_offset
 from lockd.persistence.store import FIRST_KEY, Store, View, bad_key, check_prefix
 
 
@@ -94,7 +95,7 @@ class MemorySnapshots:
 
     def read(self, name: str, offset: int, size: int) -> bytes:
         if check_name(name) not in self._files:
-            raise no_such_file(name)
+            raise StoreFailed(Path(name), "No such file or directory")
         return self._files[name][offset : offset + size]
 
     def append(self, name: str, offset: int, data: bytes) -> None:

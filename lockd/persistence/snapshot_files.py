@@ -4,9 +4,11 @@ import os
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
+from typing import IO
 
-from lockd.persistence.errors import StoreFailed, translate_os_errors
+from lockd.persistence.errors import translate_os_errors
 
 _NAME = re.compile(r"[A-Za-z0-9_-][A-Za-z0-9._-]*")
 _PART = ".part"
@@ -31,16 +33,15 @@ class SnapshotDirectory:
     def put(self, name: str, chunks: Iterable[bytes]) -> None:
         """Writes and syncs a whole file atomically. An existing file of that name stays until the new one is complete.
 
-        Exceptions from `chunks` are propagated.
+        Exceptions from `chunks` are propagated, except that an OSError becomes StoreFailed too.
         """
         final = self._file(name)
         part = self._path / (name + _PART)
         try:
-            with _opened(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC) as descriptor:
-                for chunk in chunks:
-                    _write(part, descriptor, chunk)
-                with translate_os_errors(part):
-                    os.fsync(descriptor)
+            with _opened(part, "wb") as opened:
+                opened.writelines(chunks)
+                opened.flush()
+                os.fsync(opened.fileno())
             with translate_os_errors(final):
                 part.replace(final)
                 sync_directory(self._path)
@@ -60,9 +61,8 @@ class SnapshotDirectory:
 
         Raises StoreFailed if the file does not exist.
         """
-        file = self._file(name)
-        with _opened(file, os.O_RDONLY) as descriptor, translate_os_errors(file):
-            return os.pread(descriptor, size, offset)
+        with _opened(self._file(name), "rb") as opened:
+            return os.pread(opened.fileno(), size, offset)
 
     def append(self, name: str, offset: int, data: bytes) -> None:
         """Truncates a file to `offset` bytes and writes `data` there, without syncing. Offset 0 creates the file.
@@ -70,12 +70,9 @@ class SnapshotDirectory:
         Raises ValueError if the offset is beyond the end of the file, which would leave a hole.
         """
         check_offset(name, offset, self.size(name))
-        file = self._file(name)
-        with _opened(file, os.O_WRONLY | os.O_CREAT) as descriptor:
-            with translate_os_errors(file):
-                os.ftruncate(descriptor, offset)
-                os.lseek(descriptor, offset, os.SEEK_SET)
-            _write(file, descriptor, data)
+        with _opened(self._file(name), "ab") as opened:
+            opened.truncate(offset)
+            opened.write(data)
 
     def names(self) -> list[str]:
         """Returns the sorted names of the files, except for those that put() is still writing."""
@@ -112,11 +109,6 @@ def check_offset(name: str, offset: int, size: int) -> None:
         raise ValueError(f"append at {offset} to {check_name(name)}, which has {size} bytes")
 
 
-def no_such_file(name: str) -> StoreFailed:
-    """Returns the error for reading a missing file, so that the in-memory implementation raises the same one."""
-    return StoreFailed(Path(name), "No such file or directory")
-
-
 def sync_directory(path: Path) -> None:
     """Syncs a directory, so that changes to its entries are on disk. Raises OSError on failure."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
@@ -130,18 +122,7 @@ def _is_valid_name(name: str) -> bool:
     return _NAME.fullmatch(name) is not None and not name.endswith(_PART)
 
 
-def _write(file: Path, descriptor: int, data: bytes) -> None:
-    rest = memoryview(data)
-    with translate_os_errors(file):
-        while rest:
-            rest = rest[os.write(descriptor, rest) :]
-
-
 @contextmanager
-def _opened(file: Path, flags: int) -> Iterator[int]:
-    with translate_os_errors(file):
-        descriptor = os.open(file, flags | os.O_CLOEXEC, 0o600)
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)
+def _opened(file: Path, mode: str) -> Iterator[IO[bytes]]:
+    with translate_os_errors(file), open(file, mode, opener=partial(os.open, mode=0o600)) as opened:
+        yield opened

@@ -60,11 +60,11 @@ def test_snapshot_file_can_be_overwritten_and_removed(shelf: SnapshotFiles):
 def test_failed_snapshot_write_leaves_existing_files_unchanged(shelf: SnapshotFiles):
     def breaking() -> Iterator[bytes]:
         yield b"new"
-        raise ConnectionError
+        raise EOFError
 
     shelf.put("a", [b"old"])
     for name in ("a", "b"):
-        with pytest.raises(ConnectionError):
+        with pytest.raises(EOFError):
             shelf.put(name, breaking())
     assert shelf.names() == ["a"]
     assert whole(shelf, "a") == b"old"
