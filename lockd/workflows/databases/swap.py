@@ -31,7 +31,6 @@ from lockd.workflows.databases.sqlite import copy as sqlite_copy
 from lockd.workflows.databases.sqlite import swap as sqlite_swap
 
 DEFAULT_OPTIONS = CopyOptions()
-
 Check = Callable[[], None]
 
 
