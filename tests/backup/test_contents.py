@@ -4,12 +4,13 @@ import hashlib
 
 import pytest
 
-from lockd.backup.format import BadBackup, read
+from lockd.backup.format import BadBackup
 from lockd.machine.apply import VERSION
 from lockd.raft.codec import STATE, encode_change
 from lockd.raft.snapshot import chunks
 from tests.cli.backups import with_head
 from tests.machine.driver import Machine, whole
+from tests.support.backups import read
 
 
 @pytest.fixture

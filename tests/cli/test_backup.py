@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from lockd.backup.format import read
 from lockd.cli import main
 from lockd.cli.output import terminal
 from lockd.config import ConfigError, Flags
@@ -21,6 +20,7 @@ from lockd.raft.snapshot import load_state
 from tests.cli.backups import with_head
 from tests.cli.command import ROOT, run
 from tests.client.fake_node import FakeNode
+from tests.support.backups import read
 
 SAMPLE = ROOT / "tests" / "compatibility" / "backups" / "0.3.backup"
 

@@ -17,13 +17,14 @@ import grpc
 import pytest
 from click.testing import CliRunner, Result
 
-from lockd.backup.format import BadBackup, read, read_file
+from lockd.backup.format import BadBackup, read_file
 from lockd.cli import main
 from lockd.cli.output import terminal
 from lockd_client.proto import lockd_pb2 as pb
 from tests.cli.backups import SAMPLE, Node, with_head
 from tests.cli.command import NOWHERE, Process, run
 from tests.client.fake_node import Fail
+from tests.support.backups import read
 from tests.support.eventually import TIMEOUT_S
 from tests.support.examples import blocks
 from tests.support.syncs import Sync, record_syncs, sync_of

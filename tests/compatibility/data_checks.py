@@ -2,11 +2,11 @@
 
 from typing import Any
 
-from lockd.backup.format import read
 from lockd_client._operator import backup
 from lockd_client.proto import lockd_pb2 as pb
 from tests.compatibility import rich
 from tests.compatibility.wire import Wire, deadlines
+from tests.support.backups import read
 from tests.support.cluster import Cluster
 
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from lockd.backup.format import read
 from lockd_client import AsyncLockdClient, ClientClosed, Event, EventKind, QuotaBound
 from tests.cli.command import run
+from tests.support.backups import read
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.load import Load
