@@ -2,7 +2,7 @@
 
 from lockd.config.load import load
 from lockd.config.secret import read_peer_secrets
-from lockd.config.security import NAME, NAME_RULE, reread_tokens
+from lockd.config.security import NAME, NAME_RULE, read_tokens
 from lockd.config.values import (
     Auth,
     CertificateGrant,
@@ -13,12 +13,10 @@ from lockd.config.values import (
     Flags,
     Limits,
     NodeAddress,
-    Persistence,
     RedisOperation,
     RedisSettings,
     RoleName,
     Timing,
-    Tls,
     address,
 )
 
@@ -34,14 +32,12 @@ __all__ = [
     "Flags",
     "Limits",
     "NodeAddress",
-    "Persistence",
     "RedisOperation",
     "RedisSettings",
     "RoleName",
     "Timing",
-    "Tls",
     "address",
     "load",
     "read_peer_secrets",
-    "reread_tokens",
+    "read_tokens",
 ]

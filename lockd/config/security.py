@@ -160,13 +160,8 @@ def _choice(
 # ---- reading token files
 
 
-def reread_tokens(auth: Auth) -> Auth:
-    """Returns `auth` with the hashes of the current token files. Raises ConfigError if any of them is invalid."""
-    return read_tokens(auth, "")[0]
-
-
 def read_tokens(auth: Auth, source: str) -> tuple[Auth, tuple[str, ...]]:
-    """Works like reread_tokens(), but also returns warnings about the permissions of the files."""
+    """Returns `auth` with the hashes of the current token files, and any warnings. Raises ConfigError."""
     tokens: list[DeclaredToken] = []
     warnings: tuple[str, ...] = ()
     index_by_hash: dict[bytes, int] = {}

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import structlog
 
-from lockd.config import Auth, Config, ConfigError, read_peer_secrets, reread_tokens
+from lockd.config import Auth, Config, ConfigError, read_peer_secrets, read_tokens
 from lockd.pki.checks import CertificateError
 from lockd.pki.files import FileWatcher, Material, client_validity, read
 from lockd.serving.grpc.client_certs import CertStatus
@@ -143,7 +143,7 @@ class Reloader:
         if self._config.auth is None:
             return
         try:
-            auth = reread_tokens(self._config.auth)
+            auth = read_tokens(self._config.auth, "")[0]
         except ConfigError as error:
             self._tokens.failed("access tokens were not reloaded", error)
             return

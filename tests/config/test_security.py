@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from lockd.config import Config, ConfigError, Flags, load, reread_tokens
+from lockd.config import Config, ConfigError, Flags, load, read_tokens
 from lockd.config.cluster_file import parse
 from lockd.config.load import resolve
 from lockd.config.security import DECLARED_MAX
@@ -359,11 +359,11 @@ def test_changed_access_token_file_is_reloaded_and_validated(tmp_path: Path) -> 
     write(tmp_path / "token", SECRET)
     first = loaded(tmp_path, TOKEN + "\n").auth
     assert first
-    assert reread_tokens(first) == first
+    assert read_tokens(first, "")[0] == first
     write(tmp_path / "token", "t" * 32)
-    second = reread_tokens(first)
+    second = read_tokens(first, "")[0]
     assert second.tokens[0].sha256 == hashlib.sha256(b"t" * 32).digest()
     assert replace(second, tokens=()) == replace(first, tokens=())
     write(tmp_path / "token", "t")
     with pytest.raises(ConfigError, match=r"^auth.tokens\[0\].file: .*token: the secret has 1 characters"):
-        reread_tokens(second)
+        read_tokens(second, "")

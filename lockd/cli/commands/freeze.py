@@ -13,10 +13,10 @@ from lockd.cli.completion import candidates
 from lockd.cli.connect import Cluster, connected
 from lockd.cli.filters import user_at_host
 from lockd.cli.options import cluster_options, output_option
-from lockd.cli.output.hints import ask_line, command_line, note_wildcard, see, thaw_line
+from lockd.cli.output.hints import command_line, note_wildcard, see, thaw_line
 from lockd.cli.output.locks import all_json, as_json, describe_holder, is_freeze
 from lockd.cli.output.terminal import is_terminal, print_stderr
-from lockd.cli.output.text import duration
+from lockd.cli.output.text import duration, shell_word
 from lockd.cli.output.wait_status import showing_wait_status
 from lockd.cli.params import PREFIX, REASON, TEXT, WAIT
 from lockd.cli.wants import Want
@@ -86,7 +86,7 @@ def _refusal(prefix: str, reason: str, wait: float, left: "tuple[Holder, ...]") 
     if len(left) >= HOLDERS_REPORTED_MAX:
         lines += ["There may be more:", command_line("list", prefix)]
     if not all(map(is_freeze, left)):
-        lines += ["To ask them to finish:", ask_line(prefix, reason, "--tree")]
+        lines += ["To ask them to finish:", command_line("ask", prefix, f"--tree --reason {shell_word(reason)}")]
     return "\n".join(lines)
 
 

@@ -60,10 +60,6 @@ def thaw_line(prefix: str, options: str = "") -> str:
     return command_line("thaw", prefix, options)
 
 
-def ask_line(name: str, reason: str = WHY, options: str = "") -> str:
-    return command_line("ask", name, f"{options} --reason {shell_word(reason)}".lstrip())
-
-
 def command_line(command: str, name: str = "", options: str = "") -> str:
     """Returns a command to suggest, with the connection options that the running command was given.
 
