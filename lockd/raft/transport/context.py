@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import random
 import secrets
 import socket
 from collections import defaultdict
@@ -66,10 +65,10 @@ class LinkContext:
     secret: bytes
     next_secret: bytes
     limits: LinkLimits
-    random: random.Random
     security: Security | None
-    events: LinkEvents
-    limited_log: RateLimitedLog
+    events: LinkEvents = field(init=False)
+    """The receiver of the link's notifications, which is set when the link starts."""
+    limited_log: RateLimitedLog = field(default_factory=lambda: RateLimitedLog(log))
     process_of: Callable[[int], int]
     """Returns the process that this node is connected to at a peer's address, or 0."""
     process: int = field(default_factory=lambda: 1 + secrets.randbits(63))

@@ -1,13 +1,11 @@
 """Implements the PeerLink interface over TCP."""
 
 import asyncio
-import random
 from collections.abc import AsyncGenerator, Mapping
 
-from lockd.logs.rate_limit import RateLimitedLog
 from lockd.raft.errors import LinkError
 from lockd.raft.ports import LinkEvents
-from lockd.raft.transport.context import Address, LinkContext, LinkLimits, describe, log
+from lockd.raft.transport.context import Address, LinkContext, LinkLimits, describe
 from lockd.raft.transport.frames import Outbound
 from lockd.raft.transport.inbound import Acceptor
 from lockd.raft.transport.outbound import Dialler, OutboundConnection
@@ -33,7 +31,6 @@ class TcpLink:
         *,
         next_secret: bytes = b"",
         limits: LinkLimits | None = None,
-        rng: random.Random | None = None,
         security: Security | None = None,
         listen: Address | None = None,
     ) -> None:
@@ -45,14 +42,19 @@ class TcpLink:
             raise ValueError("peers need a shared secret; it is empty")
         self._me = me
         self._addresses = dict(addresses)
-        self._secret, self._next_secret = secret, next_secret
-        self._limits = limits or LinkLimits()
-        self._random = rng or random.Random()
-        self._security = security
         self._listens_at = listen or self._addresses[me]
-        self._context: LinkContext | None = None
+        self._context = LinkContext(
+            me=me,
+            addresses=self._addresses,
+            secret=secret,
+            next_secret=next_secret,
+            limits=limits or LinkLimits(),
+            security=security,
+            process_of=lambda peer: self._outbound[peer].peer_process if self.connected(peer) else 0,
+        )
+        self._is_running = False
         self._server: asyncio.Server | None = None
-        self._acceptor: Acceptor | None = None
+        self._acceptor = Acceptor(self._context)
         self._diallers: dict[int, Dialler] = {}
         self._outbound: Outbound[OutboundConnection] = Outbound()
         self.send = self._outbound.send
@@ -60,26 +62,15 @@ class TcpLink:
 
     async def start(self, events: LinkEvents) -> None:
         """Starts listening and dialling. Raises OSError, with the host and port, if it cannot listen."""
-        self._context = context = LinkContext(
-            me=self._me,
-            addresses=self._addresses,
-            secret=self._secret,
-            next_secret=self._next_secret,
-            limits=self._limits,
-            random=self._random,
-            security=self._security,
-            events=events,
-            limited_log=RateLimitedLog(log),
-            process_of=lambda peer: self._outbound[peer].peer_process if self.connected(peer) else 0,
-        )
-        self._acceptor = Acceptor(context)
-        self._server = await self._listen(self._acceptor)
+        context = self._context
+        context.events, self._is_running = events, True
+        self._server = await self._listen()
         self._diallers = {peer: Dialler(context, peer, self._outbound) for peer in self._addresses if peer != self._me}
 
     async def stop(self) -> None:
-        if self._server is None or self._acceptor is None:
+        if self._server is None:
             return
-        self._context = None
+        self._is_running = False
         # asyncio accepts a socket in one loop iteration and creates its transport in the next. Closing the server in
         # between leaks the socket (CPython 3.11). Sleeping on a timer resumes this task only after both steps.
         await asyncio.sleep(1e-9)
@@ -101,12 +92,11 @@ class TcpLink:
         stays and the dialler retries. Peers are asked to reconnect as well. After `renewal_drain_s` the link closes
         incoming connections from before the reload, and outgoing ones to peers that are no longer trusted.
         """
-        if self._security is None:
+        if self._context.security is None:
             raise ValueError("this node does not use TLS between peers; enabling it requires a restart")
-        self._security = security
-        if self._context is None or self._acceptor is None:
-            return
         self._context.security = security
+        if not self._is_running:
+            return
         self._acceptor.renew()
         for dialler in self._diallers.values():
             dialler.renew()
@@ -119,11 +109,10 @@ class TcpLink:
         """
         if not secret:
             raise ValueError("peers need a shared secret; it is empty")
-        self._secret, self._next_secret = secret, next_secret
-        if self._context is None or self._acceptor is None:
-            return
         has_removed_one = not {*self._context.accepted_secrets} <= {secret, next_secret}
         self._context.secret, self._context.next_secret = secret, next_secret
+        if not self._is_running:
+            return
         self._acceptor.apply_secrets()
         for dialler in self._diallers.values():
             dialler.apply_secrets()
@@ -136,7 +125,7 @@ class TcpLink:
         A changed address applies from the next connection. Peers that are not listed are kept.
         """
         self._addresses.update(addresses)
-        if self._context is not None:
+        if self._is_running:
             for peer in addresses.keys() - self._diallers.keys() - {self._me}:
                 self._diallers[peer] = Dialler(self._context, peer, self._outbound)
 
@@ -149,7 +138,7 @@ class TcpLink:
 
         Raises LinkError if the peer refuses, the connection breaks, or nothing arrives for `fetch_silence_s`.
         """
-        if self._context is None:
+        if not self._is_running:
             raise LinkError("the link is not running")
         fetch = SnapshotFetch(self._context, peer)
         self._fetches.add(fetch)
@@ -163,10 +152,10 @@ class TcpLink:
             self._fetches.discard(fetch)
             fetch.abort()
 
-    async def _listen(self, acceptor: Acceptor) -> asyncio.Server:
+    async def _listen(self) -> asyncio.Server:
         host, port = self._listens_at
         bound = None if host == "::" else host  # asyncio would take "::" to mean IPv6 alone.
         try:
-            return await asyncio.get_running_loop().create_server(acceptor.connection, bound, port)
+            return await asyncio.get_running_loop().create_server(self._acceptor.connection, bound, port)
         except OSError as error:
             raise OSError(error.errno, f"cannot listen for peers on {host}:{port}: {describe(error)}") from error

@@ -204,10 +204,9 @@ class Backoff:
     would displace each other as fast as they can dial.
     """
 
-    def __init__(self, limits: LinkLimits, rng: random.Random) -> None:
+    def __init__(self, limits: LinkLimits) -> None:
         self._min = limits.redial_s_min
         self._max = limits.redial_s_max
-        self._random = rng
         self._failures = 0
         self._short_connections = 0
 
@@ -224,7 +223,7 @@ class Backoff:
         if step <= 0:
             return 0.0
         doublings = min(step - 1, 30)  # avoids overflowing a float
-        return min(self._min * 2.0**doublings, self._max) * self._random.uniform(0.5, 1.0)
+        return min(self._min * 2.0**doublings, self._max) * random.uniform(0.5, 1.0)
 
 
 class Dialler:
@@ -235,7 +234,7 @@ class Dialler:
         self._outbound = outbound
         self._context = context
         self._peer = peer
-        self._backoff = Backoff(context.limits, context.random)
+        self._backoff = Backoff(context.limits)
         self._retired: set[OutboundConnection] = set()
         self._reported_down = False
         self._task = asyncio.create_task(self._run(), name=f"dial peer {peer}")
@@ -324,7 +323,7 @@ class Dialler:
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         if (pause_s := self._backoff.after_loss(now() - began)) > 0.0:  # the peer keeps asking for replacements
             await asyncio.wait([connection.closed], timeout=pause_s)
-        backoff = Backoff(self._context.limits, self._context.random)
+        backoff = Backoff(self._context.limits)
         untrusted_since: float | None = None
         while not connection.closed.done():
             try:

@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import random
 import socket
 import sys
 from contextlib import aclosing, suppress
@@ -286,7 +285,7 @@ async def test_peer_that_never_started_is_reported_as_down_once():
 
 
 def test_a_lost_connection_is_redialled_at_once_and_failures_back_off():
-    pause = Backoff(LinkLimits(redial_s_min=0.02, redial_s_max=0.5), random.Random(1))
+    pause = Backoff(LinkLimits(redial_s_min=0.02, redial_s_max=0.5))
     assert pause.after_loss(lived_s=60.0) == 0.0
     pauses = [pause.after_failure() for _ in range(2000)]
     for step, seconds in enumerate(pauses):
