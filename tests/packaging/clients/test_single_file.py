@@ -351,6 +351,19 @@ def test_lease_expires_once_its_program_no_longer_works(cluster: Cluster, tmp_pa
     run_busy(code, *cluster.endpoints())
 
 
+def test_lease_expires_if_its_release_is_interrupted_before_the_request(cluster: Cluster) -> None:
+    code = """
+        hold = client.acquire("interrupted release", ttl=3)
+        hold._changed.notify = lambda: signal.raise_signal(signal.SIGINT)
+        try:
+            hold.release()
+        except KeyboardInterrupt:
+            assert not hold.held
+        client.acquire("interrupted release", wait=30)
+    """
+    run_busy(code, *cluster.endpoints())
+
+
 def test_clients_share_a_renewal_process_that_ends_when_the_last_is_closed(cluster: Cluster) -> None:
     code = """
         other = Client(endpoints, timeout=60)
