@@ -15,6 +15,7 @@ import time
 from contextlib import suppress
 
 TICK_S = 0.25
+CLOCK_BOOTTIME = 7  # Some of conda's builds of Python do not name it.
 
 
 def is_running(memory: int) -> bool:
@@ -53,7 +54,7 @@ def serve(channel: socket.socket, memory: int, status: int) -> None:
             if not settings[int(client)]:
                 del settings[int(client)]
 
-        now = time.clock_gettime(time.CLOCK_BOOTTIME)
+        now = time.clock_gettime(CLOCK_BOOTTIME)
         if now >= soonest or numbers[0] != listed:  # Only a new lease can be overdue sooner than the last scan found.
             listed = numbers[0]
             times = numbers[2 : 2 + int(numbers[1])]

@@ -20,7 +20,7 @@ class Renewer:
     def __init__(self, memory: mmap.mmap, settings: Mapping[int, bytes]) -> None:
         self._table = Table(memory)
         self._settings = settings
-        self._clients: dict[int, tuple[Transport, dict[tuple[int, int], Operation]]] = {}  # calls by serial and token
+        self._clients: dict[int, _Client] = {}
 
     def renew(self, slots: list[int]) -> None:
         """Renews the leases in these slots that need it, and stops renewing all others."""
@@ -30,20 +30,27 @@ class Renewer:
             if entry.client in self._settings and system_readings()[0] < entry.progress_ends:
                 overdue[entry.client][slot] = entry
         for client in self._clients.keys() - overdue:
-            self._clients.pop(client)[0].close()
+            self._clients.pop(client).transport.close()
         for client, entries in overdue.items():
             if client not in self._clients:
-                endpoints, credentials, timeout, cluster = pickle.loads(self._settings[client])  # noqa: S301  # from the parent
-                credentials.reload()
-                transport = Transport(endpoints, credentials, timeout)
-                transport.engine.clusters.chosen = cluster  # Another cluster may have issued the same tokens.
-                self._clients[client] = transport, {}
-            self._renew_for(*self._clients[client], entries)
+                self._clients[client] = _Client(self._table, self._settings[client])
+            self._clients[client].renew(entries)
 
-    def _renew_for(
-        self, transport: Transport, calls: dict[tuple[int, int], Operation], entries: dict[int, Entry]
-    ) -> None:
-        with transport.locked_engine() as engine:
+
+class _Client:
+    """Renews the leases of one of the program's clients."""
+
+    def __init__(self, table: Table, settings: bytes) -> None:
+        endpoints, credentials, timeout, self._cluster = pickle.loads(settings)  # noqa: S301  # from the parent
+        credentials.reload()
+        self._table = table
+        self.calls: dict[tuple[int, int], Operation] = {}  # by serial and token
+        self.transport = Transport(endpoints, credentials, timeout)
+        self.transport.engine.clusters.chosen = self._cluster  # Another cluster may have issued the same tokens.
+
+    def renew(self, entries: dict[int, Entry]) -> None:
+        calls = self.calls
+        with self.transport.locked_engine() as engine:
             for key in calls.keys() - {(entry.serial, entry.token) for entry in entries.values()}:
                 engine.abandon(calls.pop(key), now())  # A retry must not extend a hold that the program has left.
             for slot, entry in entries.items():
@@ -72,6 +79,8 @@ class Renewer:
             if entry.session_id and [0, *result.message.taken][-1] != entry.token:
                 return  # The program would go on believing in the hold that the session has lost.
             answer = operation.call.decode(result.message, result.sent)
+            if answer.renewed and self._cluster.id not in ("", self.transport.engine.clusters.id):
+                return  # Only the program knows whether a restored cluster is a successor or a copy.
             left = max(0.0, answer.deadline - now()) if answer.renewed else 0.0
         elif isinstance(result, SessionLost):
             left = 0.0

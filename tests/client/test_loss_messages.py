@@ -18,7 +18,7 @@ def cluster(tmp_path_factory):
 
 
 def reported_pause(error):
-    found = re.search(r"did not run for at least ([\d.]+) s.*suspended.*GIL.*longer TTL", str(error))
+    found = re.search(r"did not run for at least ([\d.]+) s.*suspended", str(error))
     assert found, error
     return float(found[1])
 

@@ -131,7 +131,7 @@ class Setbacks(NamedTuple):
             " ".join(facts),
             endpoints=tuple(endpoint for endpoint, _ in errors),
             last_error=self._replace(errors=errors).last_error,
-            advice=_pause_advice(why_alone) if self.pause else "",
+            advice=_pause_advice(why_alone) if self.pause and not self.without_progress else "",
         )
 
 

@@ -9,19 +9,20 @@ import socket
 import sys
 from collections import deque
 from contextlib import suppress
-from importlib import import_module
 from itertools import count
 from pathlib import Path
+from typing import BinaryIO
 
 from lockd_client._renewal import table
 from lockd_client._runtime import greenlets, poller, process
 from lockd_client._runtime.process import monotonic
 
+if sys.platform == "linux":
+    import posix  # gevent and eventlet patch the functions of `os` to let other greenlets run.
+
 SCRIPT = Path(__file__).absolute().parents[1] / "_renewal_process.py"
 CHECK_S = 1.0
 """A renewal process that has ended is replaced after at most this long."""
-
-_native = import_module(os.name)  # gevent and eventlet patch the functions of `os` to let other greenlets run.
 
 
 def interpreter() -> str:
@@ -38,20 +39,24 @@ def why_unavailable() -> str:
     return next((f"there is no {path}" for path in (interpreter(), SCRIPT) if not os.path.isfile(path)), "")
 
 
+def _anonymous_file(name: bytes) -> BinaryIO:
+    import ctypes  # noqa: TID251  # conda's builds of Python have no os.memfd_create().
+
+    if (descriptor := ctypes.CDLL(None, use_errno=True).memfd_create(name, 1)) < 0:  # 1 is MFD_CLOEXEC.
+        raise OSError(os.strerror(ctypes.get_errno()))
+    return open(descriptor, "r+b", buffering=0)
+
+
 class Launcher:
-    """A lease table and its renewal process. Callers must hold the poller's mutex. Creating it can raise OSError."""
+    """A lease table and its renewal process. Callers must hold the poller's mutex. Creating it can fail."""
 
     def __init__(self) -> None:
         import fcntl  # Windows has none.
 
-        self._memory = os.memfd_create("lockd-leases")
-        try:
-            os.ftruncate(self._memory, table.BYTES)
-            self.table = table.Table(mmap.mmap(self._memory, 0))
-            fcntl.lockf(self._memory, fcntl.LOCK_EX)
-        except OSError:
-            _native.close(self._memory)
-            raise
+        self._memory = _anonymous_file(b"lockd-leases")
+        self._memory.truncate(table.BYTES)
+        self.table = table.Table(mmap.mmap(self._memory.fileno(), 0))
+        fcntl.lockf(self._memory, fcntl.LOCK_EX)
         self.free_slots: list[int] = []
         self.problem = ""
         """Why the process is not running or lacks some settings, or an empty string."""
@@ -76,7 +81,6 @@ class Launcher:
         if not self._settings:
             launcher = None
             with suppress(OSError):  # The program may have closed all descriptors.
-                self.end_process()
                 self.close()
 
     def attend(self) -> None:
@@ -105,8 +109,8 @@ class Launcher:
         with theirs, open("/proc/self/status", "rb") as status:
             self._channel.setblocking(False)
             theirs.set_inheritable(theirs.fileno() == 0)
-            socket.send_fds(self._channel, [b"0"], [self._memory, status.fileno()])
-            self._pid = _native.posix_spawn(
+            socket.send_fds(self._channel, [b"0"], [self._memory.fileno(), status.fileno()])
+            self._pid = posix.posix_spawn(
                 interpreter(),
                 [interpreter(), "-I", "-S", "-B", SCRIPT],
                 environment,
@@ -123,15 +127,15 @@ class Launcher:
 
     def _send(self, channel: socket.socket, number: int) -> None:
         """Sends a client's settings in an anonymous file, since a bundle of certificates may not fit a message."""
-        with open(os.memfd_create("lockd-client"), "wb") as file:
+        with _anonymous_file(b"lockd-client") as file:
             file.write(self._settings.get(number, b""))
             file.seek(0)
             attached = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, file.fileno().to_bytes(4, sys.byteorder))]
             channel.sendmsg([b"%d" % number], attached, poller.NO_SIGPIPE)
 
     def _is_running(self) -> bool:
-        with suppress(ChildProcessError):  # The program has collected it.
-            if self._pid and _native.waitpid(self._pid, os.WNOHANG)[0] == 0:
+        with suppress(ChildProcessError):  # The program has collected it, or is a fork of its parent.
+            if self._pid and posix.waitpid(self._pid, os.WNOHANG)[0] == 0:
                 return True
         self._pid = 0
         return False
@@ -142,16 +146,15 @@ class Launcher:
             with suppress(PermissionError, ProcessLookupError):
                 os.kill(self._pid, signal.SIGKILL if may_kill else signal.SIGCONT)
             with suppress(ChildProcessError):
-                _native.waitpid(self._pid, 0)
+                posix.waitpid(self._pid, 0)
         if self._channel is not None:
             self._channel.close()
         self._pid, self._channel = 0, None
 
     def close(self) -> None:
-        """Closes the descriptors. The memory stays mapped for as long as a lease refers to the table."""
-        if self._channel is not None:
-            self._channel.close()
-        _native.close(self._memory)
+        """Ends the process, unless the caller is a fork. The memory stays mapped while a lease refers to the table."""
+        self.end_process()
+        self._memory.close()
 
 
 launcher: Launcher | None = None
@@ -179,7 +182,7 @@ def _collect_orphans() -> None:
     for folder in Path("/proc").glob("[0-9]*") if os.getpid() == 1 else ():
         with suppress(OSError):
             if b" (lockd-renewal) Z 1 " in (folder / "stat").read_bytes():
-                _native.waitpid(int(folder.name), os.WNOHANG)
+                posix.waitpid(int(folder.name), os.WNOHANG)
 
 
 process.after_fork(_in_child)

@@ -36,7 +36,7 @@ class Listing:
 
 
 class Lister:
-    """Keeps the table up to date for one client. The engine must be locked, and no method raises OSError."""
+    """Keeps the table up to date for one client. The engine must be locked, and no method raises."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -50,13 +50,18 @@ class Lister:
             lease.has_expired(now())  # This reads the last reply.
             lease.unlist()
             return
-        with poller.current().mutex:
-            if self._sent != (sent := (self._engine.links.credentials, self._engine.clusters.id)):
-                if problem := self._send_settings():
-                    lease.why_alone = problem
-                    return
-                self._sent = sent
-            self._write(lease)
+        if shared.launcher is None and (problem := shared.why_unavailable()):
+            lease.why_alone = problem
+            return
+        credentials = self._engine.links.credentials
+        try:
+            with poller.current().mutex:
+                if self._sent != (sent := (credentials, credentials.version, self._engine.clusters.id)):
+                    self._send_settings()
+                    self._sent = sent
+                self._write(lease)
+        except Exception as error:  # noqa: BLE001  # No call may fail for this, even under an audit hook or a mock.
+            lease.why_alone = f"it could not be set up ({error})"
 
     def attend(self) -> None:
         if self._launcher is not None:
@@ -71,17 +76,11 @@ class Lister:
                 self._launcher.remove_client(self._number)
             self._launcher = self._sent = None
 
-    def _send_settings(self) -> str:
-        """Tells the renewal process how to reach the client's cluster, or returns why there is none."""
-        if shared.launcher is None:
-            if problem := shared.why_unavailable():
-                return problem
-            try:
-                shared.launcher = shared.Launcher()
-            except OSError as error:
-                return f"it could not be set up ({error})"
-        engine, launcher = self._engine, shared.launcher
+    def _send_settings(self) -> None:
+        """Tells the renewal process how to reach the client's cluster."""
+        engine = self._engine
         settings = engine.links.picker.endpoints, engine.links.credentials, engine.timeout, engine.clusters.chosen
+        launcher = shared.launcher = shared.launcher or shared.Launcher()
         number = launcher.add_client(pickle.dumps(settings))
         if self._launcher is not None:
             launcher.remove_client(self._number)
@@ -89,7 +88,6 @@ class Lister:
         for lease in engine.leases:
             if lease.listing is not None:
                 self._write(lease)
-        return ""
 
     def _write(self, lease: Lease) -> None:
         launcher = self._launcher
@@ -97,8 +95,7 @@ class Lister:
         numbers, listing = launcher.table.numbers, lease.listing
         if not isinstance(listing, Listing):
             if not launcher.free_slots and numbers[1] == SLOTS:
-                lease.why_alone = f"the program has more than {SLOTS:,} leases"
-                return
+                raise OverflowError(f"the program has more than {SLOTS:,} leases")
             listing = lease.listing = Listing(launcher)
         offset = system_readings()[0] - now()
         deadline = lease.deadline + offset

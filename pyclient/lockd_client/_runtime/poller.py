@@ -384,7 +384,8 @@ def wait_until_stopped() -> None:
 def catch_up() -> None:
     """Does the poller's work unless it has just been done, because the caller may be starving it of the GIL."""
     process.notice_fork()
-    if (poller := _poller) and monotonic() > poller.polled_at + CATCH_UP_S and not is_used_by_caller():
+    poller = _poller  # If it has no work, the program may have closed its descriptors.
+    if poller and monotonic() > poller.polled_at + CATCH_UP_S and poller.has_work and not is_used_by_caller():
         with defer_signals:
             poller.poll()
 

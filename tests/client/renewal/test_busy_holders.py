@@ -82,6 +82,10 @@ with LockdClient().lock(str(os.getpid()), ttl={TTL}) as lock:
     c_call()
     print(int(not lock.owned), "lost")
 """
+LIKE_CONDA = """
+import os, time
+vars(os).pop("memfd_create", None), vars(time).pop("CLOCK_BOOTTIME", None)
+"""
 
 
 def test_holds_of_every_kind_outlast_their_ttl_in_a_c_call(environment):
@@ -90,12 +94,13 @@ def test_holds_of_every_kind_outlast_their_ttl_in_a_c_call(environment):
         holder(IN_A_WORKER, environment) as worker,
         holder(PLAIN, environment, first=PATCH["gevent"]) as gevent,
         holder(PLAIN, environment, first="import lockd_client.client\n" + PATCH["eventlet"]) as eventlet,
+        holder(PLAIN, environment, first=LIKE_CONDA) as conda,
     ):
-        programs = kinds, worker, gevent, eventlet
+        programs = kinds, worker, gevent, eventlet, conda
         for program in programs:
             program.wait_until_busy()
         sleep_in_real_time(1.5 * TTL)
-        assert [program.go_on() for program in programs] == ["0 lost"] * 4
+        assert [program.go_on() for program in programs] == ["0 lost"] * len(programs)
 
 
 def test_holder_in_a_c_call_keeps_its_lock_through_a_rolling_restart_with_tls_and_a_token(tmp_path):
@@ -122,10 +127,12 @@ def test_lock_of_a_killed_or_stopped_holder_expires(environment, observer, numbe
 
 
 def test_lock_expires_if_its_holder_reports_no_progress(environment, observer):
-    with holder(HOLDS.format(name="hung", options="ttl=2, progress_within=1"), environment) as program:
+    with holder(HOLDS.format(name="hung", options="ttl=2, progress_within=0.5"), environment) as program:
         program.wait_until_busy()
         eventually(lambda: not observer.is_locked("hung"))
-        assert "No renewal succeeded" in program.go_on()
+        error = program.go_on()
+        assert "Renewals stopped because progress() was not called" in error
+        assert "suspended" not in error
 
 
 def test_lock_expires_after_exec_even_if_a_fork_from_c_has_the_descriptors(environment, observer):
@@ -145,7 +152,7 @@ def test_holder_that_was_cut_off_in_a_c_call_knows_at_its_next_check(cluster, en
         environment["LOCKD_ENDPOINTS"] = f"127.0.0.1:{proxy.port}"
         with holder(HOLDS.format(name="cut", options="ttl=2"), environment) as program:
             program.wait_until_busy()
-            proxy.silence()
+            proxy.refuse()
             eventually(lambda: not observer.is_locked("cut"))
             assert "Its renewal process did not renew it either" in program.go_on()
 
@@ -159,7 +166,14 @@ def test_error_says_why_a_program_had_no_renewal_process(environment, observer):
 
 
 @pytest.mark.parametrize(
-    "is_lost", ["not lock.owned", "lock.lost.is_set()", "fails(lock.check)", "fails(lock.progress)"]
+    "is_lost",
+    [
+        "not lock.owned",
+        "lock.lost.is_set()",
+        "fails(lock.check)",
+        "fails(lock.progress)",
+        "lock.time_to_stop() is not None",
+    ],
 )
 def test_loop_hears_of_a_break_although_no_other_thread_runs(environment, observer, is_lost):
     script = f"""

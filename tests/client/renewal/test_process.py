@@ -98,8 +98,9 @@ def test_process_outlasts_the_signals_of_a_shutdown_and_is_replaced_if_it_is_kil
         "sys.base_exec_prefix = '/frozen'",
         "import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (4096, 4096))",
         "def hook(event, _):\n    if event == 'os.posix_spawn': raise RuntimeError\nsys.addaudithook(hook)",
+        "def hook(event, _):\n    if event == 'mmap.__new__': raise RuntimeError\nsys.addaudithook(hook)",
     ],
-    ids=["no interpreter", "no table", "no spawning"],
+    ids=["no interpreter", "no table", "no spawning", "no shared memory"],
 )
 def test_program_renews_alone_if_no_process_can_start(node, environment, obstacle):
     with holder(f"{obstacle}\nLockdClient().lock('a', ttl=3).acquire()\ninput()", environment) as program:
@@ -151,6 +152,19 @@ def test_daemon_keeps_the_files_that_it_opens_after_it_has_closed_all_descriptor
     """
     with holder(script, environment) as program:
         assert program.line() == "{'/dev/null'}"
+
+
+def test_lock_can_be_checked_after_the_program_has_closed_its_client_and_all_descriptors(environment):
+    script = """
+    import time
+    with LockdClient() as client, client.lock("a") as lock:
+        pass
+    time.sleep(0.2)
+    os.closerange(3, 1024)
+    print(lock.owned, lock.lost.is_set())
+    """
+    with holder(script, environment) as program:
+        assert program.line() == "False False"
 
 
 WORKERS = """

@@ -4,6 +4,7 @@ The test plays that process. It runs the real renewer on the client's table, or 
 """
 
 import math
+import pickle
 from contextlib import ExitStack
 
 import pytest
@@ -53,7 +54,7 @@ def renew(client):
                 overdue = entry._replace(deadline=system_readings()[0] + TTL / 3)
                 shared.table.write_entry(lease.listing.slot, overdue, 0)
             renewers[0].renew([lease.listing.slot for lease in leases])
-            return [call for _, calls in renewers[0]._clients.values() for call in calls.values()]
+            return [call for each in renewers[0]._clients.values() for call in each.calls.values()]
 
         yield renew
 
@@ -145,6 +146,28 @@ def test_lease_is_not_renewed_at_another_cluster_that_has_issued_the_same_token(
     finished(renew(lease))
     assert node.calls(lockd_pb2.RenewRequest) == []
     assert (lease.listing.renewal(now()) or (0, -math.inf))[1] == -math.inf
+
+
+def test_renewal_by_a_restored_copy_does_not_count_while_the_program_has_not_moved_there(node, client, renew):
+    _, lease = held(client)
+    node.cluster_id, node.restored_from = "d" * 16, [node.cluster_id]
+    finished(renew(lease))
+    assert lease.listing.renewal(now()) is None
+
+
+def test_rotated_token_reaches_the_process_even_if_its_file_has_gone(node, client, tmp_path):
+    file = tmp_path / "token"
+    file.write_text("a" * 40)
+    with LockdClient(port=node.port, token_file=file) as rotating:
+        lock, lease = held(rotating)
+        file.write_text("b" * 41)
+        with rotating._transport.locked_engine() as engine:
+            engine.links.credentials.reload()
+        file.unlink()
+        lock.progress()
+        shared = lease.listing.launcher
+        _, credentials, *_ = pickle.loads(shared._settings[shared.table.entry(lease.listing.slot).client])
+        assert credentials.metadata == (("authorization", "Bearer " + "b" * 41),)
 
 
 def test_session_is_not_extended_while_the_program_has_not_heard_of_a_hold_that_was_taken(node, client, renew):
