@@ -37,7 +37,7 @@ class Reason(Enum):
     UNKNOWN_SERVICE = "this node has no service of that name"
     NOT_FOUND = "the requested object was not found"
     BUSY = "the object is busy; nothing was done"
-    OUTAGE = "a dependency of this service is unavailable; nothing was done"
+    OUTAGE = "a dependency of this service is unavailable; retry with the same ID"
     INTERNAL = "internal error in lockd"
 
 

@@ -183,6 +183,19 @@ def test_handover_that_is_submitted_again_after_a_lost_response_is_recorded_once
     assert len(example.handovers_of("lost_reply")) == 1
 
 
+def test_handover_that_is_submitted_again_after_an_unconfirmed_commit_is_recorded_once(handovers, example):
+    def report_outage(route: Route) -> None:
+        route.fetch()
+        route.fulfill(status=503, json={"reason": "OUTAGE", "detail": "the job database does not answer"})
+
+    handovers.route(lambda url: url.endswith("/v1/handovers"), report_outage, times=1)
+    hand_over(handovers, example.source("lost_commit"))
+    expect(error(handovers)).to_contain_text("The job database does not answer. It is not known whether")
+    submit(handovers, {})
+    expect(notice(handovers)).to_contain_text("lost_commit_core_100_1 had already been accepted")
+    assert len(example.handovers_of("lost_commit")) == 1
+
+
 def test_event_that_is_submitted_again_after_a_lost_response_has_one_job(events, example):
     lose_next_response(events, "POST")
     send_event(events, "unanswered")

@@ -29,6 +29,7 @@ export class Problem extends Error {
 export const refusal = (text) => new Problem(400, "", text, "");
 
 const TIMEOUT_MS = 15_000;
+const UNDECIDED = ["", "WAITS_ELSEWHERE", "OUTAGE"]; // A job database can become unreachable during its commit.
 
 /** Makes an API call and returns the response, or throws a Problem. `signal` lets the caller abort it. */
 export async function ask(verb, path, { query = {}, body, timeoutMs = TIMEOUT_MS, signal } = {}) {
@@ -48,7 +49,7 @@ export async function ask(verb, path, { query = {}, body, timeoutMs = TIMEOUT_MS
     const status = answer && !answer.ok ? answer.status : 0;
     const { reason = "", title = `The request failed with HTTP status ${status}`, detail = "" } = found ?? {};
     const problem = new Problem(status, reason, status ? title : "This server is not responding", detail);
-    const isRefused = status === 503 ? reason && reason !== "WAITS_ELSEWHERE" : status > 0 && status < 500;
+    const isRefused = status === 503 ? !UNDECIDED.includes(reason) : status > 0 && status < 500;
     problem.mayBeDone = verb !== "GET" && !isRefused;
     throw problem;
   }

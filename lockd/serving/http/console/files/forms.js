@@ -88,7 +88,8 @@ export function submitter(form, act) {
     } catch (problem) {
       if (!(problem instanceof Problem)) throw problem;
       if (!isRepeat && !problem.mayBeDone) settle();
-      if (problem.mayBeDone) return `${problem.status ? "The server gave no result." : inWords(problem)} ${UNKNOWN}`;
+      const hasCause = !problem.status || problem.reason === "OUTAGE";
+      if (problem.mayBeDone) return `${hasCause ? inWords(problem) : "The server gave no result."} ${UNKNOWN}`;
       if (!request) return inWords(problem, form);
       return AFTER_UNKNOWN[problem.reason] ?? `${inWords(problem, form)} Your earlier submission may have taken effect.`;
     }
