@@ -59,7 +59,7 @@ class Reader:
         if value is not None and not isinstance(value, str):
             # The message omits the value, because it may be a secret.
             raise self.error(f"{prefix}{name}", f"must be a string: {expected}")
-        if value and files.VARIABLE.search(value):
+        if files.has_variable(name, value):
             raise self.error(f"{prefix}{name}", f"{files.NOT_EXPANDED}{_MOVE_DATA if name == 'data_dir' else ''}")
         return None if value is None else str(value)
 

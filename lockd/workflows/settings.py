@@ -106,7 +106,7 @@ def gather(
 
 def _expanded(name: str, value: object) -> object:
     """Expands `~` at the start of a path. Raises BadSetting for whatever else only a shell would expand."""
-    if files.VARIABLE.search(str(value)):
+    if files.has_variable(name, value):
         raise BadSetting(f"{name} {files.NOT_EXPANDED}")
     if ":///~/" in str(value):
         raise BadSetting(f"{name} has ~ inside a URI, where lockd does not expand it: write out the home directory")
@@ -325,9 +325,7 @@ def _get_console(values: Mapping[str, Any]) -> str:
 
 def _read(path: Path, names: Mapping[str, str]) -> dict[str, Any]:
     try:
-        with path.open("rb") as file:
-            mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
-            content = files.text(files.read(file))
+        content, mode = files.text(files.read(path)), stat.S_IMODE(path.stat().st_mode)
         found = load(content) or {}
     except OSError as error:
         raise BadSetting(f"{path}: {error.strerror}") from error

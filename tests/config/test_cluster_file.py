@@ -61,6 +61,7 @@ def test_cluster_file_values_are_not_misread_as_yaml_octals_or_booleans() -> Non
     assert (cluster.compaction.entries, cluster.peer_secret, cluster.data_dir) == (10_000, "0777", "1:30")
     assert cluster.insecure is False
     assert parse('{"nodes": [{"id": 1, "host": "a"}], "peer_secret": 1e3}', "").peer_secret == "1e3"
+    assert parse(NODES + "peer_secret: k3-$QZ.x_$a/9", "").peer_secret == "k3-$QZ.x_$a/9"
 
 
 @pytest.mark.parametrize(
