@@ -26,7 +26,7 @@ from lockd.escape import escaped
 from lockd.run.descriptions import describe_failure, state_of
 
 if TYPE_CHECKING:
-    from lockd_client import PeriodicJob, RunRecord
+    from lockd_client import LockdClient, PeriodicJob, RunRecord
 
 _RUN_HEADINGS = ("NAME", "KEY", "STATE", "REASON", "ATTEMPTS", "WHEN", "TOOK", "OWNER", "EXPIRES IN")
 _JOB_HEADINGS = ("NAME", "SCHEDULE", "STATE", "REASON", "ATTEMPTS", "LAST SUCCESS", "NEXT DUE", "BY")
@@ -92,16 +92,12 @@ def jobs_command(prefix: str, output: str, as_data: bool, cluster: Cluster, time
     """
     with connected(cluster, timeout) as client:
         jobs = [job for each in visible_prefixes_with_note(client, prefix) for job in client.periodic_jobs(each)]
-    if as_data or output == "json":
-        click.echo(as_json({"jobs": [asdict(job) for job in jobs]}))
-    elif jobs:
-        print_table(
-            _JOB_HEADINGS,
-            map(_job_row, jobs),
-            flexible=("NAME", "BY"),
-            last_resort=("SCHEDULE",),
-            spare=("BY", "ATTEMPTS"),
-        )
+        if as_data or output == "json":
+            click.echo(as_json({"jobs": [asdict(job) for job in jobs]}))
+            return
+        rows = [_job_row(client, job) for job in jobs]
+    if rows:
+        print_table(_JOB_HEADINGS, rows, flexible=("NAME", "BY"), last_resort=("SCHEDULE",), spare=("BY", "ATTEMPTS"))
     else:
         print_stderr("there are no matching scheduled jobs" if prefix else "there are no scheduled jobs")
         note_wildcard(prefix, "runs jobs")
@@ -197,14 +193,15 @@ def _run_row(record: "RunRecord") -> tuple[str, ...]:
     )
 
 
-def _job_row(job: "PeriodicJob") -> tuple[str, ...]:
+def _job_row(client: "LockdClient", job: "PeriodicJob") -> tuple[str, ...]:
     from lockd_client._schedules.periods import in_units
 
     success = job.last_success
+    is_forgotten = job.failed and client.run_record(job.name, job.last_attempt.key) is None
     return (
         escaped(job.name),
         escaped(job.schedule) or in_units(job.every),
-        state_of_job(job),
+        state_of_job(job) + (", may run again" if is_forgotten else ""),
         describe_failure(job.last_attempt),
         str(job.last_attempt.attempts),
         _minute(success.ended or success.began) if success else "never",

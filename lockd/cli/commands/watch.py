@@ -5,6 +5,7 @@ import sys
 import time
 from collections.abc import Callable
 from dataclasses import asdict
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
@@ -62,7 +63,7 @@ def watch_command(prefix: str, revision: int | None, output: str, cluster: Clust
             show: Callable[[Event], str] = _json if output == "json" else _line
             if output == "text" and is_terminal(sys.stdout):
                 status = client.status()
-                show, revision = _formatter_with_local_time(status), revision or status.revision + 1
+                show, revision = partial(_line_with_time, status), revision or status.revision + 1
                 what = f"locks that begin with {escaped(watched)}" if watched else "all locks"
                 print_stderr(f"Watching {what}. Times are {time.strftime('%Z')}. Press Ctrl-C to stop.")
             for event in client.watch(watched, revision or 0):
@@ -91,17 +92,10 @@ def _line(event: "Event") -> str:
     return _format(event, f"{event.clock_ms / 1000:.3f}s")
 
 
-def _formatter_with_local_time(status: "Status") -> "Callable[[Event], str]":
-    """Returns a function that formats events with the time of day.
-
-    New events get this host's current time. Past events get their age, because the cluster clock skips outages.
-    """
-
-    def line(event: "Event") -> str:
-        age = duration((status.clock_ms - event.clock_ms) / 1000)
-        return _format(event, local_time(time.time()) if event.revision > status.revision else f"{age} ago")
-
-    return line
+def _line_with_time(status: "Status", event: "Event") -> str:
+    """Gives a new event this host's time, and a past one its age, because the cluster clock skips outages."""
+    age = duration((status.clock_ms - event.clock_ms) / 1000)
+    return _format(event, local_time(time.time()) if event.revision > status.revision else f"{age} ago")
 
 
 def _format(event: "Event", moment: str) -> str:

@@ -87,6 +87,14 @@ def test_periodic_job_is_next_due_when_its_next_period_starts(lockd, sh):
 
 
 @pytest.mark.slow
+def test_failed_job_whose_run_was_forgotten_is_said_to_be_free_to_run_again(lockd, sh):
+    assert sh.run("lockd run backup --every 1w -- false")[0] == 1
+    assert "may run again" not in lockd("runs", "jobs").stdout
+    assert lockd("runs", "forget", "--prefix", "backup").exit_code == 0
+    assert "failed, may run again  exit code 1" in lockd("runs", "jobs").stdout
+
+
+@pytest.mark.slow
 def test_periodic_job_is_listed_until_it_is_retired(lockd, sh):
     assert sh.run("lockd run backup --every 1w --timezone Asia/Tokyo -- true")[0] == 0
     assert re.search(r"^backup +7d +succeeded +1 +20", lockd("runs", "jobs").stdout, re.MULTILINE)
