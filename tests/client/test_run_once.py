@@ -1,6 +1,7 @@
 """Tests `at_least` and `run_once()` against an in-process node."""
 
 import asyncio
+import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
@@ -189,3 +190,23 @@ def test_name_function_that_blocks_for_three_ttls_or_raises_costs_no_lock(
                 decorate(kept.check)()
         lockd_server.advance(90)
         assert lockd_server.holders("kept")
+
+
+FORKING = """
+import os, sys
+from lockd_client import LockdClient
+
+with LockdClient(sys.argv[1]).run_lock("a", "key"):
+    if not os.fork():
+        sys.exit(0)
+    print(os.waitstatus_to_exitcode(os.wait()[1]))
+"""
+
+
+@pytest.mark.slow
+def test_forked_child_of_a_run_keeps_its_exit_code(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
+    command = [sys.executable, "-c", FORKING, lockd_server.endpoint]
+    ended = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60)
+    assert ended.stdout == "0\n"
+    assert CLEAN_EXIT not in ended.stderr
+    assert [record.succeeded for record in lockd_client.runs()] == [True]

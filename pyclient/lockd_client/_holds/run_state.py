@@ -30,6 +30,21 @@ _DENIED = (PermissionDenied, Unauthenticated)
 class RecordingLockState(LockState):
     """The state of a lock object whose hold may have a run record, from its own key or from a ticket."""
 
+    def fail_clean_exit(self, error: BaseException | None) -> None:
+        """Changes the code of a `sys.exit(0)` that ends a run to 1, so that the exit code agrees with the record.
+
+        It cannot count as a success, because many programs call it from a signal handler to abandon their work.
+        A forked child does not end its parent's run, so it keeps its code.
+        """
+        run, lease = self.run, self.lease
+        if isinstance(error, SystemExit) and error.code in (None, 0) and run and lease and not lease.is_inherited:
+            error.code = 1
+            logging.getLogger("lockd_client").error(
+                "The run of %r ended with sys.exit(0), so it is not recorded as done and exits with 1. If the work is "
+                "finished, return instead, and exit after the lock is released.",
+                run.name,
+            )
+
     def release_succeeded(self, *, wait: bool = True) -> Flow[None]:
         """Releases the lock and records the success of its run, if it has one, or raises SuccessNotRecorded."""
         run = self.run
@@ -105,20 +120,6 @@ def _send_success(token: int, opened: float, lease_end: float) -> Flow[bool]:
     if has_new_id and not is_recorded:
         raise OutcomeUnknown("The hold has ended, and the cluster no longer remembers whether this release ended it.")
     return is_recorded
-
-
-def fail_clean_exit(error: BaseException | None, name: str) -> None:
-    """Changes the code of a `sys.exit(0)` that has ended a run to 1, so that the exit code agrees with the record.
-
-    It cannot count as a success, because many programs call it from a signal handler to abandon their work.
-    """
-    if isinstance(error, SystemExit) and error.code in (None, 0):
-        error.code = 1
-        logging.getLogger("lockd_client").error(
-            "The run of %r ended with sys.exit(0), so it is not recorded as done and exits with 1. If the work is "
-            "finished, return instead, and exit after the lock is released.",
-            name,
-        )
 
 
 def _retry_time(lease_remaining: float) -> float:
