@@ -155,7 +155,7 @@ class Events:
         found.update(shown_state(each.state, each.place.stage).name for each in entries if each.state in IN_PROGRESS)
         return found
 
-    def foreign_jobs(self, process: str, *, before: int = 0, limit: int = FOREIGN_MAX) -> tuple[EventJob, ...]:
+    def foreign_jobs(self, process: str, *, before: int = 0) -> tuple[EventJob, ...]:
         """Returns the jobs that other programs created, among the newest 100 eHive jobs of a process, newest first.
 
         If `before` is not 0, only smaller ids are included. Raises UnknownJob, or Failed if the pipeline cannot be
@@ -165,7 +165,7 @@ class Events:
         if hive is None:
             return ()
         numbers = (id for id in ehive.newest(hive, analysis, FOREIGN_MAX) if not before or id < before)
-        wanted = list(islice((id for id in numbers if self._newest(process, str(id)) is None), limit))
+        wanted = [id for id in numbers if self._newest(process, str(id)) is None]
         found = ehive.read_states(hive, wanted)
         return tuple(self._foreign(process, id, remote) for id, remote in found.items())
 

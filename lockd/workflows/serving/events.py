@@ -180,7 +180,7 @@ class EventService:
             return pb.ListResponse(jobs=page.messages, next_page_token=FOREIGN_PAGE)
 
         def read() -> tuple[tuple[event.EventJob, ...], bool]:
-            jobs = self._events.foreign_jobs(process, before=before, limit=page.slots)
+            jobs = self._events.foreign_jobs(process, before=before)
             return jobs, self._events.has_older_foreign_jobs(process)
 
         try:
@@ -194,9 +194,9 @@ class EventService:
 
         def fill() -> str:
             for job in found:
-                if not page.add(convert(job)):
+                if (message := convert(job)) is not None and not page.add(message):
                     return f"{FOREIGN_PAGE}{int(job.id) + 1}"
-            return "" if page.slots else f"{FOREIGN_PAGE}{found[-1].id}"
+            return ""
 
         token = await self._api.run(fill)
         if has_older and not token:

@@ -39,17 +39,13 @@ class PageBuilder(Generic[M]):
         self.slots = size
         self._bytes = 0
 
-    def add(self, message: M | None) -> bool:
-        """Adds a message, or returns False if it does not fit. The first one always fits.
-
-        None stands for a job that was filtered out after it was read from a pipeline. It uses up a slot.
-        """
-        if message is not None:
-            size = message.ByteSize() + _FRAMING_BYTES
-            if self.messages and self._bytes + size > PAGE_BYTES:
-                return False
-            self.messages.append(message)
-            self._bytes += size
+    def add(self, message: M) -> bool:
+        """Adds a message, or returns False if the page is full. The first one always fits."""
+        size = message.ByteSize() + _FRAMING_BYTES
+        if not self.slots or (self.messages and self._bytes + size > PAGE_BYTES):
+            return False
+        self.messages.append(message)
+        self._bytes += size
         self.slots -= 1
         return True
 
@@ -65,7 +61,7 @@ class PageBuilder(Generic[M]):
             for job in batch.jobs:
                 if (message := convert(job)) is None:
                     skipped += 1
-                elif not self.slots or not self.add(message):
+                elif not self.add(message):
                     return job.number + 1
             before = batch.before
             if not before:

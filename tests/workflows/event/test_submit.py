@@ -170,7 +170,6 @@ def test_ehive_jobs_created_outside_lockd_are_listed_newest_first(events, hive):
         (str(second), State.FAILED),
         (str(first), State.RUNNING),
     ]
-    assert [job.id for job in events.foreign_jobs("dump_dna", limit=1)] == [str(second)]
     assert [job.id for job in events.foreign_jobs("dump_dna", before=second)] == [str(first)]
     assert events.foreign_jobs("list") == ()
     with pytest.raises(UnknownJob):

@@ -196,6 +196,12 @@ def test_response_to_a_submitted_event_stops_repeating_the_event_for_each_job_at
     assert [(job.get("event"), job["omitted"]) for job in found] == [(event, []), (None, ["event"])]
 
 
+def test_jobs_of_other_programs_are_filtered_before_they_fill_a_page(stub, hive):  # noqa: F811
+    ids = [str(hive.job("dump_dna", status)) for status in ("FAILED", "READY", "FAILED", "READY")]
+    found = pages(stub, process="dump_dna", states=["FAILED"], page_size=1)
+    assert [[job.id for job in page.jobs] for page in found] == [[ids[2]], [ids[0]]]
+
+
 def test_python_client_warns_if_the_jobs_of_other_programs_cannot_be_listed(http, hive):  # noqa: F811
     hive.execute("DROP TABLE job")
     with pytest.warns(RuntimeWarning, match="is incomplete: jobs of dump_dna that other programs created cannot"):
