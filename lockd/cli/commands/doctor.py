@@ -15,7 +15,10 @@ from lockd.cli.connect import Cluster, connected
 from lockd.cli.diagnosis.freezes import describe_freezes, restored_freezes
 from lockd.cli.diagnosis.jobs import describe_jobs, failed_or_overdue_jobs
 from lockd.cli.diagnosis.queries import query_cluster
-from lockd.cli.options import cluster_options, output_option
+from lockd.cli.options import (
+    cluster_options,
+    output_option,
+)
 from lockd.cli.output.hints import command_line
 from lockd.cli.output.locks import all_json, as_json
 from lockd.cli.output.terminal import print_wrapped

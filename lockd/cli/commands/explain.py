@@ -6,7 +6,10 @@ from typing import TYPE_CHECKING
 import click
 
 from lockd.cli.connect import Cluster, connected
-from lockd.cli.options import cluster_options, output_option
+from lockd.cli.options import (
+    cluster_options,
+    output_option,
+)
 from lockd.cli.output.hints import break_line, command_line, note_wildcard, thaw_line, unlock_line
 from lockd.cli.output.locks import (
     HOLDERS_SHOWN,

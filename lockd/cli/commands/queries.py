@@ -14,7 +14,11 @@ from lockd.cli import exits
 from lockd.cli.completion import candidates
 from lockd.cli.connect import TIMEOUT_S, Cluster, connected
 from lockd.cli.filters import is_full_label, owner_matches, visible_prefixes_with_note
-from lockd.cli.options import cluster_options, cluster_options_without_timeout, output_option
+from lockd.cli.options import (
+    cluster_options,
+    cluster_options_without_timeout,
+    output_option,
+)
 from lockd.cli.output.hints import SHORTENED, note_wildcard
 from lockd.cli.output.locks import all_json, as_json, describe_blockers, info_json, is_free, summarise_lock
 from lockd.cli.output.tables import holders_table, locks_table, waiters_table

@@ -11,7 +11,10 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from lockd.cli import exits
-from lockd.cli.options import log_options, node_options
+from lockd.cli.options import (
+    log_options,
+    node_options,
+)
 from lockd.cli.termination import exit_at_once
 from lockd.escape import escaped
 

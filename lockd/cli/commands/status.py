@@ -13,7 +13,10 @@ from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
 from lockd.cli.diagnosis.convergence import Convergence
 from lockd.cli.diagnosis.queries import query_nodes
-from lockd.cli.options import cluster_options, output_option
+from lockd.cli.options import (
+    cluster_options,
+    output_option,
+)
 from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import print_stderr

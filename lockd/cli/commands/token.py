@@ -12,7 +12,11 @@ import click
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
 from lockd.cli.groups import OrderedGroup
-from lockd.cli.options import cluster_options, output_option, yes_option
+from lockd.cli.options import (
+    cluster_options,
+    output_option,
+    yes_option,
+)
 from lockd.cli.output import terminal
 from lockd.cli.output.hints import command_line, note_wildcard, see
 from lockd.cli.output.locks import as_json

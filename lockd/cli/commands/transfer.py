@@ -8,7 +8,10 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
-from lockd.cli.options import cluster_options, output_option
+from lockd.cli.options import (
+    cluster_options,
+    output_option,
+)
 from lockd.cli.output.locks import as_json
 from lockd.escape import escaped
 
