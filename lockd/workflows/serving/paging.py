@@ -10,7 +10,7 @@ from lockd.workflows.jobs import Job, Page
 M = TypeVar("M", bound=Message)
 
 PAGE_BYTES: Final = 1024 * 1024  # the same as a node's limit; gRPC clients accept 4 MiB by default
-BATCH: Final = 50  # jobs that are loaded at a time; one job can exceed a megabyte
+BATCH: Final = 50  # jobs that are loaded at a time; the first batches are smaller, because one job can fill a page
 
 RESPONSE_BYTES: Final = 3 * 1024 * 1024  # for responses that have no pages
 
@@ -57,7 +57,7 @@ class PageBuilder(Generic[M]):
         """
         skipped = 0
         while True:
-            batch = load(before=before, limit=min(self.slots + skipped + 1, BATCH))
+            batch = load(before=before, limit=min(min(self.slots, len(self.messages) + 1) + skipped + 1, BATCH))
             for job in batch.jobs:
                 if (message := convert(job)) is None:
                     skipped += 1
