@@ -161,6 +161,8 @@ class SimLink:
             passes = self._network.passes(target.name, self._node.name)
             if not passes or not process.alive or process.paused_until > self._network.now:
                 raise LinkError("the connection broke")
+            if sha256 == HISTORY_ID and not target.replica.history.write_done.is_set():
+                continue  # The export would wait for that event on this node's loop, and bind it to that.
             was_outvoted = target.replica.divergence.is_outvoted and sha256 != HISTORY_ID
             try:
                 chunk = await anext(body, b"")

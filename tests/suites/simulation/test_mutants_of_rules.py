@@ -6,13 +6,13 @@ from tests.suites.simulation.mutants import MUTANTS
 from tests.suites.simulation.run import simulate
 
 FIRST_SEEDS = {
-    "repeated-grant-full-ttl": 5,
-    "withdrawal-ignores-call": 5,
+    "repeated-grant-full-ttl": 11,
+    "withdrawal-ignores-call": 6,
     "reelected-keeps-clock": 1,
     "queue-jumping": 1,
-    "early-cancel-forgotten": 3,
-    "waiting-set-overtaken": 1,
-    "grant-records-dropped": 5,
+    "early-cancel-forgotten": 5,
+    "waiting-set-overtaken": 26,
+    "grant-records-dropped": 6,
     "quotas-ignored": 1,
     "slots-not-reserved": 1,
     "waiting-tree-ignored": 1,
@@ -22,7 +22,7 @@ FIRST_SEEDS = {
     "expired-hold-succeeds": 3,
     "success-in-two-steps": 1,
     "waiters-ignore-success": 1,
-    "backlog-ignores-success": 1,
+    "backlog-ignores-success": 2,
     "unused-grant-counts": 2,
     "failure-postpones-report": 1,
     "stop-ends-early": 1,
