@@ -11,8 +11,8 @@ import click
 from lockd.cli import exits
 from lockd.cli.filters import user_at_host
 from lockd.cli.output.hints import WHY, break_line, is_given, thaw_line, unlock_line, with_options
-from lockd.cli.output.locks import as_json, describe_blockers, describe_slots, info_json, is_free, is_freeze
-from lockd.cli.output.terminal import is_terminal
+from lockd.cli.output.locks import describe_blockers, describe_slots, info_json, is_free, is_freeze
+from lockd.cli.output.terminal import is_terminal, print_json
 from lockd.cli.output.text import duration, since
 from lockd.cli.output.wait_status import showing_wait_status
 from lockd.cli.params import TOKEN
@@ -146,7 +146,7 @@ class Attempt:
 
     def show(self, output: str) -> None:
         if output == "json":
-            click.echo(as_json(self._json()))
+            print_json(self._json())
         elif self.token:
             click.echo(str(self.token))
 

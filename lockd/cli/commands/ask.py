@@ -10,8 +10,8 @@ from lockd.cli.connect import Cluster, connected
 from lockd.cli.filters import user_at_host
 from lockd.cli.options import cluster_options, output_option
 from lockd.cli.output.hints import note_wildcard
-from lockd.cli.output.locks import all_json, as_json, describe_hold
-from lockd.cli.output.terminal import print_wrapped
+from lockd.cli.output.locks import describe_hold
+from lockd.cli.output.terminal import print_json, print_wrapped
 from lockd.cli.params import NAME, REASON, TEXT, TOKEN
 from lockd.escape import escaped
 
@@ -54,7 +54,7 @@ def ask_command(
         if token is None:
             asked += _ask_successors(client, holders, asked, reason, owner)
     if output == "json":
-        click.echo(as_json({"name": name, "holders": all_json(asked)}))
+        print_json({"name": name, "holders": asked})
     elif asked:
         print_wrapped(*(line for holder in asked for line in describe_hold(holder)))
     if not asked:

@@ -23,9 +23,8 @@ from lockd.cli.options import (
 )
 from lockd.cli.output import terminal
 from lockd.cli.output.hints import see
-from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
-from lockd.cli.output.terminal import print_stderr
+from lockd.cli.output.terminal import as_json, print_json, print_stderr
 from lockd.cli.output.text import counted, duration, shell_word
 from lockd.cli.params import DurationRange
 from lockd.escape import escaped
@@ -213,8 +212,8 @@ def restore_command(
         _warn_of_default_directory(config.data_dir, cluster, config.me.id)
     if output == "json":
         parts = {"data_dir": str(config.data_dir), "node": config.me.id, "others": others}
-        parts |= {"first_token": change.first_token, "grace_ms": grace_ms, "backup": asdict(found.header)}
-        click.echo(as_json(parts))
+        parts |= {"first_token": change.first_token, "grace_ms": grace_ms, "backup": found.header}
+        print_json(parts)
         print_stderr(f"lockd: {_explain_grace(grace_ms, safe_ms)}")
         return
     terminal.print_wrapped(

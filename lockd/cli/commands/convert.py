@@ -8,7 +8,8 @@ from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
 from lockd.cli.options import cluster_options, output_option
 from lockd.cli.output.hints import command_line
-from lockd.cli.output.locks import all_json, as_json, describe_holder
+from lockd.cli.output.locks import describe_holder
+from lockd.cli.output.terminal import print_json
 from lockd.cli.params import NAME, TOKEN
 from lockd.cli.wants import describe_too_few_slots, mode_options, parse_wants
 from lockd.escape import escaped
@@ -45,7 +46,7 @@ def convert_command(
     others = [holder for holder in answer.holders if holder.token != token]
     if output == "json":
         content = {"converted": answer.acquired, "outcome": answer.outcome, "token": answer.token}
-        click.echo(as_json(content | {"held_slots": dict(answer.held_slots), "holders": all_json(others)}))
+        print_json(content | {"held_slots": dict(answer.held_slots), "holders": others})
     elif answer.acquired:
         click.echo(answer.token)
     if answer.outcome == Outcome.NOT_HELD:

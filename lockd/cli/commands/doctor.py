@@ -4,7 +4,6 @@ import os
 import tempfile
 import time
 from collections.abc import Iterator
-from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -20,8 +19,7 @@ from lockd.cli.options import (
     output_option,
 )
 from lockd.cli.output.hints import command_line
-from lockd.cli.output.locks import all_json, as_json
-from lockd.cli.output.terminal import print_wrapped
+from lockd.cli.output.terminal import print_json, print_wrapped
 from lockd.cli.output.text import counted
 from lockd.diagnosis import findings
 from lockd.diagnosis.findings import Finding
@@ -73,11 +71,10 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
     has_leader = any(answer.status and answer.status.leader_id for answer in ours)
     if as_data or output == "json":
         cluster_id = next(iter(clusters)) if len(clusters) == 1 else None
-        listed = [asdict(each) for each in found]
-        content = {"ok": not found, "cluster_id": cluster_id, "clusters": clusters, "findings": listed}
+        content = {"ok": not found, "cluster_id": cluster_id, "clusters": clusters, "findings": found}
         tolerated = tolerance_of(ours).failures if has_leader else None
-        notes = {"jobs": [asdict(job) for job in jobs], "restored_freezes": all_json(freezes)}
-        click.echo(as_json({**content, "tolerated_failures": tolerated, **notes}))
+        notes = {"jobs": jobs, "restored_freezes": freezes}
+        print_json({**content, "tolerated_failures": tolerated, **notes})
     else:
         for id, endpoints in clusters.items():
             click.echo(escaped(f"Cluster {id}: {', '.join(endpoints)}"))

@@ -1,6 +1,5 @@
 """Implements `lockd explain`, which shows why a lock is not free and what would free it."""
 
-from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 import click
@@ -13,8 +12,6 @@ from lockd.cli.options import (
 from lockd.cli.output.hints import break_line, command_line, note_wildcard, thaw_line, unlock_line
 from lockd.cli.output.locks import (
     HOLDERS_SHOWN,
-    all_json,
-    as_json,
     describe_blockers,
     describe_hold,
     describe_owner,
@@ -24,7 +21,7 @@ from lockd.cli.output.locks import (
     is_freeze,
 )
 from lockd.cli.output.tables import mode_of
-from lockd.cli.output.terminal import print_stderr, print_wrapped
+from lockd.cli.output.terminal import print_json, print_stderr, print_wrapped
 from lockd.cli.output.text import duration
 from lockd.cli.params import NAME
 from lockd.escape import escaped
@@ -57,14 +54,9 @@ def explain_command(name: str, output: str, cluster: Cluster, timeout: float) ->
     if is_free(found.lock):
         note_wildcard(name, "list")
     if output == "json":
-        chain = [
-            {"holder": asdict(each.holder), "waits": asdict(each.waits), "lock": info_json(each.lock)}
-            for each in found.chain
-        ]
+        chain = [{"holder": each.holder, "waits": each.waits, "lock": info_json(each.lock)} for each in found.chain]
         content = {"lock": info_json(found.lock), "chain": chain, "is_whole": found.is_whole, "slots": found.slots}
-        passing = [asdict(each) for each in found.passing]
-        runs = [asdict(each) for each in found.runs]
-        click.echo(as_json(content | {"beneath": all_json(found.beneath), "passing": passing, "runs": runs}))
+        print_json(content | {"beneath": found.beneath, "passing": found.passing, "runs": found.runs})
         return
     if is_free(found.lock):
         usage = describe_usage(found.lock)

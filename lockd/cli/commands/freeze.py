@@ -3,7 +3,6 @@
 import math
 import sys
 from contextlib import nullcontext
-from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 import click
@@ -14,8 +13,8 @@ from lockd.cli.connect import Cluster, connected
 from lockd.cli.filters import user_at_host
 from lockd.cli.options import cluster_options, output_option
 from lockd.cli.output.hints import command_line, note_wildcard, see, thaw_line
-from lockd.cli.output.locks import all_json, as_json, describe_holder, is_freeze
-from lockd.cli.output.terminal import is_terminal, print_stderr
+from lockd.cli.output.locks import describe_holder, is_freeze
+from lockd.cli.output.terminal import is_terminal, print_json, print_stderr
 from lockd.cli.output.text import duration, shell_word
 from lockd.cli.output.wait_status import showing_wait_status
 from lockd.cli.params import PREFIX, REASON, TEXT, WAIT
@@ -68,7 +67,7 @@ def freeze_command(
         except LockTimeout as error:
             left = error.holders
     if output == "json":
-        click.echo(as_json({"prefix": prefix, "frozen": token > 0, "token": token, "holders": all_json(left)}))
+        print_json({"prefix": prefix, "frozen": token > 0, "token": token, "holders": left})
     elif token:
         click.echo(token)
     if not token:
@@ -107,7 +106,7 @@ def thaw_command(prefix: str, force: bool, owner: str | None, output: str, clust
         ended = client.thaw(prefix, force=force, owner=user_at_host() if owner is None else owner)
         near = [] if ended else [holder for holder in client.list(prefix) if is_freeze(holder)]
     if output == "json":
-        click.echo(as_json({"prefix": prefix, "thawed": ended is not None, "freeze": ended and asdict(ended)}))
+        print_json({"prefix": prefix, "thawed": ended is not None, "freeze": ended})
     if not ended:
         others = [line for holder in near for line in (describe_holder(holder), thaw_line(holder.tree))]
         exits.fail("\n".join([f"there is no freeze of exactly {escaped(prefix)}", *others]), exits.ANSWER_IS_NO)

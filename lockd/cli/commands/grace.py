@@ -11,7 +11,6 @@ from lockd.cli.diagnosis.queries import query_nodes
 from lockd.cli.options import cluster_options, output_option, yes_option
 from lockd.cli.output import terminal
 from lockd.cli.output.hints import see
-from lockd.cli.output.locks import as_json
 from lockd.cli.params import DURATION
 from lockd.escape import escaped
 from lockd.wording import duration
@@ -74,7 +73,7 @@ def grace_command(end: bool, end_in: float | None, yes: bool, output: str, clust
 
 def _print(output: str, message: str, *, is_running: bool) -> None:
     if output == "json":
-        click.echo(as_json({"is_running": is_running, "message": message}))
+        terminal.print_json({"is_running": is_running, "message": message})
     else:
         terminal.print_wrapped(escaped(message))
 

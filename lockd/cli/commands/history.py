@@ -17,8 +17,8 @@ from lockd.cli.options import (
 )
 from lockd.cli.output import terminal
 from lockd.cli.output.hints import SHORTENED, note_more, note_wildcard, with_options
-from lockd.cli.output.locks import SHARED, as_json, describe_mode
-from lockd.cli.output.terminal import is_terminal, print_stderr
+from lockd.cli.output.locks import SHARED, describe_mode
+from lockd.cli.output.terminal import is_terminal, print_json, print_stderr
 from lockd.cli.output.text import CUT, aligned, duration, local_time
 from lockd.cli.params import NAME
 from lockd.cli.periods import PointInTime
@@ -99,7 +99,7 @@ def history_command(
     if not found.entries:
         note_wildcard(name or "", "history", "--prefix")
     if output == "json":
-        click.echo(as_json(_content(found)))
+        print_json(_content(found))
         return
     lines = table(found.entries, names=prefix or not name) if found.entries else []
     for line in lines:

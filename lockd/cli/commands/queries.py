@@ -20,9 +20,9 @@ from lockd.cli.options import (
     output_option,
 )
 from lockd.cli.output.hints import SHORTENED, note_wildcard
-from lockd.cli.output.locks import all_json, as_json, describe_blockers, info_json, is_free, summarise_lock
+from lockd.cli.output.locks import describe_blockers, info_json, is_free, summarise_lock
 from lockd.cli.output.tables import holders_table, locks_table, waiters_table
-from lockd.cli.output.terminal import is_terminal, print_stderr
+from lockd.cli.output.terminal import is_terminal, print_json, print_stderr
 from lockd.cli.output.text import CUT
 from lockd.cli.output.wait_status import WaitReporter
 from lockd.cli.params import NAME, TEXT, WAIT
@@ -87,8 +87,7 @@ def list_command(
             if waiters:
                 waiting += tuple(one for one in client.waiters(each, exact, mode=only) if _matches(one, owner, mode))
     if output == "json":
-        content = {"holders": all_json(held)}
-        click.echo(as_json(content | {"waiters": all_json(waiting)} if waiters else content))
+        print_json({"holders": held, "waiters": waiting} if waiters else {"holders": held})
     elif held or waiting:
         lines = locks_table(held, waiting)
         for line in lines:
@@ -126,7 +125,7 @@ def info_command(name: str, output: str, cluster: Cluster, timeout: float) -> No
     if is_free(info):
         note_wildcard(name, "list")
     if output == "json":
-        click.echo(as_json(info_json(info)))
+        print_json(info_json(info))
         return
     click.echo(summarise_lock(info), err=is_free(info))
     if info.holders:
@@ -165,7 +164,7 @@ def wait_command(name: str, timeout: float, output: str, cluster: Cluster) -> No
         report = WaitReporter().report if timeout and is_terminal(sys.stderr) else lambda _info: None
         info = _wait_until_free(client, name, began + timeout, report)
     if output == "json":
-        click.echo(as_json({**info_json(info), "waited": round(time.monotonic() - began, 3)}))
+        print_json({**info_json(info), "waited": round(time.monotonic() - began, 3)})
     if not is_free(info):
         exits.fail("\n".join([f"{escaped(name)} is not free", *describe_blockers(info)]), exits.ANSWER_IS_NO)
 

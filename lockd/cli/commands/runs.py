@@ -3,7 +3,6 @@
 import re
 import time
 from contextlib import suppress
-from dataclasses import asdict
 from datetime import datetime, timedelta
 from itertools import islice
 from typing import TYPE_CHECKING
@@ -17,9 +16,8 @@ from lockd.cli.filters import visible_prefixes_with_note
 from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import cluster_options, combined, output_option
 from lockd.cli.output.hints import note_more, note_wildcard, see
-from lockd.cli.output.locks import as_json
 from lockd.cli.output.runs import state_of_job
-from lockd.cli.output.terminal import print_stderr, print_table
+from lockd.cli.output.terminal import print_json, print_stderr, print_table
 from lockd.cli.output.text import duration, local_time
 from lockd.cli.params import NAME, TEXT
 from lockd.escape import escaped
@@ -63,7 +61,7 @@ def list_command(prefix: str, limit: int | None, output: str, as_data: bool, clu
         records = list(islice(found, limit))
         has_more = next(found, None) is not None
     if as_data or output == "json":
-        click.echo(as_json({"runs": [asdict(record) for record in records]}))
+        print_json({"runs": records})
     elif records:
         print_table(
             _RUN_HEADINGS,
@@ -93,7 +91,7 @@ def jobs_command(prefix: str, output: str, as_data: bool, cluster: Cluster, time
     with connected(cluster, timeout) as client:
         jobs = [job for each in visible_prefixes_with_note(client, prefix) for job in client.periodic_jobs(each)]
         if as_data or output == "json":
-            click.echo(as_json({"jobs": [asdict(job) for job in jobs]}))
+            print_json({"jobs": jobs})
             return
         rows = [_job_row(client, job) for job in jobs]
     if rows:
@@ -149,7 +147,7 @@ def forget_command(
     with connected(cluster, timeout) as client:
         is_forgotten = client.forget_job(name) if run_key is None else client.forget_run(name, run_key)
     if as_data or output == "json":
-        click.echo(as_json({"name": name, "key": run_key or "", "forgotten": is_forgotten}))
+        print_json({"name": name, "key": run_key or "", "forgotten": is_forgotten})
     if is_forgotten:
         return
     if run_key is None:
@@ -165,7 +163,7 @@ def _forget_prefix(prefix: str, cluster: Cluster, timeout: float, *, as_data: bo
 
         forgotten, kept = forget_runs(client, prefix)
     if as_data:
-        click.echo(as_json({"prefix": prefix, "forgotten": forgotten, "kept": kept}))
+        print_json({"prefix": prefix, "forgotten": forgotten, "kept": kept})
     elif forgotten:
         print_stderr(f"forgot {_records(forgotten)}")
     if kept:

@@ -1,7 +1,5 @@
 """Implements `lockd slots`, which sets, lists and removes the sizes of semaphores."""
 
-from dataclasses import asdict
-
 import click
 
 from lockd.cli import exits
@@ -11,8 +9,7 @@ from lockd.cli.filters import visible_prefixes_with_note
 from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import cluster_options, output_option
 from lockd.cli.output.hints import note_wildcard, see
-from lockd.cli.output.locks import as_json
-from lockd.cli.output.terminal import print_stderr, print_table
+from lockd.cli.output.terminal import print_json, print_stderr, print_table
 from lockd.cli.params import NAME, SIZE, TEXT
 from lockd.escape import escaped
 
@@ -50,7 +47,7 @@ def set_command(name: str, size: int, output: str, cluster: Cluster, timeout: fl
         previous = client.set_size(name, size)
         held = client.get(name, limit=1).slots_held
     if output == "json":
-        click.echo(as_json({"name": name, "size": size, "previous_size": previous or 0}))
+        print_json({"name": name, "size": size, "previous_size": previous or 0})
     if held > size:
         print_stderr(f"{held} slots of {escaped(name)} are held, which is more than its size. Their holders keep them.")
 
@@ -66,7 +63,7 @@ def list_command(prefix: str, output: str, cluster: Cluster, timeout: float) -> 
     with connected(cluster, timeout) as client:
         sizes = [size for each in visible_prefixes_with_note(client, prefix) for size in client.list_sizes(each)]
     if output == "json":
-        click.echo(as_json({"sizes": [asdict(each) for each in sizes]}))
+        print_json({"sizes": sizes})
     elif sizes:
         rows = [(escaped(each.name), str(each.size), str(each.held), str(each.waiters)) for each in sizes]
         print_table(("NAME", "SIZE", "HELD", "WAITERS"), rows, flexible=("NAME",))
@@ -91,6 +88,6 @@ def remove_command(name: str, output: str, cluster: Cluster, timeout: float) -> 
     with connected(cluster, timeout) as client:
         previous = client.remove_size(name)
     if output == "json":
-        click.echo(as_json({"name": name, "size": 0, "previous_size": previous or 0}))
+        print_json({"name": name, "size": 0, "previous_size": previous or 0})
     if not previous:
         exits.fail(f"{escaped(name)} has no size; {see('slots list')}", exits.ANSWER_IS_NO)

@@ -18,8 +18,7 @@ from lockd.cli.options import (
     output_option,
 )
 from lockd.cli.output import terminal
-from lockd.cli.output.locks import as_json
-from lockd.cli.output.terminal import print_stderr
+from lockd.cli.output.terminal import print_json, print_stderr
 from lockd.cli.output.text import duration
 from lockd.cli.params import DurationRange
 from lockd.diagnosis.findings import quotas
@@ -112,7 +111,7 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
         if refusals[0] is not None and None not in refusals:
             raise refusals[0]
     if output == "json":
-        click.echo(as_json([_json(answer) for answer in answers]))
+        print_json([_json(answer) for answer in answers])
     else:
         rows = [_row(answer, _behind(answers)) for answer in answers]
         terminal.print_table(_HEADINGS, rows, flexible=_FLEXIBLE, spare=_spare_columns(answers))

@@ -3,7 +3,6 @@
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -19,8 +18,7 @@ from lockd.cli.options import (
 )
 from lockd.cli.output import terminal
 from lockd.cli.output.hints import command_line, note_wildcard, see
-from lockd.cli.output.locks import as_json
-from lockd.cli.output.terminal import print_stderr
+from lockd.cli.output.terminal import print_json, print_stderr
 from lockd.cli.output.text import aligned, shell_word
 from lockd.cli.params import TEXT
 from lockd.escape import escaped
@@ -132,7 +130,7 @@ def list_command(output: str, cluster: Cluster, timeout: float) -> None:
     with connected(cluster, timeout) as client:
         tokens = client.list_tokens()
     if output == "json":
-        click.echo(as_json({"tokens": [asdict(token) for token in tokens]}))
+        print_json({"tokens": tokens})
     elif tokens:
         terminal.print_table(_HEADINGS, map(_row, tokens), flexible=_FLEXIBLE)
     else:

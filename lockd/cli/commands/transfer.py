@@ -12,7 +12,7 @@ from lockd.cli.options import (
     cluster_options,
     output_option,
 )
-from lockd.cli.output.locks import as_json
+from lockd.cli.output.terminal import print_json
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ def transfer_command(to: int | None, output: str, cluster: Cluster, timeout: flo
     if to and after != to:
         exits.fail(f"node {to} did not take over; node {after} is now the leader", exits.ANSWER_IS_NO)
     if output == "json":
-        click.echo(as_json({"before": before, "leader": after}))
+        print_json({"before": before, "leader": after})
     elif before == after:
         click.echo(f"node {after} is already the leader")
     else:

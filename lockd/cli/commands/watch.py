@@ -19,8 +19,8 @@ from lockd.cli.options import (
     output_option,
 )
 from lockd.cli.output.hints import command_line, note_wildcard
-from lockd.cli.output.locks import as_json, describe_mode
-from lockd.cli.output.terminal import is_terminal, print_stderr
+from lockd.cli.output.locks import describe_mode
+from lockd.cli.output.terminal import as_json, is_terminal, print_stderr
 from lockd.cli.output.text import duration, local_time
 from lockd.cli.params import TEXT
 from lockd.escape import escaped

@@ -1,7 +1,6 @@
 """Describes locks, their holders and their waiters, as sentences and as JSON."""
 
-import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
@@ -11,7 +10,7 @@ from lockd.escape import escaped
 from lockd.run.descriptions import describe_asker
 
 if TYPE_CHECKING:
-    from lockd_client import Holder, LockInfo, Waiter
+    from lockd_client import Holder, LockInfo
 
 HOLDERS_SHOWN = 5
 """A message lists at most this many holders of one lock."""
@@ -173,15 +172,6 @@ def summarise_lock(info: "LockInfo") -> str:
 
 
 # ---- JSON, whose fields are those of lockd_client's dataclasses
-
-
-def as_json(content: object) -> str:
-    """Serialises a value as one line of ASCII JSON, so that a lock name cannot send control codes to a terminal."""
-    return json.dumps(content)
-
-
-def all_json(values: "Iterable[Holder | Waiter]") -> list[dict[str, object]]:
-    return [asdict(value) for value in values]
 
 
 def info_json(info: "LockInfo") -> dict[str, object]:

@@ -3,12 +3,14 @@
 Writing to stderr never raises here, even if stderr is closed or full, or is a terminal that has been hung up.
 """
 
+import json
 import math
 import os
 import signal
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from dataclasses import asdict
 from typing import TextIO
 
 import click
@@ -50,6 +52,16 @@ def print_wrapped(*lines: str, err: bool = False) -> None:
 def print_table(headings: Sequence[str], rows: Iterable[Sequence[str]], **columns: Sequence[str]) -> None:
     """Prints a table on stdout, fitted to the terminal. `columns` takes the keyword arguments of `aligned()`."""
     click.echo("\n".join(aligned(headings, list(rows), width(), **columns)))
+
+
+def as_json(content: object) -> str:
+    """Serialises a value as one line of ASCII JSON, so that a lock name cannot send control codes to a terminal."""
+    return json.dumps(content, default=asdict)
+
+
+def print_json(content: object) -> None:
+    """Prints a value, which may contain dataclasses, as one line of JSON."""
+    click.echo(as_json(content))
 
 
 def print_stderr(text: str) -> None:

@@ -15,9 +15,8 @@ from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import follow_option, last_option, output_option, yes_option
 from lockd.cli.output import terminal
 from lockd.cli.output.hints import command_line, note_more
-from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
-from lockd.cli.output.terminal import print_stderr
+from lockd.cli.output.terminal import as_json, print_json, print_stderr
 from lockd.cli.output.text import duration, timestamp
 from lockd.cli.params import TEXT
 from lockd.cli.workflows.client import as_dict, connected, listed, new_request_id, refuse_password
@@ -136,7 +135,7 @@ def submit_command(
             _follow(service, jobs, output)
             return
     if output == "json":
-        click.echo(as_json({"jobs": list(map(as_dict, jobs))}))
+        print_json({"jobs": list(map(as_dict, jobs))})
         return
     for job in jobs:
         click.echo(_name(job))
@@ -242,7 +241,7 @@ def get_command(process: str, id: str, follow: bool, output: str, access: Access
         if follow:
             _follow(service, [found.job], output)
         elif output == "json":
-            click.echo(as_json(as_dict(found.job) | {"reports": list(map(as_dict, found.reports))}))
+            print_json(as_dict(found.job) | {"reports": list(map(as_dict, found.reports))})
         else:
             click.echo(_details(found.job, found.reports))
 
@@ -312,7 +311,7 @@ def list_command(process: str, genome: str, states: tuple[str, ...], limit: int,
     with connected(access, EventStub) as service:
         found = listed(partial(service.list, process=process, genome=genome, states=wanted), jobs_of, limit + 1)
     if output == "json":
-        click.echo(as_json({"jobs": list(map(as_dict, found[:limit]))}))
+        print_json({"jobs": list(map(as_dict, found[:limit]))})
     elif found:
         terminal.print_table(_HEADINGS, map(_row, found[:limit]), flexible=_FLEXIBLE, last_resort=_LAST_RESORT)
     else:

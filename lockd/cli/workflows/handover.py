@@ -16,9 +16,8 @@ from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import follow_option, last_option, output_option, yes_option
 from lockd.cli.output import terminal
 from lockd.cli.output.hints import command_line, is_given, note_more
-from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
-from lockd.cli.output.terminal import print_stderr
+from lockd.cli.output.terminal import as_json, print_json, print_stderr
 from lockd.cli.output.text import duration, timestamp
 from lockd.cli.params import TEXT
 from lockd.cli.workflows.client import as_dict, connected, listed, new_request_id, refuse_password, resolve_paths
@@ -165,7 +164,7 @@ def _dry_run(fields: dict[str, Any], output: str, access: Access) -> None:
     with connected(access, HandoverStub) as service:
         forecast = service.dry_run(**fields)
     if output == "json":
-        click.echo(as_json(as_dict(forecast)))
+        print_json(as_dict(forecast))
     else:
         rows = {
             "Source": [forecast.src_uri],
@@ -264,7 +263,7 @@ def get_command(id_or_database: str, follow: bool, output: str, access: Access) 
             return
         found = service.get(token=token)
     if output == "json":
-        click.echo(as_json(as_dict(found.handover) | {"reports": list(map(as_dict, found.reports))}))
+        print_json(as_dict(found.handover) | {"reports": list(map(as_dict, found.reports))})
         return
     click.echo(_details(found.handover, found.reports))
 
@@ -340,7 +339,7 @@ def _list_handovers(service: HandoverStub, limit: int, **filters: Any) -> list["
 
 def _show(found: Sequence["pb.Handover"], output: str) -> None:
     if output == "json":
-        click.echo(as_json({"handovers": list(map(as_dict, found))}))
+        print_json({"handovers": list(map(as_dict, found))})
     elif found:
         terminal.print_table(_HEADINGS, map(_row, found), flexible=_FLEXIBLE, spare=_SPARE)
     else:

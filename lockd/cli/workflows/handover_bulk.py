@@ -12,8 +12,7 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.options import output_option
-from lockd.cli.output.locks import as_json
-from lockd.cli.output.terminal import print_stderr
+from lockd.cli.output.terminal import print_json, print_stderr
 from lockd.cli.params import TEXT
 from lockd.cli.workflows.bulk_file import BadLine, entries
 from lockd.cli.workflows.client import as_dict, connected, resolve_paths
@@ -97,7 +96,7 @@ def bulk_command(file: Path, contact: str, comment: str, drop_unreadable: bool, 
                 print_stderr(f"line {line.number}: {error.message}")
                 continue
             if output == "json":
-                click.echo(as_json({"line": line.number, "is_new": is_new, **as_dict(found)}))
+                print_json({"line": line.number, "is_new": is_new, **as_dict(found)})
             else:
                 word = "submitted" if is_new else "exists"
                 click.echo(f"{word:9}  {escaped(found.token)}  {escaped(found.database)}")
