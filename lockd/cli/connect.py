@@ -39,6 +39,7 @@ class Cluster:
     key: Path | None = None
     token_file: Path | None = None
     insecure: bool = False
+    timeout: float = TIMEOUT_S
 
     def as_environment(self) -> dict[str, str]:
         """Returns the variables that have the same effect as these options. Exits if the --cluster file is invalid."""
@@ -56,14 +57,14 @@ class Cluster:
             variables["LOCKD_INSECURE"] = "1"
         return variables
 
-    def client(self, timeout: float) -> "LockdClient":
+    def client(self) -> "LockdClient":
         """Creates a client, taking any missing options from the --cluster file. Exits if that file is invalid."""
         from lockd_client import LockdClient
 
         from_file = Cluster() if self.cluster is None else _read_cluster_file(self.cluster)
         client = LockdClient(
             endpoints=self.endpoints or from_file.endpoints or None,
-            timeout=timeout,
+            timeout=self.timeout,
             token_file=self.token_file or from_file.token_file,
             cacert=self.cacert or from_file.cacert,
             cert=self.cert,
@@ -75,13 +76,13 @@ class Cluster:
 
 
 @contextmanager
-def connected(cluster: Cluster, timeout: float) -> "Iterator[LockdClient]":
+def connected(cluster: Cluster) -> "Iterator[LockdClient]":
     """Yields a client for the cluster. If the block raises a client error, the command exits with a matching code."""
     import_quickly("lockd_client.client")
     import lockd_client as client
 
     try:
-        with client_warnings_shown(), cluster.client(timeout) as connection:
+        with client_warnings_shown(), cluster.client() as connection:
             try:
                 yield connection
             finally:

@@ -157,10 +157,9 @@ SECURITY_OPTIONS = (
 cluster_options_without_timeout = grouped(
     "cluster", Cluster, (*_ADDRESS_OPTIONS, *SECURITY_OPTIONS, *_CERTIFICATE_OPTIONS)
 )
-"""Adds the options for connecting to a cluster. The command receives them as its argument `cluster`."""
+"""Adds the options for connecting to a cluster. They, and any `timeout_option()`, become the argument `cluster`."""
 
 cluster_options = combined(timeout_option(), cluster_options_without_timeout)
-"""Adds the options for connecting to a cluster. The command receives them as its arguments `cluster` and `timeout`."""
 
 
 def connection_help(root: click.Context) -> list[tuple[str, str]]:

@@ -28,14 +28,7 @@ if TYPE_CHECKING:
 @output_option
 @cluster_options
 def ask_command(
-    name: str,
-    reason: str,
-    tree: bool,
-    token: int | None,
-    owner: str | None,
-    output: str,
-    cluster: Cluster,
-    timeout: float,
+    name: str, reason: str, tree: bool, token: int | None, owner: str | None, output: str, cluster: Cluster
 ) -> None:
     """Ask the holders of the lock NAME to release it, and list them. If there are none, the exit code is 1.
 
@@ -47,7 +40,7 @@ def ask_command(
       lockd ask reindex --reason "deploy at 14:00"
       lockd ask db/staging/ --tree --reason "disk swap"
     """
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         holders = _holders(client, name, token, tree=tree)
         owner = user_at_host() if owner is None else owner
         asked = _ask(client, holders, reason, owner)

@@ -42,7 +42,7 @@ STDIN = "-"
 @output_option
 @cluster_options_without_timeout
 @timeout_option(TIMEOUT_S, "How long to wait for a node to respond, or to send the next part of the backup.")
-def backup_command(file: str, allow_incomplete: bool, output: str, cluster: Cluster, timeout: float) -> None:
+def backup_command(file: str, allow_incomplete: bool, output: str, cluster: Cluster) -> None:
     """Save a consistent snapshot of the locks, waiters, sessions, run records and access tokens to FILE. The nodes keep
     serving. Requires the admin role.
 
@@ -62,8 +62,8 @@ def backup_command(file: str, allow_incomplete: bool, output: str, cluster: Clus
       lockd backup /backups/lockd-$(date +%F).backup
       lockd backup - | ssh backups "cat > lockd-$(date +%F).backup"
     """
-    with open_target(file, timeout) as target:
-        head, size = _fetch(target.file, cluster, timeout)
+    with open_target(file, cluster.timeout) as target:
+        head, size = _fetch(target.file, cluster)
         from lockd.cli.backup.previous import reason_to_keep
 
         difference = reason_to_keep(target.replaces, head) if target.replaces else ""
@@ -89,16 +89,16 @@ def backup_command(file: str, allow_incomplete: bool, output: str, cluster: Clus
         )
 
 
-def _fetch(file: IO[bytes], cluster: Cluster, timeout: float) -> "tuple[BackupHeader, int]":
+def _fetch(file: IO[bytes], cluster: Cluster) -> "tuple[BackupHeader, int]":
     """Copies a backup from the cluster into the file, verifies its checksum, and returns its header and its size."""
-    with connected(cluster, timeout) as client, Progress() as progress:
+    with connected(cluster) as client, Progress() as progress:
         from lockd.backup.format import BadBackup, Verifier
         from lockd.cli.backup.source import open_backup
 
         verifier = Verifier()
         try:
             progress.set("waiting for a node", 0, 0)
-            source = open_backup(client, timeout)
+            source = open_backup(client, cluster.timeout)
             for part in chain([source.first], source.rest):
                 verifier.add(part.data)
                 file.write(part.data)

@@ -22,9 +22,7 @@ from lockd.machine.constants import HOLDERS_REPORTED_MAX
 @mode_options
 @output_option
 @cluster_options
-def convert_command(
-    names: tuple[str, ...], token: int, output: str, cluster: Cluster, timeout: float, **modes: Any
-) -> None:
+def convert_command(names: tuple[str, ...], token: int, output: str, cluster: Cluster, **modes: Any) -> None:
     """Make the hold with --token hold exactly the given locks, and print its new fencing token. The old token stops
     working, and the lease stays the same.
 
@@ -37,7 +35,7 @@ def convert_command(
       lockd convert index --token 18 --shared
     """
     wants = parse_wants(names, **modes)
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         from lockd_client import Outcome
 
         answer = client.convert(token, [want.for_client() for want in wants])

@@ -37,7 +37,7 @@ PROBES, PROBE_BYTES = 8, 4096
 @click.option("--json", "as_data", is_flag=True, help="Same as -o json.")
 @output_option
 @cluster_options
-def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float) -> None:
+def doctor_command(as_data: bool, output: str, cluster: Cluster) -> None:
     """Check a cluster for problems, and suggest a fix for each. This command changes nothing.
 
     It shows the cluster ID and how many more nodes may fail. It reports members that do not keep up with the leader,
@@ -59,7 +59,7 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
     Example:
       lockd doctor --cluster /etc/lockd/cluster.yml
     """
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         answers = query_cluster(client)
         jobs = failed_or_overdue_jobs(client, answers)
         freezes = restored_freezes(client, answers)

@@ -38,7 +38,7 @@ WAITERS_SHOWN = 5
 @click.argument("name", type=NAME)
 @output_option
 @cluster_options
-def explain_command(name: str, output: str, cluster: Cluster, timeout: float) -> None:
+def explain_command(name: str, output: str, cluster: Cluster) -> None:
     """Show why the lock NAME is not free, and what would free it.
 
     The output lists the holders with their leases and reasons, and the waiters. If a holder is itself waiting for
@@ -49,7 +49,7 @@ def explain_command(name: str, output: str, cluster: Cluster, timeout: float) ->
     Example:
       lockd explain db/main
     """
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         found = client.explain(name)
     if is_free(found.lock):
         note_wildcard(name, "list")

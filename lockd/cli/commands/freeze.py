@@ -41,9 +41,7 @@ WAIT_S = 60.0
 @click.option("--owner", type=TEXT, help="Owner label that others see. Default: user@host.")
 @output_option
 @cluster_options
-def freeze_command(
-    prefix: str, reason: str, wait: float, owner: str | None, output: str, cluster: Cluster, timeout: float
-) -> None:
+def freeze_command(prefix: str, reason: str, wait: float, owner: str | None, output: str, cluster: Cluster) -> None:
     """Lock every name that begins with PREFIX until `lockd thaw`, and print the fencing token. A freeze never expires.
 
     New requests queue behind the freeze while the current holders finish. If some are left after --wait, the command
@@ -58,7 +56,7 @@ def freeze_command(
     token = 0
     left: tuple[Holder, ...] = ()
     shows_status = wait > 0 and is_terminal(sys.stderr)
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         from lockd_client import LockTimeout
 
         try:
@@ -95,14 +93,14 @@ def _refusal(prefix: str, reason: str, wait: float, left: "tuple[Holder, ...]") 
 @click.option("--owner", type=TEXT, help="Who ends the freeze, if it is forced. Default: user@host.")
 @output_option
 @cluster_options
-def thaw_command(prefix: str, force: bool, owner: str | None, output: str, cluster: Cluster, timeout: float) -> None:
+def thaw_command(prefix: str, force: bool, owner: str | None, output: str, cluster: Cluster) -> None:
     """End the freeze of PREFIX, so that its waiters continue. If exactly this prefix is not frozen, the exit code is 1.
 
     \b
     Example:
       lockd thaw db/staging/
     """
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         ended = client.thaw(prefix, force=force, owner=user_at_host() if owner is None else owner)
         near = [] if ended else [holder for holder in client.list(prefix) if is_freeze(holder)]
     if output == "json":

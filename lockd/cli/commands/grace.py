@@ -34,7 +34,7 @@ class _Running(NamedTuple):
 @yes_option
 @output_option
 @cluster_options
-def grace_command(end: bool, end_in: float | None, yes: bool, output: str, cluster: Cluster, timeout: float) -> None:
+def grace_command(end: bool, end_in: float | None, yes: bool, output: str, cluster: Cluster) -> None:
     """Show or shorten the grace period, during which a cluster that was restored from a backup grants nothing.
 
     Locks acquired after the backup are not in it, but their holders may still be working. End the grace period only
@@ -53,10 +53,10 @@ def grace_command(end: bool, end_in: float | None, yes: bool, output: str, clust
     if end and end_in is not None:
         raise click.UsageError("--end and --end-in cannot be used together")
     remaining = 0.0 if end else end_in
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         from lockd_client._operator import shorten_grace
 
-        running = _find(client, time.monotonic() + timeout, from_any_node=remaining is None)
+        running = _find(client, time.monotonic() + cluster.timeout, from_any_node=remaining is None)
         if running is None:
             _print(output, "no grace period is running: the cluster is serving", is_running=False)
             return

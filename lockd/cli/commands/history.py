@@ -60,14 +60,7 @@ _SPARE = ("IDENTITY", "REASON", "ASKED BY", "MODE")
 @output_option
 @cluster_options
 def history_command(
-    name: str | None,
-    prefix: bool,
-    limit: int,
-    moment: float | None,
-    since: float | None,
-    output: str,
-    cluster: Cluster,
-    timeout: float,
+    name: str | None, prefix: bool, limit: int, moment: float | None, since: float | None, output: str, cluster: Cluster
 ) -> None:
     """Show who held the lock NAME, when and for how long, how long they waited for it, and how each hold ended.
     Requests that waited without getting the lock are included. A tree lock is found under its prefix.
@@ -89,7 +82,7 @@ def history_command(
     if moment is not None and since is not None:
         exits.fail("--at and --since cannot be combined", exits.USAGE)
     begin, end = (moment, moment) if moment is not None else (since or 0, math.inf)
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         if name and not prefix:
             found = client.history(name, limit=limit + 1, since=begin, until=end)
         else:

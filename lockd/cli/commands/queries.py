@@ -6,6 +6,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import click
@@ -55,15 +56,7 @@ _NON_FREEING_EVENTS = ("GRANTED", "WAITING", "ASKED")
 @click.option("--waiters", is_flag=True, help="Also show waiters, in queue order.")
 @output_option
 @cluster_options
-def list_command(
-    prefix: str,
-    owner: str,
-    mode: str | None,
-    waiters: bool,
-    output: str,
-    cluster: Cluster,
-    timeout: float,
-) -> None:
+def list_command(prefix: str, owner: str, mode: str | None, waiters: bool, output: str, cluster: Cluster) -> None:
     """List all held locks, or those whose names begin with PREFIX. PREFIX is plain text, not a pattern: use ci/, not
     'ci/*'. Tree locks that cover PREFIX are listed too.
 
@@ -75,7 +68,7 @@ def list_command(
       lockd list
       lockd list db/ --owner ann --waiters
     """
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         from lockd_client import Mode
 
         only = {"exclusive": Mode.EXCLUSIVE, "shared": Mode.SHARED, "slots": Mode.SHARED}.get(mode or "")
@@ -111,7 +104,7 @@ def _matches(each: "Holder | Waiter", owner: str, mode: str | None) -> bool:
 @click.argument("name", type=NAME)
 @output_option
 @cluster_options
-def info_command(name: str, output: str, cluster: Cluster, timeout: float) -> None:
+def info_command(name: str, output: str, cluster: Cluster) -> None:
     """Show the holders of the lock NAME, and its waiters in queue order. Tree locks that cover NAME are included.
 
     AGE is how long each has held the lock or waited for it.
@@ -120,7 +113,7 @@ def info_command(name: str, output: str, cluster: Cluster, timeout: float) -> No
     Example:
       lockd info db/main
     """
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         info = client.get(name, limit=None)
     if is_free(info):
         note_wildcard(name, "list")
@@ -143,13 +136,14 @@ def info_command(name: str, output: str, cluster: Cluster, timeout: float) -> No
 @click.argument("name", type=NAME)
 @click.option(
     "--timeout",
+    "seconds",
     type=WAIT,
     default=math.inf,
     help="Exit with 1 if the lock is not free after this long. 0 checks once. Default: forever.",
 )
 @output_option
 @cluster_options_without_timeout
-def wait_command(name: str, timeout: float, output: str, cluster: Cluster) -> None:
+def wait_command(name: str, seconds: float, output: str, cluster: Cluster) -> None:
     """Wait until the lock NAME is free: it has no holder, no waiters and no lock delay.
 
     This does not acquire the lock. To wait and then acquire it, use `lockd lock NAME --wait forever`.
@@ -160,9 +154,9 @@ def wait_command(name: str, timeout: float, output: str, cluster: Cluster) -> No
     """
     note_wildcard(name, "list")
     began = time.monotonic()
-    with connected(cluster, max(NODE_TIMEOUT_MIN_S, min(timeout, TIMEOUT_S))) as client:
-        report = WaitReporter().report if timeout and is_terminal(sys.stderr) else lambda _info: None
-        info = _wait_until_free(client, name, began + timeout, report)
+    with connected(replace(cluster, timeout=max(NODE_TIMEOUT_MIN_S, min(seconds, TIMEOUT_S)))) as client:
+        report = WaitReporter().report if seconds and is_terminal(sys.stderr) else lambda _info: None
+        info = _wait_until_free(client, name, began + seconds, report)
     if output == "json":
         print_json({**info_json(info), "waited": round(time.monotonic() - began, 3)})
     if not is_free(info):

@@ -49,13 +49,13 @@ def runs_command() -> None:
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Show at most N records. Default: all.")
 @_output_options
 @cluster_options
-def list_command(prefix: str, limit: int | None, output: str, as_data: bool, cluster: Cluster, timeout: float) -> None:
+def list_command(prefix: str, limit: int | None, output: str, as_data: bool, cluster: Cluster) -> None:
     """List the run records, or those whose names begin with PREFIX. The newest record of each name comes first.
 
     Each row describes the last attempt. WHEN is the time at which it ended or, if it is running, began. On a
     terminal, long keys are shortened. Append `| cat` to see them in full.
     """
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         prefixes = visible_prefixes_with_note(client, prefix)
         found = (record for each in prefixes for record in client.runs(each))
         records = list(islice(found, limit))
@@ -81,14 +81,14 @@ def list_command(prefix: str, limit: int | None, output: str, as_data: bool, clu
 @click.argument("prefix", default="", type=TEXT, shell_complete=candidates.run_names)
 @_output_options
 @cluster_options
-def jobs_command(prefix: str, output: str, as_data: bool, cluster: Cluster, timeout: float) -> None:
+def jobs_command(prefix: str, output: str, as_data: bool, cluster: Cluster) -> None:
     """List the jobs that use --every or --cron, or those whose names begin with PREFIX.
 
     REASON says why the last attempt failed, ATTEMPTS counts the attempts at the latest run, and BY is who succeeded
     last. A job stays failed until it succeeds again. It is overdue if it has not succeeded by the time that a run is
     due plus an allowance. By default, that is half the time between runs, and at most 12 hours.
     """
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         jobs = [job for each in visible_prefixes_with_note(client, prefix) for job in client.periodic_jobs(each)]
         if as_data or output == "json":
             print_json({"jobs": jobs})
@@ -114,14 +114,7 @@ def jobs_command(prefix: str, output: str, as_data: bool, cluster: Cluster, time
 @_output_options
 @cluster_options
 def forget_command(
-    name: str | None,
-    run_key: str | None,
-    job: bool,
-    prefix: str | None,
-    output: str,
-    as_data: bool,
-    cluster: Cluster,
-    timeout: float,
+    name: str | None, run_key: str | None, job: bool, prefix: str | None, output: str, as_data: bool, cluster: Cluster
 ) -> None:
     """Forget the run record of NAME and KEY. The next caller runs the work again, as attempt 1.
 
@@ -138,13 +131,13 @@ def forget_command(
     if prefix is not None:
         if name is not None or job:
             raise click.UsageError("--prefix cannot be combined with NAME, KEY or --job")
-        _forget_prefix(prefix, cluster, timeout, as_data=as_data or output == "json")
+        _forget_prefix(prefix, cluster, as_data=as_data or output == "json")
         return
     if name is None:
         raise click.UsageError(f"pass NAME or --prefix; for the names, {see('runs list')}")
     if job == (run_key is not None):
         raise click.UsageError(f"pass either KEY or --job; for the keys, {see('runs list')}")
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         is_forgotten = client.forget_job(name) if run_key is None else client.forget_run(name, run_key)
     if as_data or output == "json":
         print_json({"name": name, "key": run_key or "", "forgotten": is_forgotten})
@@ -155,10 +148,10 @@ def forget_command(
     exits.fail(f"{escaped(name)} has no record with the key {escaped(run_key)}; {see('runs list')}", exits.ANSWER_IS_NO)
 
 
-def _forget_prefix(prefix: str, cluster: Cluster, timeout: float, *, as_data: bool) -> None:
+def _forget_prefix(prefix: str, cluster: Cluster, *, as_data: bool) -> None:
     if not prefix:
         raise click.UsageError("--prefix is empty, which would forget all records and let all work run again")
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         from lockd_client._operator import forget_runs
 
         forgotten, kept = forget_runs(client, prefix)

@@ -32,7 +32,7 @@ def slots_command() -> None:
 @click.argument("size", type=SIZE)
 @output_option
 @cluster_options
-def set_command(name: str, size: int, output: str, cluster: Cluster, timeout: float) -> None:
+def set_command(name: str, size: int, output: str, cluster: Cluster) -> None:
     """Give the semaphore NAME a SIZE of 1 to 4096 slots. It takes effect immediately, also for waiters.
 
     Holders keep their slots, so more than SIZE may stay held for a while. Waiters that need more than SIZE slots fail.
@@ -43,7 +43,7 @@ def set_command(name: str, size: int, output: str, cluster: Cluster, timeout: fl
       lockd slots set gpu 6
     """
     note_wildcard(name)
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         previous = client.set_size(name, size)
         held = client.get(name, limit=1).slots_held
     if output == "json":
@@ -56,11 +56,11 @@ def set_command(name: str, size: int, output: str, cluster: Cluster, timeout: fl
 @click.argument("prefix", default="", type=TEXT, shell_complete=candidates.semaphores)
 @output_option
 @cluster_options
-def list_command(prefix: str, output: str, cluster: Cluster, timeout: float) -> None:
+def list_command(prefix: str, output: str, cluster: Cluster) -> None:
     """List the semaphores that have a size, or those whose names begin with PREFIX. To see the holders of any
     semaphore, use `lockd list --mode slots`.
     """
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         sizes = [size for each in visible_prefixes_with_note(client, prefix) for size in client.list_sizes(each)]
     if output == "json":
         print_json({"sizes": sizes})
@@ -76,7 +76,7 @@ def list_command(prefix: str, output: str, cluster: Cluster, timeout: float) -> 
 @click.argument("name", type=NAME, shell_complete=candidates.semaphores)
 @output_option
 @cluster_options
-def remove_command(name: str, output: str, cluster: Cluster, timeout: float) -> None:
+def remove_command(name: str, output: str, cluster: Cluster) -> None:
     """Remove the size of the semaphore NAME. If it has none, the exit code is 1.
 
     Holders keep their slots. Each caller's own --slots applies from now on, and waiters that gave none fail.
@@ -85,7 +85,7 @@ def remove_command(name: str, output: str, cluster: Cluster, timeout: float) -> 
     Example:
       lockd slots remove gpu
     """
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         previous = client.remove_size(name)
     if output == "json":
         print_json({"name": name, "size": 0, "previous_size": previous or 0})

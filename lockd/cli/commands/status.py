@@ -76,7 +76,7 @@ _DEFAULT = ("127.0.0.1:2080",)  # These are the endpoints of a client that has n
 )
 @output_option
 @cluster_options
-def status_command(wait: float | None, output: str, cluster: Cluster, timeout: float) -> None:
+def status_command(wait: float | None, output: str, cluster: Cluster) -> None:
     """Show which nodes are up, which is the leader, and whether the cluster can grant locks.
 
     The command queries the nodes given by --endpoint, --cluster or LOCKD_ENDPOINTS. By default, it queries
@@ -96,7 +96,7 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
       lockd status --endpoint 10.0.0.1 --endpoint 10.0.0.2 --endpoint 10.0.0.3
       lockd status --wait 120 --cluster /etc/lockd/cluster.yml
     """
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         is_default = client.endpoints == _DEFAULT and not cluster.endpoints and not os.environ.get("LOCKD_ENDPOINTS")
         convergence, end = Convergence(), time.monotonic() + (wait or 0)
         while True:

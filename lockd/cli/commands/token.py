@@ -82,9 +82,7 @@ def token_command() -> None:
     help="Write the secret to this new file, which only you can read, instead of printing it.",
 )
 @cluster_options
-def create_command(
-    name: str, role: str, prefixes: tuple[str, ...], out: Path | None, cluster: Cluster, timeout: float
-) -> None:
+def create_command(name: str, role: str, prefixes: tuple[str, ...], out: Path | None, cluster: Cluster) -> None:
     """Create an access token for the identity NAME, and print its secret.
 
     The secret is shown only once, because the cluster stores only its hash. The secret goes to stdout, and the token's
@@ -99,7 +97,7 @@ def create_command(
 
     for prefix in prefixes:
         note_wildcard(prefix)
-    with _destination(out) as write, connected(cluster, timeout) as client:
+    with _destination(out) as write, connected(cluster) as client:
         try:
             made = client.create_token(name, role, prefixes)
         except OutcomeUnknown as error:
@@ -123,11 +121,11 @@ def create_command(
 @token_command.command("list", short_help="List access tokens.")
 @output_option
 @cluster_options
-def list_command(output: str, cluster: Cluster, timeout: float) -> None:
+def list_command(output: str, cluster: Cluster) -> None:
     """List the access tokens that `lockd token create` made, without their secrets. Tokens that are declared in
     cluster.yml are not included.
     """
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         tokens = client.list_tokens()
     if output == "json":
         print_json({"tokens": tokens})
@@ -141,7 +139,7 @@ def list_command(output: str, cluster: Cluster, timeout: float) -> None:
 @click.argument("id", type=_ID)
 @yes_option
 @cluster_options
-def revoke_command(id: int, yes: bool, cluster: Cluster, timeout: float) -> None:
+def revoke_command(id: int, yes: bool, cluster: Cluster) -> None:
     """Revoke the access token with this ID, on all nodes. `lockd token list` shows the IDs.
 
     The command shows the token and asks for confirmation. In a script, pass --yes. If there is no such token, or if you
@@ -153,7 +151,7 @@ def revoke_command(id: int, yes: bool, cluster: Cluster, timeout: float) -> None
     Example:
       lockd token revoke 3
     """
-    with connected(cluster, timeout) as client:
+    with connected(cluster) as client:
         if not yes:
             _confirm_revocation(client, id)
         if not client.revoke_token(id):

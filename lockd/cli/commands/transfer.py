@@ -25,7 +25,7 @@ PAUSE_S = 0.1
 @click.option("--to", type=click.IntRange(min=1), metavar="N", help="ID of the new leader. Default: any other voter.")
 @output_option
 @cluster_options
-def transfer_command(to: int | None, output: str, cluster: Cluster, timeout: float) -> None:
+def transfer_command(to: int | None, output: str, cluster: Cluster) -> None:
     """Transfer leadership to another node, for example before maintenance. Requires the admin role.
 
     No lock is lost and no call fails, although some calls take a moment longer. You do not need this before stopping a
@@ -38,8 +38,8 @@ def transfer_command(to: int | None, output: str, cluster: Cluster, timeout: flo
     Example:
       lockd transfer --to 2 --cluster /etc/lockd/cluster.yml
     """
-    with connected(cluster, timeout) as client:
-        before, after = _transfer(client, to or 0, time.monotonic() + timeout)
+    with connected(cluster) as client:
+        before, after = _transfer(client, to or 0, time.monotonic() + cluster.timeout)
     if to and after != to:
         exits.fail(f"node {to} did not take over; node {after} is now the leader", exits.ANSWER_IS_NO)
     if output == "json":

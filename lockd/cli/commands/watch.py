@@ -42,7 +42,7 @@ _KIND_WIDTH = len("delay ended")
 )
 @output_option
 @cluster_options
-def watch_command(prefix: str, revision: int | None, output: str, cluster: Cluster, timeout: float) -> None:
+def watch_command(prefix: str, revision: int | None, output: str, cluster: Cluster) -> None:
     """Print the events of all locks, or of those whose names begin with PREFIX, until you press Ctrl-C.
 
     Each line has the revision, the time, the kind of event, the locks and the owner. The time is the local time of day
@@ -58,7 +58,7 @@ def watch_command(prefix: str, revision: int | None, output: str, cluster: Clust
     """
     note_wildcard(prefix, "watch")
     try:
-        with connected(cluster, timeout) as client:
+        with connected(cluster) as client:
             watched = _one_prefix(client, prefix)
             show: Callable[[Event], str] = _json if output == "json" else _line
             if output == "text" and is_terminal(sys.stdout):

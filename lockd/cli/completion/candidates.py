@@ -125,7 +125,7 @@ def _query(ctx: click.Context, query: "Callable[[LockdClient], list[T]]") -> "li
 
     given: dict[str, Any] = {each.name: ctx.params[each.name] for each in fields(Cluster) if ctx.params.get(each.name)}
     try:
-        with Cluster(**given).client(TIMEOUT_S) as client:
+        with Cluster(**given | {"timeout": TIMEOUT_S}).client() as client:
             return query(client)
     except (LockdError, click.ClickException, OSError):
         return []
