@@ -92,7 +92,8 @@ class Exporter:
     """Renders the metrics of one node for /metrics, and exposes its health checks."""
 
     def __init__(self, sources: Sources) -> None:
-        self._sources, self.health = sources, sources.health
+        self._sources = sources
+        self.live, self.ready = sources.health.live, sources.health.ready
 
     def text(self, accepted: str, credential: str) -> tuple[bytes, str]:
         """Returns the metrics that this caller may see, and their media type.

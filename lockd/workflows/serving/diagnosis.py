@@ -5,11 +5,11 @@ import asyncio
 import structlog
 from starlette.datastructures import Headers
 from starlette.responses import Response
-from starlette.types import Receive, Scope, Send
+from starlette.types import Receive, Scope
 
 from lockd.serving.caller import Caller
 from lockd.serving.http import messages, requests
-from lockd.serving.http.calls import HttpContext
+from lockd.serving.http.calls import Endpoint, HttpContext
 from lockd.serving.http.routes import DIAGNOSIS
 from lockd.serving.identity import HEADER, secret_of
 from lockd.workflows.serving.nodes import LockdNodes
@@ -26,7 +26,7 @@ CALLS_MAX = 16
 """At most this many diagnoses are fetched at a time."""
 
 
-class Diagnosis:
+class Diagnosis(Endpoint):
     """Handles GET /v1/diagnosis. The response is empty if this process has no usable settings for lockd.
 
     The caller's access token is passed on, so lockd applies its prefixes. A service that requires no tokens lets every
@@ -34,7 +34,7 @@ class Diagnosis:
     """
 
     def __init__(self, context: HttpContext, lockd: LockdSettings) -> None:
-        self._context = context
+        super().__init__(context)
         self._slots = asyncio.Semaphore(CALLS_MAX)
         self._nodes: LockdNodes | None = None
         try:
@@ -42,13 +42,10 @@ class Diagnosis:
         except InvalidArgument as error:  # For example, only the machines of the workers have the credentials.
             log.warning("the console cannot show lockd's health", reason=str(error))
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        async def respond(caller: Caller) -> Response:
-            secret = secret_of(Headers(scope=scope).getlist(HEADER)) if caller.credential else None
-            found = await requests.cancel_on_disconnect(self._fetch(secret), receive)
-            return Response(messages.to_json(found or pb.DiagnoseResponse()), media_type="application/json")
-
-        await self._context.serve(respond, scope, receive, send)
+    async def answer(self, caller: Caller, scope: Scope, receive: Receive) -> Response:
+        secret = secret_of(Headers(scope=scope).getlist(HEADER)) if caller.credential else None
+        found = await requests.cancel_on_disconnect(self._fetch(secret), receive)
+        return Response(messages.to_json(found or pb.DiagnoseResponse()), media_type="application/json")
 
     async def close(self) -> None:
         if self._nodes:

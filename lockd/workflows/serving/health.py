@@ -117,10 +117,6 @@ class ServiceHealth:
 
     # ---- the interface that lockd.serving.http.monitoring uses
 
-    @property
-    def health(self) -> "ServiceHealth":
-        return self
-
     def live(self) -> Checks:
         return {"event loop": ""}
 

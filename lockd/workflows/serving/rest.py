@@ -1,17 +1,16 @@
 """Builds the parts of the HTTP routes and of the OpenAPI description that both services have."""
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
 
 from google.protobuf.descriptor import Descriptor, FileDescriptor
 from google.protobuf.message import Message
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
-from starlette.types import Receive, Scope, Send
+from starlette.types import Receive, Scope
 
 from lockd.serving.caller import Caller
-from lockd.serving.http import messages, requests
-from lockd.serving.http.calls import HttpContext
+from lockd.serving.http import requests
+from lockd.serving.http.calls import HttpContext, UnaryEndpoint
 from lockd.serving.http.compat import CompatEndpoint, CompatRequest, root
 from lockd.serving.http.openapi.document import Api, CompatApis
 from lockd.serving.http.openapi.schemas import JsonObject, compat_operation, json_response
@@ -25,26 +24,18 @@ _CONVENTIONS = """\
 """
 
 
-@dataclass(frozen=True, slots=True)
-class Submit:
+class Submit(UnaryEndpoint):
     """Answers a POST like the generated route of Submit, but `parse` converts the body and reports an invalid one."""
 
-    context: HttpContext
-    service: str
-    parse: Callable[[CompatRequest, Descriptor], Awaitable[Message]]
+    def __init__(
+        self, route: ApiRoute, context: HttpContext, parse: Callable[[CompatRequest, Descriptor], Awaitable[Message]]
+    ) -> None:
+        super().__init__(route, context)
+        self._parse = parse
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        method, _ = self.context.method(self.service, "Submit")
-
-        async def answer(caller: Caller) -> Response:
-            with self.context.calls.count_refusals("Submit"):
-                body = await requests.json_body(scope, receive, self.context.message_bytes)
-                request = CompatRequest(self.context, caller, scope, body)
-                message = await self.parse(request, method.input_type)
-            found = await requests.cancel_on_disconnect(request.invoke(self.service, "Submit", message), receive)
-            return Response(messages.to_json(found), media_type="application/json")
-
-        await self.context.serve(answer, scope, receive, send)
+    async def _message(self, caller: Caller, scope: Scope, receive: Receive) -> Message:
+        body = await requests.json_body(scope, receive, self._context.message_bytes)
+        return await self._parse(CompatRequest(self._context, caller, scope, body), self._method.input_type)
 
 
 def compat_routes(context: HttpContext, title: str, endpoints: Mapping[str, CompatEndpoint]) -> list[BaseRoute]:

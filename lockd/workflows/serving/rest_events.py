@@ -41,8 +41,9 @@ LISTED_BYTES_MAX = 16 * 1024 * 1024
 
 _EXAMPLE = {"type": "new_assembly", "genome": "homo_sapiens", "database_uri": "sqlite:///homo_sapiens_core_100_38.db"}
 
+_SUBMIT = ApiRoute("POST", "/v1/jobs", SERVICE, "Submit", errors=(409,), example={"event": _EXAMPLE})
 ROUTES = (
-    ApiRoute("POST", "/v1/jobs", SERVICE, "Submit", errors=(409,), example={"event": _EXAMPLE}),
+    _SUBMIT,
     ApiRoute("GET", "/v1/jobs", SERVICE, "List", errors=(404,)),
     ApiRoute("GET", "/v1/jobs", SERVICE, "Watch", "process/id", "/watch", errors=(404,)),
     ApiRoute("GET", "/v1/jobs", SERVICE, "Get", "process/id", errors=(404,)),
@@ -72,7 +73,7 @@ def routes(calls: EventService, context: HttpContext) -> list[BaseRoute]:
         "/events": CompatEndpoint(context, GET=_events),
         "/processes": CompatEndpoint(context, GET=_processes),
     }
-    submit = Route("/v1/jobs", rest.Submit(context, SERVICE, partial(_parse, calls)), methods=["POST"])
+    submit = Route(_SUBMIT.path, rest.Submit(_SUBMIT, context, partial(_parse, calls)), methods=["POST"])
     return [submit, *rest.compat_routes(context, TITLE, endpoints)]
 
 

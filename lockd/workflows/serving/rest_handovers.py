@@ -65,8 +65,9 @@ _EXAMPLE = {
 }
 _RETRY = {"recheck": False}
 
+_SUBMIT = ApiRoute("POST", "/v1/handovers", SERVICE, "Submit", errors=(409,), example=_EXAMPLE)
 ROUTES = (
-    ApiRoute("POST", "/v1/handovers", SERVICE, "Submit", errors=(409,), example=_EXAMPLE),
+    _SUBMIT,
     ApiRoute("GET", "/v1/handovers", SERVICE, "List"),
     ApiRoute("GET", "/v1/handovers", SERVICE, "Get", "token", errors=(404,)),
     ApiRoute("POST", "/v1/dry-runs", SERVICE, "DryRun", example=_EXAMPLE),
@@ -88,7 +89,7 @@ def routes(calls: HandoverService, release: int | None, context: HttpContext) ->
         **dict.fromkeys(BASES, all),
         **{f"{base}/{{token}}{end}": one for base in BASES for end in ("", "/")},
     }
-    submit = Route("/v1/handovers", rest.Submit(context, SERVICE, partial(_parse, calls)), methods=["POST"])
+    submit = Route(_SUBMIT.path, rest.Submit(_SUBMIT, context, partial(_parse, calls)), methods=["POST"])
     return [submit, *rest.compat_routes(context, TITLE, endpoints)]
 
 
