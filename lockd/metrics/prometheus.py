@@ -4,12 +4,11 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 
-from prometheus_client import GCCollector, ProcessCollector
+from prometheus_client.core import CounterMetricFamily as Counter
 from prometheus_client.core import GaugeMetricFamily as Gauge
 from prometheus_client.core import InfoMetricFamily as Info
 from prometheus_client.core import Metric
-from prometheus_client.exposition import choose_encoder
-from prometheus_client.registry import Collector, CollectorRegistry
+from prometheus_client.registry import Collector
 
 from lockd import __version__
 from lockd.access.authorization import AccessPolicy
@@ -30,7 +29,7 @@ from lockd.raft.succession import policy as succession
 from lockd.serving.health import all_pass
 from lockd.serving.metrics.calls import CallMetrics
 from lockd.serving.metrics.capacity import Capacity
-from lockd.serving.metrics.families import counter, dropped_log_lines, histogram
+from lockd.serving.metrics.families import by_label, call_counts, dropped_log_lines, histogram, render
 from lockd.serving.refusals import Refusals
 
 ROLES = ("follower", "candidate", "leader", "joining")
@@ -101,12 +100,7 @@ class Exporter:
         `accepted` is the request's Accept header. Raises Refused if the credential is not valid.
         """
         self._sources.policy.check_valid(credential)
-        registry = CollectorRegistry(auto_describe=False)
-        registry.register(NodeCollector(self._sources, credential))
-        ProcessCollector(registry=registry)
-        GCCollector(registry=registry)
-        encode, media_type = choose_encoder(accepted)
-        return encode(registry), media_type
+        return render(NodeCollector(self._sources, credential), accepted)
 
 
 class NodeCollector(Collector):
@@ -143,12 +137,9 @@ class NodeCollector(Collector):
         yield Info("lockd_node", "This node's ID and lockd version.", about)
         if cluster_id := sources.replica.cluster_id:
             yield Info("lockd_cluster", "The ID of the cluster that this node belongs to.", {"cluster_id": cluster_id})
-        problems = Gauge(
-            "lockd_problems", "Problems that this node has noticed in itself or in its peers, by kind.", labels=["kind"]
-        )
-        for kind in ProblemKind:
-            problems.add_metric([kind.value], sum(each.kind is kind for each in status.problems))
-        yield problems
+        problems = {kind.value: sum(each.kind is kind for each in status.problems) for kind in ProblemKind}
+        help = "Problems that this node has noticed in itself or in its peers, by kind."
+        yield by_label(Gauge, "lockd_problems", help, "kind", problems)
         yield Gauge(
             "lockd_ready",
             "1 if this node is ready to serve, as reported by /readyz.",
@@ -167,12 +158,7 @@ class NodeCollector(Collector):
 
     def _calls(self) -> Iterator[Metric]:
         sources = self._sources
-        yield counter(
-            "lockd_calls",
-            "Calls completed on this node, by method and by outcome or refusal reason.",
-            ("method", "outcome"),
-            sources.calls.counts().items(),
-        )
+        yield call_counts("Calls completed on this node, by method and by outcome or refusal reason.", sources.calls)
         yield histogram(
             "lockd_call_duration_seconds",
             "Duration of answered calls, excluding Lock calls that had to wait.",
@@ -180,27 +166,18 @@ class NodeCollector(Collector):
             sources.calls.durations,
         )
         limits = {name: count for name, count in sources.refusals.counts.items() if not name.isupper()}
-        yield counter(
-            "lockd_limit_refusals",
-            "Calls that this node refused because of a limit, by the limit's name in cluster.yml.",
-            ("limit",),
-            (((name,), count) for name, count in limits.items()),
-        )
+        help = "Calls that this node refused because of a limit, by the limit's name in cluster.yml."
+        yield by_label(Counter, "lockd_limit_refusals", help, "limit", limits)
         yield Gauge(
             "lockd_calls_pending", "Calls on this node that have not been answered yet.", len(sources.replica.calls)
         )
-        streams = Gauge("lockd_open_streams", "Streams that are open at this node, by method.", labels=["method"])
-        for method, count in sources.open.items():
-            streams.add_metric([method], count())
-        yield streams
+        streams = {method: count() for method, count in sources.open.items()}
+        yield by_label(Gauge, "lockd_open_streams", "Streams that are open at this node, by method.", "method", streams)
         if sources.redis_connections:
             yield Gauge("lockd_redis_connections", "Connections to the Redis port.", sources.redis_connections())
-            yield counter(
-                "lockd_redis_refusals",
-                "Commands that the Redis port refused, by cause.",
-                ("cause",),
-                (((cause.name.lower(),), sources.refusals.counts[cause.counter]) for cause in Cause),
-            )
+            causes = {cause.name.lower(): sources.refusals.counts[cause.counter] for cause in Cause}
+            help = "Commands that the Redis port refused, by cause."
+            yield by_label(Counter, "lockd_redis_refusals", help, "cause", causes)
 
     def _totals(self) -> Iterator[Metric]:
         for name, help, value in _LOCKS:
@@ -209,18 +186,10 @@ class NodeCollector(Collector):
             yield Gauge(
                 "lockd_state_size_max_bytes", "State size above which requests for more memory are refused.", limit
             )
-        yield counter(
-            "lockd_lock_events",
-            "Lock events since this node started. Every node counts the events of the whole cluster.",
-            ("event",),
-            (((what,), count) for what, count in self._sources.locks.events().items()),
-        )
-        yield counter(
-            "lockd_holds_replaced",
-            "Conversions and take-overs since this node started. Every node counts those of the whole cluster.",
-            ("how",),
-            (((how,), count) for how, count in self._sources.locks.replacements.items()),
-        )
+        help = "Lock events since this node started. Every node counts the events of the whole cluster."
+        yield by_label(Counter, "lockd_lock_events", help, "event", self._sources.locks.events())
+        help = "Conversions and take-overs since this node started. Every node counts those of the whole cluster."
+        yield by_label(Counter, "lockd_holds_replaced", help, "how", self._sources.locks.replacements)
         yield from modes.totals(self._sources.replica.state)
         yield from runs.totals(self._sources.replica.state, self._sources.runs_max)
 
@@ -264,34 +233,22 @@ class NodeCollector(Collector):
 
     def _raft(self, status: ReplicaStatus) -> Iterator[Metric]:
         replica, writes = self._sources.replica, self._sources.writes
-        role = Gauge("lockd_raft_role", "1 for the role that this node has.", labels=["role"])
-        for each in ROLES:
-            role.add_metric([each], int(each == status.role))
-        yield role
+        roles = {role: int(role == status.role) for role in ROLES}
+        yield by_label(Gauge, "lockd_raft_role", "1 for the role that this node has.", "role", roles)
         for name, help, value in _RAFT:
             yield Gauge(f"lockd_raft_{name}", help, value(replica))
-        yield counter(
-            "lockd_raft_automatic_transfers",
-            "Times that this node has given up leadership because of a slow disk or a priority.",
-            ("reason",),
-            (((reason.value,), status.automatic_transfers.get(reason, 0)) for reason in succession.Reason),
-        )
+        transfers = {reason.value: status.automatic_transfers.get(reason, 0) for reason in succession.Reason}
+        help = "Times that this node has given up leadership because of a slow disk or a priority."
+        yield by_label(Counter, "lockd_raft_automatic_transfers", help, "reason", transfers)
         sizes = {"": writes.entries}
         yield histogram("lockd_raft_entry_size_bytes", "Size of the log entries written by this node.", "", sizes)
         times = {"": writes.durations}
         yield histogram("lockd_store_write_duration_seconds", "Duration of this node's synced disk writes.", "", times)
 
     def _peers(self, status: ReplicaStatus) -> Iterator[Metric]:
-        replica = self._sources.replica
-        connected = Gauge("lockd_raft_peer_connected", "1 while this node is connected to the peer.", labels=["peer"])
-        lag = Gauge(
-            "lockd_raft_peer_lag_entries",
-            "Log entries that the peer is missing. Only the leader reports this.",
-            labels=["peer"],
-        )
-        for peer in sorted(status.others):
-            connected.add_metric([str(peer)], int(peer in status.connected))
-            if replica.is_leader:
-                lag.add_metric([str(peer)], replica.log.last - status.match_indexes[peer])
-        yield connected
-        yield lag
+        replica, peers = self._sources.replica, sorted(status.others)
+        links = {str(peer): int(peer in status.connected) for peer in peers}
+        yield by_label(Gauge, "lockd_raft_peer_connected", "1 while this node is connected to the peer.", "peer", links)
+        lags = {str(peer): replica.log.last - status.match_indexes[peer] for peer in peers if replica.is_leader}
+        help = "Log entries that the peer is missing. Only the leader reports this."
+        yield by_label(Gauge, "lockd_raft_peer_lag_entries", help, "peer", lags)

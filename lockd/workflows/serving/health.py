@@ -11,19 +11,17 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 import structlog
-from prometheus_client import GCCollector, ProcessCollector
 from prometheus_client.core import GaugeMetricFamily as Gauge
 from prometheus_client.core import InfoMetricFamily as Info
 from prometheus_client.core import Metric
-from prometheus_client.exposition import choose_encoder
-from prometheus_client.registry import Collector, CollectorRegistry
+from prometheus_client.registry import Collector
 from sqlalchemy.exc import DBAPIError
 
 from lockd import __version__
 from lockd.serving.caller import Caller
 from lockd.serving.health import Checks
 from lockd.serving.metrics.calls import CallMetrics
-from lockd.serving.metrics.families import counter, dropped_log_lines, histogram
+from lockd.serving.metrics.families import by_label, call_counts, dropped_log_lines, histogram, render
 from lockd.workflows.jobs import DatabaseDown, Jobs, State
 from lockd.workflows.jobs.retry import describe_error
 from lockd.workflows.serving.callers import Callers
@@ -127,12 +125,7 @@ class ServiceHealth:
     def text(self, accepted: str, credential: str) -> tuple[bytes, str]:
         """Returns the metrics and their media type. A caller with prefixes gets no totals, which count others' jobs."""
         has_totals = not self._callers.prefixes(Caller("", None, "", credential))
-        registry = CollectorRegistry(auto_describe=False)
-        registry.register(_Families(self._kind, self, has_totals))
-        ProcessCollector(registry=registry)
-        GCCollector(registry=registry)
-        encode, media_type = choose_encoder(accepted)
-        return encode(registry), media_type
+        return render(_Families(self._kind, self, has_totals), accepted)
 
 
 class _Families(Collector):
@@ -160,14 +153,7 @@ class _Families(Collector):
             )
         if not self._has_totals:
             return
-        jobs = Gauge("lockd_workflow_jobs", "Jobs of this service, by state.", labels=["state"])
-        for state, count in health.latest.counts.items():
-            jobs.add_metric([state], count)
-        yield jobs
-        yield counter(
-            "lockd_calls",
-            "Finished calls, by method and by outcome or error reason.",
-            ("method", "outcome"),
-            health.calls.counts().items(),
-        )
+        jobs = {str(state): count for state, count in health.latest.counts.items()}
+        yield by_label(Gauge, "lockd_workflow_jobs", "Jobs of this service, by state.", "state", jobs)
+        yield call_counts("Finished calls, by method and by outcome or error reason.", health.calls)
         yield histogram("lockd_call_duration_seconds", "Duration of answered calls.", "method", health.calls.durations)
