@@ -1,12 +1,17 @@
 """Describes the compatibility APIs for the OpenAPI document."""
 
+from functools import partial
+
 from lockd.serving.http.openapi.schemas import (
     COMPAT_PREFIX,
+    TEXT,
     JsonObject,
+    array_of,
     compat_operation,
     content,
     errors,
     json_response,
+    object_of,
     parameter,
     schema,
 )
@@ -23,72 +28,53 @@ TAGS = [
     },
 ]
 
-_TEXT = {"type": "string"}
 _ID = {"type": "integer", "minimum": 0}
 _PLAIN = {"type": "string", "pattern": r"^[^\u0000-\u001F\u007F-\u009F]*$"}
 """The schema of a string without control characters."""
 
 _NAME = {**_PLAIN, "minLength": 1, "maxLength": 512}
+_NAME_IN_PATH = parameter("name", "path", _NAME, "The lock's name. `/` need not be escaped.")
+
+_LOCK_INFO = object_of(
+    {"ID": {"type": "string", "minLength": 1}},
+    Operation=_PLAIN,
+    Who=_PLAIN,
+    Info=TEXT,
+    Version=TEXT,
+    Created=TEXT,
+    Path=TEXT,
+)
 
 SCHEMAS: JsonObject = {
     "Nothing": {"type": "object", "maxProperties": 0},
-    "Name": {"type": "object", "required": ["name"], "properties": {"name": _NAME}},
-    "KeptLock": {
-        "type": "object",
-        "required": ["error", "holders"],
-        "properties": {"error": _TEXT, "holders": {"type": "array", "items": schema("Holder")}},
-    },
-    "ResourceClient": {
-        "type": "object",
-        "required": ["client_id", "name"],
-        "properties": {"client_id": _ID, "name": _TEXT},
-    },
-    "Resource": {
-        "type": "object",
-        "required": ["resource_id", "uri"],
-        "properties": {"resource_id": _ID, "uri": _TEXT},
-    },
+    "Name": object_of({"name": _NAME}),
+    "KeptLock": object_of({"error": TEXT, "holders": array_of(schema("Holder"))}),
+    "ResourceClient": object_of({"client_id": _ID, "name": TEXT}),
+    "Resource": object_of({"resource_id": _ID, "uri": TEXT}),
     "LockType": {"type": "string", "enum": ["read", "write"]},
-    "ResourceLockRequest": {
-        "type": "object",
-        "required": ["client_name", "resource_uri", "lock_type"],
-        "properties": {
-            "client_name": {**_NAME, "maxLength": 64},
-            "resource_uri": _NAME,
-            "lock_type": schema("LockType"),
-        },
-    },
-    "ResourceLock": {
-        "type": "object",
-        "required": ["resource_lock_id", "lock_type", "created", "client", "resource"],
-        "properties": {
+    "ResourceLockRequest": object_of(
+        {"client_name": {**_NAME, "maxLength": 64}, "resource_uri": _NAME, "lock_type": schema("LockType")}
+    ),
+    "ResourceLock": object_of(
+        {
             "resource_lock_id": _ID,
             "lock_type": schema("LockType"),
             "created": {"type": "string", "examples": ["Tue, 17 Apr 2018 13:39:57 GMT"]},
             "client": schema("ResourceClient"),
             "resource": schema("Resource"),
-        },
-    },
-    "Deleted": {"type": "object", "required": ["id"], "properties": {"id": _ID}},
-    "LockInfo": {
-        "type": "object",
-        "description": "Terraform's description of a lock.",
-        "required": ["ID"],
-        "properties": {
-            "ID": {"type": "string", "minLength": 1},
-            "Operation": _PLAIN,
-            "Who": _PLAIN,
-            "Info": _TEXT,
-            "Version": _TEXT,
-            "Created": _TEXT,
-            "Path": _TEXT,
-        },
-    },
+        }
+    ),
+    "Deleted": object_of({"id": _ID}),
+    "LockInfo": {"description": "Terraform's description of a lock.", **_LOCK_INFO},
 }
 
 
 def paths() -> JsonObject:
     return {**_go(), **_ensembl(), **_terraform()}
+
+
+def _success(kind: JsonObject) -> JsonObject:
+    return json_response("Success.", kind)
 
 
 def _error(description: str) -> JsonObject:
@@ -99,39 +85,26 @@ def _error(description: str) -> JsonObject:
 
 
 def _go() -> JsonObject:
-    name = parameter("name", "path", _NAME, "The lock's name. `/` need not be escaped.")
-    success = json_response("Success.", schema("Nothing"))
-    locked, free = json_response("The lock is held.", schema("Nothing")), _error("The lock is free.")
-    already_held, not_released = _error("The lock is already held."), _error("Nothing was released.")
+    success, free = _success(schema("Nothing")), _error("The lock is free.")
+    is_held = {"200": json_response("The lock is held.", schema("Nothing")), "404": free}
+    check = partial(compat_operation, GO, "Check whether a lock is held", is_held)
+    acquire = partial(
+        compat_operation, GO, "Acquire a lock", {"200": success, "409": _error("The lock is already held.")}
+    )
+    release = partial(compat_operation, GO, "Release a lock")
+    kept = json_response("The lock was acquired through another API.", schema("KeptLock"))
     paths = {
         "/lock/{name}": {
-            "get": compat_operation(GO, "Check whether a lock is held", {"200": locked, "404": free}, name),
-            "post": compat_operation(GO, "Acquire a lock", {"200": success, "409": already_held}, name),
-            "delete": compat_operation(
-                GO,
-                "Release a lock",
-                {
-                    "200": success,
-                    "404": free,
-                    "409": json_response("The lock was acquired through another API.", schema("KeptLock")),
-                },
-                name,
-            ),
+            "get": check(_NAME_IN_PATH),
+            "post": acquire(_NAME_IN_PATH),
+            "delete": release({"200": success, "404": free, "409": kept}, _NAME_IN_PATH),
         }
     }
-    by_query = parameter("name", "query", _NAME, is_required=True)
+    by_query, body = parameter("name", "query", _NAME, is_required=True), schema("Name")
+    released = {"200": success, "409": _error("Nothing was released.")}
     for base in ("/api", ""):
-        paths[f"{base}/lock"] = {
-            "get": compat_operation(GO, "Check whether a lock is held", {"200": locked, "404": free}, by_query),
-            "post": compat_operation(
-                GO, "Acquire a lock", {"200": success, "409": already_held}, request_body=schema("Name")
-            ),
-        }
-        paths[f"{base}/unlock"] = {
-            "post": compat_operation(
-                GO, "Release a lock", {"200": success, "409": not_released}, request_body=schema("Name")
-            )
-        }
+        paths[f"{base}/lock"] = {"get": check(by_query), "post": acquire(request_body=body)}
+        paths[f"{base}/unlock"] = {"post": release(released, request_body=body)}
     return paths
 
 
@@ -140,7 +113,8 @@ def _go() -> JsonObject:
 
 def _ensembl() -> JsonObject:
     lock, conflict = schema("ResourceLock"), _error("Another client holds a conflicting lock.")
-    filters = [parameter(name, "query", _TEXT) for name in ("client_name", "resource_uri", "lock_type")]
+    is_up, locks = _success(object_of({"status": TEXT})), _success(array_of(lock))
+    filters = [parameter(name, "query", TEXT) for name in ("client_name", "resource_uri", "lock_type")]
     paths: JsonObject = {
         "/": {
             "get": {
@@ -148,15 +122,15 @@ def _ensembl() -> JsonObject:
                 "summary": "Get the service's title",
                 "description": "A request that accepts HTML is redirected to the console.",
                 "responses": {
-                    "200": _object({"title": _TEXT}),
+                    "200": _success(object_of({"title": TEXT})),
                     "307": {"description": "A redirect to the console."},
                     **errors((403, 421), COMPAT_PREFIX),
                 },
             }
         },
-        "/ping": {"get": compat_operation(ENSEMBL, "Check that this node is up", {"200": _object({"status": _TEXT})})},
+        "/ping": {"get": compat_operation(ENSEMBL, "Check that this node is up", {"200": is_up})},
         "/locks": {
-            "get": compat_operation(ENSEMBL, "List the locks that match all filters", {"200": _list(lock)}, *filters),
+            "get": compat_operation(ENSEMBL, "List the locks that match all filters", {"200": locks}, *filters),
             "post": compat_operation(
                 ENSEMBL,
                 "Lock a resource",
@@ -175,7 +149,7 @@ def _ensembl() -> JsonObject:
         what = path[1:-1]
         created = json_response("The entry with this name.", kind)
         paths[path] = {
-            "get": compat_operation(ENSEMBL, f"List all {path[1:]}", {"200": _list(kind)}),
+            "get": compat_operation(ENSEMBL, f"List all {path[1:]}", {"200": _success(array_of(kind))}),
             "post": compat_operation(ENSEMBL, f"Get or create a {what} by name", {"200": created}, name),
         }
         paths[f"{path}/{{id}}"] = _by_id(what, kind, in_use)
@@ -185,34 +159,20 @@ def _ensembl() -> JsonObject:
 def _by_id(what: str, kind: JsonObject, delete_errors: JsonObject) -> JsonObject:
     id, none = parameter("id", "path", _ID), {"404": _error(f"There is no such {what}.")}
     verb = "Release a lock by ID" if what == "lock" else f"Delete a {what}"
+    deleted = {"200": _success(schema("Deleted")), **none, **delete_errors}
     return {
-        "get": compat_operation(ENSEMBL, f"Get a {what}", {"200": json_response("Success.", kind), **none}, id),
-        "delete": compat_operation(
-            ENSEMBL, verb, {"200": json_response("Success.", schema("Deleted")), **none, **delete_errors}, id
-        ),
+        "get": compat_operation(ENSEMBL, f"Get a {what}", {"200": _success(kind), **none}, id),
+        "delete": compat_operation(ENSEMBL, verb, deleted, id),
     }
-
-
-def _list(kind: JsonObject) -> JsonObject:
-    return json_response("Success.", {"type": "array", "items": kind})
-
-
-def _object(fields: JsonObject) -> JsonObject:
-    return json_response("Success.", {"type": "object", "required": list(fields), "properties": fields})
 
 
 # ---- Terraform
 
 
 def _terraform() -> JsonObject:
-    name = parameter("name", "path", _NAME, "The lock's name. `/` need not be escaped.")
-    success, info = json_response("Success.", schema("Nothing")), schema("LockInfo")
+    success, info = _success(schema("Nothing")), schema("LockInfo")
     held = {"description": "Someone else holds the lock.", "content": content({"anyOf": [info, schema("Error")]})}
-    return {
-        "/terraform/{name}": {
-            "post": compat_operation(TERRAFORM, "Lock a state", {"200": success, "423": held}, name, request_body=info),
-            "delete": compat_operation(
-                TERRAFORM, "Unlock a state", {"200": success, "409": held}, name, request_body=info
-            ),
-        }
-    }
+    operation = partial(compat_operation, TERRAFORM, request_body=info)
+    lock = operation("Lock a state", {"200": success, "423": held}, _NAME_IN_PATH)
+    unlock = operation("Unlock a state", {"200": success, "409": held}, _NAME_IN_PATH)
+    return {"/terraform/{name}": {"post": lock, "delete": unlock}}

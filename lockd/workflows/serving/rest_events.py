@@ -17,10 +17,13 @@ from lockd.serving.http.compat import CompatEndpoint, CompatRequest, invalid
 from lockd.serving.http.openapi.document import Api
 from lockd.serving.http.openapi.schemas import (
     COMPAT_PREFIX,
+    TEXT,
     JsonObject,
+    array_of,
     compat_operation,
     errors,
     json_response,
+    object_of,
     parameter,
     schema,
 )
@@ -208,45 +211,34 @@ def _job_json(job: pb.Job) -> Any:
 
 # ---- the OpenAPI description
 
-_TEXT, _OBJECT = {"type": "string"}, {"type": "object"}
+_OBJECT = {"type": "object"}
 _ID: JsonObject = {"type": ["integer", "string"]}
-_TAG = "Ensembl's event service"
+_operation = partial(compat_operation, "Ensembl's event service")
 
 
 def _describe() -> Api:
-    started = {"type": "object", "properties": {"process": _TEXT, "job": _ID, "task": _TEXT, "page": _TEXT}}
+    started = {"type": "object", "properties": {"process": TEXT, "job": _ID, "task": TEXT, "page": TEXT}}
     schemas: JsonObject = {
-        "Event": {
-            "type": "object",
-            "required": ["type", "genome"],
-            "properties": {"type": _TEXT, "genome": _TEXT},
-            "examples": [_EXAMPLE],
-        },
+        "Event": {**object_of({"type": TEXT, "genome": TEXT}), "examples": [_EXAMPLE]},
         "EventStarted": {
             "type": "object",
-            "properties": {"event": schema("Event"), "processes": {"type": "array", "items": started}, "job_id": _ID},
+            "properties": {"event": schema("Event"), "processes": array_of(started), "job_id": _ID},
         },
-        "EventJob": {
-            "type": "object",
-            "required": ["id", "input", "status"],
-            "properties": {
-                "id": _ID,
-                "input": _OBJECT,
-                "status": {"type": "string", "enum": sorted(set(_STATUS.values()))},
-                "when_completed": {"type": "string", "examples": ["Tue, 17 Apr 2018 13:39:57 GMT"]},
-                "output": _OBJECT,
-                "progress": _OBJECT,
-                "omitted": {"type": "array", "items": _TEXT},
-            },
-        },
+        "EventJob": object_of(
+            {"id": _ID, "input": _OBJECT, "status": {"type": "string", "enum": sorted(set(_STATUS.values()))}},
+            when_completed={"type": "string", "examples": ["Tue, 17 Apr 2018 13:39:57 GMT"]},
+            output=_OBJECT,
+            progress=_OBJECT,
+            omitted=array_of(TEXT),
+        ),
     }
-    process, id = parameter("process", "path", _TEXT), parameter("id", "path", _ID)
+    process, id = parameter("process", "path", TEXT), parameter("id", "path", _ID)
     job, missing = schema("EventJob"), errors((404,), COMPAT_PREFIX)
-    names = json_response("A list of names.", {"type": "array", "items": _TEXT})
-    jobs = json_response("A list of jobs.", {"type": "array", "items": job})
+    names = json_response("A list of names.", array_of(TEXT))
+    jobs = json_response("A list of jobs.", array_of(job))
     formats = [
         parameter("format", "query", {"type": "string", "enum": ["email", "failures"]}),
-        parameter("email", "query", _TEXT, "With format=email."),
+        parameter("email", "query", TEXT, "With format=email."),
     ]
     how = [
         parameter(
@@ -255,39 +247,26 @@ def _describe() -> Api:
             {"type": "string", "enum": ["wait", "refuse"]},
             "What to do if one of the event's processes is already running for that genome.",
         ),
-        parameter("id", "query", _TEXT, "Repeating an event with the same id changes nothing."),
+        parameter("id", "query", TEXT, "Repeating an event with the same id changes nothing."),
     ]
+    created = json_response("The event's jobs were created.", schema("EventStarted"))
+    deleted = json_response("The job was deleted.", _OBJECT)
     paths: JsonObject = {
-        "/events": {"get": compat_operation(_TAG, "List the event types", {"200": names})},
-        "/processes": {"get": compat_operation(_TAG, "List the processes", {"200": names})},
-        JOBS: {
-            "post": compat_operation(
-                _TAG,
-                "Submit an event",
-                {"200": json_response("The event's jobs were created.", schema("EventStarted"))},
-                *how,
-                request_body=schema("Event"),
-            )
-        },
-        f"{JOBS}/{{process}}": {
-            "get": compat_operation(_TAG, "List the jobs of a process", {"200": jobs, **missing}, process)
-        },
+        "/events": {"get": _operation("List the event types", {"200": names})},
+        "/processes": {"get": _operation("List the processes", {"200": names})},
+        JOBS: {"post": _operation("Submit an event", {"200": created}, *how, request_body=schema("Event"))},
+        f"{JOBS}/{{process}}": {"get": _operation("List the jobs of a process", {"200": jobs, **missing}, process)},
         f"{JOBS}/{{process}}/{{id}}": {
-            "get": compat_operation(
-                _TAG, "Get a job", {"200": json_response("The job.", job), **missing}, process, id, *formats
-            ),
-            "delete": compat_operation(
-                _TAG, "Delete a job", {"200": json_response("The job was deleted.", _OBJECT), **missing}, process, id
-            ),
+            "get": _operation("Get a job", {"200": json_response("The job.", job), **missing}, process, id, *formats),
+            "delete": _operation("Delete a job", {"200": deleted, **missing}, process, id),
         },
         f"{JOBS}/{{process}}/{{id}}/retry": {
-            "post": compat_operation(
-                _TAG,
+            "post": _operation(
                 "Retry a failed or cancelled job",
                 {"200": json_response("The job is queued again.", job), **errors((404, 409), COMPAT_PREFIX)},
                 process,
                 id,
-                parameter("request_id", "query", _TEXT, "Repeating the latest retry with the same id changes nothing."),
+                parameter("request_id", "query", TEXT, "Repeating the latest retry with the same id changes nothing."),
                 parameter("out_of_order", "query", {"type": "boolean"}, "Retry it even if a newer job has run."),
             )
         },

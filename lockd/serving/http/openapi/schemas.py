@@ -8,6 +8,7 @@ from lockd.serving.errors import Reason
 from lockd.serving.http import problems
 
 JsonObject = dict[str, Any]
+TEXT: JsonObject = {"type": "string"}
 
 _HTTP_ERRORS = {
     403: "the request comes from another site's web page",
@@ -25,6 +26,15 @@ COMMON_ERRORS = (400, 401, 403, 408, 413, 421, 429, 500, 503, 504)
 
 def schema(name: str) -> JsonObject:
     return {"$ref": f"#/components/schemas/{name}"}
+
+
+def array_of(kind: JsonObject) -> JsonObject:
+    return {"type": "array", "items": kind}
+
+
+def object_of(required: JsonObject, **optional: JsonObject) -> JsonObject:
+    """Returns the schema of an object, given those of its required properties and of its optional ones."""
+    return {"type": "object", "required": list(required), "properties": required | optional}
 
 
 def content(kind: JsonObject, media_type: str = "application/json") -> JsonObject:
@@ -100,23 +110,10 @@ def _reasons(status: int) -> Iterable[str]:
 
 def error_schemas() -> JsonObject:
     reason = {"type": "string", "enum": [reason.name for reason in Reason], "description": "The same as over gRPC."}
+    kind = {"type": "string", "examples": ["urn:lockd:reason:NO_LEADER", "about:blank"]}
+    status = {"type": "integer", "examples": [int(HTTPStatus.SERVICE_UNAVAILABLE)]}
+    problem = object_of({"type": kind, "title": TEXT, "status": status}, detail=TEXT, reason=reason)
     return {
-        "Problem": {
-            "type": "object",
-            "description": "An error in the format of RFC 9457.",
-            "required": ["type", "title", "status"],
-            "properties": {
-                "type": {"type": "string", "examples": ["urn:lockd:reason:NO_LEADER", "about:blank"]},
-                "title": {"type": "string"},
-                "status": {"type": "integer", "examples": [int(HTTPStatus.SERVICE_UNAVAILABLE)]},
-                "detail": {"type": "string"},
-                "reason": reason,
-            },
-        },
-        "Error": {
-            "type": "object",
-            "description": "An error from a compatibility API.",
-            "required": ["error"],
-            "properties": {"error": {"type": "string"}, "reason": reason},
-        },
+        "Problem": {"description": "An error in the format of RFC 9457.", **problem},
+        "Error": {"description": "An error from a compatibility API.", **object_of({"error": TEXT}, reason=reason)},
     }
