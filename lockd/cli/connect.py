@@ -71,7 +71,7 @@ class Cluster:
             key=self.key,
             insecure=self.insecure,
         )
-        client._transport.renew_alone()  # noqa: SLF001 - only our own commands are known to compute nothing
+        client._transport.use_in_command()  # noqa: SLF001 - this is only for our own commands
         return client
 
 

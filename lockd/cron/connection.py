@@ -79,7 +79,7 @@ class Connection:
         if self._client is None:
             self._apply_options()
             self._client = AsyncLockdClient()
-            self._client._transport.blocking.renew_alone()  # noqa: SLF001 - the scheduler computes nothing
+            self._client._transport.blocking.use_in_command()  # noqa: SLF001 - this is only for our own commands
         client = self._client
         self._users += 1
         try:

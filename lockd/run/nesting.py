@@ -27,8 +27,10 @@ class Nesting:
     """
 
     def __init__(self, *, independent: bool, may_keep_hold: bool) -> None:
+        from lockd_client._holds.deadlocks import enclosing_runs
+
         unique = os.urandom(8).hex()
-        marker, self._outer_holds = ("", []) if independent else _read_parent()
+        marker, self._outer_holds = ("", []) if independent else enclosing_runs()
         folder = os.environ.get("TMPDIR") or "/tmp"  # noqa: S108  # The file has a random name and must be new.
         self._own_marker = os.path.abspath(os.path.join(folder, f"lockd-run-{unique}"))
         self._borrowed = marker if marker and not may_keep_hold and _create(marker) else ""
@@ -57,18 +59,6 @@ class Nesting:
         nested_run_left_hold = _remove(self._own_marker)
         if self._borrowed and self.holds_nothing and not nested_run_left_hold:
             _remove(self._borrowed)
-
-
-def _read_parent() -> tuple[str, list[tuple[str, int]]]:
-    """Returns the marker of the enclosing run, and the agent and token of each enclosing run, outermost first.
-
-    A daemon inherits the variable too, but no run waits for it. It is recognised by its different session.
-    """
-    with contextlib.suppress(ValueError, LookupError, TypeError):  # There is no such run, or it is another version.
-        parent = json.loads(os.environ[VARIABLE])
-        if parent["session"] == os.getsid(0) and parent["holds"]:
-            return str(parent["marker"]), [(str(agent), int(token)) for agent, token in parent["holds"]]
-    return "", []
 
 
 def _create(path: str) -> bool:

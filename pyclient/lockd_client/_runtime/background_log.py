@@ -16,6 +16,11 @@ FLUSH_S = 1.0
 _logger = logging.getLogger("lockd_client")
 
 
+def is_wanted(level: int) -> bool:
+    """Tells the poller whether to log, without `isEnabledFor()`, which takes a lock, or any method of a subclass."""
+    return level >= min(logging.WARNING, logging.Logger.getEffectiveLevel(_logger))
+
+
 class BackgroundLog:
     """Passes one client's messages to the logger in order. While a handler is stuck, only the newest ones are kept.
 
@@ -29,11 +34,8 @@ class BackgroundLog:
         _ALL.add(self)
 
     def log(self, level: int, message: str) -> None:
-        """Logs a message without waiting for any handler. No thread is started for a detail that is not wanted.
-
-        The poller calls this, so it avoids `isEnabledFor()`, which takes a lock, and any method of a subclass.
-        """
-        if level >= min(logging.WARNING, logging.Logger.getEffectiveLevel(_logger)):
+        """Logs a message without waiting for any handler. No thread is started for a detail that is not wanted."""
+        if is_wanted(level):
             self.submit(partial(_warn if level >= logging.WARNING else _log_detail, level, message))
 
     def submit(self, write: Callback) -> None:

@@ -193,7 +193,7 @@ def test_error_and_log_repeat_a_nodes_notice(driver, in_session, notice, cause):
     driver.break_hold(**notice)
     driver.break_hold(**notice)
     assert cause in str(error_of(lock))
-    (line,) = logged(driver, logging.INFO)
+    (line,) = logged(driver, logging.WARNING)
     assert line.startswith(f"the lock 'a' was lost. {cause}")
 
 
@@ -229,7 +229,7 @@ def test_lock_says_that_the_program_closed_its_session(driver):
     lock = driver.held(session=session)
     play(session.close(), None)
     assert "The program closed the session." in str(error_of(lock))
-    assert logged(driver, logging.INFO) == []
+    assert logged(driver, logging.INFO) + logged(driver, logging.WARNING) == []
 
 
 @pytest.mark.parametrize("in_session", [False, True])
@@ -239,7 +239,7 @@ def test_lock_says_that_its_client_was_closed(driver, in_session):
     assert isinstance(error_of(lock), ClientClosed)
     assert error_of(lock).reason == "CLIENT_CLOSED"
     assert "its client was closed" in str(error_of(lock))
-    assert logged(driver, logging.INFO) == []
+    assert logged(driver, logging.INFO) + logged(driver, logging.WARNING) == []
 
 
 @pytest.mark.parametrize(
@@ -263,7 +263,7 @@ def test_healthy_holder_logs_only_its_connection(driver):
     driver.held()
     run(driver, 2 * TTL, working)
     assert logged(driver, logging.DEBUG) == ["connecting to a:1", "connected to a:1 (node 1, the leader)"]
-    assert logged(driver, logging.INFO) == []
+    assert logged(driver, logging.INFO) + logged(driver, logging.WARNING) == []
 
 
 def test_failover_is_logged_only_at_debug(driver):
@@ -274,7 +274,7 @@ def test_failover_is_logged_only_at_debug(driver):
     story = logged(driver, logging.DEBUG)[2:]
     assert story[0].startswith("lost the connection to a:1: ")
     assert story[1:3] == ["connecting to b:1", "connected to b:1 (node 1, the leader)"]
-    assert logged(driver, logging.INFO) == []
+    assert logged(driver, logging.INFO) + logged(driver, logging.WARNING) == []
 
 
 def test_each_outage_logs_once_that_renewals_fail_and_once_that_they_have_recovered(driver):
@@ -289,4 +289,4 @@ def test_each_outage_logs_once_that_renewals_fail_and_once_that_they_have_recove
 def test_lock_that_is_meant_to_expire_logs_nothing(driver):
     driver.held(state={"auto_renew": False})
     run(driver, TTL, working)
-    assert logged(driver, logging.INFO) == []
+    assert logged(driver, logging.INFO) + logged(driver, logging.WARNING) == []
