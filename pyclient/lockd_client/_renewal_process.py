@@ -34,7 +34,8 @@ def may_serve(status: int) -> bool:
             dict(line.split(b":\t", 1) for line in text.split(b"\n") if b":\t" in line)
             for text in (file.read(), os.pread(status, 1 << 20, 0))
         )
-    is_same_user = all(own.get(name) == parent.get(name) for name in (b"Uid", b"Gid", b"Groups", b"Seccomp"))
+    names = b"Uid", b"Gid", b"Groups", b"Seccomp"  # Only the real and effective IDs count: `exec` changes the others.
+    is_same_user = all(own.get(name, b"").split(b"\t")[:2] == parent.get(name, b"").split(b"\t")[:2] for name in names)
     has_more_capabilities = int(own[b"CapPrm"], 16) & ~int(parent[b"CapPrm"], 16)
     return is_same_user and not has_more_capabilities and not parent[b"State"].startswith((b"T", b"t"))
 
@@ -71,7 +72,7 @@ def serve(channel: socket.socket, memory: int, status: int) -> None:
 
 
 def main() -> None:
-    with open("/proc/self/comm", "wb") as name:
+    with open("/proc/thread-self/comm", "wb") as name:  # Unlike /proc/self/comm, this is writable after seteuid().
         name.write(b"lockd-renewal")
     for descriptor in map(int, os.listdir("/proc/self/fd")):
         os.closerange(max(3, descriptor), descriptor + 1)  # These are the parent's inheritable ones.

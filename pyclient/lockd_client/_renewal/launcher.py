@@ -112,7 +112,7 @@ class Launcher:
             socket.send_fds(self._channel, [b"0"], [self._memory.fileno(), status.fileno()])
             self._pid = posix.posix_spawn(
                 interpreter(),
-                [interpreter(), "-I", "-S", "-B", SCRIPT],
+                [interpreter(), "-I", "-S", "-B", str(SCRIPT)],
                 environment,
                 file_actions=[
                     (os.POSIX_SPAWN_DUP2, theirs.fileno(), 0),

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from heapq import heappop, heappush
-from threading import RLock
+from threading import RLock, get_native_id
 
 from lockd_client._runtime import greenlets, process
 from lockd_client._runtime.finalizers import mark_essential_thread
@@ -102,6 +102,8 @@ class Poller:
         self.is_stopped.set()
         self._wakes_at = -math.inf  # when the thread's wait ends, if it is waiting
         self.polled_at = -math.inf
+        self.gevent_thread = get_native_id() if greenlets.is_gevent() else None
+        """Under gevent, no other native thread may run jobs, because the greenlets that they start would never run."""
         self.loop_active_at = -math.inf
         """When an event loop that waits for `descriptor` was last at work. The thread rests for REST_S after that."""
         self._blocking_call_at = -math.inf
@@ -385,7 +387,9 @@ def catch_up() -> None:
     """Does the poller's work unless it has just been done, because the caller may be starving it of the GIL."""
     process.notice_fork()
     poller = _poller  # If it has no work, the program may have closed its descriptors.
-    if poller and monotonic() > poller.polled_at + CATCH_UP_S and poller.has_work and not is_used_by_caller():
+    if not poller or not poller.has_work or monotonic() < poller.polled_at + CATCH_UP_S:
+        return
+    if poller.gevent_thread in (None, get_native_id()) and not is_used_by_caller():
         with defer_signals:
             poller.poll()
 

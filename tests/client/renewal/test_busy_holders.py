@@ -195,3 +195,27 @@ def test_loop_hears_of_a_break_although_no_other_thread_runs(environment, observ
         program.wait_until_busy()
         observer.break_hold(observer.holders("starving")[0].token, reason="test", stop_within=0)
         assert program.line() == "lost"
+
+
+def test_callback_runs_if_a_thread_of_gevents_pool_is_checking_the_lock(environment, observer):
+    script = """
+    import gevent, threading
+
+    def work():
+        c_call()
+        lock.owned
+        ctypes.CDLL(None).write(writer, b".", 1)
+
+    reader, writer = os.pipe()
+    lock, called = LockdClient().lock("pool", ttl=600), threading.Event()
+    lock.acquire()
+    lock.on_lost(called.set)
+    gevent.get_hub().threadpool.spawn(work)
+    ctypes.CDLL(None).read(reader, ctypes.create_string_buffer(1), 1)  # No greenlet runs meanwhile.
+    print(called.wait(20))
+    """
+    with holder(script, environment, first=PATCH["gevent"]) as program:
+        program.wait_until_busy()
+        observer.break_hold(observer.holders("pool")[0].token, reason="test", stop_within=0)
+        sleep_in_real_time(1)
+        assert program.go_on() == "True"

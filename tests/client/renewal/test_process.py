@@ -138,6 +138,22 @@ def test_process_does_not_serve_a_program_that_has_given_up_its_privileges(node,
         assert not privileged.is_running()
 
 
+def test_process_serves_a_program_that_has_changed_only_its_effective_user(node, environment):
+    if os.geteuid() != 0:
+        pytest.skip("only root can change its user")
+    script = """
+    client = LockdClient()
+    client.lock("before", ttl=600).acquire()
+    os.setegid(65534)
+    os.seteuid(65534)
+    client.lock("after", ttl=6).acquire()
+    c_call()
+    """
+    with holder(script, environment) as program:
+        program.wait_until_busy()
+        eventually(lambda: node.calls(lockd_pb2.RenewRequest), timeout_s=20)
+
+
 def test_daemon_keeps_the_files_that_it_opens_after_it_has_closed_all_descriptors(environment):
     script = """
     client = LockdClient()
