@@ -12,8 +12,7 @@ import structlog
 
 from lockd.config import Auth, Config, ConfigError, read_peer_secrets, read_tokens
 from lockd.pki.checks import CertificateError
-from lockd.pki.files import FileWatcher, Material, client_validity, read
-from lockd.serving.grpc.client_certs import CertStatus
+from lockd.pki.files import FileWatcher, Material, read
 
 log = structlog.get_logger("lockd")
 
@@ -22,12 +21,6 @@ REMINDED_EVERY = timedelta(days=1)
 
 def _now() -> datetime:
     return datetime.now(UTC)
-
-
-def client_cert_status(ca: bytes, certificate: bytes) -> CertStatus:
-    """Returns when a client certificate expires, and whether one of the CAs in `ca` issued it. Both are in PEM."""
-    expires, is_issued = client_validity(ca, certificate)
-    return CertStatus(expires.timestamp(), is_issued)
 
 
 class Reloader:

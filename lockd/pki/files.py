@@ -4,6 +4,7 @@ Common mistakes have their own checks, whose messages say what to do. The rest a
 with itself, so a certificate that peers would reject is rejected before it is used.
 """
 
+import math
 import shlex
 import ssl
 from collections.abc import Iterable
@@ -11,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -115,7 +117,16 @@ def _how_to_replace(expiry: checks.Expiry, id: int, cluster: str) -> str:
     return f"To replace it while the node runs: lockd certs node --cluster {shlex.quote(cluster)} --id {id} --renew"
 
 
-def client_validity(ca: bytes, certificate: bytes) -> tuple[datetime, bool]:
+class CertStatus(NamedTuple):
+    """Contains the result of checking a client certificate. It ignores intermediate ones, because gRPC hides them."""
+
+    expires: float
+    """The Unix time at which the certificate, or the CA that issued it, expires."""
+    is_issued: bool
+    """True if a trusted CA issued the certificate directly."""
+
+
+def client_cert_status(ca: bytes, certificate: bytes) -> CertStatus:
     """Returns when a client certificate or its CA expires, and whether a CA in `ca` issued it. Both are in PEM.
 
     OpenSSL has already accepted the certificate. If it cannot be parsed here, it is treated as never expiring.
@@ -124,9 +135,9 @@ def client_validity(ca: bytes, certificate: bytes) -> tuple[datetime, bool]:
         own = x509.load_pem_x509_certificate(certificate)
         issuers = [each for each in x509.load_pem_x509_certificates(ca) if checks.has_issued(each, own)]
         last = max((each.not_valid_after_utc for each in issuers), default=own.not_valid_after_utc)
-        return min(own.not_valid_after_utc, last), bool(issuers)
+        return CertStatus(min(own.not_valid_after_utc, last).timestamp(), bool(issuers))
     except _UNREADABLE:
-        return datetime.max.replace(tzinfo=UTC), False
+        return CertStatus(math.inf, is_issued=False)
 
 
 class FileWatcher:

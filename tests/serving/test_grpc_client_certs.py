@@ -10,10 +10,10 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd.daemon.reload import client_cert_status
+from lockd.pki.files import CertStatus, client_cert_status
 from lockd.pki.x509 import Pair, make_ca, make_client, make_node
 from lockd.serving.errors import Reason, Refused
-from lockd.serving.grpc.client_certs import DRAIN_S, CertStatus, ClientCertTracker
+from lockd.serving.grpc.client_certs import DRAIN_S, ClientCertTracker
 from lockd.serving.grpc.sockets import Peer, connected, peer_of
 from lockd.serving.grpc.tls import ServerTls
 from tests.support.eventually import TIMEOUT_S, async_eventually
@@ -26,7 +26,7 @@ class Server:
     """Runs a server that requires client certificates. Ask returns the peer's address, and Watch never ends."""
 
     def __init__(self, ca: bytes) -> None:
-        self.tls = ServerTls(NODE.cert, NODE.key, ca, client_cert_status, requires_client_certs=True)
+        self.tls = ServerTls(NODE.cert, NODE.key, ca, requires_client_certs=True)
         self.server = grpc.aio.server()
         methods: dict[str, Any] = {
             "Ask": grpc.unary_unary_rpc_method_handler(self._ask),
@@ -110,7 +110,7 @@ async def test_an_expired_certificate_is_refused_and_its_connection_ends() -> No
     async with serving(OLD.cert) as server, server.guest(make_client(OLD, "ann")) as ann:
         assert await ann.watch.read() == b"begun"
         guests = server.tls.client_certs
-        guests._verify, guests._statuses = lambda _ca, _certificate: CertStatus(time.time() - 60, True), {}
+        guests._statuses = {b"": CertStatus(time.time() - 60, True)}
         with pytest.raises(Refused, match="has expired: reconnect") as refused:
             guests.check(ann.place.decode(), b"")
         assert refused.value.reason is Reason.RECONNECT
@@ -151,7 +151,7 @@ def test_client_address_is_parsed_from_a_grpc_peer_string(text: str, peer: Peer 
 
 def test_client_cert_tracker_forgets_closed_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lockd.serving.grpc.client_certs.CONNECTIONS_MAX", 4)
-    guests = ClientCertTracker(client_cert_status, OLD.cert)
+    guests = ClientCertTracker(OLD.cert)
     certificate = make_client(OLD, "ann").cert
     for port in range(1, 6):
         guests.check(f"ipv4:127.0.0.1:{port}", certificate)

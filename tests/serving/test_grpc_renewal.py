@@ -3,7 +3,6 @@
 import grpc
 import pytest
 
-from lockd.daemon.reload import client_cert_status
 from lockd.pki.x509 import make_ca, make_client, make_node
 from lockd.serving.grpc.tls import ServerTls
 from tests.support.eventually import TIMEOUT_S
@@ -17,7 +16,7 @@ async def echo(request: bytes, _: object) -> bytes:
 async def test_client_that_trusts_only_the_new_ca_connects_after_a_renewal(requires_client_certs: bool) -> None:
     old_ca = make_ca("old")
     old = make_node(old_ca, 1, ["127.0.0.1"])
-    tls = ServerTls(old.cert, old.key, old_ca.cert, client_cert_status, requires_client_certs=requires_client_certs)
+    tls = ServerTls(old.cert, old.key, old_ca.cert, requires_client_certs=requires_client_certs)
     service = grpc.method_handlers_generic_handler("test", {"Echo": grpc.unary_unary_rpc_method_handler(echo)})
     server = grpc.aio.server(handlers=[service])
     port = server.add_secure_port("127.0.0.1:0", tls.credentials)

@@ -7,10 +7,10 @@ client that has a valid certificate by then simply reconnects.
 import time
 from collections.abc import Callable
 from itertools import islice
-from typing import NamedTuple
 
 import structlog
 
+from lockd.pki.files import CertStatus, client_cert_status
 from lockd.serving.errors import Reason, Refused
 from lockd.serving.grpc.sockets import Peer, connected, disconnect, peer_of
 
@@ -28,28 +28,13 @@ CONNECTIONS_MAX = 1000
 """Once more than this many connections are tracked, the closed ones are forgotten."""
 
 
-class CertStatus(NamedTuple):
-    """Contains the result of checking a client certificate. It ignores intermediate ones, because gRPC hides them."""
-
-    expires: float
-    """The Unix time at which the certificate, or the CA that issued it, expires."""
-    is_issued: bool
-    """True if a trusted CA issued the certificate directly."""
-
-
-VerifyCert = Callable[[bytes, bytes], CertStatus]
-"""This function checks a client certificate that was trusted when it connected. It takes the current CAs and the
-certificate, both in PEM.
-"""
-
-
 class ClientCertTracker:
     """Tracks the client certificate of each connection, and closes the connection when the certificate
     becomes invalid.
     """
 
-    def __init__(self, verify: VerifyCert, ca: bytes) -> None:
-        self._verify, self._ca = verify, ca
+    def __init__(self, ca: bytes) -> None:
+        self._ca = ca
         self.port = 0
         """The port to which clients connect."""
         self._certificates: dict[str, bytes] = {}
@@ -67,7 +52,7 @@ class ClientCertTracker:
         """
         self._certificates[peer] = certificate
         if certificate not in self._statuses:
-            self._statuses[certificate] = self._verify(self._ca, certificate)
+            self._statuses[certificate] = client_cert_status(self._ca, certificate)
         if _has_expired(self._statuses[certificate]):
             raise Refused(Reason.RECONNECT, "the client certificate of this connection has expired: reconnect")
         return self._statuses[certificate]
@@ -103,7 +88,7 @@ class ClientCertTracker:
         """
         new = (each for each in self._certificates.values() if each not in self._statuses)
         for certificate in list(islice(new, VERIFIED_PER_SWEEP)):
-            self._statuses[certificate] = self._verify(self._ca, certificate)
+            self._statuses[certificate] = client_cert_status(self._ca, certificate)
 
     def _peers_where(self, fits: Callable[[CertStatus], bool]) -> set[Peer]:
         fitting = {certificate for certificate, status in self._statuses.items() if fits(status)}

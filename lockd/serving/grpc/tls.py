@@ -2,19 +2,19 @@
 
 import grpc
 
-from lockd.serving.grpc.client_certs import ClientCertTracker, VerifyCert
+from lockd.serving.grpc.client_certs import ClientCertTracker
 
 
 class ServerTls:
     """Supplies the current certificate, key and trusted CAs to each new TLS connection."""
 
-    def __init__(self, cert: bytes, key: bytes, ca: bytes, verify: VerifyCert, *, requires_client_certs: bool) -> None:
+    def __init__(self, cert: bytes, key: bytes, ca: bytes, *, requires_client_certs: bool) -> None:
         """Creates the credentials from PEM data.
 
         If `requires_client_certs` is set, clients need a certificate issued by a CA in `ca`.
         """
         self._requires_client_certs = requires_client_certs
-        self.client_certs = ClientCertTracker(verify, ca)
+        self.client_certs = ClientCertTracker(ca)
         self._next: grpc.ServerCertificateConfiguration | None = None
         self.credentials = grpc.dynamic_ssl_server_credentials(
             self._configuration(cert, key, ca),

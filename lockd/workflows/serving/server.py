@@ -16,7 +16,6 @@ from lockd.fd_limit import connection_limits
 from lockd.pki.files import EXPIRES_SOON, FileWatcher
 from lockd.pki.validity import validity
 from lockd.serving.grpc.callers import Callers as GrpcCallers
-from lockd.serving.grpc.client_certs import CertStatus
 from lockd.serving.grpc.rpc import FrontEnd
 from lockd.serving.grpc.sockets import count_connections
 from lockd.serving.grpc.tls import ServerTls
@@ -95,7 +94,7 @@ class Server:
             routes, hosts, listen.origins, requires_tokens=callers.requires_tokens, origins_in="http_origins"
         )
         material = listen.material()
-        tls = ServerTls(*material, _accept_any_certificate, requires_client_certs=False) if material else None
+        tls = ServerTls(*material, requires_client_certs=False) if material else None
         if material:
             _, health.certificate_expires = validity(material.cert)
         self._remind_at = 0.0
@@ -184,11 +183,6 @@ class Server:
             self._listeners.renew(material)
             _, self._health.certificate_expires = validity(material.cert)
             log.info("certificate renewed")
-
-
-def _accept_any_certificate(_ca: bytes, _certificate: bytes) -> CertStatus:
-    """Accepts any client certificate. ServerTls requires this callback, but these servers request no certificates."""
-    return CertStatus(float("inf"), is_issued=True)
 
 
 class _CollapseSlashes:
