@@ -4,8 +4,7 @@ from starlette.routing import BaseRoute
 
 from lockd.gateway.compat import ensembl, go, terraform
 from lockd.serving.http.calls import HttpContext
-from lockd.serving.http.compat import root
 
 
 def routes(context: HttpContext) -> list[BaseRoute]:
-    return [root(ensembl.info), *go.routes(context), *ensembl.routes(context), *terraform.routes(context)]
+    return [*go.routes(context), *ensembl.routes(context), *terraform.routes(context)]

@@ -1,17 +1,15 @@
 """Builds the parts of the HTTP routes and of the OpenAPI description that both services have."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 
 from google.protobuf.descriptor import Descriptor, FileDescriptor
 from google.protobuf.message import Message
-from starlette.responses import JSONResponse, Response
-from starlette.routing import BaseRoute, Route
 from starlette.types import Receive, Scope
 
 from lockd.serving.caller import Caller
 from lockd.serving.http import requests
 from lockd.serving.http.calls import HttpContext, UnaryEndpoint
-from lockd.serving.http.compat import CompatEndpoint, CompatRequest, root
+from lockd.serving.http.compat import CompatRequest
 from lockd.serving.http.openapi.document import Api, CompatApis
 from lockd.serving.http.openapi.schemas import JsonObject, compat_operation, json_response
 from lockd.serving.http.routes import Route as ApiRoute
@@ -36,17 +34,6 @@ class Submit(UnaryEndpoint):
     async def _message(self, caller: Caller, scope: Scope, receive: Receive) -> Message:
         body = await requests.json_body(scope, receive, self._context.message_bytes)
         return await self._parse(CompatRequest(self._context, caller, scope, body), self._method.input_type)
-
-
-def compat_routes(context: HttpContext, title: str, endpoints: Mapping[str, CompatEndpoint]) -> list[BaseRoute]:
-    """Returns the routes of one of Ensembl's REST APIs: its endpoints by path, and the two that all of them have."""
-
-    async def ping(_request: CompatRequest) -> Response:
-        return JSONResponse({"status": "ok"})
-
-    by_path = {"/ping": CompatEndpoint(context, GET=ping), **endpoints}
-    routes = (Route(path, endpoint, methods=endpoint.methods) for path, endpoint in by_path.items())
-    return [root(lambda: JSONResponse({"title": title})), *routes]
 
 
 def describe(

@@ -13,7 +13,7 @@ from starlette.routing import BaseRoute, Route
 
 from lockd.serving.http import messages
 from lockd.serving.http.calls import HttpContext
-from lockd.serving.http.compat import CompatEndpoint, CompatRequest, invalid
+from lockd.serving.http.compat import CompatEndpoint, CompatRequest, ensembl_routes, invalid
 from lockd.serving.http.openapi.document import Api
 from lockd.serving.http.openapi.schemas import (
     COMPAT_PREFIX,
@@ -77,7 +77,7 @@ def routes(calls: EventService, context: HttpContext) -> list[BaseRoute]:
         "/processes": CompatEndpoint(context, GET=_processes),
     }
     submit = Route(_SUBMIT.path, rest.Submit(_SUBMIT, context, partial(_parse, calls)), methods=["POST"])
-    return [submit, *rest.compat_routes(context, TITLE, endpoints)]
+    return [submit, *ensembl_routes(context, TITLE, endpoints)]
 
 
 async def _parse(calls: EventService, request: CompatRequest, kind: Descriptor) -> Message:

@@ -21,7 +21,7 @@ from starlette.routing import BaseRoute, Route
 from lockd.serving.errors import Reason, Refused
 from lockd.serving.http import messages
 from lockd.serving.http.calls import HttpContext
-from lockd.serving.http.compat import CompatEndpoint, CompatRequest, check_unicode, invalid
+from lockd.serving.http.compat import CompatEndpoint, CompatRequest, check_unicode, ensembl_routes, invalid
 from lockd.serving.http.openapi.document import Api
 from lockd.serving.http.openapi.schemas import (
     COMPAT_PREFIX,
@@ -90,7 +90,7 @@ def routes(calls: HandoverService, release: int | None, context: HttpContext) ->
         **{f"{base}/{{token}}{end}": one for base in BASES for end in ("", "/")},
     }
     submit = Route(_SUBMIT.path, rest.Submit(_SUBMIT, context, partial(_parse, calls)), methods=["POST"])
-    return [submit, *rest.compat_routes(context, TITLE, endpoints)]
+    return [submit, *ensembl_routes(context, TITLE, endpoints)]
 
 
 async def _parse(calls: HandoverService, request: CompatRequest, kind: Descriptor) -> Message:
