@@ -93,6 +93,10 @@ class Refused(Exception):
         self.reason, self.limit = reason, limit
 
 
+def invalid(detail: str) -> Refused:
+    return Refused(Reason.INVALID_ARGUMENT, detail)
+
+
 def drop_traceback(error: BaseException | None) -> None:
     """Removes the tracebacks of an error that has been handled, and of the errors that led to it.
 

@@ -14,7 +14,7 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
 from lockd.machine.constants import NAMES_PER_REQUEST_MAX
-from lockd.serving.errors import Reason, Refused
+from lockd.serving.errors import invalid
 
 _BOOLS = {"true": True, "1": True, "false": False, "0": False}
 
@@ -114,7 +114,7 @@ def check_size(body: bytes, metadata_bytes: int) -> None:
     except (msgspec.DecodeError, ValueError, RecursionError):
         members = {}
     largest = max(members, key=lambda name: len(members[name])) if 0 < len(members) < SPARE_VALUES else "the body"
-    raise _invalid(
+    raise invalid(
         f"{largest[:100]} has too many items; the limit is {NAMES_PER_REQUEST_MAX} for a list, "
         f"and {metadata_bytes} bytes for metadata"
     )
@@ -136,10 +136,10 @@ def from_json(kind: Descriptor, body: bytes, fields: Mapping[str, str]) -> Messa
     try:
         text = body.decode().strip() or "{}"
         if not text.startswith("{"):  # The parser would accept an empty list or string.
-            raise _invalid(f"the body is not a valid {kind.name}: it must be a JSON object")
+            raise invalid(f"the body is not a valid {kind.name}: it must be a JSON object")
         json_format.Parse(text, message)
     except (json_format.ParseError, ValueError, RecursionError) as error:
-        raise _invalid(f"the body is not a valid {kind.name} in JSON: {error}") from None
+        raise invalid(f"the body is not a valid {kind.name} in JSON: {error}") from None
     return _set_fields(message, fields.items())
 
 
@@ -158,32 +158,28 @@ def _set_fields(message: Message, fields: Iterable[tuple[str, str]]) -> Message:
     for name, text in fields:
         field = known.get(name)
         if field is None or field.message_type is not None:
-            raise _invalid(f"{name!r} is not a query parameter of {kind.name}")
+            raise invalid(f"{name!r} is not a query parameter of {kind.name}")
         value = _value(field, text)
         if field.is_repeated:
             values.setdefault(field.json_name, []).append(value)
         elif field.json_name in values:
-            raise _invalid(f"{name} is given twice")
+            raise invalid(f"{name} is given twice")
         else:
             values[field.json_name] = value
     try:
         json_format.ParseDict(values, message)
     except (json_format.ParseError, ValueError) as error:
-        raise _invalid(f"the query is not a valid {kind.name}: {error}") from None
+        raise invalid(f"the query is not a valid {kind.name}: {error}") from None
     return message
 
 
 def _value(field: Any, text: str) -> Any:
     """Converts a query value to protobuf's JSON form, in which numbers and enum names may remain strings."""
     if field.enum_type is not None and text not in field.enum_type.values_by_name:
-        raise _invalid(f"{field.name} must be one of {', '.join(field.enum_type.values_by_name)}, not {text[:100]!r}")
+        raise invalid(f"{field.name} must be one of {', '.join(field.enum_type.values_by_name)}, not {text[:100]!r}")
     if field.cpp_type != FieldDescriptor.CPPTYPE_BOOL:
         return text
     try:
         return _BOOLS[text.lower()]
     except KeyError:
-        raise _invalid(f"{field.name} must be true or false, not {text!r}") from None
-
-
-def _invalid(detail: str) -> Refused:
-    return Refused(Reason.INVALID_ARGUMENT, detail)
+        raise invalid(f"{field.name} must be true or false, not {text!r}") from None

@@ -11,9 +11,10 @@ from google.protobuf.message import Message
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
 
+from lockd.serving.errors import invalid
 from lockd.serving.http import messages
 from lockd.serving.http.calls import HttpContext
-from lockd.serving.http.compat import CompatEndpoint, CompatRequest, ensembl_routes, invalid
+from lockd.serving.http.compat import CompatEndpoint, CompatRequest, ensembl_routes
 from lockd.serving.http.openapi.document import Api
 from lockd.serving.http.openapi.schemas import (
     COMPAT_PREFIX,

@@ -18,10 +18,10 @@ from starlette.datastructures import Headers
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
 
-from lockd.serving.errors import Reason, Refused
+from lockd.serving.errors import Reason, Refused, invalid
 from lockd.serving.http import messages
 from lockd.serving.http.calls import HttpContext
-from lockd.serving.http.compat import CompatEndpoint, CompatRequest, check_unicode, ensembl_routes, invalid
+from lockd.serving.http.compat import CompatEndpoint, CompatRequest, check_unicode, ensembl_routes
 from lockd.serving.http.openapi.document import Api
 from lockd.serving.http.openapi.schemas import (
     COMPAT_PREFIX,
