@@ -88,9 +88,7 @@ class ClusterCertificates:
     def errors(self) -> list[str]:
         """Returns the errors that `lockd serve` would report for the files, which may be a mix of old and new ones."""
         errors: list[str] = []
-        checks: list[Callable[[], object]] = [
-            partial(check_certificates, config, self._source) for config in self._configs.values()
-        ]
+        checks: list[Callable[[], object]] = [partial(check_certificates, each) for each in self._configs.values()]
         first = next(iter(self._configs.values()))
         checks.append(partial(read_peer_secrets, first))
         if first.auth is not None:

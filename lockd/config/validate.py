@@ -62,16 +62,16 @@ HOST = re.compile(r"[A-Za-z0-9._:%-]+")
 ORIGIN = re.compile(r"https?://[A-Za-z0-9._\[\]:-]+/?")
 
 
-def validate(config: Config, source: str, *, has_secret: bool) -> None:
+def validate(config: Config, *, has_secret: bool) -> None:
     """Checks all settings, and raises ConfigError for the first that is invalid.
 
     `has_secret` is whether cluster.yml configures a peer secret.
     """
-    _check_nodes(config, source)
-    _check_ranges(config, source)
-    _check_relations(config, source)
-    _check_grants(config, source)
-    _check_exposure(config, source, has_secret)
+    _check_nodes(config)
+    _check_ranges(config)
+    _check_relations(config)
+    _check_grants(config)
+    _check_exposure(config, has_secret)
 
 
 def is_loopback(host: str) -> bool:
@@ -93,28 +93,27 @@ def exposed(config: Config) -> tuple[str, ...]:
     return tuple(addresses)
 
 
-def _check_nodes(config: Config, source: str) -> None:
+def _check_nodes(config: Config) -> None:
     if len(config.nodes) > NODES_MAX:
-        raise ConfigError("nodes", f"has {len(config.nodes)} nodes; the limit is {NODES_MAX}", source)
+        raise config.error("nodes", f"has {len(config.nodes)} nodes; the limit is {NODES_MAX}")
     me = config.me
-    if (config.listen_host, config.listen_port) != (me.listen or (me.host, me.port)) or not source:
+    if (config.listen_host, config.listen_port) != (me.listen or (me.host, me.port)) or not config.source:
         _check_listen(config)
     if config.peer_listen is not None and config.peer_listen != me.peer_listen:
         _check_address("--peer-listen", config.peer_listen, "")
     for node in config.nodes:
-        _check_node(node, source, alone=len(config.nodes) == 1)
-    _check_unique(config, source)
+        _check_node(node, config.source, alone=len(config.nodes) == 1)
+    _check_unique(config)
     if config.http is not None:
         _check_address("--http", config.http, "")
     for origin in config.http_origins:
         if not ORIGIN.fullmatch(origin):
             shown = re.sub(r":[^/].*@", "@", origin)  # The error must not repeat a password.
-            raise ConfigError("http_origins", f"{shown!r} is not an origin such as https://console.example.org", source)
+            raise config.error("http_origins", f"{shown!r} is not an origin such as https://console.example.org")
     if config.persistence == "memory" and len(config.nodes) > 1:
-        raise ConfigError(
+        raise config.error(
             "--persistence",
             f"memory requires a single node, not {len(config.nodes)}: a node that forgets its votes breaks Raft",
-            source,
         )
 
 
@@ -169,28 +168,28 @@ def _check_port(name: str, port: int, source: str, *, lowest: int) -> None:
         raise ConfigError(name, f"{port} is not between {lowest} and {PORT_MAX}", source)
 
 
-def _check_unique(config: Config, source: str) -> None:
+def _check_unique(config: Config) -> None:
     ids: set[int] = set()
     taken: dict[tuple[str, int], str] = {}
     for node in config.nodes:
         if node.id in ids:
-            raise ConfigError("nodes", f"two nodes have the id {node.id}", source)
+            raise config.error("nodes", f"two nodes have the id {node.id}")
         ids.add(node.id)
         for kind in ("port", "http_port", "redis_port", "peer_port"):
             port = getattr(node, kind)
             host_port, user = (node.host.lower(), port), f"{kind} of node {node.id}"
             if port and host_port in taken:
-                raise ConfigError("nodes", f"{address(*host_port)} is both {taken[host_port]} and {user}", source)
+                raise config.error("nodes", f"{address(*host_port)} is both {taken[host_port]} and {user}")
             taken[host_port] = user
 
 
-def _check_ranges(config: Config, source: str) -> None:
+def _check_ranges(config: Config) -> None:
     for name, value in _numbers(config):
         low, high = RANGES[name]
         if value < low:
-            raise ConfigError(name, f"{value} is below the minimum of {low}", source)
+            raise config.error(name, f"{value} is below the minimum of {low}")
         if value > high:
-            raise ConfigError(name, f"{value} is above the maximum of {high}", source)
+            raise config.error(name, f"{value} is above the maximum of {high}")
 
 
 def _numbers(config: Config) -> Iterator[tuple[str, int]]:
@@ -204,49 +203,39 @@ def _numbers(config: Config) -> Iterator[tuple[str, int]]:
             yield name, getattr(config.timing, name)
 
 
-def _check_relations(config: Config, source: str) -> None:
+def _check_relations(config: Config) -> None:
     timing, limits = config.timing, config.limits
     low, high = timing.election_timeout_min_ms, timing.election_timeout_max_ms
     if low >= high:
-        raise ConfigError(
-            "election_timeout_min_ms", f"{low} is not below election_timeout_max_ms, which is {high}", source
-        )
+        raise config.error("election_timeout_min_ms", f"{low} is not below election_timeout_max_ms, which is {high}")
     if timing.heartbeat_ms * HEARTBEATS_PER_TIMEOUT >= low:
-        raise ConfigError(
-            "heartbeat_ms",
-            f"{timing.heartbeat_ms} is not below a third of election_timeout_min_ms, which is {low}",
-            source,
+        raise config.error(
+            "heartbeat_ms", f"{timing.heartbeat_ms} is not below a third of election_timeout_min_ms, which is {low}"
         )
     if limits.ttl_min_ms < TTL_TIMEOUTS * high:
-        raise ConfigError(
+        raise config.error(
             "limits.ttl_min_ms",
             f"{limits.ttl_min_ms} is below {TTL_TIMEOUTS * high}, twice election_timeout_max_ms, which is {high}",
-            source,
         )
     if limits.ttl_max_ms < limits.ttl_min_ms:
-        raise ConfigError(
-            "limits.ttl_max_ms", f"{limits.ttl_max_ms} is below limits.ttl_min_ms, which is {limits.ttl_min_ms}", source
+        raise config.error(
+            "limits.ttl_max_ms", f"{limits.ttl_max_ms} is below limits.ttl_min_ms, which is {limits.ttl_min_ms}"
         )
     parts = limits.metadata_bytes + limits.reason_bytes + limits.owner_bytes + limits.name_bytes
     if 2 * parts > limits.message_bytes:
-        raise ConfigError(
+        raise config.error(
             "limits.message_bytes",
             f"{limits.message_bytes} is below {2 * parts}, twice the sum of metadata_bytes, reason_bytes, owner_bytes "
             f"and name_bytes, which is {parts}",
-            source,
         )
 
 
-def _check_grants(config: Config, source: str) -> None:
+def _check_grants(config: Config) -> None:
     if config.auth is None or not config.auth.certificates:
         return
     wanted = "none" if config.tls is None else config.tls.client_certificates
     if wanted != "required":
-        raise ConfigError(
-            "auth.certificates",
-            f"requires tls.client_certificates to be required, but it is {wanted}",
-            source,
-        )
+        raise config.error("auth.certificates", f"requires tls.client_certificates to be required, but it is {wanted}")
 
 
 def is_open(config: Config) -> bool:
@@ -254,22 +243,20 @@ def is_open(config: Config) -> bool:
     return config.auth is None and (config.tls is None or config.tls.client_certificates == "none")
 
 
-def _check_exposure(config: Config, source: str, has_secret: bool) -> None:
+def _check_exposure(config: Config, has_secret: bool) -> None:
     addresses = exposed(config)
     if addresses and not config.insecure:
-        raise ConfigError(
+        raise config.error(
             "insecure" if config.tls is None else "auth",
             f"{', '.join(addresses)} is not a loopback address, and {_missing_protection(config)}. "
             "If the network is trusted, use --insecure or insecure: true",
-            source,
         )
     remote = [node for node in config.nodes if not is_loopback(node.host)]
     if len(config.nodes) > 1 and remote and not has_secret:
-        raise ConfigError(
+        raise config.error(
             "peer_secret_file",
             f"is missing; nodes that are not on loopback require a shared secret (node {remote[0].id} is at "
             f"{remote[0].host}). Make one with: openssl rand -hex 32 > FILE; chmod 600 FILE",
-            source,
         )
 
 

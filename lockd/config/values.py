@@ -287,6 +287,10 @@ class Config:
     source: str = ""
     """The path of cluster.yml, or an empty string if there is none."""
 
+    def error(self, field: str, what: str) -> ConfigError:
+        """Returns the error for a setting in this configuration's file."""
+        return ConfigError(field, what, self.source)
+
     @property
     def peer_bind_address(self) -> tuple[str, int]:
         """The host and port that this node binds to for its peers."""
