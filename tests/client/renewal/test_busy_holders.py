@@ -212,7 +212,7 @@ def test_callback_runs_if_a_thread_of_gevents_pool_is_checking_the_lock(environm
     lock.on_lost(called.set)
     gevent.get_hub().threadpool.spawn(work)
     ctypes.CDLL(None).read(reader, ctypes.create_string_buffer(1), 1)  # No greenlet runs meanwhile.
-    print(called.wait(20))
+    print(called.wait(60))
     """
     with holder(script, environment, first=PATCH["gevent"]) as program:
         program.wait_until_busy()

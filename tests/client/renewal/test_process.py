@@ -3,6 +3,7 @@
 import os
 import shutil
 import signal
+import stat
 import subprocess
 from pathlib import Path
 
@@ -141,6 +142,9 @@ def test_process_does_not_serve_a_program_that_has_given_up_its_privileges(node,
 def test_process_serves_a_program_that_has_changed_only_its_effective_user(node, environment):
     if os.geteuid() != 0:
         pytest.skip("only root can change its user")
+    files = __file__, psutil.__file__, os.__file__
+    if not all(folder.stat().st_mode & stat.S_IXOTH for file in files for folder in Path(file).parents):
+        pytest.skip("other users cannot read this installation")
     script = """
     client = LockdClient()
     client.lock("before", ttl=600).acquire()
@@ -151,7 +155,7 @@ def test_process_serves_a_program_that_has_changed_only_its_effective_user(node,
     """
     with holder(script, environment) as program:
         program.wait_until_busy()
-        eventually(lambda: node.calls(lockd_pb2.RenewRequest), timeout_s=20)
+        eventually(lambda: node.calls(lockd_pb2.RenewRequest))
 
 
 def test_daemon_keeps_the_files_that_it_opens_after_it_has_closed_all_descriptors(environment):
