@@ -5,12 +5,11 @@ retry, and be told that it holds another worker's lock. So every entry point cal
 process IDs. The fork hook does only what cannot wait for that, because each page that a child touches must be copied.
 """
 
-import logging
 import os
 import sys
 import time
 from collections.abc import Callable, Iterable
-from functools import cache, partial
+from functools import partial
 from typing import Any, TypeVar
 
 from lockd_client._runtime import greenlets
@@ -84,14 +83,3 @@ def _in_child() -> None:
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_in_child)
-
-
-@cache
-def warn_if_threads_do_not_run() -> None:
-    """Logs a warning, once, if the server suspends Python's threads between requests."""
-    uwsgi = sys.modules.get("uwsgi")
-    if hasattr(uwsgi, "opt") and not getattr(uwsgi, "has_threads", False):
-        logging.getLogger("lockd_client").warning(
-            "uWSGI runs no Python threads between requests, so a lock that outlasts its request is not renewed and "
-            "will be lost. Set enable-threads = true."
-        )

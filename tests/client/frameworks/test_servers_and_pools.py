@@ -124,8 +124,6 @@ def test_web_server_workers_never_hold_the_same_lock_at_once(folder, observer, n
     server, options = SERVERS[name]
     assert answers_of(server, folder, *options) == {"ok"}, (folder / "log").read_text()
     check_jobs(folder, observer)
-    log = (folder / "log").read_text()
-    assert ("Set enable-threads" in log) == ("Python threads support is disabled" in log)
 
 
 @pytest.mark.needs("uWSGI")
