@@ -55,6 +55,7 @@ def serving(folder: Path, cluster: Cluster) -> Iterator[str]:
         service.start()
         stack.callback(service.kill)
         api = stack.enter_context(httpx.Client(base_url=f"{url}/v1", timeout=TIMEOUT_S, trust_env=False))
+        api.headers["Authorization"] = f"Bearer {cluster.secured.secret('ann')}"
 
         def states() -> Counter[str] | None:
             with suppress(httpx.ConnectError):

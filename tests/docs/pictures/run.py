@@ -109,6 +109,7 @@ def take_all(scratch: Path) -> None:
                 take_phone(chromium, page, scratch / "console-phone.png")
             with handovers.serving(scratch / "handovers", cluster) as url, looking(chromium, url, **locale) as page:
                 page.goto("/ui/")
+                enter(page, cluster.secured.secret("ann"))
                 expect(page.locator("#rows")).to_contain_text("blocked by")
                 save(page, scratch / "handovers.png", "#table")
 
