@@ -9,9 +9,9 @@ import socket
 import sys
 from collections import deque
 from contextlib import suppress
+from io import FileIO  # A user's test may have mocked open().
 from itertools import count
 from pathlib import Path
-from typing import BinaryIO
 
 from lockd_client._renewal import table
 from lockd_client._runtime import greenlets, poller, process
@@ -39,12 +39,12 @@ def why_unavailable() -> str:
     return next((f"there is no {path}" for path in (interpreter(), SCRIPT) if not os.path.isfile(path)), "")
 
 
-def _anonymous_file(name: bytes) -> BinaryIO:
+def _anonymous_file(name: bytes) -> FileIO:
     import ctypes  # noqa: TID251  # conda's builds of Python have no os.memfd_create().
 
     if (descriptor := ctypes.CDLL(None, use_errno=True).memfd_create(name, 1)) < 0:  # 1 is MFD_CLOEXEC.
         raise OSError(os.strerror(ctypes.get_errno()))
-    return open(descriptor, "r+b", buffering=0)
+    return FileIO(descriptor, "r+")
 
 
 class Launcher:
@@ -106,7 +106,7 @@ class Launcher:
         folders = [*(path for path in sys.path if isinstance(path, str)), str(SCRIPT.parents[1])]
         environment["PYTHONPATH"] = os.pathsep.join(map(os.path.abspath, folders))
         self._channel, theirs = greenlets.sockets().socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        with theirs, open("/proc/self/status", "rb") as status:
+        with theirs, FileIO("/proc/self/status") as status:
             self._channel.setblocking(False)
             theirs.set_inheritable(theirs.fileno() == 0)
             socket.send_fds(self._channel, [b"0"], [self._memory.fileno(), status.fileno()])
@@ -144,7 +144,7 @@ class Launcher:
         if self._is_running() and self._channel is not None:
             self._channel.shutdown(socket.SHUT_RDWR)  # This ends it too, but only once it has finished starting.
             with suppress(PermissionError, ProcessLookupError):
-                os.kill(self._pid, signal.SIGKILL if may_kill else signal.SIGCONT)
+                posix.kill(self._pid, signal.SIGKILL if may_kill else signal.SIGCONT)
             with suppress(ChildProcessError):
                 posix.waitpid(self._pid, 0)
         if self._channel is not None:

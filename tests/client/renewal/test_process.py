@@ -109,6 +109,22 @@ def test_program_renews_alone_if_no_process_can_start(node, environment, obstacl
         assert program.children() == []
 
 
+@pytest.mark.parametrize("function", ["builtins.open", "os.kill"])
+def test_process_starts_and_ends_without_a_function_that_a_users_test_has_mocked(environment, function):
+    source = f"""
+from unittest import mock
+with LockdClient() as client, mock.patch({function!r}) as mocked:
+    with client.lock("a"):
+        pass
+    client.close()
+assert not mocked.called
+c_call()
+"""
+    with holder(source, environment) as program:
+        program.wait_until_busy()
+        assert program.children() == []
+
+
 def test_executable_that_is_no_python_is_never_started(environment):
     with holder("sys.executable = '/bin/false'" + HOLDS, environment) as program:
         program.wait_until_busy()
