@@ -1,8 +1,8 @@
 // The dialog that acquires a lock.
 
 import { ask, refusal } from "./api.js";
-import { h, said } from "./dom.js";
-import { choice, keepName, nameField } from "./fields.js";
+import { choice, h, said } from "./dom.js";
+import { keepName, nameField } from "./fields.js";
 import { dialog, field, tell } from "./frame.js";
 import { duration } from "./times.js";
 

@@ -1,8 +1,8 @@
 // The dialogs that release, break and ask for a lock, and that set the size of a semaphore.
 
 import { ask } from "./api.js";
-import { h, said } from "./dom.js";
-import { choice, keepName, nameField } from "./fields.js";
+import { choice, h, said } from "./dom.js";
+import { keepName, nameField } from "./fields.js";
 import { dialog, field, may, tell } from "./frame.js";
 import { isFreeze, nameOf } from "./modes.js";
 import { actor } from "./spans.js";

@@ -1,7 +1,7 @@
 // The cluster page, which shows the nodes as this node sees them.
 
 import { badge } from "./badges.js";
-import { byId, cell, facts, h, put, said } from "./dom.js";
+import { byId, cell, facts, h, put, said, tableRow } from "./dom.js";
 import { isBound, live, node } from "./frame.js";
 import { sentence } from "./health.js";
 import { members, quorum } from "./members.js";
@@ -44,10 +44,7 @@ function nodeRow({ id, address, http, role, state, lag, status }) {
   const label = http ? h("a", { href: `${location.protocol}//${http}/ui/cluster` }, `Node ${id}`) : `Node ${id}`;
   const hasDisk = Number(status?.diskBytes) > 0;
   const expires = Number(status?.certificateExpiresMs ?? 0);
-  return h(
-    "tr",
-    { key: id },
-    h("th", { scope: "row" }, label, id === node.nodeId && " (this node)"),
+  return tableRow({ key: id }, [label, id === node.nodeId && " (this node)"], [
     cell("State", badge(state)),
     cell("Role", state === "up" && role),
     cell("Address", address),
@@ -56,7 +53,7 @@ function nodeRow({ id, address, http, role, state, lag, status }) {
     cell("Disk", hasDisk && `${bytes(status.diskFreeBytes)} of ${bytes(status.diskBytes)} free`),
     cell("Writes", hasDisk && (status.writeUs < 1000 ? "< 1\u00a0ms" : preciseDuration(status.writeUs / 1000))),
     cell("Certificate", status && (expires ? expiry(expires) : "no TLS")),
-  );
+  ]);
 }
 
 const expiry = (unixMs) => (unixMs > Date.now() ? `expires in ${duration(unixMs - Date.now())}` : "expired");

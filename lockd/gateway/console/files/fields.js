@@ -16,10 +16,3 @@ export const nameField = () =>
     h("input", { name: "owner", required: true, maxlength: 256, value: myName(), autocomplete: "name" }),
     "Shown to other users.",
   );
-
-export const choice = (name, options) =>
-  h(
-    "select",
-    { name },
-    options.map(([text, value]) => h("option", { value }, text)),
-  );

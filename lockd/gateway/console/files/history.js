@@ -1,7 +1,7 @@
 // The history of a lock: who held it, for how long, and how each hold ended.
 
-import { Problem, ask } from "./api.js";
-import { byId, cell, h, put, said } from "./dom.js";
+import { ask, unlessRefused } from "./api.js";
+import { byId, cell, h, put, said, tableRow } from "./dom.js";
 import { pager } from "./forms.js";
 import { live } from "./frame.js";
 import { modeOf, slotRanges } from "./modes.js";
@@ -12,14 +12,8 @@ const ROWS = 20;
 const EVERY_MS = 5000;
 
 /** Returns a page of a lock's holds and unsuccessful waits, newest first, or null if the user cannot see them. */
-export async function loadHistory(name, after, limit) {
-  try {
-    return await ask("GET", "history", { query: { name, after, limit } });
-  } catch (problem) {
-    if (problem instanceof Problem && [400, 403, 404].includes(problem.status)) return null;
-    throw problem;
-  }
-}
+export const loadHistory = (name, after, limit) =>
+  unlessRefused([400, 403, 404], ask("GET", "history", { query: { name, after, limit } }));
 
 /** The entries of current holds that have been loaded, by fencing token. Only the history knows their dates. */
 export const recorded = new Map();
@@ -72,16 +66,12 @@ function line(entry, byToken) {
   const lasted = entry.end === "EVENT_UNSPECIFIED" ? null : Number(entry.endedMs) - Number(entry.beganMs) + outage;
   const span = { ...entry, kind: token === "0" ? "SPAN_WAIT" : "SPAN_HOLD", durationMs: lasted };
   const note = (...text) => h("small", {}, text);
-  return h(
-    "tr",
-    { key: `${token} ${entry.revision}` },
-    h(
-      "th",
-      { scope: "row" },
-      said(owner || identity || "someone"),
-      owner && identity && owner !== identity && note("identity ", said(identity)),
-      entry.reason && note(said(entry.reason)),
-    ),
+  const heading = [
+    said(owner || identity || "someone"),
+    owner && identity && owner !== identity && note("identity ", said(identity)),
+    entry.reason && note(said(entry.reason)),
+  ];
+  return tableRow({ key: `${token} ${entry.revision}` }, heading, [
     cell("Start", began > 0 && h("a", { href: timelineOf(span) }, briefMoment(began, true))),
     cell("Held for", token === "0" ? "never granted" : lasted !== null && preciseDuration(lasted)),
     cell("Waited", token === "0" ? preciseDuration(lasted) : waited > 0 && preciseDuration(waited)),
@@ -99,5 +89,5 @@ function line(entry, byToken) {
       outage > 0 && note(`no leader for ${preciseDuration(outage)}`),
       asked && note("asked by ", actor(asked), asked.reason && [": ", said(asked.reason)]),
     ),
-  );
+  ]);
 }

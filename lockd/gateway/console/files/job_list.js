@@ -2,7 +2,7 @@
 
 import { ask } from "./api.js";
 import { badge } from "./badges.js";
-import { cell, h, said } from "./dom.js";
+import { cell, h, said, tableRow } from "./dom.js";
 import { node } from "./frame.js";
 import { lockLink } from "./links.js";
 import { failureNote, hasFailed, recordOf, runBadge, runner } from "./runs.js";
@@ -78,13 +78,10 @@ export function jobRow(job) {
   const { name, periodMs, schedule, lastSuccess } = job;
   const at = lastSuccess?.endedUnixMs;
   const often = schedule ? h("code", {}, said(schedule)) : `every ${duration(periodMs)}`;
-  return h(
-    "tr",
-    { key: name },
-    h("th", { scope: "row" }, lockLink(name), note(often)),
+  return tableRow({ key: name }, [lockLink(name), note(often)], [
     cell("Status", status(job), job.isForgotten && note("may run again")),
     cell("Next due", nextDue(job)),
     cell("Last success", lastSuccess ? [briefMoment(at), note(`${duration(node.unixMs - at)} ago`)] : "none recorded"),
     cell("Last attempt", attempt(job.lastAttempt)),
-  );
+  ]);
 }

@@ -6,7 +6,7 @@ import { get } from "./api.js";
 import { badge } from "./badges.js";
 import { HOLDERS_MAX, chainOf } from "./chain.js";
 import { ELECTION_MS } from "./coverage.js";
-import { byId, facts, h, put, said } from "./dom.js";
+import { buttonRow, byId, facts, h, listItems, put, said } from "./dom.js";
 import { button, isMine, live, may } from "./frame.js";
 import { recorded, showHistory } from "./history.js";
 import { lockLink, pageUrl } from "./links.js";
@@ -176,30 +176,14 @@ function roots(lock, seen = new Set()) {
 const rootOf = (lock) => roots(lock)[0] ?? lock.holders[0];
 
 function todo(lock) {
-  if (!lock.holders.length) {
-    return may("LOCK")
-      ? h(
-          "p",
-          { class: "buttons" },
-          button("Acquire…", () => take(name, reload), "main"),
-        )
-      : "";
-  }
+  if (!lock.holders.length) return may("LOCK") ? buttonRow(button("Acquire…", () => take(name, reload), "main")) : "";
   const holder = rootOf(lock);
   const heading = h("h2", {}, lock.waitersCount ? "What to do" : "If you need it");
   if (!isOnlyObstacle(lock, holder)) {
     return [heading, h("p", { class: "hint" }, "Ask one of the holders below to release it, or wait for them.")];
   }
   const steps = isFreeze(holder) ? thawSteps(holder) : releaseSteps(holder);
-  return [
-    heading,
-    h(
-      "ol",
-      {},
-      steps.map((step) => h("li", {}, step)),
-    ),
-    buttons(holder),
-  ];
+  return [heading, h("ol", {}, listItems(steps)), buttons(holder)];
 }
 
 /** Returns whether the summary should single out this holder. It does not for one of a lock's several holders. */
@@ -246,9 +230,7 @@ function buttons(holder) {
   const isOwn = may("LOCK") && isMine(holder);
   const mayBreak = may("ADMIN") || (isOwn && canStop(holder));
   const what = () => (holder.name === name && !holder.tree ? "" : [" ", nameOf(holder)]);
-  return h(
-    "p",
-    { class: "buttons" },
+  return buttonRow(
     may("LOCK") && !holder.asked && button("Ask to release…", () => askFor(holder, reload)),
     isOwn && !canStop(holder) && button(["Release", what(), " as owner…"], () => release(holder, reload)),
     mayBreak && button(["Break", what(), " by force…"], () => breakHold(holder, reload), "danger"),

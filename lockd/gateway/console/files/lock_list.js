@@ -2,7 +2,7 @@
 
 import { ask } from "./api.js";
 import { badge } from "./badges.js";
-import { byId, cell, h, joined, put, said } from "./dom.js";
+import { byId, cell, h, joined, listItems, put, said, showTable, tableRow } from "./dom.js";
 import { isBound, node } from "./frame.js";
 import { loadHistory } from "./history.js";
 import { lockLink, onlyOwner, pageUrl } from "./links.js";
@@ -29,13 +29,8 @@ export async function loadLocks(wanted, limit, after) {
 
 export function showLocks({ rows, wanted, latest }) {
   const isSearched = ["prefix", "owner", "mode", "session", "awaited"].some((name) => wanted[name]);
-  put(
-    byId("rows"),
-    rows.map((row) => (row.locks > 1 ? groupRow(row, wanted) : lockRow(row))),
-  );
-  byId("table").hidden = !rows.length;
-  byId("none").hidden = rows.length > 0;
-  byId("none").textContent = isSearched ? "No held locks match this search." : "No locks are held.";
+  const lines = rows.map((row) => (row.locks > 1 ? groupRow(row, wanted) : lockRow(row)));
+  showTable(lines, isSearched ? "No held locks match this search." : "No locks are held.");
   put(byId("past"), pastLinks(wanted, latest, rows));
 }
 
@@ -54,7 +49,7 @@ function pastLinks({ prefix, owner }, latest, rows) {
     const owners = WHOLE_LABEL.test(owner) ? onlyOwner(owner) : { owner };
     lines.push(h("a", { href: pageUrl("timeline", { by: owner && "owner", ...owners, prefix }) }, text));
   }
-  return lines.map((line) => h("li", {}, line));
+  return listItems(lines);
 }
 
 const queue = (row) => row.waitersCount > 0 && badge("waiting", `${count(row.waitersCount)} waiting`);
@@ -82,30 +77,25 @@ function lockRow(row) {
   const asked = holder?.asked && [" ", badge("asked")];
   const stopping = holder?.stopping && [" ", badge("told to stop")];
   const reason = holder?.reason && h("small", { class: "excerpt" }, said(holder.reason));
-  return h(
-    "tr",
-    { key: name },
-    h("th", { scope: "row" }, lockLink(name)),
+  return tableRow({ key: name }, lockLink(name), [
     cell("Held by", holder ? [said(holder.owner || "someone"), others, stopping || asked, reason] : "no one"),
     heldFor(holder),
     cell("Expires in", expiry(row)),
     cell("Mode", mode(row)),
     cell("Queue", queue(row)),
-  );
+  ]);
 }
 
 function groupRow(row, wanted) {
   const link = h("a", { href: pageUrl("locks", { ...wanted, prefix: row.name }), class: "name" }, said(row.name), "…");
-  return h(
-    "tr",
-    { key: `group ${row.name}`, class: "group" },
-    h("th", { scope: "row" }, link, " ", badge(plural(row.locks, "lock", "locks"))),
+  const heading = [link, " ", badge(plural(row.locks, "lock", "locks"))];
+  return tableRow({ key: `group ${row.name}`, class: "group" }, heading, [
     cell("Held by", plural(row.holdersCount, "holder", "holders")),
     heldFor(row.holder),
     cell("Expires in"),
     cell("Mode"),
     cell("Queue", queue(row)),
-  );
+  ]);
 }
 
 /** Returns the cluster's totals, or the prefixes of a user who may not see those. */

@@ -3,13 +3,17 @@
 import { setSize } from "./actions.js";
 import { ask, refusal } from "./api.js";
 import { badge, toneOf } from "./badges.js";
-import { byId, cell, gauge, h, put, said } from "./dom.js";
+import { actionsCell, byId, cell, choice, gauge, h, put, said, showTable, tableRow } from "./dom.js";
 import { pager } from "./forms.js";
 import { button, dialog, field, isBound, isOperator, live, may, node, tell } from "./frame.js";
 import { lockLink, pageUrl } from "./links.js";
 import { count } from "./times.js";
 
 const LIMITS = { holds: "Held locks", waiters: "Waiters", sessions: "Sessions", runs: "Run records" };
+const KINDS = [
+  ["names that begin with a prefix", "prefix"],
+  ["one identity", "identity"],
+];
 const EVERY_MS = 5000;
 const ROWS = 50;
 const LIMIT_MAX = 2 ** 32 - 1;
@@ -25,9 +29,7 @@ function usage(used, most, isNearlyFull = false) {
 const isSame = (one, other) => one.prefix === other.prefix && one.identity === other.identity;
 
 function showQuotas({ quotas }) {
-  put(byId("rows"), quotas.map(quotaRow));
-  byId("table").hidden = !quotas.length;
-  byId("none").hidden = quotas.length > 0;
+  showTable(quotas.map(quotaRow), "No quotas are set.");
   byId("add").hidden = !isOperator();
 }
 
@@ -44,23 +46,14 @@ function quotaRow(quota) {
     ),
   );
   const actions = [button("Change…", () => edit(quota)), button("Remove…", () => remove(quota), "danger")];
-  return h(
-    "tr",
-    { key: JSON.stringify([prefix, identity]) },
-    h("th", { scope: "row" }, subject, h("small", {}, prefix ? "prefix" : "identity")),
-    limits,
-    h("td", {}, isOperator() && h("div", { class: "actions" }, actions)),
-  );
+  const heading = [subject, h("small", {}, prefix ? "prefix" : "identity")];
+  return tableRow({ key: JSON.stringify([prefix, identity]) }, heading, [limits, actionsCell(isOperator() && actions)]);
 }
 
 /** Opens the dialog that changes a quota, or that adds one if `quota` is null. */
 function edit(quota) {
-  const kinds = [
-    h("option", { value: "prefix" }, "names that begin with a prefix"),
-    h("option", { value: "identity" }, "one identity"),
-  ];
   const subject = [
-    field("Applies to", h("select", { name: "kind" }, kinds)),
+    field("Applies to", choice("kind", KINDS)),
     field("Prefix or identity", h("input", { name: "subject", required: true, maxlength: 512, spellcheck: "false" })),
   ];
   const limits = Object.entries(LIMITS)
@@ -128,23 +121,11 @@ function showSizes({ sizes, next }) {
 }
 
 function sizeRow({ name, size, held, waiters }) {
-  return h(
-    "tr",
-    { key: name },
-    h("th", { scope: "row" }, lockLink(name)),
+  return tableRow({ key: name }, lockLink(name), [
     cell("Slots held", `${count(held)} of ${count(size)}`, gauge(held / size)),
     cell("Queue", waiters > 0 && badge("waiting", `${count(waiters)} waiting`)),
-    h(
-      "td",
-      {},
-      may("ADMIN") &&
-        h(
-          "div",
-          { class: "actions" },
-          button("Resize…", () => setSize(name, size, reloadSizes)),
-        ),
-    ),
-  );
+    actionsCell(may("ADMIN") && button("Resize…", () => setSize(name, size, reloadSizes))),
+  ]);
 }
 
 const reloadQuotas = live(() => ask("GET", "quotas"), showQuotas, EVERY_MS);

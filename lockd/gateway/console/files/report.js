@@ -2,7 +2,7 @@
 
 import { scan } from "./api.js";
 import { hasAllWaits, showCoverage, unknownIn } from "./coverage.js";
-import { byId, cell, gauge, h, put, said } from "./dom.js";
+import { byId, cell, gauge, h, put, said, tableRow } from "./dom.js";
 import { searchForm } from "./forms.js";
 import { button, live } from "./frame.js";
 import { lockLink, ownerLink, pageUrl } from "./links.js";
@@ -37,15 +37,10 @@ function show(report) {
   put(byId("totals"), tiles(totals, coverage));
   const isKnown = !unknownIn(coverage).length && !coverage.outages.length;
   byId("none").hidden = !isKnown || ["waits", "refused", "expiries", "breaks"].some((name) => Number(totals[name]));
-  const most = (rows, field) => Number(rows[0]?.[field]);
-  table("holders", report.holders, totals.blockingOwners, (row) =>
-    holderRow(row, most(report.holders, "causedWaitMs")),
-  );
-  table("refusals", report.refusals, totals.refusalGroups, (row) => refusalRow(row, most(report.refusals, "attempts")));
-  table("names", report.names, totals.contendedNames, (row) =>
-    contentionRow(row, most(report.names, "waitedMs"), nameLink),
-  );
-  table("patterns", report.patterns, null, (row) => contentionRow(row, most(report.patterns, "waitedMs"), patternLink));
+  table("holders", report.holders, totals.blockingOwners, holderRow);
+  table("refusals", report.refusals, totals.refusalGroups, refusalRow);
+  table("names", report.names, totals.contendedNames, (row, top) => contentionRow(row, top, nameLink));
+  table("patterns", report.patterns, null, (row, top) => contentionRow(row, top, patternLink));
   for (const part of ["timeouts", "expiries", "breaks"]) table(part, report[part], totals[part], spanRow);
   const [outage, unknown] = [Number(totals.outageWaitMs), totals.unattributedMs - totals.outageWaitMs];
   put(
@@ -75,10 +70,13 @@ function tiles(totals, coverage) {
   ];
 }
 
-/** Fills one of the tables. `total` is the number of rows that exist, or null if that is unknown. */
+/** Fills one of the tables. `total` is the number of rows that exist, or null if that is unknown.
+ *  `line` gets a row and the top row, against which it is ranked.
+ */
 function table(id, rows, total, line) {
   byId(`${id}-part`).hidden = !rows.length;
-  put(byId(id), rows.map(line));
+  const lines = rows.map((row) => line(row, rows[0]));
+  put(byId(id), lines);
   const isCut = total === null ? rows.length === limit() : Number(total) > rows.length;
   put(byId(`${id}-more`), isCut && [total !== null && `The first ${count(rows.length)} of ${count(total)}. `, more()]);
 }
@@ -97,44 +95,28 @@ const ranked = (label, value, most, format = preciseDuration) =>
 
 const began = (span) => h("a", { href: timelineOf(span) }, briefMoment(span.beganUnixMs, true));
 
-function holderRow({ owner, causedWaitMs, holds, worst }, most) {
-  return h(
-    "tr",
-    { key: owner },
-    h(
-      "th",
-      { scope: "row" },
-      ownerLink(owner, period.fields()),
-      holds > 1 && h("small", {}, `in ${count(holds)} holds`),
-    ),
-    ranked("Others waited", causedWaitMs, most),
-    cell(
-      "Worst hold",
-      lockLink(worst.name),
-      worst.tree && " (tree)",
-      worst.reason && h("small", {}, said(worst.reason)),
-    ),
-    cell("Held for", preciseDuration(worst.durationMs), worst.endedUnixMs === "0" && " so far"),
+const inHolds = (holds) => holds > 1 && h("small", {}, `in ${count(holds)} holds`);
+const reasonOf = (hold) => hold?.reason && h("small", {}, said(hold.reason));
+const heldFor = (hold) => hold && [preciseDuration(hold.durationMs), hold.endedUnixMs === "0" && " so far"];
+
+function holderRow({ owner, causedWaitMs, holds, worst }, top) {
+  return tableRow({ key: owner }, [ownerLink(owner, period.fields()), inHolds(holds)], [
+    ranked("Others waited", causedWaitMs, top.causedWaitMs),
+    cell("Worst hold", lockLink(worst.name), worst.tree && " (tree)", reasonOf(worst)),
+    cell("Held for", heldFor(worst)),
     cell("From", began(worst)),
-  );
+  ]);
 }
 
-function refusalRow(row, most) {
+function refusalRow(row, top) {
   const { holder, holds } = row;
-  return h(
-    "tr",
-    {},
-    h(
-      "th",
-      { scope: "row" },
-      holder ? ownerLink(holder.owner, period.fields()) : "no known holder",
-      holds > 1 && h("small", {}, `in ${count(holds)} holds`),
-    ),
-    ranked("Attempts", row.attempts, most, count),
-    cell("Lock", lockLink(row.name), row.tree && " (tree)", holder?.reason && h("small", {}, said(holder.reason))),
-    cell("Held for", holder && [preciseDuration(holder.durationMs), holder.endedUnixMs === "0" && " so far"]),
+  const owner = holder ? ownerLink(holder.owner, period.fields()) : "no known holder";
+  return tableRow({}, [owner, inHolds(holds)], [
+    ranked("Attempts", row.attempts, top.attempts, count),
+    cell("Lock", lockLink(row.name), row.tree && " (tree)", reasonOf(holder)),
+    cell("Held for", heldFor(holder)),
     cell("When", h("a", { href: timelineOfRefusals(row) }, timesOfRefusals(row))),
-  );
+  ]);
 }
 
 function nameLink({ name, tree }) {
@@ -150,16 +132,13 @@ function patternLink({ name, names }) {
   return [link, h("small", {}, plural(names, "lock", "locks"))];
 }
 
-function contentionRow(row, most, link) {
-  return h(
-    "tr",
-    { key: `${row.tree} ${row.name}` },
-    h("th", { scope: "row" }, link(row)),
-    ranked("Time waited", row.waitedMs, most),
+function contentionRow(row, top, link) {
+  return tableRow({ key: `${row.tree} ${row.name}` }, link(row), [
+    ranked("Time waited", row.waitedMs, top.waitedMs),
     cell("Waits", count(row.waits)),
     cell("Longest wait", preciseDuration(row.longestWaitMs)),
     cell("Timeouts", row.timeouts > 0 && count(row.timeouts)),
-  );
+  ]);
 }
 
 function spanRow(span) {
@@ -167,15 +146,12 @@ function spanRow(span) {
     span.end === "EVENT_BROKEN"
       ? [said(span.by || "someone"), span.why && [": ", said(span.why)]]
       : span.reason && said(span.reason);
-  return h(
-    "tr",
-    {},
-    h("th", { scope: "row" }, ownerLink(span.owner, period.fields())),
+  return tableRow({}, ownerLink(span.owner, period.fields()), [
     cell("Lock", lockLink(span.name)),
     cell(span.end === "EVENT_BROKEN" ? "Broken by" : "Reason", why || null),
     cell(span.kind === "SPAN_WAIT" ? "Waited" : "Held for", preciseDuration(span.durationMs)),
     cell("From", began(span)),
-  );
+  ]);
 }
 
 const reload = live(load, show, EVERY_MS, { ticks: false });

@@ -2,7 +2,7 @@
 
 import { Problem, ask } from "./api.js";
 import { badge } from "./badges.js";
-import { byId, cell, h, put, said } from "./dom.js";
+import { actionsCell, buttonRow, byId, cell, h, put, said } from "./dom.js";
 import { inWords, pager } from "./forms.js";
 import { button, dialog, isMine, live, may, tell } from "./frame.js";
 import { failureNote, hasFailed, recordOf, runBadge, runner, whyFailed } from "./runs.js";
@@ -67,7 +67,7 @@ function failureCard(run, done) {
       ? h("p", {}, badge("may run again"), " ", RUNS_AGAIN)
       : [
           h("p", { class: "hint" }, outlook, " ", h("code", {}, "lockd runs forget"), " starts the attempts afresh."),
-          h("p", { class: "buttons" }, againButton(run, done, "main")),
+          buttonRow(againButton(run, done, "main")),
         ],
   ];
 }
@@ -104,6 +104,6 @@ function line(run, done) {
     cell("Start", briefMoment(run.beganUnixMs, true)),
     cell("Took", run.endedUnixMs > 0 && preciseDuration(Math.max(0, run.endedUnixMs - run.beganUnixMs))),
     cell("Expires in", run.expiresMs > 0 && duration(run.expiresMs - clock())),
-    h("td", {}, hasFailed(run) && h("div", { class: "actions" }, againButton(run, done))),
+    actionsCell(hasFailed(run) && [againButton(run, done)]),
   );
 }

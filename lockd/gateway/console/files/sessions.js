@@ -1,7 +1,7 @@
 // The sessions page, which lists open sessions and can close them.
 
 import { ask } from "./api.js";
-import { byId, cell, h, put, said } from "./dom.js";
+import { actionsCell, byId, cell, h, said, showTable, tableRow } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
 import { button, dialog, isMine, live, may, node, tell } from "./frame.js";
 import { pageUrl } from "./links.js";
@@ -16,10 +16,7 @@ const wanted = searchForm(byId("search"), pages.restart);
 const load = () => ask("GET", "sessions", { query: { ownerPart: wanted().owner, after: pages.cursor(), limit: ROWS } });
 
 function show({ sessions, next }) {
-  put(byId("rows"), sessions.map(line));
-  byId("table").hidden = !sessions.length;
-  byId("none").hidden = sessions.length > 0;
-  byId("none").textContent = wanted().owner ? "No sessions match this search." : "No sessions are open.";
+  showTable(sessions.map(line), wanted().owner ? "No sessions match this search." : "No sessions are open.");
   pages.show(next, { isEmpty: !sessions.length });
 }
 
@@ -28,26 +25,13 @@ function line(session) {
     many
       ? h("a", { href: pageUrl("locks", { session: session.sessionId, awaited }) }, plural(many, one, more))
       : "none";
-  return h(
-    "tr",
-    { key: session.sessionId },
-    h("th", { scope: "row" }, said(session.owner || session.identity || "someone")),
+  return tableRow({ key: session.sessionId }, said(session.owner || session.identity || "someone"), [
     cell("Session", session.sessionId),
     cell("Holds", locks(session.holds, "lock", "locks")),
     cell("Waiting", locks(session.waiters, "request", "requests", "on")),
     cell("Expires in", duration(session.leaseRemainingMs)),
-    h(
-      "td",
-      {},
-      may("LOCK") &&
-        isMine(session) &&
-        h(
-          "div",
-          { class: "actions" },
-          button("Close…", () => close(session), "danger"),
-        ),
-    ),
-  );
+    actionsCell(may("LOCK") && isMine(session) && button("Close…", () => close(session), "danger")),
+  ]);
 }
 
 function close(session) {

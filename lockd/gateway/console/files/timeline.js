@@ -1,6 +1,6 @@
 // The timeline page. Its address holds the period, the filters, the page of rows and the selected bar.
 
-import { Problem, scan } from "./api.js";
+import { scan, unlessRefused } from "./api.js";
 import { showCoverage } from "./coverage.js";
 import { byId, h, put, said } from "./dom.js";
 import { fromAddress, searchForm, setAddress } from "./forms.js";
@@ -105,12 +105,8 @@ async function selectedHold(rows, drawing, signal) {
   if (!named?.name || isWait(named) || details.isOpen()) return null;
   const findIn = (some) => some.flatMap((row) => row.spans).find((span) => keyOf(span) === keyOf(named));
   const query = { ...drawing, ...ownerFilter(named.owner), name: readable(named.name), columns: COLUMNS_MAX };
-  try {
-    return findIn(rows) ?? findIn((await scan("timeline", query, signal)).rows);
-  } catch (problem) {
-    if (problem instanceof Problem && [400, 403].includes(problem.status)) return null; // The rows are still valid.
-    throw problem;
-  }
+  // If the lookup is refused, the rows are still valid.
+  return findIn(rows) ?? findIn((await unlessRefused([400, 403], scan("timeline", query, signal)))?.rows ?? []);
 }
 
 function show({ range, coverage, rows, routine, totalRows, mergedSpans, byOwner, hold }) {

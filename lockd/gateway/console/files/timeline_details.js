@@ -2,7 +2,7 @@
 
 import { Problem, scan } from "./api.js";
 import { gapsIn } from "./coverage.js";
-import { byId, facts, gauge, h, put, said } from "./dom.js";
+import { buttonRow, byId, facts, gauge, h, put, said } from "./dom.js";
 import { button } from "./frame.js";
 import { lockLink } from "./links.js";
 import { modeOf } from "./modes.js";
@@ -39,16 +39,8 @@ export function detailsPanel({ closed, zoom, blamed }) {
       ["Fencing token", span.token !== "0" && span.token],
     ]);
     const context = h("a", { href: timelineOf(span) }, "Everyone who used this lock then");
-    put(
-      byId("details-facts"),
-      h("dl", {}, list),
-      h(
-        "p",
-        { class: "buttons" },
-        button("Zoom to this", () => zoom({ from, until })),
-        context,
-      ),
-    );
+    const zoomButton = button("Zoom to this", () => zoom({ from, until }));
+    put(byId("details-facts"), h("dl", {}, list), buttonRow(zoomButton, context));
   }
 
   /** Shows a span. For a wait, its `kind`, `name`, `owner` and `beganMs` are enough. */

@@ -1,7 +1,7 @@
 // The tokens page, which creates, lists and revokes access tokens.
 
-import { Problem, ask, refusal } from "./api.js";
-import { byId, cell, h, put, said } from "./dom.js";
+import { ask, refusal, unlessRefused } from "./api.js";
+import { byId, cell, choice, h, said, showTable, tableRow } from "./dom.js";
 import { dialog, field, live, node, tell } from "./frame.js";
 import { clock, duration } from "./times.js";
 
@@ -12,16 +12,11 @@ const NAME_RULE = "made of letters, digits and the characters . _ @ : - only";
 async function load() {
   const tokens = [];
   let after = "0";
-  try {
-    for (let calls = 0; calls < PAGES_MAX; calls++) {
-      const page = await ask("GET", "tokens", { query: { after, limit: 100 } });
-      tokens.push(...page.tokens);
-      after = page.next;
-      if (after === "0") break;
-    }
-  } catch (problem) {
-    if (problem instanceof Problem && problem.status === 403) return null;
-    throw problem;
+  for (let calls = 0; calls < PAGES_MAX; calls++) {
+    const page = await ask("GET", "tokens", { query: { after, limit: 100 } });
+    tokens.push(...page.tokens);
+    after = page.next;
+    if (after === "0") break;
   }
   return tokens;
 }
@@ -29,29 +24,24 @@ async function load() {
 function show(tokens) {
   const isOpen = !node.identity; // The cluster has no authentication.
   byId("make").hidden = !tokens || isOpen;
-  byId("table").hidden = !tokens?.length;
-  byId("none").hidden = Boolean(tokens?.length);
-  byId("none").textContent = isOpen
+  const none = isOpen
     ? "Authentication is off, so there are no access tokens. To turn it on, add an auth section to cluster.yml."
     : tokens
       ? "No access tokens have been created. Tokens declared in cluster.yml are not listed."
       : "Viewing access tokens requires an unrestricted admin token.";
-  put(byId("rows"), (tokens ?? []).map(line));
+  showTable((tokens ?? []).map(line), none);
 }
 
 function line(token) {
   const prefixes = token.prefixes.map((prefix) => [said(prefix), h("br")]);
-  return h(
-    "tr",
-    { key: token.tokenId },
-    h("th", { scope: "row" }, said(token.name)),
+  return tableRow({ key: token.tokenId }, said(token.name), [
     cell("ID", token.tokenId),
     cell("Role", token.role.toLowerCase()),
     cell("Prefixes", prefixes.length ? prefixes : "all locks"),
     cell("Age", h("span", { title: "not counting outages" }, duration(clock() - token.createdMs))),
     cell("Created by", said(token.createdBy)),
     h("td", {}, h("button", { type: "button", class: "danger", onclick: () => revoke(token) }, "Revoke…")),
-  );
+  ]);
 }
 
 function revoke(token) {
@@ -88,16 +78,14 @@ function make() {
     tell("Creating a token in the browser requires HTTPS. Use: lockd token create NAME --role ROLE", "failed");
     return;
   }
-  const options = Object.entries(ROLES).map(([value, text]) =>
-    h("option", { value }, `${value.toLowerCase()}: ${text}`),
-  );
+  const roles = Object.entries(ROLES).map(([role, text]) => [`${role.toLowerCase()}: ${text}`, role]);
   const fields = [
     field(
       "Name",
       h("input", { name: "name", required: true, maxlength: 64, pattern: "[\\w.@:\\-]+", title: NAME_RULE }),
       `The caller's identity. It must be ${NAME_RULE}.`,
     ),
-    field("Role", h("select", { name: "role" }, options)),
+    field("Role", choice("role", roles)),
     field(
       "Prefixes",
       h("input", { name: "prefixes", spellcheck: "false" }),
@@ -140,5 +128,5 @@ function showSecret(name, secret) {
   shown.select();
 }
 
-const reload = live(load, show, 5000);
+const reload = live(() => unlessRefused([403], load()), show, 5000);
 byId("make").onclick = make;

@@ -57,6 +57,10 @@ export async function ask(verb, path, { query = {}, body, timeoutMs = TIMEOUT_MS
   return found;
 }
 
+/** Resolves to the result of a call, or to null if it fails with one of these HTTP statuses. */
+export const unlessRefused = (statuses, call) =>
+  call.catch((problem) => (statuses.includes(problem.status) ? null : Promise.reject(problem)));
+
 const REQUEST_LIFETIME_MS = 240_000;
 
 /** Returns a new request ID, with which a change takes effect only once. Its hex digits are valid base64 too. */

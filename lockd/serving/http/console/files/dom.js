@@ -103,6 +103,30 @@ export const byId = (id) => document.getElementById(id);
 /** Returns a table cell. On a narrow screen, where rows become cards, `label` is shown before its content. */
 export const cell = (label, ...children) => h("td", { "data-label": label }, children);
 
+/** Returns the last cell of a row, which has its buttons. It is empty if `buttons` is false. */
+export const actionsCell = (buttons) => h("td", {}, buttons && h("div", { class: "actions" }, buttons));
+
+/** Returns a table row, which begins with its heading. */
+export const tableRow = (props, heading, cells) => h("tr", props, h("th", { scope: "row" }, heading), cells);
+
+/** Fills the page's main table, or shows the text `none` in its place if there are no rows. */
+export function showTable(rows, none) {
+  put(byId("rows"), rows);
+  byId("table").hidden = !rows.length;
+  byId("none").hidden = rows.length > 0;
+  byId("none").textContent = none;
+}
+
+export const buttonRow = (...buttons) => h("p", { class: "buttons" }, buttons);
+
+/** Returns a drop-down list. Each option is a pair of its text and its value. */
+export const choice = (name, options) => h("select", { name }, options.map(option));
+
+const option = ([text, value]) => h("option", { value }, text);
+
+/** Returns a list item for each of the contents. */
+export const listItems = (contents) => contents.map((content) => h("li", {}, content));
+
 /** Returns the terms and descriptions of a description list. Pairs without a value are left out. */
 export const facts = (pairs) =>
   pairs.filter(([, value]) => value).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]);
@@ -110,8 +134,12 @@ export const facts = (pairs) =>
 /** Returns a bar that is filled to a fraction between 0 and 1. It illustrates a number that is shown next to it. */
 export function gauge(fraction, kind = "") {
   const width = `${100 * Math.max(0, Math.min(1, fraction || 0))}%`;
-  return svg("svg", { class: `gauge ${kind}`, "aria-hidden": "true" }, svg("rect", { width, height: "100%", rx: 3 }));
+  return gaugeOf({ width }, kind);
 }
+
+/** Returns a gauge whose bar has the given `width`, and starts at `x`. */
+export const gaugeOf = (bar, kind) =>
+  svg("svg", { class: `gauge ${kind}`, "aria-hidden": "true" }, svg("rect", { ...bar, height: "100%", rx: 3 }));
 
 /** Joins text and elements with a separator. */
 export const joined = (parts, separator = ", ") => parts.map((part, index) => [index ? separator : "", part]);

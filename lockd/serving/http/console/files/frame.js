@@ -1,7 +1,7 @@
 // The parts that all pages share: the header, the error banner, dialogs, signing in, and polling.
 
 import { Problem, ask, keepToken, refusal, token } from "./api.js";
-import { byId, codePoint, h, put, said } from "./dom.js";
+import { buttonRow, byId, codePoint, h, listItems, put, said } from "./dom.js";
 import { inWords, submitter, trimmed } from "./forms.js";
 import { ASKS, elsewhere, health, status, uneasy, whose } from "./home.js";
 import { duration } from "./times.js";
@@ -141,10 +141,7 @@ function drawWho() {
   if (node) who.push(whose(node));
   if (node?.identity) who.push(said(node.identity));
   if (token()) who.push(button("Sign out", signOut, "quiet"));
-  put(
-    byId("who"),
-    who.map((each) => h("li", {}, each)),
-  );
+  put(byId("who"), listItems(who));
 }
 
 function signOut() {
@@ -163,7 +160,7 @@ export function dialog(title, fields, verb, act, kind = "main") {
   const heading = h("h2", { id: "dialog-title" }, title);
   const [status, wrong] = [h("p", { role: "status" }), h("p", { class: "wrong", role: "alert" })];
   const submit = h("button", { class: kind }, verb);
-  const buttons = h("p", { class: "buttons" }, submit, button("Cancel", () => box.close()));
+  const buttons = buttonRow(submit, button("Cancel", () => box.close()));
   const form = h("form", { novalidate: true }, heading, fields, status, wrong, buttons);
   const box = h("dialog", { "aria-labelledby": "dialog-title" }, form);
   const send = submitter(form, act);

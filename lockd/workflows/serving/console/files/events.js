@@ -1,11 +1,15 @@
 // The event service's front page: a list of jobs, newest first, and a form for submitting an event.
 
 import { ask, refusal } from "./api.js";
-import { byId, cell, h, joined, said } from "./dom.js";
+import { byId, cell, choice, h, joined, said, tableRow } from "./dom.js";
 import { dialog, field, tell } from "./frame.js";
 import { excerpt, jobList, jobName, stateBadge, submitJob, submitted, unlessMissing, waitsFor } from "./work.js";
 
 const ROWS = 50;
+const IF_RUNNING = [
+  ["wait", "WAIT"],
+  ["refuse the event", "REFUSE"],
+];
 
 const page = ({ process, id }) => `job?${new URLSearchParams({ process, id })}`;
 
@@ -22,14 +26,11 @@ async function load({ state, ...filters }, after) {
 function line(job) {
   const details = [job.event?.type, `job ${job.id}`].filter(Boolean).join(" · ");
   const link = h("a", { href: page(job) }, said(jobName(job)));
-  return h(
-    "tr",
-    { key: page(job) },
-    h("th", { scope: "row" }, link, h("small", {}, said(details))),
+  return tableRow({ key: page(job) }, [link, h("small", {}, said(details))], [
     cell("State", stateBadge(job.state)),
     cell("Last message", waitsFor(job) ?? excerpt(job.message)),
     cell("Submitted", submitted(job, job.completedMs)),
-  );
+  ]);
 }
 
 const refresh = jobList(load, line, "No events have been submitted yet.");
@@ -73,15 +74,7 @@ byId("submit").onclick = () => {
       h("input", { name: "rest", spellcheck: "false", autocomplete: "off" }),
       'Optional. A JSON object, such as {"event_id": 17}.',
     ),
-    field(
-      "If a process is already running for this genome",
-      h(
-        "select",
-        { name: "ifRunning" },
-        h("option", { value: "WAIT" }, "wait"),
-        h("option", { value: "REFUSE" }, "refuse the event"),
-      ),
-    ),
+    field("If a process is already running for this genome", choice("ifRunning", IF_RUNNING)),
   ];
   dialog("Submit an event", fields, "Submit", async ({ type, genome, rest: more, ifRunning }, { id }) => {
     const body = { event: { ...rest(more), type, genome }, ifRunning, id };

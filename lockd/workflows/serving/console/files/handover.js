@@ -2,7 +2,7 @@
 
 import { ask } from "./api.js";
 import { blockerLink, loadBlockers } from "./blockers.js";
-import { byId, facts, h, put, said } from "./dom.js";
+import { buttonRow, byId, facts, h, put, said } from "./dom.js";
 import { may } from "./frame.js";
 import { reported } from "./terminal.js";
 import { action, ago, hasEnded, jobPage, progress, showJob, stateBadge, took, waitsFor } from "./work.js";
@@ -20,7 +20,7 @@ async function load() {
 function show({ handover, reports, eventJobs }) {
   showJob(handover.database, handover, handover.endedMs, reports);
   put(byId("answer"), answer(handover));
-  put(byId("todo"), may("LOCK") && h("p", { class: "buttons" }, buttons(handover)));
+  put(byId("todo"), may("LOCK") && buttonRow(buttons(handover)));
   put(
     byId("facts"),
     facts([

@@ -2,7 +2,7 @@
 
 import { ask, refusal } from "./api.js";
 import { blockerLink, loadBlockers } from "./blockers.js";
-import { byId, cell, h, said } from "./dom.js";
+import { byId, cell, h, said, tableRow } from "./dom.js";
 import { dialog, field, node, tell } from "./frame.js";
 import { currentStep, excerpt, jobList, stateBadge, submitJob, submitted, waitsFor } from "./work.js";
 
@@ -20,14 +20,11 @@ async function load({ state, ...filters }, after) {
 
 function line(handover) {
   const link = h("a", { href: page(handover.token) }, said(handover.database));
-  return h(
-    "tr",
-    { key: handover.token },
-    h("th", { scope: "row" }, link, h("small", {}, said(handover.contact))),
+  return tableRow({ key: handover.token }, [link, h("small", {}, said(handover.contact))], [
     cell("State", stateBadge(handover.state), stepOf(handover)),
     cell("Last message", waitsFor(handover, blockerLink) ?? excerpt(handover.message)),
     cell("Submitted", submitted(handover, handover.endedMs)),
-  );
+  ]);
 }
 
 function stepOf(handover) {

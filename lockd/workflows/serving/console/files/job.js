@@ -1,7 +1,7 @@
 // The page of one job of an event: its state, its steps, its reports, its event and its output.
 
 import { ask } from "./api.js";
-import { byId, facts, h, put, said } from "./dom.js";
+import { buttonRow, byId, facts, h, put, said } from "./dom.js";
 import { may } from "./frame.js";
 import { printed, reported } from "./terminal.js";
 import { action, ago, hasEnded, jobName, jobPage, progress, showJob, stateBadge, took, waitsFor } from "./work.js";
@@ -20,7 +20,7 @@ function show({ job, reports }) {
   const { streams, exitStatus, rest } = splitOutput(job.output);
   const news = waitsFor(job) ?? reported(job.message);
   put(byId("answer"), h("p", {}, stateBadge(job.state)), progress(job), h("p", {}, news));
-  put(byId("todo"), may("LOCK") && h("p", { class: "buttons" }, buttons(job)));
+  put(byId("todo"), may("LOCK") && buttonRow(buttons(job)));
   const ended = job.completedMs !== "0" && ago(job.completedMs);
   const omitted = job.omitted.length > 0 && job.omitted.join(", ");
   put(

@@ -2,7 +2,7 @@
 
 import { Problem, ask } from "./api.js";
 import { badge, tally, toneOf } from "./badges.js";
-import { byId, cell, h, joined, put, said, svg } from "./dom.js";
+import { byId, cell, gaugeOf, h, joined, put, said, showTable, tableRow } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
 import { button, dialog, live, may, node, tell } from "./frame.js";
 import { pageUrl } from "./links.js";
@@ -90,24 +90,12 @@ function showSteps(job, endedMs) {
         : h("span", { class: "faint" }, "not started");
     const tone = isCurrent ? toneOf(WORDS[job.state]) : "";
     const began = Number(step.beganMs);
-    const bar = svg("rect", {
-      x: began && percent(began - first),
-      width: began && percent(end(step) - began),
-      height: "100%",
-      rx: 3,
-    });
-    return h(
-      "tr",
-      { key: step.name },
-      h("th", { scope: "row" }, step.name),
+    const bar = { x: began && percent(began - first), width: began && percent(end(step) - began) };
+    return tableRow({ key: step.name }, step.name, [
       cell("State", state),
       cell("Duration", began > 0 && preciseDuration(Math.max(0, end(step) - began))),
-      h(
-        "td",
-        {},
-        began > 0 && svg("svg", { class: `gauge ${tone}`, "aria-hidden": "true" }, bar),
-      ),
-    );
+      h("td", {}, began > 0 && gaugeOf(bar, tone)),
+    ]);
   }
   byId("steps-part").hidden = !job.steps.length;
   put(byId("steps"), job.steps.map(line));
@@ -204,10 +192,7 @@ export function jobList(load, line, nothing) {
   function show({ rows, next, missing }) {
     put(byId("summary"), counts(node.jobs));
     byId("submit").hidden = !may("LOCK");
-    put(byId("rows"), rows.map(line));
-    byId("table").hidden = !rows.length;
-    byId("none").hidden = rows.length > 0;
-    byId("none").textContent = Object.values(wanted()).some(Boolean) ? "No results match this search." : nothing;
+    showTable(rows.map(line), Object.values(wanted()).some(Boolean) ? "No results match this search." : nothing);
     put(byId("missing"), Boolean(missing) && h("p", { class: "note" }, "This list is not complete: ", said(missing)));
     pages.show(next, { isEmpty: !rows.length });
   }
