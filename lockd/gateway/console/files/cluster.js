@@ -1,7 +1,7 @@
 // The cluster page, which shows the nodes as this node sees them.
 
 import { badge } from "./badges.js";
-import { byId, cell, facts, h, put, said, tableRow } from "./dom.js";
+import { byId, cell, facts, h, put, said, showItems, tableRow } from "./dom.js";
 import { isBound, live, node } from "./frame.js";
 import { sentence } from "./health.js";
 import { members, quorum } from "./members.js";
@@ -10,8 +10,7 @@ import { bytes, count, duration, plural, preciseDuration, wallMoment } from "./t
 function show() {
   const { findings } = node.diagnosis;
   put(byId("answer"), answer());
-  byId("problems-part").hidden = !findings.length;
-  put(byId("problems"), findings.map(findingItem));
+  showItems("problems", findings.map(findingItem));
   put(byId("nodes"), members(node).map(nodeRow));
   put(byId("own"), facts(own()));
 }

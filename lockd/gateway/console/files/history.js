@@ -1,7 +1,7 @@
 // The history of a lock: who held it, for how long, and how each hold ended.
 
 import { ask, unlessRefused } from "./api.js";
-import { byId, cell, h, put, said, tableRow } from "./dom.js";
+import { byId, cell, h, said, showItems, tableRow } from "./dom.js";
 import { pager } from "./forms.js";
 import { live } from "./frame.js";
 import { modeOf, slotRanges } from "./modes.js";
@@ -31,12 +31,9 @@ export function showHistory(name) {
     // Current holds are shown above the history, unless they replaced an earlier hold.
     const shown = entries.filter((entry) => entry.end !== "EVENT_UNSPECIFIED" || entry.replaces !== "0");
     byId("history-part").hidden = !found;
-    byId("history-table").hidden = !shown.length;
     byId("history-none").hidden = shown.length > 0 || Boolean(found?.next) || Boolean(found && gaps(found));
-    put(
-      byId("history"),
-      shown.map((entry) => line(entry, byToken)),
-    );
+    const lines = shown.map((entry) => line(entry, byToken));
+    showItems("history", lines, "history-table");
     byId("history-gaps").textContent = found ? gaps(found) : "";
     pages.show(found?.next ?? "");
   }

@@ -6,7 +6,7 @@ import { get } from "./api.js";
 import { badge } from "./badges.js";
 import { HOLDERS_MAX, chainOf } from "./chain.js";
 import { ELECTION_MS } from "./coverage.js";
-import { buttonRow, byId, facts, h, listItems, put, said } from "./dom.js";
+import { buttonRow, byId, facts, h, hint, listItems, put, said, showItems } from "./dom.js";
 import { button, isMine, live, may } from "./frame.js";
 import { recorded, showHistory } from "./history.js";
 import { lockLink, pageUrl } from "./links.js";
@@ -51,12 +51,10 @@ function show(lock) {
   const holder = rootOf(lock);
   const root = holder && isOnlyObstacle(lock, holder) && holder.token;
   const cards = lock.holders.map((each) => holderCard(each, each.token === root));
-  put(byId("holders"), cards);
+  showItems("holders", cards);
   put(byId("holders-more"), more(lock.holdersCount, lock.holders.length, "holders"));
-  byId("holders-part").hidden = !lock.holders.length;
-  put(byId("queue"), lock.waiters.map(waiterRow));
+  showItems("queue", lock.waiters.map(waiterRow));
   put(byId("queue-more"), more(lock.waitersCount, lock.waiters.length, "waiters"));
-  byId("queue-part").hidden = !lock.waiters.length;
 }
 
 /** Offers the holders or waiters that were left out. */
@@ -72,12 +70,7 @@ function sizeLine(lock) {
   const text = lock.size
     ? `An admin has set the size to ${count(lock.size)}. `
     : "No admin has set a size, so each caller states the number of slots. ";
-  return h(
-    "p",
-    { class: "hint" },
-    text,
-    may("ADMIN") && button("Set the size…", () => setSize(name, lock.size, reload), "quiet"),
-  );
+  return hint(text, may("ADMIN") && button("Set the size…", () => setSize(name, lock.size, reload), "quiet"));
 }
 
 const waitsOf = (holder) => chain.get(holder.token) ?? [];
@@ -102,7 +95,7 @@ function answer(lock, semaphore) {
   return [
     sentences.map((each) => h("p", {}, each)),
     reasons(lock.holders, new Set([name])),
-    cut && h("p", { class: "hint" }, cut),
+    cut && hint(cut),
   ];
 }
 
@@ -180,7 +173,7 @@ function todo(lock) {
   const holder = rootOf(lock);
   const heading = h("h2", {}, lock.waitersCount ? "What to do" : "If you need it");
   if (!isOnlyObstacle(lock, holder)) {
-    return [heading, h("p", { class: "hint" }, "Ask one of the holders below to release it, or wait for them.")];
+    return [heading, hint("Ask one of the holders below to release it, or wait for them.")];
   }
   const steps = isFreeze(holder) ? thawSteps(holder) : releaseSteps(holder);
   return [heading, h("ol", {}, listItems(steps)), buttons(holder)];

@@ -5,7 +5,7 @@ import { Problem, scan } from "./api.js";
 import { badge, tally } from "./badges.js";
 import { activityCharts } from "./charts.js";
 import { hasAllWaits, lengthOf, showCoverage, unknownIn } from "./coverage.js";
-import { byId, h, put, said } from "./dom.js";
+import { byId, h, put, said, showItems } from "./dom.js";
 import { searchForm } from "./forms.js";
 import { live, may, node } from "./frame.js";
 import { jobRow, loadJobs, markForgotten } from "./job_list.js";
@@ -93,8 +93,7 @@ async function findJobs(signal) {
 
 function showJobs({ prefix, jobs, isCut, problem }) {
   byId("found-jobs").hidden = !jobs.length && !problem;
-  byId("jobs-table").hidden = !jobs.length;
-  put(byId("jobs-rows"), jobs.slice(0, ROWS).map(jobRow));
+  showItems("jobs-rows", jobs.slice(0, ROWS).map(jobRow), "jobs-table");
   const all = isCut ? `See more of over ${count(JOBS_SEARCHED)} jobs` : `See all ${count(jobs.length)} jobs`;
   const more = jobs.length > ROWS && h("a", { href: pageUrl("jobs", { prefix }) }, all);
   put(byId("jobs-more"), problem ? `The jobs could not be searched. ${problem.message}` : more);

@@ -3,7 +3,7 @@
 import { setSize } from "./actions.js";
 import { ask, refusal } from "./api.js";
 import { badge, toneOf } from "./badges.js";
-import { actionsCell, byId, cell, choice, gauge, h, put, said, showTable, tableRow } from "./dom.js";
+import { actionsCell, byId, cell, choice, gauge, h, said, showItems, showTable, tableRow } from "./dom.js";
 import { pager } from "./forms.js";
 import { button, dialog, field, isBound, isOperator, live, may, node, tell } from "./frame.js";
 import { lockLink, pageUrl } from "./links.js";
@@ -113,8 +113,7 @@ async function loadSizes() {
 }
 
 function showSizes({ sizes, next }) {
-  put(byId("sizes"), sizes.map(sizeRow));
-  byId("sizes-table").hidden = !sizes.length;
+  showItems("sizes", sizes.map(sizeRow), "sizes-table");
   byId("sizes-none").hidden = sizes.length > 0;
   byId("set-size").hidden = !may("ADMIN");
   pages.show(next, { isEmpty: !sizes.length });

@@ -2,7 +2,7 @@
 
 import { scan } from "./api.js";
 import { hasAllWaits, showCoverage, unknownIn } from "./coverage.js";
-import { byId, cell, gauge, h, put, said, tableRow } from "./dom.js";
+import { byId, cell, gauge, h, put, said, showItems, tableRow } from "./dom.js";
 import { searchForm } from "./forms.js";
 import { button, live } from "./frame.js";
 import { lockLink, ownerLink, pageUrl } from "./links.js";
@@ -74,9 +74,8 @@ function tiles(totals, coverage) {
  *  `line` gets a row and the top row, against which it is ranked.
  */
 function table(id, rows, total, line) {
-  byId(`${id}-part`).hidden = !rows.length;
   const lines = rows.map((row) => line(row, rows[0]));
-  put(byId(id), lines);
+  showItems(id, lines);
   const isCut = total === null ? rows.length === limit() : Number(total) > rows.length;
   put(byId(`${id}-more`), isCut && [total !== null && `The first ${count(rows.length)} of ${count(total)}. `, more()]);
 }

@@ -2,7 +2,7 @@
 
 import { Problem, ask } from "./api.js";
 import { badge } from "./badges.js";
-import { actionsCell, buttonRow, byId, cell, h, put, said } from "./dom.js";
+import { actionsCell, buttonRow, byId, cell, h, hint, put, said, showItems } from "./dom.js";
 import { inWords, pager } from "./forms.js";
 import { button, dialog, isMine, live, may, tell } from "./frame.js";
 import { failureNote, hasFailed, recordOf, runBadge, runner, whyFailed } from "./runs.js";
@@ -41,12 +41,9 @@ export function showRuns(name) {
     byId("failure").hidden = !failure;
     put(byId("failure"), failure && failureCard(failure, reload));
     byId("runs-part").hidden = !runs.length && !error && !pages.cursor();
-    byId("runs-table").hidden = !runs.length;
     byId("runs-error").textContent = error ? `The run records are not available. ${error}` : "";
-    put(
-      byId("runs"),
-      runs.map((run) => line(run, reload)),
-    );
+    const lines = runs.map((run) => line(run, reload));
+    showItems("runs", lines, "runs-table");
     pages.show(next, { isEmpty: !runs.length && !error });
   }
 
@@ -66,7 +63,7 @@ function failureCard(run, done) {
     run.isForgotten
       ? h("p", {}, badge("may run again"), " ", RUNS_AGAIN)
       : [
-          h("p", { class: "hint" }, outlook, " ", h("code", {}, "lockd runs forget"), " starts the attempts afresh."),
+          hint(outlook, " ", h("code", {}, "lockd runs forget"), " starts the attempts afresh."),
           buttonRow(againButton(run, done, "main")),
         ],
   ];

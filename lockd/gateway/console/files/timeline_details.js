@@ -2,7 +2,7 @@
 
 import { Problem, scan } from "./api.js";
 import { gapsIn } from "./coverage.js";
-import { buttonRow, byId, facts, gauge, h, put, said } from "./dom.js";
+import { buttonRow, byId, facts, gauge, h, hint, put, said } from "./dom.js";
 import { button } from "./frame.js";
 import { lockLink } from "./links.js";
 import { modeOf } from "./modes.js";
@@ -12,7 +12,6 @@ import { briefMoment, count, fromUntil, plural, preciseDuration } from "./times.
 const [ROWS, ROWS_MAX] = [5, 100];
 
 const who = (span) => said(span.owner || "an unnamed owner");
-const hint = (...text) => h("p", { class: "hint" }, text);
 
 /** Connects the panel. It calls `closed` when it closes, `zoom` with a period to show, and `blamed` with the holds that
  *  were in the way of the wait that it shows.

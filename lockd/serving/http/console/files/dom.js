@@ -30,9 +30,7 @@ const LISTENERS = ["onclick", "onchange", "oninput", "onsubmit"];
  *  selection. An element with a key is matched by that key, even if it has moved.
  */
 export function put(parent, ...children) {
-  const fresh = document.createElement("div");
-  fresh.append(...children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false));
-  alignChildren(parent, fresh);
+  alignChildren(parent, h("div", {}, children));
 }
 
 function alignChildren(parent, fresh) {
@@ -109,15 +107,25 @@ export const actionsCell = (buttons) => h("td", {}, buttons && h("div", { class:
 /** Returns a table row, which begins with its heading. */
 export const tableRow = (props, heading, cells) => h("tr", props, h("th", { scope: "row" }, heading), cells);
 
+/** Fills a list or the body of a table, and hides the element `aroundId` if there are no items. */
+export function showItems(id, items, aroundId = `${id}-part`) {
+  put(byId(id), items);
+  byId(aroundId).hidden = !items.length;
+}
+
 /** Fills the page's main table, or shows the text `none` in its place if there are no rows. */
 export function showTable(rows, none) {
-  put(byId("rows"), rows);
-  byId("table").hidden = !rows.length;
+  showItems("rows", rows, "table");
   byId("none").hidden = rows.length > 0;
   byId("none").textContent = none;
 }
 
+export const hint = (...text) => h("p", { class: "hint" }, text);
+
 export const buttonRow = (...buttons) => h("p", { class: "buttons" }, buttons);
+
+/** Returns an input that the browser neither spell-checks nor completes. */
+export const exactInput = (name, props) => h("input", { name, spellcheck: "false", autocomplete: "off", ...props });
 
 /** Returns a drop-down list. Each option is a pair of its text and its value. */
 export const choice = (name, options) => h("select", { name }, options.map(option));

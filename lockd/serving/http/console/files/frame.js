@@ -1,7 +1,7 @@
 // The parts that all pages share: the header, the error banner, dialogs, signing in, and polling.
 
 import { Problem, ask, keepToken, refusal, token } from "./api.js";
-import { buttonRow, byId, codePoint, h, listItems, put, said } from "./dom.js";
+import { buttonRow, byId, codePoint, exactInput, h, listItems, put, said } from "./dom.js";
 import { inWords, submitter, trimmed } from "./forms.js";
 import { ASKS, elsewhere, health, status, uneasy, whose } from "./home.js";
 import { duration } from "./times.js";
@@ -216,13 +216,7 @@ export function field(label, input, hint) {
 
 function askForToken(problem) {
   const given = token() ? "Your access token is not valid. " : "";
-  const input = h("input", {
-    name: "token",
-    type: "password",
-    required: true,
-    autocomplete: "off",
-    spellcheck: "false",
-  });
+  const input = exactInput("token", { type: "password", required: true });
   const fields = [
     h("p", {}, `${problem ? given : ""}Enter a lockd access token. It is stored only in this tab.`),
     field("Access token", input, "An admin can create one with: lockd token create NAME --role read"),

@@ -1,7 +1,7 @@
 // The event service's front page: a list of jobs, newest first, and a form for submitting an event.
 
 import { ask, refusal } from "./api.js";
-import { byId, cell, choice, h, joined, said, tableRow } from "./dom.js";
+import { byId, cell, choice, exactInput, h, joined, said, tableRow } from "./dom.js";
 import { dialog, field, tell } from "./frame.js";
 import { excerpt, jobList, jobName, stateBadge, submitJob, submitted, unlessMissing, waitsFor } from "./work.js";
 
@@ -68,12 +68,8 @@ byId("submit").onclick = () => {
       h("select", { name: "type", required: true }, types.map(option)),
       "The processes that each type starts are in parentheses.",
     ),
-    field("Genome", h("input", { name: "genome", required: true, spellcheck: "false", autocomplete: "off" })),
-    field(
-      "Additional fields",
-      h("input", { name: "rest", spellcheck: "false", autocomplete: "off" }),
-      'Optional. A JSON object, such as {"event_id": 17}.',
-    ),
+    field("Genome", exactInput("genome", { required: true })),
+    field("Additional fields", exactInput("rest"), 'Optional. A JSON object, such as {"event_id": 17}.'),
     field("If a process is already running for this genome", choice("ifRunning", IF_RUNNING)),
   ];
   dialog("Submit an event", fields, "Submit", async ({ type, genome, rest: more, ifRunning }, { id }) => {

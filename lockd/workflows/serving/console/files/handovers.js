@@ -2,7 +2,7 @@
 
 import { ask, refusal } from "./api.js";
 import { blockerLink, loadBlockers } from "./blockers.js";
-import { byId, cell, h, said, tableRow } from "./dom.js";
+import { byId, cell, exactInput, h, said, tableRow } from "./dom.js";
 import { dialog, field, node, tell } from "./frame.js";
 import { currentStep, excerpt, jobList, stateBadge, submitJob, submitted, waitsFor } from "./work.js";
 
@@ -44,25 +44,24 @@ function withPassword(uri, password) {
 }
 
 byId("submit").onclick = () => {
-  const text = (name, props) => h("input", { name, spellcheck: "false", autocomplete: "off", ...props });
-  const mail = localStorage.getItem(MAIL) ?? "";
+  const mail = { type: "email", required: true, value: localStorage.getItem(MAIL) ?? "", autocomplete: "email" };
   const fields = [
     field(
       "Source database",
-      text("srcUri", { required: true }),
+      exactInput("srcUri", { required: true }),
       "mysql://USER@HOST:3306/DATABASE, or sqlite:////FOLDER/DATABASE.db for a file on the service's host.",
     ),
     field(
       "Source password",
-      text("password", { type: "password" }),
+      exactInput("password", { type: "password" }),
       "Optional. It is stored with the handover and never displayed.",
     ),
-    field("Target", text("tgtUri", { required: !node.hasStaging }), [
+    field("Target", exactInput("tgtUri", { required: !node.hasStaging }), [
       node.hasStaging ? "Optional. The default is the staging server. " : "Required, as there is no staging server. ",
       "mysql://USER:PASSWORD@HOST:3306/ or sqlite:////FOLDER/",
     ]),
-    field("Your email address", text("contact", { type: "email", required: true, value: mail, autocomplete: "email" })),
-    field("Comment", text("comment", { required: true }), "What has changed in this database."),
+    field("Your email address", exactInput("contact", mail)),
+    field("Comment", exactInput("comment", { required: true }), "What has changed in this database."),
   ];
   dialog("Hand over a database", fields, "Submit", async ({ password, ...given }, { id }) => {
     const body = { ...given, srcUri: withPassword(given.srcUri, password), token: id };

@@ -1,7 +1,7 @@
 // The page of one job of an event: its state, its steps, its reports, its event and its output.
 
 import { ask } from "./api.js";
-import { buttonRow, byId, facts, h, put, said } from "./dom.js";
+import { buttonRow, byId, facts, h, hint, put, said } from "./dom.js";
 import { may } from "./frame.js";
 import { printed, reported } from "./terminal.js";
 import { action, ago, hasEnded, jobName, jobPage, progress, showJob, stateBadge, took, waitsFor } from "./work.js";
@@ -59,7 +59,7 @@ function stream(title, text, hasExited) {
     "section",
     { key: title },
     h("h2", {}, title),
-    mayBeCut && h("p", { class: "hint" }, kept),
+    mayBeCut && hint(kept),
     h("div", { class: "card terminal", role: "region", "aria-label": title, tabindex: 0 }, h("pre", {}, printed(text))),
   );
 }

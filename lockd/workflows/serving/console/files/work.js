@@ -2,7 +2,7 @@
 
 import { Problem, ask } from "./api.js";
 import { badge, tally, toneOf } from "./badges.js";
-import { byId, cell, gaugeOf, h, joined, put, said, showTable, tableRow } from "./dom.js";
+import { byId, cell, gaugeOf, h, joined, put, said, showItems, showTable, tableRow } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
 import { button, dialog, live, may, node, tell } from "./frame.js";
 import { pageUrl } from "./links.js";
@@ -97,8 +97,7 @@ function showSteps(job, endedMs) {
       h("td", {}, began > 0 && gaugeOf(bar, tone)),
     ]);
   }
-  byId("steps-part").hidden = !job.steps.length;
-  put(byId("steps"), job.steps.map(line));
+  showItems("steps", job.steps.map(line));
 }
 
 function report({ id, level, message, timeMs }) {
@@ -118,8 +117,7 @@ export function showJob(name, job, endedMs, reports) {
   document.title = `${name} · ${TITLE}`;
   put(byId("name"), said(name));
   showSteps(job, endedMs);
-  put(byId("reports"), reports.toReversed().map(report));
-  byId("reports-part").hidden = !reports.length;
+  showItems("reports", reports.toReversed().map(report));
 }
 
 /** Resolves to the result of a call, or to null if its subject does not exist. */
