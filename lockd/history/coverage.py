@@ -1,6 +1,7 @@
 """Tells which part of the past a node's history covers, and converts between the cluster's clock and Unix time."""
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
 from itertools import accumulate, pairwise
 from typing import Literal, NamedTuple
 
@@ -31,6 +32,28 @@ class Unknown(NamedTuple):
     until_ms: int
     reason: Literal["expired", "missing", "dropped"]
     """The rows were too old, this node never had them or an older release pruned them, or they did not fit."""
+
+
+class Downtime:
+    """Measures the outages within a range of Unix time. The cluster's clock leaves them out.
+
+    Those that are not certain are ignored.
+    """
+
+    def __init__(self, outages: Iterable[Outage], from_unix_ms: int, until_unix_ms: int) -> None:
+        lengths = [
+            (outage.clock_ms, min(outage.until_unix_ms, until_unix_ms) - max(outage.from_unix_ms, from_unix_ms))
+            for outage in outages
+            if outage.is_certain and outage.from_unix_ms < until_unix_ms and outage.until_unix_ms > from_unix_ms
+        ]
+        self._times = [clock_ms for clock_ms, _ in lengths]
+        self._sums = [0, *accumulate(length_ms for _, length_ms in lengths)]
+
+    def between(self, began_ms: int, ended_ms: int) -> int:
+        """Returns the length of the outages between two times on the cluster's clock."""
+        if not self._times:
+            return 0
+        return self._sums[bisect_right(self._times, ended_ms)] - self._sums[bisect_right(self._times, began_ms)]
 
 
 class Calendar:

@@ -5,12 +5,12 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import cached_property
 from heapq import merge
-from itertools import accumulate, chain, islice
+from itertools import chain, islice
 from operator import itemgetter
 from typing import cast
 
 from lockd.history.by_name import ENDS, decode_past, wants_of
-from lockd.history.coverage import complete_since_ms, outages
+from lockd.history.coverage import Downtime, complete_since_ms, outages
 from lockd.history.recorder import History
 from lockd.history.records import (
     FOREVER,
@@ -259,21 +259,15 @@ class _PageReader:
         asked_ms = self._view.number(WAITS, row.token, row.began_ms) if row.token else row.began_ms
         return replace(
             row,
-            waited_ms=row.began_ms - asked_ms + self._outage_ms(asked_ms, row.began_ms),
-            outage_ms=self._outage_ms(row.began_ms, row.ended_ms if row.end else FOREVER),
+            waited_ms=row.began_ms - asked_ms + self._downtime.between(asked_ms, row.began_ms),
+            outage_ms=self._downtime.between(row.began_ms, row.ended_ms if row.end else FOREVER),
             refused=self._view.number(REFUSED, row.token) if row.token else 0,
             began_wall_ms=self._wall(row.began_ms),
         )
 
     @cached_property
-    def _outages(self) -> tuple[list[int], list[int]]:
-        """The times of the outages, and the total length of the first 0, 1, 2 and so on of them."""
-        certain = [outage for outage in outages(self._view) if outage.is_certain]
-        return [outage.clock_ms for outage in certain], [0, *accumulate(outage.duration_ms for outage in certain)]
-
-    def _outage_ms(self, from_ms: int, until_ms: int) -> int:
-        times, sums = self._outages
-        return sums[bisect_right(times, until_ms)] - sums[bisect_right(times, from_ms)]
+    def _downtime(self) -> Downtime:
+        return Downtime(outages(self._view), 0, FOREVER)
 
     def _wall(self, clock_ms: int) -> int:
         if not self._walls:
