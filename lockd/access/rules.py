@@ -508,29 +508,15 @@ def _always(_command: c.Command, _state: State) -> bool:
     return True
 
 
-_PREFIX_PAGE = Rule(
-    check=check_prefix_page, role=Role.READ, names=lambda command, _state: (command.prefix,), is_read_only=True
-)
+_READING = partial(Rule, role=Role.READ, is_read_only=True)
+_GIVING_UP = partial(Rule, role=Role.LOCK, has_priority=True, is_recorded=True, may_use_reserve=_always)
 _OPERATOR = partial(Rule, role=Role.ADMIN, unrestricted_only=True)
+_PREFIX_PAGE = _READING(check=check_prefix_page, names=lambda command, _state: (command.prefix,))
 
 RULES: Mapping[type, Rule] = {
     c.Acquire: Rule(check=check_acquire, role=Role.LOCK, names=_wanted, is_recorded=True),
-    c.Release: Rule(
-        check=check_release,
-        role=Role.LOCK,
-        has_priority=True,
-        is_recorded=True,
-        frees=_releases_a_hold,
-        may_use_reserve=_always,
-    ),
-    c.Cancel: Rule(
-        check=check_cancel,
-        role=Role.LOCK,
-        has_priority=True,
-        is_recorded=True,
-        frees=lambda command, state: command.key in state.records,
-        may_use_reserve=_always,
-    ),
+    c.Release: _GIVING_UP(check=check_release, frees=_releases_a_hold),
+    c.Cancel: _GIVING_UP(check=check_cancel, frees=lambda command, state: command.key in state.records),
     c.Renew: Rule(check=check_renew, role=Role.LOCK, has_priority=True),
     c.Convert: Rule(
         check=check_convert, role=Role.LOCK, names=_wanted, is_recorded=True, may_use_reserve=_adds_no_lock
@@ -557,17 +543,12 @@ RULES: Mapping[type, Rule] = {
     c.OpenSession: Rule(check=check_open_session, role=Role.LOCK, is_recorded=True),
     c.KeepAlive: Rule(check=check_session, role=Role.LOCK, has_priority=True),
     c.CloseSession: Rule(check=check_session, role=Role.LOCK, has_priority=True),
-    c.IsLocked: Rule(check=check_is_locked, role=Role.READ, names=_named, is_read_only=True),
-    c.Get: Rule(check=check_get, role=Role.READ, names=_named, is_read_only=True),
-    c.ListHolds: Rule(check=check_list, role=Role.READ, names=_listed, is_read_only=True),
-    c.CheckToken: Rule(check=check_token_of_name, role=Role.READ, names=_named, is_read_only=True),
+    c.IsLocked: _READING(check=check_is_locked, names=_named),
+    c.Get: _READING(check=check_get, names=_named),
+    c.ListHolds: _READING(check=check_list, names=_listed),
+    c.CheckToken: _READING(check=check_token_of_name, names=_named),
     c.ListSizes: _PREFIX_PAGE,
-    c.ListRuns: Rule(
-        check=check_list_runs,
-        role=Role.READ,
-        names=lambda command, _state: (command.name or command.prefix,),
-        is_read_only=True,
-    ),
+    c.ListRuns: _READING(check=check_list_runs, names=lambda command, _state: (command.name or command.prefix,)),
     c.ListPeriodicJobs: _PREFIX_PAGE,
     c.ForgetRun: Rule(
         check=check_forget_run,
@@ -579,12 +560,12 @@ RULES: Mapping[type, Rule] = {
     ),
     c.Register: Rule(check=check_register, role=Role.LOCK, names=_of_entry),
     c.Unregister: Rule(check=check_unregister, role=Role.LOCK, names=_to_unregister),
-    c.ListRegistered: Rule(check=check_list_registered, role=Role.READ, names=_of_entry, is_read_only=True),
+    c.ListRegistered: _READING(check=check_list_registered, names=_of_entry),
     c.CreateCredential: _OPERATOR(check=check_create_credential, is_recorded=True, audit=_audit_create_credential),
     c.RevokeCredential: _OPERATOR(check=check_revoke_credential, has_priority=True, audit=_audit_revoke_credential),
     c.ChangeMember: _OPERATOR(check=check_change_member, has_priority=True, audit=_audit_change_member),
     c.SetQuota: _OPERATOR(check=check_set_quota, has_priority=True, is_recorded=True, audit=_audit_set_quota),
-    c.ListQuotas: Rule(check=lambda _command, _limits: None, role=Role.READ, is_read_only=True),
+    c.ListQuotas: _READING(check=lambda _command, _limits: None),
     c.ListCredentials: _OPERATOR(check=check_list_credentials, is_read_only=True),
 }
 
