@@ -29,6 +29,9 @@ DJANGO = "lockd_client.django.clients"
 SHARING_MODULES = ("lockd_client.celery.clients", "lockd_client._api.copies")
 """Like DJANGO, these modules create a client on first use and keep it for the life of the process."""
 
+_CONNECTION = ("_transport", "_sessions", "_issued", "_endpoints", "_credentials", "_arguments")
+"""These attributes tie a client to a cluster."""
+
 _log = logging.getLogger("lockd.testing")
 
 
@@ -85,8 +88,9 @@ class Capture:
         lender = kind(endpoints=self._settings.endpoints, timeout=client._timeout)
         self._undo.callback(_configure, lender, ClientArguments(), self._settings)
         for each in _copies(client):
-            self._undo.callback(_set_connection, each, _connection_of(each))
-            _set_connection(each, _connection_of(lender))
+            for name in _CONNECTION:
+                self._undo.callback(setattr, each, name, getattr(each, name))
+                setattr(each, name, getattr(lender, name))
 
     def _settings_for(self, client: Client, given: ClientArguments, settings: Settings) -> Settings:
         """Returns the settings for a client that is created during the test."""
@@ -112,23 +116,6 @@ class Capture:
         for client in _open_clients():
             if all(map(self._is_ours, client.endpoints)):
                 _reset(client, client._credentials, client._arguments)
-
-
-def _connection_of(client: Client) -> tuple[Any, ...]:
-    """Returns the attributes that tie a client to a cluster."""
-    return (
-        client._transport,
-        client._sessions,
-        client._issued,
-        client._endpoints,
-        client._credentials,
-        client._arguments,
-    )
-
-
-def _set_connection(client: Client, connection: tuple[Any, ...]) -> None:
-    client._transport, client._sessions, client._issued = connection[:3]
-    client._endpoints, client._credentials, client._arguments = connection[3:]
 
 
 def _django_endpoints() -> object:
