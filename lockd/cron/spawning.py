@@ -17,7 +17,7 @@ import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
-from typing import NamedTuple, NoReturn, Protocol
+from typing import NamedTuple, NoReturn
 
 import lockd_client
 from lockd.run.scheduler_link import Order
@@ -69,16 +69,6 @@ class Files(NamedTuple):
     output_reader: int
 
 
-class Process(Protocol):
-    """The part of `subprocess.Popen` that the scheduler uses."""
-
-    def poll(self) -> int | None: ...
-
-    def wait(self) -> int: ...
-
-    def send_signal(self, number: int, /) -> None: ...
-
-
 class Spawner:
     """Starts runs. With `main`, it forks the server, so create it before any thread, event loop or client."""
 
@@ -97,7 +87,7 @@ class Spawner:
                 os._exit(0)
         theirs.close()
 
-    def spawn(self, request: Request, files: Files) -> Process:
+    def spawn(self, request: Request, files: Files) -> "_ForkedProcess | subprocess.Popen[bytes]":
         """Starts a run in a session of its own, so that Ctrl-C does not reach it. It may block, and raises OSError."""
         if self._server and not self.has_lost_server:
             ours, theirs = socket.socketpair()
