@@ -20,7 +20,6 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from lockd.private_files import NewFile, replace
 from lockd_client import LockdClient, LockdError, Status
 from tests.support import forking
 from tests.support.certificates import CertificateAuthority
@@ -104,8 +103,10 @@ class ClusterSecrets:
 
     def write(self, name: str, text: str) -> Path:
         """Replaces a file in the folder atomically, because a node or a client may be reading it."""
-        replace(NewFile(self.folder / name, text.encode() + b"\n"))
-        return self.folder / name
+        new = self.folder / f"{name}.new"  # Benchmarks run this beside an old client, so it uses no code of lockd.
+        new.touch(0o600)
+        new.write_text(f"{text}\n")
+        return new.replace(self.folder / name)
 
     def secret(self, token: str) -> str:
         return (self.folder / f"{token}.token").read_text().strip()
