@@ -1,7 +1,7 @@
 """Compares this checkout's client with that of an earlier commit in programs whose threads compete for the GIL.
 
-Both clients use one node of this checkout, and take turns. The locks have the default TTL. A second table shows what
-the renewal process takes while its program is idle.
+Both clients use one node of this checkout, and take turns. The locks have the default TTL. Programs that only compute
+are compared with themselves without a lock. A second table shows what the renewal process of an idle program takes.
 """
 
 import asyncio
@@ -99,17 +99,24 @@ def main() -> None:
 
     rows = []
     with harness.workspace(options.folder) as folder, running(folder / "cluster", size=1) as cluster:
-        checkouts = [ROOT, harness.code_of(options.baseline, folder)]
+        earlier = harness.code_of(options.baseline, folder)
         [endpoint] = cluster.endpoints()
-        for program in [each for each in (*PROGRAMS, GUNICORN) if options.only in each]:
+        for program in [each for each in (*PROGRAMS, GUNICORN) if options.only in each and "without" not in each]:
+            is_computing = "compute" in program
+            sides = [
+                (program, ROOT),
+                (program.replace("under", "without"), ROOT) if is_computing else (program, earlier),
+            ]
             rates: list[list[float]] = [[], []]
             for number in range(options.rounds):
                 for side in (0, 1) if number % 2 else (1, 0):
-                    rates[side].append(rate(program, checkouts[side], endpoint, options.seconds))
+                    rates[side].append(rate(*sides[side], endpoint, options.seconds))
             ratios = [ours / theirs for ours, theirs in zip(*rates, strict=True)]
             rows.append([program, *(two_digits(statistics.median(each)) for each in rates), with_range(ratios, 2)])
 
-        print(table(["steps per second", "this checkout", options.baseline, "ratio"], rows), end="\n\n")
+        print(
+            table(["steps per second", "this checkout", f"{options.baseline}, or no lock", "ratio"], rows), end="\n\n"
+        )
         if not options.only:
             idle = [idle_process(leases, endpoint, 10 * options.seconds) for leases in (1, 10_000)]
             print(table(["leases of an idle program", "private MB", "% of a core"], idle), end="\n\n")

@@ -83,7 +83,7 @@ def application(_: object, start_response: Callable[..., object]) -> list[bytes]
 PROGRAMS: dict[str, tuple[int, Callable[[Counter, threading.Barrier], None]]] = {
     "1 thread computes under a lock": (1, partial(compute_in_thread, has_lock=True)),
     "1 thread computes without a lock": (1, partial(compute_in_thread, has_lock=False)),
-    "32 threads compute under locks": (32, partial(compute_in_thread, has_lock=True)),
+    "32 threads compute under a lock": (32, partial(compute_in_thread, has_lock=True)),
     "32 threads compute without a lock": (32, partial(compute_in_thread, has_lock=False)),
     "1 thread takes locks": (1, lock_in_thread),
     "64 threads take locks": (64, lock_in_thread),
