@@ -25,7 +25,8 @@ from tests.suites.busy_loops.programs import LONG_CALLS, PROGRAMS
 from tests.support.cluster import ROOT, Cluster
 from tests.support.eventually import TIMEOUT_S, sleep_in_real_time
 
-LATE_MAX_S = 1.0
+LATE_SHARE_MAX = 1 / 3
+"""A renewal that is late by this share of the TTL suspends its lease. The renewal process begins at half of that."""
 BREAK_HEARD_WITHIN_S = 2.0
 OTHER_LOAD_MAX = 0.15
 """Other processes may use this share of one core."""
@@ -158,12 +159,13 @@ def check(case: Case, python: str, cluster: Cluster) -> bool:
     seconds = measure(case, python, cluster)
     other_load = (busy_seconds() - busy_before) / (time.monotonic() - began)
 
+    late_max = LATE_SHARE_MAX * case.ttl
     if other_load > OTHER_LOAD_MAX:
         problem = f"other processes used {other_load:.0%} of a core"
     elif case is CONTROL:
-        problem = "this machine hides the fault" if seconds < LATE_MAX_S else ""
+        problem = "this machine hides the fault" if seconds < late_max else ""
     else:
-        problem = "too late" if seconds >= (BREAK_HEARD_WITHIN_S if case.is_broken else LATE_MAX_S) else ""
+        problem = "too late" if seconds >= (BREAK_HEARD_WITHIN_S if case.is_broken else late_max) else ""
     title = "control, without a renewal process" if case is CONTROL else case
     print(f"{seconds:5.2f} s  {title}{f': FAILED, {problem}' if problem else ''}", flush=True)
     return not problem
