@@ -251,11 +251,12 @@ def _describe() -> Api:
         parameter("id", "query", TEXT, "Repeating an event with the same id changes nothing."),
     ]
     created = json_response("The event's jobs were created.", schema("EventStarted"))
+    submitted = {"200": created, **errors((409,), COMPAT_PREFIX)}
     deleted = json_response("The job was deleted.", _OBJECT)
     paths: JsonObject = {
         "/events": {"get": _operation("List the event types", {"200": names})},
         "/processes": {"get": _operation("List the processes", {"200": names})},
-        JOBS: {"post": _operation("Submit an event", {"200": created}, *how, request_body=schema("Event"))},
+        JOBS: {"post": _operation("Submit an event", submitted, *how, request_body=schema("Event"))},
         f"{JOBS}/{{process}}": {"get": _operation("List the jobs of a process", {"200": jobs, **missing}, process)},
         f"{JOBS}/{{process}}/{{id}}": {
             "get": _operation("Get a job", {"200": json_response("The job.", job), **missing}, process, id, *formats),
