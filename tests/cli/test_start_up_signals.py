@@ -35,7 +35,7 @@ def run(*command: str) -> int:
 
 
 @pytest.mark.slow
-def test_starting_node_ignores_sighup_and_exits_cleanly_on_sigterm() -> None:
+def test_starting_node_survives_sighup_and_exits_cleanly_on_sigterm() -> None:
     assert run(sys.executable, "-c", SIGNAL_BEFORE_THE_DAEMON) == 0
 
 

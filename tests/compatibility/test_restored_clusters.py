@@ -66,7 +66,7 @@ def test_cluster_that_a_release_restored_grows_to_five_nodes_after_the_upgrade(
 
         with cluster.client(timeout=TIMEOUT_S) as client, client.lock("kept", ttl=300) as lock:
             if not has_tried:
-                cluster.wait_for_leader(1, 2, 3)  # A node that is still starting ignores SIGHUP.
+                cluster.wait_for_leader(1, 2, 3)  # SIGHUP would kill a process that is still importing lockd.
                 start_new_nodes()
             lockd(cluster, "member", "add", "4", "5")
             lockd(cluster, "freeze", "new/", "--reason", "after the restore")

@@ -1,6 +1,7 @@
 """Tests which files a running node reloads, by itself and on SIGHUP, what it logs, and which settings it keeps."""
 
 import signal
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -81,6 +82,35 @@ def test_reload_adds_and_removes_access_tokens(cluster: Cluster) -> None:
     with logs(cluster, "access tokens reloaded"):
         hang_up(cluster)
     assert not is_known(cluster, secret)
+
+
+RELOAD_DURING_THE_START = """
+import os, signal, sys
+import lockd.cli, lockd.daemon.node
+
+edited, file, _python, _m, _lockd, *arguments = sys.argv[1:]
+real_serve = lockd.daemon.node.serve
+
+def serve(*loaded):
+    os.replace(edited, file)
+    os.kill(os.getpid(), signal.SIGHUP)
+    return real_serve(*loaded)
+
+lockd.daemon.node.serve = serve
+lockd.cli.main(arguments)
+"""
+
+
+def test_access_token_that_is_removed_while_the_node_starts_is_refused(tmp_path: Path) -> None:
+    secret, edited = new_secret(), tmp_path / "edited.yml"
+    under = [sys.executable, "-c", RELOAD_DURING_THE_START, str(edited)]
+    with Cluster(tmp_path, 1, tls="none", under=lambda _: [*under, str(starting.file)]) as starting:
+        starting.write_file(edited)
+        starting.settings["auth"] = with_another(starting, secret)
+        starting.write_file(starting.file)
+        starting.start()
+        starting.wait_for_leader()
+        eventually(lambda: not is_known(starting, secret))
 
 
 @pytest.mark.parametrize(

@@ -30,13 +30,15 @@ DNS_RETRY_S = 1.0
 
 @contextmanager
 def _start_up_signals() -> Iterator[None]:
-    """Makes SIGTERM a clean exit, and keeps SIGHUP from killing the node, until the daemon installs its handlers."""
+    """Makes SIGTERM a clean exit, and keeps a SIGHUP pending, until the daemon installs its handlers."""
     on_term = signal.signal(signal.SIGTERM, exit_at_once(0))
-    on_hangup = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP})
     try:
         yield
     finally:
         signal.signal(signal.SIGTERM, on_term)
+        on_hangup = signal.signal(signal.SIGHUP, signal.SIG_IGN)  # A pending one must not replace the exit code.
+        signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
         signal.signal(signal.SIGHUP, on_hangup)
 
 
