@@ -4,8 +4,8 @@ It starts three lockd nodes, three etcd nodes and one Redis server on loopback. 
 respond. Clients lock and unlock as fast as they can. The services are measured in alternating rounds, so background
 load affects them equally: ratios are comparable between runs, but rates are not.
 
-processes  blocking clients with their defaults, a process each; about 4 minutes
-tasks      64 asyncio tasks in one process, and their CPU time; about 2 minutes
+processes  blocking clients with their defaults, a process each; about 6 minutes
+tasks      64 asyncio tasks in one process, and their CPU time; about 3 minutes
 kills      failover; about 1 minute
 leader     a CPU profile of the leader
 million    1,000,000 locks; 12 minutes, and only on request
@@ -142,7 +142,7 @@ def write(page: Path, part: str, text: str) -> None:
 
 def main() -> int:
     parser = harness.parser(__doc__)
-    parser.add_argument("--rounds", type=harness.count, default=3, help="default: 3")
+    parser.add_argument("--rounds", type=harness.count, default=5, help="default: 5")
     parser.add_argument("--seconds", type=harness.seconds, default=5.0, help="length of each measurement; default: 5")
     parser.add_argument(
         "--kills", type=harness.count, default=5, help="times to kill and to freeze each leader; default: 5"
