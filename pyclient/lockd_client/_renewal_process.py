@@ -28,16 +28,17 @@ def is_running(memory: int) -> bool:
 
 
 def may_serve(status: int) -> bool:
-    """Returns whether the parent is not stopped, and has kept the privileges with which it started this process."""
+    """Returns whether the parent is not stopped, and still has or can regain all privileges of this process."""
     with open("/proc/self/status", "rb") as file:
         own, parent = (
             dict(line.split(b":\t", 1) for line in text.split(b"\n") if b":\t" in line)
             for text in (file.read(), os.pread(status, 1 << 20, 0))
         )
-    names = b"Uid", b"Gid", b"Groups", b"Seccomp"  # Only the real and effective IDs count: `exec` changes the others.
-    is_same_user = all(own.get(name, b"").split(b"\t")[:2] == parent.get(name, b"").split(b"\t")[:2] for name in names)
+    names = b"Uid", b"Gid", b"Groups", b"Seccomp"  # A process can switch between its real, effective and saved IDs.
+    ours, theirs = ([set(each.get(name, b"").split(b"\t")[:3]) for name in names] for each in (own, parent))
+    has_our_ids = all(map(set.issubset, ours, theirs))
     has_more_capabilities = int(own[b"CapPrm"], 16) & ~int(parent[b"CapPrm"], 16)
-    return is_same_user and not has_more_capabilities and not parent[b"State"].startswith((b"T", b"t"))
+    return has_our_ids and not has_more_capabilities and not parent[b"State"].startswith((b"T", b"t"))
 
 
 def serve(channel: socket.socket, memory: int, status: int) -> None:

@@ -174,6 +174,21 @@ def test_process_serves_a_program_that_has_changed_only_its_effective_user(node,
         eventually(lambda: node.calls(lockd_pb2.RenewRequest))
 
 
+def test_process_serves_a_lock_that_was_taken_before_the_effective_user_changed(node, environment):
+    if os.geteuid() != 0:
+        pytest.skip("only root can change its user")
+    script = """
+    client = LockdClient()
+    client.lock("before", ttl=6).acquire()
+    ctypes.PyDLL(None).setegid(65534)
+    ctypes.PyDLL(None).seteuid(65534)
+    c_call()
+    """
+    with holder(script, environment, first="import sys; sys.setswitchinterval(1000)") as program:
+        program.wait_until_busy()
+        eventually(lambda: node.calls(lockd_pb2.RenewRequest))
+
+
 def test_daemon_keeps_the_files_that_it_opens_after_it_has_closed_all_descriptors(environment):
     script = """
     client = LockdClient()

@@ -1,6 +1,7 @@
 """Tests what the conformance scenarios leave out of the single-file Python client."""
 
 import os
+import stat
 import subprocess
 import sys
 import textwrap
@@ -445,6 +446,32 @@ def test_renewal_process_ends_when_the_program_gives_up_privileges(cluster: Clus
         client.acquire("root")
         os.setuid(65534)
         os.wait()
+    """
+    run_busy(code, *cluster.endpoints())
+
+
+@pytest.mark.skipif(os.getuid() != 0, reason="only root can change its user")
+@pytest.mark.parametrize(
+    "steps",
+    [
+        "os.seteuid(65534); hold = take()",
+        "hold = take(); os.setegid(65534); os.seteuid(65534)",
+        "take().release(); os.setuid(65534); hold = take()",
+        "os.seteuid(65534); take().release(); os.seteuid(0); hold = take()",
+        "hold = take(); os.setresuid(65534, 65534, 0)",
+    ],
+    ids=["seteuid first", "seteuid while held", "setuid between locks", "seteuid and back", "root only saved"],
+)
+def test_renewal_process_serves_a_program_that_changes_its_user(cluster: Cluster, steps: str) -> None:
+    files = CLIENTS / "python" / "lockd_http.py", Path(OLDEST_PYTHON).resolve()
+    if not all(folder.stat().st_mode & stat.S_IXOTH for file in files for folder in file.parents):
+        pytest.skip("other users cannot read this installation")
+    code = f"""
+        take = lambda: client.acquire({steps!r}, ttl=6)
+        {steps}
+        assert outlasts_its_lease(hold)
+        client.close()
+        assert children() == []
     """
     run_busy(code, *cluster.endpoints())
 
