@@ -69,6 +69,17 @@ def test_client_switches_to_a_new_access_token_without_a_failed_call(
     assert len(set(node.peers_of_streams)) == 1  # a token needs no other connection
 
 
+def test_token_file_with_a_relative_path_is_reloaded_after_a_change_of_directory(
+    node: FakeNode, authority: CertificateAuthority, token_file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(token_file.parent)
+    with LockdClient(port=node.port, timeout=LONG_S, token_file=token_file.name, cacert=authority.ca) as client:
+        monkeypatch.chdir("/")
+        replace(token_file, OTHER)
+        node.guard.tokens = {OTHER}
+        assert client.try_lock("a", ttl=30).acquired
+
+
 @pytest.mark.slow
 def test_revoking_a_replaced_access_token_fails_no_calls(
     node: FakeNode, authority: CertificateAuthority, token_file: Path

@@ -24,7 +24,7 @@ def portable_arguments(given: ClientArguments, settings: Settings, timeout: floa
     An access token from the environment or client.toml is left out, so the other process looks for its own.
     """
     files: dict[str, Path | None] = {name: getattr(settings, name) for name in ("token_file", "cacert", "cert", "key")}
-    paths = {name: str(path.absolute()) for name, path in files.items() if path is not None}
+    paths = {name: str(path) for name, path in files.items() if path is not None}
     return dict(
         paths, endpoints=settings.endpoints, timeout=_portable(timeout), token=given.token, insecure=settings.insecure
     )
