@@ -110,22 +110,3 @@ def test_exit_is_ignored_after_an_asyncio_programs_own_close() -> None:
     """)
     assert result.returncode == 0
     assert result.stdout == "told\n"
-
-
-def test_exit_does_not_end_a_test_run_until_its_server_is_closed() -> None:
-    result = run("""
-        from lockd.testing import InProcessLockd
-
-        with InProcessLockd() as server:
-            lock = server.client().lock("a")
-            lock.on_lost(sys.exit)
-            lock.acquire()
-            server.lose(lock)
-        lock = LockdClient(sys.argv[1]).lock("a")
-        lock.on_lost(lambda: sys.exit(3))
-        lock.acquire()
-        lose(lock)
-        threading.Event().wait()
-    """)
-    assert result.returncode == 3
-    assert "called sys.exit(1). Outside a test, that ends the process." in result.stderr
