@@ -213,6 +213,15 @@ def test_grant_that_appears_during_the_copy_and_cannot_be_kept_stops_the_swap(so
     assert grants_on(target) == before
 
 
+@pytest.mark.parametrize("kind", MYSQL)
+@pytest.mark.parametrize(("former", "new"), [("TINYINT", "BOOLEAN"), ("BOOLEAN", "TINYINT")])
+def test_function_is_replaced_if_only_its_result_becomes_or_ceases_to_be_boolean(source, target, former, new):
+    for database, result in ((target, former), (source, new)):
+        sql(database, f"CREATE FUNCTION flag() RETURNS {result} DETERMINISTIC RETURN 1")
+    hand_over(source, target)
+    assert rows(target, "SHOW CREATE FUNCTION flag")[0][2] == rows(source, "SHOW CREATE FUNCTION flag")[0][2]
+
+
 def test_routines_from_another_version_count_as_unchanged(mysql57, mysql8, new_name):
     script = f"""{SAME} SET sql_mode = DEFAULT;
         CREATE FUNCTION f(a VARCHAR(9) CHARSET utf8) RETURNS INT DETERMINISTIC RETURN 1;

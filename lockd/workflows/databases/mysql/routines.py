@@ -140,6 +140,7 @@ def _is_same(execute: Execute, old: StoredObject, new: StoredObject) -> bool:
         (
             portable_name(item.database_collation),
             item.statement.partition(") RETURNS ")[0],
+            ") RETURNS tinyint(1)\n" in item.statement,  # Every server keeps this width, which means BOOLEAN.
             item.statement[end_of_signature(item.statement, item.tokens) :],
         )
         for item in (old, new)
