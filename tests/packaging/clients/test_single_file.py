@@ -283,6 +283,19 @@ def test_lock_outlasts_a_c_call_that_keeps_the_gil(cluster: Cluster) -> None:
     run_busy(code, *cluster.endpoints())
 
 
+def test_loop_that_checks_its_lock_keeps_it_without_a_renewal_process(cluster: Cluster) -> None:
+    code = """
+        import sys
+        os.environ["LOCKD_RENEWAL_PROCESS"] = "0"
+        sys.setswitchinterval(1000)  # No thread gets the GIL unless the loop gives it up.
+        with client.lock("checked", ttl=6) as hold:
+            first_end = hold._until
+            while hold._until == first_end:
+                hold.check()
+    """
+    run(code, *cluster.endpoints())
+
+
 def test_renewal_process_uses_tls_and_a_token_that_no_other_process_can_see(tmp_path: Path) -> None:
     with running(tmp_path, size=1, tls="required") as cluster:
         files = {name: str(file) for name, file in cluster.secured.credentials().items() if name != "token_file"}
