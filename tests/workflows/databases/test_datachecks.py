@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy import text
 
+from lockd.workflows import subprocesses
 from lockd.workflows.databases import Address, connected, datachecks
 from lockd.workflows.databases.datachecks import BadDatachecks, problems, read
 from lockd.workflows.steps import Failed
@@ -269,3 +270,21 @@ def test_command_passes_only_if_its_background_work_has_ended(
     found = checks(tmp_path, f"- {{name: A, expects: x, command: [sh, -c, '{script}']}}")
     reason = "sh exited with 0, but its background work then was killed unfinished; make it wait for that"
     assert problems(database, found, []) == ([] if passes else [f"A expects that x: {reason}"])
+
+
+@pytest.mark.parametrize("database", ["sqlite"], indirect=True)
+def test_command_fails_if_its_background_work_has_failed(database: Address, tmp_path: Path, monkeypatch) -> None:
+    result = subprocesses.CommandResult(0, "", "", background_status=3)
+    monkeypatch.setattr(subprocesses, "run", lambda *_, **__: result)
+    found = checks(tmp_path, "- {name: A, expects: x, command: [sh]}")
+    reason = "sh exited with 0, but its background work then failed; make it wait for that"
+    assert problems(database, found, []) == [f"A expects that x: {reason}"]
+
+
+@pytest.mark.parametrize("database", ["sqlite"], indirect=True)
+def test_query_that_writes_to_a_sqlite_file_fails_even_if_it_returns_rows(database: Address, tmp_path: Path) -> None:
+    found = checks(tmp_path, "- {name: A, expects: x, no_rows: DELETE FROM gene RETURNING gene_id}")
+    (problem,) = problems(database, found, [])
+    with connected(database) as connection:
+        assert connection.scalar(text("SELECT COUNT(*) FROM gene")) == 4
+    assert "the query fails" in problem

@@ -295,6 +295,19 @@ def test_holder_whose_lock_is_lost_before_it_has_locked_the_target_changes_nothi
     assert is_swapped_in(target, TOKEN) == (act is restore)
 
 
+def test_holder_whose_lock_is_lost_just_before_it_creates_the_target_creates_none(tmp_path: Path) -> None:
+    source, target = make(tmp_path / "s.db", "new"), Address.of(f"sqlite:///{tmp_path}/t.db")
+    copy(source, target, TOKEN)
+
+    def check() -> None:
+        if any(tmp_path.glob("*-none")):
+            raise Stopped
+
+    with pytest.raises(Stopped):
+        replace(target, TOKEN, check)
+    assert "t.db" not in names(tmp_path)
+
+
 def test_rollback_of_a_swap_that_never_committed_keeps_later_writes(tmp_path: Path) -> None:
     source, target = make(tmp_path / "s.db", "new"), make(tmp_path / "t.db", "former")
     copy(source, target, TOKEN)
@@ -352,6 +365,15 @@ def test_target_with_a_hard_link_is_refused_until_it_is_a_file_of_its_own(tmp_pa
     assert content(tmp_path / "archive.db") == "former"
 
 
+def test_hard_link_that_appears_during_the_copy_stops_the_swap(tmp_path: Path) -> None:
+    source, target = make(tmp_path / "s.db", "new"), make(tmp_path / "t.db", "former")
+    copy(source, target, TOKEN)
+    (tmp_path / "archive.db").hardlink_to(target.path)
+    with pytest.raises(Failed, match="hard links"):
+        replace(target, TOKEN)
+    assert content(tmp_path / "archive.db") == "former"
+
+
 @pytest.mark.parametrize(("journal", "statement"), [("WAL", "SELECT 1"), ("DELETE", "BEGIN")])
 def test_database_is_not_dropped_while_it_is_in_use(tmp_path: Path, journal: str, statement: str) -> None:
     database = make(tmp_path / "t.db", "former", journal)
@@ -399,6 +421,16 @@ def test_no_working_file_of_a_private_database_is_readable_by_others(tmp_path: P
     replace(target, TOKEN, check)
     restore(target, TOKEN, check)
     assert modes == {0o600}
+
+
+@pytest.mark.parametrize(("of_source", "of_target"), [(0o644, 0o600), (0o600, 0o644), (0o640, 0o640)])
+def test_copy_beside_a_target_is_private_unless_everyone_may_read_both(tmp_path: Path, of_source, of_target) -> None:
+    source, target = make(tmp_path / "s.db", "new"), make(tmp_path / "t.db", "former")
+    os.chmod(source.path, of_source)
+    os.chmod(target.path, of_target)
+    copy(source, target, TOKEN)
+    (new,) = tmp_path.glob("*-new")
+    assert stat.S_IMODE(new.stat().st_mode) == 0o600
 
 
 def test_replacing_a_symlinked_sqlite_database_keeps_the_symlink_and_the_file_permissions(tmp_path: Path) -> None:

@@ -83,6 +83,7 @@ def test_event_config_file_may_use_utf_16_a_byte_order_mark_or_windows_line_endi
         ({}, {"a": HIVE | {"analysis": 5}}, "process_lookup.json: a.analysis: must be a non-empty string"),
         ({}, {"a": HIVE | {"command": "x"}}, "process_lookup.json: a: has a command and analysis"),
         ({}, {"a": HIVE | {"hive_uri": "oracle://ada:S3cret@db1/x"}}, "process_lookup.json: a: hive_uri begins with"),
+        ({}, {"a": HIVE | {"hive_uri": "mysql://ada:S3cret@db1/${HIVE}"}}, "a.hive_uri: has a variable such as $HOME"),
         ({}, {"a": {"command": "dump 'x"}}, "process_lookup.json: a.command: cannot be split into words"),
         ({}, {"a": {"command": []}}, "process_lookup.json: a.command: must be a command line"),
     ],

@@ -9,6 +9,7 @@ from lockd.workflows.databases import Address
 from lockd.workflows.databases.preflight import CopyOptions
 from lockd.workflows.handover import Settings
 from lockd.workflows.handover.source_state import fingerprint_in, state_of
+from lockd.workflows.handover.steps import copy as copy_step
 from lockd.workflows.settings import BadSetting
 from lockd.workflows.steps import Failed
 from tests.workflows.handover import samples
@@ -105,3 +106,27 @@ def test_sqlite_source_that_changes_between_the_datachecks_and_the_copy_is_check
         site.work(run, add_bad_gene)
     run.die()
     assert site.left() == set()
+
+
+@pytest.mark.slow
+def test_files_of_an_earlier_attempt_are_gone_before_the_room_for_a_sqlite_copy_is_checked(site, monkeypatch):
+    run = site.run(site.source(3))
+
+    def die_before_the_swap() -> None:
+        if databases.exists(databases.scratch(site.target(), run.job_id)):
+            raise Killed
+
+    run.moment = die_before_the_swap
+    with pytest.raises(Killed):
+        site.work(run)
+    run.die()
+    assert site.left()
+    seen, check_copy = [], copy_step.check_copy
+
+    def look_and_check(*arguments, **options):
+        seen.append(site.left())
+        return check_copy(*arguments, **options)
+
+    monkeypatch.setattr(copy_step, "check_copy", look_and_check)
+    site.work(run)
+    assert seen == [set()]
