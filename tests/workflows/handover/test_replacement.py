@@ -182,6 +182,30 @@ def test_database_that_appears_after_the_submission_is_kept(site, step):
     assert samples.genes(site.target("scratch")) == 1
 
 
+def test_database_that_appears_as_the_second_target_during_the_handover_is_kept(site):
+    site.values["dispatch_targets"] = f"core={site.target(place='web').location.uri}"
+    run = site.run(site.source(3, **MOUSE_META))
+    with pytest.raises(Failed, match="belongs to homo_sapiens"):
+        site.work(run, lambda name: name == "copy" and staged(site, CORE, "web", **HUMAN_META))
+    run.die()
+    assert samples.genes(site.target(place="web")) == 1
+
+
+def test_database_that_appears_before_a_copy_is_repeated_is_kept(site):
+    target = site.target("scratch")
+    run = SmallRun(site.client, spec_for(site, site.source(3), target))
+
+    def take_the_place(step):
+        if step == "metadata":
+            databases.restore(target, run.job_id)
+            staged(site, "scratch", **MOUSE_META)
+
+    with pytest.raises(Failed, match="belongs to mus_musculus"):
+        site.work(run, take_the_place)
+    run.die()
+    assert samples.genes(target) == 1
+
+
 def test_handover_that_was_killed_after_its_swap_accepts_its_own_copy(site, monkeypatch):
     target, replace = site.target("staged_core_100_38"), databases.replace
     run = SmallRun(site.client, spec_for(site, site.source(3), target))
