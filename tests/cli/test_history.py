@@ -4,6 +4,7 @@ import asyncio
 import json
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
 
@@ -137,3 +138,10 @@ def test_sync_and_async_clients_return_the_same_history(endpoint: str) -> None:
 def test_history_in_a_pipe_says_that_there_are_more_entries_only_if_there_are(endpoint: str) -> None:
     assert "There are more entries than the 2 shown" in run(endpoint, "history", "db/main", "-n", "2").stderr
     assert "more entries" not in run(endpoint, "history", "db/main", "-n", "3").stderr
+
+
+def test_history_table_names_the_identity_that_broke_a_hold_beside_its_label(endpoint: str) -> None:
+    with LockdClient(endpoints=[endpoint]) as client:
+        (broken,) = (entry for entry in client.history("db/main").entries if entry.end is EventKind.BROKEN)
+    _, row = table([replace(broken, by_identity="ops")], names=False)
+    assert "broken by ops (label ann): hangs" in row

@@ -12,6 +12,7 @@ from lockd.workflows import event, handover
 from lockd.workflows.serving.listen_settings import ListenSettings
 from lockd.workflows.settings import BadSetting, CommonSettings, gather
 from lockd_client import InvalidArgument, LockdClient
+from lockd_client.distributed_lock.config import BadLockingConfig, read_config
 from tests.support.ports import free_port
 
 LIMIT = r"larger than the limit of \d+ MiB"
@@ -46,7 +47,7 @@ def test_command_refuses_an_oversized_file(huge: Path, command: str) -> None:
     "setting",
     [
         "peer_secret_file: dump.sql",
-        "tls: {ca: dump.sql, cert: dump.sql, key: dump.sql}",
+        "tls: {ca: dump.sql, cert: absent.pem, key: absent.key}",
         "auth: {tokens: [{name: a, role: admin, file: dump.sql}]}",
     ],
 )
@@ -61,6 +62,19 @@ def test_client_refuses_oversized_files(huge: Path, monkeypatch: pytest.MonkeyPa
     monkeypatch.setenv("LOCKD_CONFIG", str(huge))
     with pytest.raises(InvalidArgument, match=LIMIT):
         LockdClient()
+
+
+@pytest.mark.parametrize("variable", ["LOCKD_TOKEN_FILE", "LOCKD_CACERT"])
+def test_client_refuses_oversized_credentials(huge: Path, monkeypatch: pytest.MonkeyPatch, variable: str) -> None:
+    monkeypatch.setenv(variable, str(huge))
+    with pytest.raises(InvalidArgument, match=LIMIT):
+        LockdClient(endpoints=[f"127.0.0.1:{free_port()}"])
+
+
+def test_distributed_lock_refuses_an_oversized_configuration(huge: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ISF_DISTRIBUTED_LOCK_CONFIG", str(huge))
+    with pytest.raises(BadLockingConfig, match=LIMIT):
+        read_config()
 
 
 def test_services_refuse_oversized_files(huge: Path) -> None:

@@ -1,5 +1,8 @@
 """Tests the clock on which the client measures leases."""
 
+import runpy
+import time
+
 import pytest
 
 from lockd_client import clock, now
@@ -13,6 +16,20 @@ def test_lease_clock_follows_whichever_system_clock_advanced_further(monkeypatch
     lease_clock = clock._LeaseClock()
     start = lease_clock.value
     assert [lease_clock.read() - start for _ in range(3)] == [1.0, 51.0, 52.0]
+
+
+@pytest.mark.linux
+def test_lease_clock_counts_a_suspension_if_python_does_not_name_boottime(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Older conda builds lack the constant, although the kernel has the clock."""
+    boottime = 7
+    readings = {boottime: 1000.0, time.CLOCK_MONOTONIC_RAW: 1000.0}
+    with monkeypatch.context() as conda:
+        conda.delattr(time, "CLOCK_BOOTTIME", raising=False)
+        conda.setattr(time, "clock_gettime", readings.__getitem__)
+        lease_time = runpy.run_path(clock.__file__)["now"]
+    start = lease_time()
+    readings[boottime] += 50
+    assert lease_time() - start == 50
 
 
 def test_clock_never_goes_backwards() -> None:

@@ -496,3 +496,14 @@ def test_errors_of_the_locker_do_not_repeat_a_password(locker: ResourceLocker) -
         with pytest.raises((ValueError, LockException)) as raised:
             mistake()
         assert "s3cr3t" not in str(raised.value)
+
+
+def test_error_does_not_repeat_a_password_that_an_earlier_release_stored(
+    locker: ResourceLocker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(resources, "without_password", str)
+        lock = locker.lock(ANN, DB.replace("user@", "user:s3cr3t@"), "write")
+    assert "s3cr3t" in lock.resource.uri
+    with pytest.raises(LockException, match=f"Resource {DB} has active locks"):
+        locker.delete_resource(lock.resource)
