@@ -74,6 +74,11 @@ def test_explain_has_no_doubts_about_many_holders_while_nobody_waits(client, tok
     assert client.explain("ref").is_whole
 
 
+def test_ask_reaches_every_holder(cluster, client, tokens):
+    assert run(cluster.nodes[1].endpoint, "ask", "ref", "--reason", "why").exit_code == 0
+    assert [each.token for each in client.holders("ref") if each.asked] == tokens
+
+
 async def test_client_returns_every_waiter():
     waits = [pb.Operation(id=n + 1, lock=pb.LockRequest(name="a", wait_ms=-1)) for n in range(HOLDERS)]
     async with running_node() as node, AsyncLockdClient(port=node.daemon.port) as client:
