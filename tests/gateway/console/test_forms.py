@@ -195,6 +195,8 @@ def test_list_keeps_its_page_until_that_becomes_empty(page: Page, node: Nodes, c
 
 
 def test_page_says_that_its_data_is_old_while_a_response_is_late(page: Page) -> None:
+    """The request never times out here, because its failure would also make the page say so."""
+    page.add_init_script("AbortSignal.timeout = () => new AbortController().signal")
     page.goto("/ui/locks")
     expect(page.locator("#health")).to_be_visible()
     send = hold_back(page, "**/v1/diagnosis")

@@ -130,6 +130,7 @@ def test_page_that_stays_open_through_an_outage_keeps_true_times_and_dates(
     cluster.wait_until_healthy()
     expect(page.locator("#trouble")).to_be_hidden()
     expect(page.locator("#holders .ending")).to_contain_text(re.compile(r"Expires in [345]\d\smin"))
+    expect(page.locator("#holders dt:text-is('Held for') + dd")).to_have_text(re.compile(r"^\d+\s(s|min)"))
     expect(since).to_have_text(date)
     page.reload()
     expect(since).to_have_text(date)
