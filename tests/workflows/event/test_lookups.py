@@ -225,3 +225,8 @@ def test_time_limit_is_a_number_of_seconds_or_has_units(load, limit, seconds):
 def test_invalid_time_limit_is_refused_with_its_field_and_its_range(load, limit):
     with pytest.raises(ConfigError, match="a.time_limit.* must be a duration above 0 and up to"):
         load({}, {"a": {"command": "dump", "time_limit": limit}})
+
+
+def test_passwords_in_a_hive_uri_and_in_a_command_are_among_the_services_secrets(load):
+    found = load({"start": ["a", "b"]}, {"a": HIVE, "b": {"command": "dump mysql://ada:An0ther@db2/genes"}})
+    assert Settings(lookups=found).secrets() >= {"S3cret", "An0ther"}
