@@ -222,7 +222,7 @@ def test_unusable_credential_files_are_rejected_with_the_cause(tmp_path: Path) -
         ({"cacert": text}, "cacert: .*text contains no PEM certificates"),
         ({"cacert": authority.ca, "cert": nothing, "key": key}, "cert: .*nothing: No such file"),
         ({"cacert": authority.ca, "cert": cert, "key": nothing}, "key: .*nothing: No such file"),
-        ({"cacert": authority.ca, "cert": cert, "key": text}, "key: .*is not PEM, or the key has a password"),
+        ({"cacert": authority.ca, "cert": cert, "key": text}, "key: .*text is not .* has a password"),
         ({"cacert": authority.ca, "cert": cert, "key": other_key}, "key: .*is not the key of the certificate"),
     ):
         with pytest.raises(InvalidArgument, match=message):
