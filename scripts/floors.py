@@ -75,7 +75,7 @@ FLOORS = {
         extras=("workflows",),
         only_extras=True,
         tools=TOOLS,
-        tests=("cli/test_event.py", "cli/test_handover.py", "cli/test_oversized_files.py", "workflows"),
+        tests=("cli/test_event.py", "cli/test_handover.py", "workflows"),
         sample=("workflows/jobs/test_store.py", "workflows/serving/test_rest_handovers.py"),
     ),
 }

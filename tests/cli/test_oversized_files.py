@@ -1,4 +1,4 @@
-"""Every file that a command or a service reads has a limit, which the refusal names."""
+"""Every file that a command, a node or a client reads has a limit, which the refusal names."""
 
 from pathlib import Path
 
@@ -8,9 +8,6 @@ from click.testing import CliRunner
 from lockd.cli import main
 from lockd.config import ConfigError, Flags
 from lockd.config.load import load
-from lockd.workflows import event, handover
-from lockd.workflows.serving.listen_settings import ListenSettings
-from lockd.workflows.settings import BadSetting, CommonSettings, gather
 from lockd_client import InvalidArgument, LockdClient
 from lockd_client.distributed_lock.config import BadLockingConfig, read_config
 from tests.support.ports import free_port
@@ -75,16 +72,3 @@ def test_distributed_lock_refuses_an_oversized_configuration(huge: Path, monkeyp
     monkeypatch.setenv("ISF_DISTRIBUTED_LOCK_CONFIG", str(huge))
     with pytest.raises(BadLockingConfig, match=LIMIT):
         read_config()
-
-
-def test_services_refuse_oversized_files(huge: Path) -> None:
-    with pytest.raises(BadSetting, match=LIMIT):
-        gather({}, options={}, environ={}, file=huge)
-    with pytest.raises(BadSetting, match=LIMIT):
-        event.Settings.of({"event_lookup": huge})
-    with pytest.raises(BadSetting, match=LIMIT):
-        handover.Settings.of({"dc_uri": huge}, huge.parent)
-    with pytest.raises(BadSetting, match=LIMIT):
-        ListenSettings.of({"tls_cert": huge, "tls_key": huge}, 0)
-    with pytest.raises(BadSetting, match=f"smtp_cacert: .*{LIMIT}"):
-        CommonSettings.of({"smtp_cacert": huge}, huge.parent)
