@@ -1,11 +1,13 @@
 """A gRPC server that does as little as possible, to measure the cost of gRPC itself.
 
-It decodes nothing, and answers each call with fixed bytes. Its methods have the same names as lockd's and its replies
+It decodes no unary call, and answers each with fixed bytes. Its methods have the same names as lockd's and its replies
 the same size, so the same clients can call it. It prints its port, and serves until its standard input ends.
 """
 
 import asyncio
 import sys
+from collections.abc import AsyncIterator
+from typing import Any
 
 import grpc
 import uvloop
@@ -15,25 +17,28 @@ from lockd_client.proto import lockd_pb2
 
 CLOCK_MS = 1_000_000
 
-ANSWERS: dict[str, bytes] = {
-    methods.LOCK.path: lockd_pb2.LockResponse(
+ANSWERS: dict[methods.Method[Any, Any], Any] = {
+    methods.LOCK: lockd_pb2.LockResponse(
         outcome=lockd_pb2.GRANTED, acquired=True, token=100_000, lease_remaining_ms=30_000, clock_ms=CLOCK_MS
-    ).SerializeToString(),
-    methods.UNLOCK.path: lockd_pb2.UnlockResponse(
-        outcome=lockd_pb2.RELEASED, released=True, clock_ms=CLOCK_MS
-    ).SerializeToString(),
-    methods.STATUS.path: lockd_pb2.StatusResponse(
-        node_id=1, machine_version=12, cluster_id="c" * 16, clock_ms=CLOCK_MS
-    ).SerializeToString(),
+    ),
+    methods.UNLOCK: lockd_pb2.UnlockResponse(outcome=lockd_pb2.RELEASED, released=True, clock_ms=CLOCK_MS),
+    methods.STATUS: lockd_pb2.StatusResponse(node_id=1, machine_version=12, cluster_id="c" * 16, clock_ms=CLOCK_MS),
 }
+RESULTS = {method.field: {method.field: answer} for method, answer in ANSWERS.items()}
 
 
 def handlers() -> list[grpc.GenericRpcHandler]:
     """Returns a generic handler for each service."""
-    services: dict[str, dict[str, grpc.RpcMethodHandler[bytes, bytes]]] = {}
-    for path, answer in ANSWERS.items():
+    paths: dict[str, grpc.RpcMethodHandler[Any, Any]] = {
+        method.path: handler(answer.SerializeToString()) for method, answer in ANSWERS.items()
+    }
+    paths[methods.STREAM.path] = grpc.stream_stream_rpc_method_handler(
+        stream, lockd_pb2.StreamRequest.FromString, lockd_pb2.StreamResponse.SerializeToString
+    )
+    services: dict[str, dict[str, grpc.RpcMethodHandler[Any, Any]]] = {}
+    for path, each in paths.items():
         _, service, method = path.split("/")
-        services.setdefault(service, {})[method] = handler(answer)
+        services.setdefault(service, {})[method] = each
     return [grpc.method_handlers_generic_handler(service, methods) for service, methods in services.items()]
 
 
@@ -42,6 +47,15 @@ def handler(answer: bytes) -> "grpc.RpcMethodHandler[bytes, bytes]":
         return answer
 
     return grpc.unary_unary_rpc_method_handler(echo)
+
+
+async def stream(
+    requests: AsyncIterator[lockd_pb2.StreamRequest], _context: object
+) -> AsyncIterator[lockd_pb2.StreamResponse]:
+    """Answers the operations of lockd_client, which sends them all on one stream."""
+    async for request in requests:
+        results = [lockd_pb2.Result(id=each.id, **RESULTS[each.WhichOneof("what")]) for each in request.operations]
+        yield lockd_pb2.StreamResponse(results=results)
 
 
 async def serve() -> None:
