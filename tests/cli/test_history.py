@@ -143,5 +143,5 @@ def test_history_in_a_pipe_says_that_there_are_more_entries_only_if_there_are(en
 def test_history_table_names_the_identity_that_broke_a_hold_beside_its_label(endpoint: str) -> None:
     with LockdClient(endpoints=[endpoint]) as client:
         (broken,) = (entry for entry in client.history("db/main").entries if entry.end is EventKind.BROKEN)
-    _, row = table([replace(broken, by_identity="ops")], names=False)
+    _, row = table((replace(broken, by_identity="ops"),), names=False)
     assert "broken by ops (label ann): hangs" in row

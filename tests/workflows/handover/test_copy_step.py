@@ -6,7 +6,7 @@ import pytest
 
 from lockd.workflows import databases
 from lockd.workflows.databases import Address
-from lockd.workflows.databases.preflight import CopyOptions
+from lockd.workflows.databases.preflight import CopyOptions, check_copy
 from lockd.workflows.handover import Settings
 from lockd.workflows.handover.source_state import fingerprint_in, state_of
 from lockd.workflows.handover.steps import copy as copy_step
@@ -121,7 +121,7 @@ def test_files_of_an_earlier_attempt_are_gone_before_the_room_for_a_sqlite_copy_
         site.work(run)
     run.die()
     assert site.left()
-    seen, check_copy = [], copy_step.check_copy
+    seen = []
 
     def look_and_check(*arguments, **options):
         seen.append(site.left())
