@@ -26,7 +26,7 @@ BIN := $(VENV)/bin
 .PHONY: help
 help:
 	@awk -F ':.*## ' '/^## / { print "\n" substr($$0, 4) } /^[a-z-]+:.*## / { printf "  make %-13s%s\n", $$1, $$2 }' Makefile
-	@printf '\nARGS passes options on, and PYTHON=python3.12 chooses an interpreter.\nCONTRIBUTING.md and docs/internals/ have the other targets.\n'
+	@printf '\nARGS passes options on, and PYTHON=python3.14 chooses an interpreter.\nCONTRIBUTING.md and docs/internals/ have the other targets.\n'
 
 ## Try lockd
 
@@ -64,7 +64,6 @@ lint: $(STAMP)  ## check style, types, import rules and generated files
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 	$(BIN)/mypy
-	$(BIN)/mypy --python-version 3.10 pyclient/lockd_client
 	MYPYPATH=packaging/clients/python $(BIN)/mypy packaging/clients/python
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/generate_proto --check
@@ -143,7 +142,7 @@ $(STAMP): SET = dev
 $(DEMO_STAMP) $(STAMP): pyproject.toml pyclient/pyproject.toml scripts/set_up scripts/environments.py \
 		$(patsubst %,requirements/%.txt,build demo dev)
 ifeq ($(PYTHON_VERSION),)
-	@echo "$(PYTHON) is not a Python that runs here. Name another one: make test PYTHON=python3.12" >&2; exit 1
+	@echo "$(PYTHON) is not a Python that runs here. Name another one: make test PYTHON=python3.14" >&2; exit 1
 endif
 	@$(PYTHON) scripts/set_up --venv $(VENV) --packages $(SET)
 
@@ -155,13 +154,14 @@ clean:
 
 # Programs for the external tests. MYSQLD, MYSQLD57 and PYTHON38 can name ones that are installed already.
 
-.PHONY: mysql57 mysql8 python38 grpcurl snakemake process-pools
+.PHONY: mysql57 mysql8 python38 grpcurl snakemake uwsgi process-pools
 mysql57: $(if $(MYSQLD57),,.mysql57/bin/mysqld)
 mysql8: $(if $(MYSQLD),,.mysql8/bin/mysqld)
 python38: $(if $(PYTHON38),,.python38/bin/python)
 grpcurl: .grpcurl/bin/grpcurl
 snakemake: $(VENV)/snakemake/bin/snakemake
-process-pools: $(VENV)/frameworks
+uwsgi: $(BIN)/uwsgi
+process-pools: $(VENV)/frameworks uwsgi
 
 .mysql57/bin/mysqld: PACKAGES = 'mysql=5.7'
 .mysql8/bin/mysqld: PACKAGES = 'mysql-server=8.*' 'mysql-client=8.*'
@@ -175,5 +175,8 @@ $(VENV)/snakemake/bin/snakemake: | $(STAMP)
 	$(BIN)/python -m venv $(VENV)/snakemake
 	$(VENV)/snakemake/bin/python -m pip install --quiet 'snakemake>=9,<10'
 
+$(BIN)/uwsgi: | $(STAMP)
+	$(BIN)/python -m pip install --quiet uwsgi
+
 $(VENV)/frameworks: | $(STAMP)
-	$(BIN)/python -m pip install --quiet --target $@ 'dask[distributed]' joblib uwsgi
+	$(BIN)/python -m pip install --quiet --target $@ 'dask[distributed]' joblib mod_wsgi

@@ -12,7 +12,7 @@ from collections.abc import Coroutine, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import psutil
@@ -28,8 +28,6 @@ from bench.workers import NameOf
 from tests.suites.redis_clients.nodes import RedisCluster, running_with_redis
 from tests.support.cluster import Cluster, running
 from tests.support.json_process import JsonProcess, serve
-
-T = TypeVar("T")
 
 _PROGRAM = "from lockd_client import LockdClient; from bench.checkouts import main; main()"
 """The client is imported first, because older ones set defaults that gRPC reads when it is imported."""
@@ -87,7 +85,7 @@ class _Requests:
         self._slices: Slices | ProcessSlices
         threading.Thread(target=self._loop.run_forever, daemon=True).start()
 
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
     def is_ready(self) -> bool:

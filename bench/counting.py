@@ -57,9 +57,6 @@ HTTP2_PACKAGES = ("h2.", "hpack.", "hyperframe.")
 WINDOW_BYTES = 1 << 30
 PREFIX_BYTES = 5
 
-INLINED = ("<listcomp>", "<dictcomp>", "<setcomp>")
-"""These are calls before Python 3.12 only."""
-
 ADDRESSES = tuple(NodeAddress(id=id, host="127.0.0.1", port=id, http_port=0, peer_port=0) for id in (1, 2, 3))
 """Nothing listens on these addresses or connects to them. They only name the nodes."""
 
@@ -126,7 +123,7 @@ class Tally:
         for (caller, module, code), calls in self._calls.items():
             is_generated = code.co_filename == "<string>" and not module.startswith(HTTP2_PACKAGES)
             is_counted = module.startswith(COUNTED_PACKAGES) or is_generated
-            if caller == process and is_counted and code.co_name not in INLINED:
+            if caller == process and is_counted:
                 found[f"{module.rpartition('.')[2]}: {code.co_qualname}"] += calls
         return found
 

@@ -110,7 +110,7 @@ async def sample(lockers: Sequence[Locker], seconds: int) -> Sample:
             try:
                 await locker.acquire(name)
                 await locker.release()
-            except (LockdError, grpc.RpcError):
+            except LockdError, grpc.RpcError:
                 result.failures += 1
             else:
                 ended = time.monotonic()

@@ -7,11 +7,8 @@ import selectors
 import threading
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any
 from unittest.mock import patch
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 UNIX_OFFSET_S = 1_800_000_000.0
 
@@ -38,7 +35,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def __init__(self) -> None:
         super().__init__(_SELECTOR)
 
-    def run_in_executor(self, executor: Any, func: "Callable[[*Ts], T]", *args: *Ts) -> "asyncio.Future[T]":
+    def run_in_executor[*Ts, T](self, executor: Any, func: "Callable[[*Ts], T]", *args: *Ts) -> "asyncio.Future[T]":
         """Calls the function at once."""
         future = self.create_future()
         future.set_result(func(*args))

@@ -43,7 +43,7 @@ def _ask_git(checkout: Path) -> str:
     status = ["status", "--porcelain=v2", "--branch", "--no-ahead-behind", "--untracked-files=no"]
     try:
         output = subprocess.check_output([*git, *status], stderr=subprocess.DEVNULL, timeout=GIT_TIMEOUT_S)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return ""
     lines = output.decode(errors="replace").splitlines()
     head = next((line.split()[-1] for line in lines if line.startswith("# branch.oid ")), "")

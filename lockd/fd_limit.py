@@ -64,6 +64,6 @@ def _raise_soft_limit() -> int:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
             return limit
-        except (OSError, ValueError):
+        except OSError, ValueError:
             limit = limit * 7 // 8
     return soft

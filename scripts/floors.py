@@ -1,7 +1,7 @@
 """Defines the environments that test the lower bounds in both pyproject.toml files.
 
-There are three, because the server needs a newer Python and gRPC than the client, and the workflow services need a
-newer Celery, click and SQLAlchemy than the rest.
+There are three, because the server needs a newer gRPC and protobuf than the client, and the workflow services need a
+newer Celery and SQLAlchemy than the rest.
 """
 
 import re
@@ -9,14 +9,14 @@ import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 
+OLDEST_PYTHON = "3.14"
 TOOLS = ("anyio", "cryptography", "httpx", "hypothesis", "psutil", "pytest", "pytest-timeout", "pytest-xdist", "uvloop")
-FOR_OLD_TOOZ = "oslo.utils<8"  # tooz 6 sets no upper bound, and imports a function that was later removed.
 DRIVERS = ("psycopg2-binary", "pymysql")
 CLIENT_EXTRAS = ("celery", "distributed-lock", "django", "fence", "redis", "tooz")
 
 
 def lowest(requirement: str) -> str:
-    """Turns a requirement such as "grpcio>=1.62,<2" into "grpcio==1.62", and keeps its marker."""
+    """Turns a requirement such as "h2>=4.4,<5" into "h2==4.4", and keeps its marker."""
     return re.sub(r"^([^;>]+)>=([^,;]+)[^;]*", r"\1==\2", requirement)
 
 
@@ -27,7 +27,6 @@ class Floor:
     With `only_extras`, that applies to the extras alone. `tests` and the shorter `sample` are paths below tests/.
     """
 
-    python: str
     project: str
     extras: tuple[str, ...]
     only_extras: bool = False
@@ -46,18 +45,16 @@ class Floor:
 
 FLOORS = {
     "client": Floor(
-        python="3.10",
         project="pyclient",
         extras=(*CLIENT_EXTRAS, "grpc"),
-        tools=(*TOOLS, FOR_OLD_TOOZ, "eventlet", "gevent"),
+        tools=(*TOOLS, "eventlet", "gevent"),
         tests=("client",),
         sample=("client/test_async.py", "client/test_locks.py", "client/test_platforms.py", "client/test_settings.py"),
     ),
     "server": Floor(
-        python="3.11",
         project=".",
         extras=(*CLIENT_EXTRAS, "otel", "testing"),
-        tools=(*TOOLS, *DRIVERS, FOR_OLD_TOOZ, "apscheduler<4", "fixtures", "opentelemetry-sdk", "testtools<2.7"),
+        tools=(*TOOLS, *DRIVERS, "apscheduler<4", "fixtures", "opentelemetry-sdk", "testtools"),
         tests=(
             *("backup", "cli", "config", "daemon", "diagnosis", "gateway", "logs", "metrics", "pki", "server"),
             *("serving", "testing", "client/adapters", "client/fence"),
@@ -70,7 +67,6 @@ FLOORS = {
         ),
     ),
     "workflows": Floor(
-        python="3.11",
         project=".",
         extras=("workflows",),
         only_extras=True,

@@ -3,7 +3,6 @@
 from collections import Counter, deque
 from collections.abc import Iterator
 from itertools import islice
-from typing import Generic, TypeVar
 
 from msgspec import Struct
 
@@ -13,8 +12,6 @@ from lockd.machine.index.names import SortedNames
 from lockd.machine.tables import Hold
 from lockd.machine.wants import SHARED_MODES, TREE_MODES
 
-T = TypeVar("T")
-
 EXAMINED_MAX = 32
 """A tree lock with more recently wanted names beneath it counts as having been in the way, without a look at each."""
 
@@ -22,7 +19,7 @@ FORGOTTEN_MAX = 1_000
 """At most this many wants are forgotten at a time, in addition to one for each new want."""
 
 
-class WantMap(Generic[T]):
+class WantMap[T]:
     """Maps wants to values, and finds the wants that contend with a given one.
 
     Two wants contend if they have a lock name in common and are not both shared. That includes two wants for slots.

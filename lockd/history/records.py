@@ -23,7 +23,7 @@ import struct
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from hashlib import blake2b
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec import DecodeError, Struct, msgpack
 
@@ -32,7 +32,6 @@ from lockd.machine.outcomes import EventKind
 from lockd.proto import log_pb2 as pb
 from lockd.raft.errors import CodecError
 
-T = TypeVar("T")
 Changes = dict[bytes, bytes | None]
 Periods = list[tuple[int, int]]
 
@@ -191,7 +190,7 @@ class Outage(Struct, array_like=True, frozen=True):
         return self.until_unix_ms - self.from_unix_ms
 
 
-def decoder(kind: type[T]) -> Callable[[bytes], T]:
+def decoder[T](kind: type[T]) -> Callable[[bytes], T]:
     """Returns a function that decodes a stored value of this type, and raises CodecError if it is damaged."""
     unpack = msgpack.Decoder(kind).decode
 

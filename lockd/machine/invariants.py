@@ -113,7 +113,7 @@ def _index_invariants(state: Tables, locks: Locks) -> Iterator[str]:
 
 def _is_sorted_set(names: list[str], expected: set[str]) -> bool:
     """Returns whether `names == sorted(expected)`, without sorting."""
-    return len(names) == len(expected) and expected.issuperset(names) and all(map(lt, names, names[1:]))
+    return len(names) == len(expected) and expected.issuperset(names) and all(map(lt, names, names[1:], strict=False))
 
 
 def slots_problem(rows: Iterable[t.Hold | t.Waiter]) -> str:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from datetime import datetime
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -13,7 +13,6 @@ from lockd.pki.names import CLIENT, NODE, canonical_host, identifies_node, is_ip
 CHAIN_MAX = 10
 NAMES_MAX = 5
 
-ExtensionT = TypeVar("ExtensionT", bound=x509.ExtensionType)
 
 _TIME = "%Y-%m-%d %H:%M UTC"
 
@@ -71,7 +70,7 @@ def has_issued(issuer: x509.Certificate, issued: x509.Certificate) -> bool:
     try:
         issued.verify_directly_issued_by(issuer)
         constraints = _extension(issuer, x509.BasicConstraints)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+    except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
         return False
     return constraints is not None and constraints.ca
 
@@ -167,7 +166,9 @@ def subject_names(certificate: x509.Certificate) -> tuple[frozenset[str], frozen
     )
 
 
-def _extension(certificate: x509.Certificate, kind: type[ExtensionT]) -> ExtensionT | None:
+def _extension[ExtensionT: x509.ExtensionType](
+    certificate: x509.Certificate, kind: type[ExtensionT]
+) -> ExtensionT | None:
     try:
         return certificate.extensions.get_extension_for_class(kind).value
     except x509.ExtensionNotFound:

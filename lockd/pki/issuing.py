@@ -84,7 +84,7 @@ def hosts_in(cert: Path) -> list[str]:
     """Returns the host names and addresses in a certificate file, or none if the file is missing or damaged."""
     try:
         _, names, addresses = subject_names(x509.load_pem_x509_certificate(files.read(cert)))
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return []
     return [*sorted(names), *sorted(addresses)]
 

@@ -14,7 +14,7 @@ def validity(pem: bytes) -> tuple[float, float]:
     """
     try:
         chain = x509.load_pem_x509_certificates(pem)
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return 0.0, math.inf
     begins = max(each.not_valid_before_utc for each in chain)
     ends = min(each.not_valid_after_utc for each in chain)

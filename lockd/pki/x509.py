@@ -3,7 +3,7 @@
 import ipaddress
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -20,7 +20,7 @@ CLOCK_SKEW = timedelta(minutes=5)
 CA_DAYS, NODE_DAYS, CLIENT_DAYS = 3650, 825, 365
 """The default lifetimes of CA, node and client certificates, in days."""
 
-_NEVER = datetime.max.replace(tzinfo=timezone.utc)
+_NEVER = datetime.max.replace(tzinfo=UTC)
 _NODE_USES = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)  # nodes dial each other
 _CLIENT_USES = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 
@@ -97,7 +97,7 @@ def _load_ca(ca: Pair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey | r
     issuer = next((certificate for certificate in certificates if certificate.public_key() == key.public_key()), None)
     if issuer is None:
         raise CannotIssue("its key does not match its certificate")
-    if issuer.not_valid_after_utc <= datetime.now(timezone.utc):
+    if issuer.not_valid_after_utc <= datetime.now(UTC):
         raise CannotIssue(f"it expired at {issuer.not_valid_after_utc:%Y-%m-%d %H:%M UTC}")
     return issuer, key
 
@@ -125,7 +125,7 @@ def _builder(
     *,
     no_later_than: datetime = _NEVER,
 ) -> x509.CertificateBuilder:
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     return (
         x509.CertificateBuilder()
         .subject_name(subject)

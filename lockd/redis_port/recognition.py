@@ -9,7 +9,7 @@ import operator
 from collections import ChainMap
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from lockd.redis_port import lua
 from lockd.redis_port.errors import shown
@@ -18,8 +18,6 @@ from lockd.redis_port.resp import OK, Status
 
 _ORDERS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 _UNITS_MS = {b"EX": 1000, b"PX": 1, b"EXPIRE": 1000, b"PEXPIRE": 1, b"SETEX": 1000, b"PSETEX": 1}
-
-T = TypeVar("T")
 
 
 class Case(Enum):
@@ -126,7 +124,7 @@ class _Usage:
         self.ttl = _only(self.ttl, Ttl(amount, unit_ms), "TTL")
 
 
-def _only(known: T | None, found: T, what: str) -> T:
+def _only[T](known: T | None, found: T, what: str) -> T:
     if known is not None and known != found:
         raise NotRecognised(f"it uses more than one {what}")
     return found

@@ -30,7 +30,7 @@ DIGESTS: Mapping[str, RedisOperation] = {
     "96da70f7716f27d278a5218544df37fd8b0a5e4c": "acquire",
     "e4612211c9f8f51c257e26e056b0a654b3187242": "release",
     "aed6f382e410db8ba7926d4e5e9aab410bf2a78a": "extend_all",
-    # redis-semaphore's Mutex: its release in 4.1 to 5.8, and its refresh in 4.1 to 5.0 and in 5.5 to 5.8
+    # redis-semaphore's Mutex: its release in 4.1 to 6.0, and its refresh in 4.1 to 5.0 and in 5.5 to 6.0
     "7157921a7cc7cfba979acf6d63f073151df17d12": "release",
     "15c8f9866a66624fdde522d8ee86a463c6a7b821": "extend_or_acquire",
     "594683e49a64ebaf975caf5f8079a1d097c438f1": "extend",

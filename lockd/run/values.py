@@ -11,5 +11,5 @@ def parse_signal(text: str) -> signal.Signals:
         if text.isdecimal():
             return signal.Signals(int(text))
         return signal.Signals[f"SIG{text.upper().removeprefix('SIG')}"]
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise ValueError(f"{text!r} is not a signal, such as TERM, USR1 or 15") from None

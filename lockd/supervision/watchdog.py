@@ -103,7 +103,7 @@ class Watchdog:
     def set_deadlines(self, terminate_at: float, kill_at: float) -> None:
         """Tells the watchdog when to send SIGTERM and SIGKILL, unless it already knows. This never blocks."""
         times = terminate_at, kill_at
-        if self.pid and not all(map(partial(math.isclose, rel_tol=0, abs_tol=0.005), times, self._sent)):
+        if self.pid and not all(map(partial(math.isclose, rel_tol=0, abs_tol=0.005), times, self._sent, strict=False)):
             with contextlib.suppress(BlockingIOError, BrokenPipeError):
                 os.write(self._deadlines, _ORDER.pack(*times, 0))
                 self._sent = times
@@ -132,7 +132,7 @@ class Watchdog:
         number = signal.SIGCONT
         try:
             os.write(self._deadlines, _ORDER.pack(_DISMISSED, _DISMISSED, 0))
-        except (BlockingIOError, BrokenPipeError):
+        except BlockingIOError, BrokenPipeError:
             number = signal.SIGKILL
         if self.pid:
             kernel.signal_until_exit(self.pid, number)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from lockd.testing.client_state import Activity, Reaches, activities, next_due, repeat_polls, unblock, waits_in_queue
 from lockd.testing.manual_clock import ManualClock
@@ -26,7 +26,6 @@ from lockd_client._engine.operation import Operation
 from lockd_client._rpc.methods import RENEWALS
 from lockd_client._transport import Transport
 
-T = TypeVar("T")
 Driver = Transport | AioTransport
 
 POLL_S, POLL_MAX_S = 0.0003, 0.005
@@ -181,7 +180,7 @@ class Clients:
 
     # ---- loops
 
-    def _run_on_client(self, driver: Driver, work: Callable[[Driver], T], absent: T) -> T:
+    def _run_on_client[T](self, driver: Driver, work: Callable[[Driver], T], absent: T) -> T:
         """Runs `work` on the client's own loop, if it has one. Returns `absent` if that loop is not running."""
         if isinstance(driver, Transport):
             return work(driver)

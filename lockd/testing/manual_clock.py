@@ -5,13 +5,11 @@ from collections.abc import Callable
 from contextvars import Context
 from heapq import heappop, heappush
 from itertools import count
-from typing import TypeVarTuple, Unpack
+from typing import Unpack
 
 from lockd.raft.pending_calls import PendingCalls
 from lockd.raft.withdrawals import Withdrawals
 from lockd_client import now
-
-_Args = TypeVarTuple("_Args")
 
 
 class ManualClock:
@@ -47,19 +45,19 @@ class ManualClockLoop(asyncio.SelectorEventLoop):
         self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
         self._order = count()
 
-    def call_later(
+    def call_later[*Args](
         self,
         delay: float,
-        callback: Callable[[Unpack[_Args]], object],
-        *args: *_Args,
+        callback: Callable[[Unpack[Args]], object],
+        *args: *Args,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
         if isinstance(getattr(callback, "__self__", None), PendingCalls | Withdrawals):
             return self.call_on_clock(delay, callback, *args)
         return super().call_later(delay, callback, *args, context=context)
 
-    def call_on_clock(
-        self, delay: float, callback: Callable[[Unpack[_Args]], object], *args: *_Args
+    def call_on_clock[*Args](
+        self, delay: float, callback: Callable[[Unpack[Args]], object], *args: *Args
     ) -> asyncio.TimerHandle:
         """Schedules a callback for when the manual clock has advanced by `delay` seconds."""
         when = self._clock.now + delay

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -18,8 +18,6 @@ from lockd.testing.manual_clock import ManualClock, ManualClockLoop
 from lockd.testing.proxy import HOST, TcpProxy
 from lockd_client._runtime.finalizers import mark_essential_thread
 from lockd_client.clock import unix_time
-
-T = TypeVar("T")
 
 TICK_S = 0.1
 """The interval, in real seconds, at which clients are released from their reconnect backoff."""
@@ -79,7 +77,7 @@ class NodeThread:
             self._loop.call_soon_threadsafe(self._node.stop)
             self._thread.join(self._timeout_s)
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine on the node's loop and returns its result.
 
         Raises RuntimeError if the node is not running.

@@ -26,8 +26,7 @@ class _End(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self.transport = transport
-        # This is deferred, because Python 3.11.2 would ignore a pause made here and begin to read.
-        asyncio.get_running_loop().call_soon(self._update_reading)
+        self._update_reading()
 
     def pause(self, is_paused: bool) -> None:
         self.is_paused = is_paused

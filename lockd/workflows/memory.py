@@ -5,9 +5,7 @@ Only this module and each workflow's memory.py know the keys. Jobs outlive relea
 
 from collections.abc import Mapping
 from enum import Enum
-from typing import Any, Generic, Protocol, Self, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Any, Protocol, Self, cast
 
 
 class Store(Protocol):
@@ -43,7 +41,7 @@ class View:
         return cls(Values(stored))
 
 
-class Field(Generic[T]):
+class Field[T]:
     """Declares an attribute of a View, with its key and the value that it has while that key is absent."""
 
     def __init__(self, key: str, default: T) -> None:

@@ -97,7 +97,7 @@ def mask_known(text: str, secrets: Collection[str], *, is_cut: bool) -> str:
 def _is_json(text: str) -> bool:
     try:
         return isinstance(json.loads(text), dict | list)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 

@@ -1,5 +1,5 @@
 # Build from the repository's root:  docker build --tag lockd --file packaging/docker/Dockerfile .
-FROM python:3.12-slim-bookworm AS build
+FROM python:3.14-slim-trixie AS build
 WORKDIR /source
 COPY . .
 # For `lockd --version` to name the commit, add:  --build-arg LOCKD_COMMIT=$(git rev-parse HEAD)
@@ -10,7 +10,7 @@ RUN python -m venv /opt/lockd \
     && /opt/lockd/bin/pip install --no-cache-dir --no-deps --no-build-isolation . \
     && install -m 755 packaging/docker/ready /opt/lockd/bin/ready
 
-FROM python:3.12-slim-bookworm
+FROM python:3.14-slim-trixie
 RUN useradd --system --uid 10001 --home-dir /var/lib/lockd --create-home lockd
 COPY --from=build /opt/lockd /opt/lockd
 ENV PATH=/opt/lockd/bin:$PATH \

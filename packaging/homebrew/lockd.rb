@@ -8,12 +8,12 @@ class Lockd < Formula
   license "Apache-2.0"
 
   depends_on "leveldb"
-  depends_on "python@3.12"
+  depends_on "python@3.14"
 
   def install
-    venv = virtualenv_create(libexec, "python3.12", system_site_packages: false)
+    venv = virtualenv_create(libexec, "python3.14", system_site_packages: false)
     # The virtual environment has no pip, so Homebrew's pip installs into it.
-    pip = ["python3.12", "-m", "pip", "--python=#{libexec}/bin/python", "install", "--require-hashes",
+    pip = ["python3.14", "-m", "pip", "--python=#{libexec}/bin/python", "install", "--require-hashes",
            "--no-build-isolation"]
     system(*pip, "--requirement", "requirements/build.txt")
     system(*pip, "--use-pep517", "--requirement", "requirements/run.txt")

@@ -5,10 +5,12 @@ from collections.abc import Generator
 from dataclasses import replace
 from typing import Any, NamedTuple
 
+from google.protobuf.message import Message
+
 from lockd_client._rpc import methods, registry, runs
 from lockd_client._rpc.calls import Call
 from lockd_client._rpc.channel_pool import RpcError
-from lockd_client._rpc.methods import AnswerT, Method
+from lockd_client._rpc.methods import Method
 from lockd_client._rpc.retry import AttemptLog, Failure, Repeat
 from lockd_client._sync.responses import read
 from lockd_client.client import LockdClient
@@ -72,7 +74,7 @@ def shorten_grace(client: LockdClient, endpoint: str, remaining: float) -> float
     return _ask(client, endpoint, methods.SHORTEN_GRACE, remaining_ms=round(remaining * 1000)).remaining_ms / 1000
 
 
-def _ask(client: LockdClient, endpoint: str, method: Method[Any, AnswerT], **fields: int) -> AnswerT:
+def _ask[AnswerT: Message](client: LockdClient, endpoint: str, method: Method[Any, AnswerT], **fields: int) -> AnswerT:
     return client._transport.ask(Call(method, method.request(**fields), endpoint=endpoint))
 
 

@@ -36,7 +36,7 @@ def may_serve(status: int) -> bool:
         )
     names = b"Uid", b"Gid", b"Groups", b"Seccomp"  # A process can switch between its real, effective and saved IDs.
     ours, theirs = ([set(each.get(name, b"").split(b"\t")[:3]) for name in names] for each in (own, parent))
-    has_our_ids = all(map(set.issubset, ours, theirs))
+    has_our_ids = all(map(set.issubset, ours, theirs, strict=False))
     has_more_capabilities = int(own[b"CapPrm"], 16) & ~int(parent[b"CapPrm"], 16)
     return has_our_ids and not has_more_capabilities and not parent[b"State"].startswith((b"T", b"t"))
 

@@ -5,13 +5,10 @@ import os
 from collections.abc import Callable
 from functools import partial, wraps
 from types import FunctionType, MethodType
-from typing import ParamSpec, TypeVar, cast
+from typing import cast
 
 from lockd_client._arguments import warn
 from lockd_client.errors import InvalidArgument
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _WAIT = "pass wait= to limit the wait"
 _TTL = "pass ttl= to set the lease"
@@ -114,7 +111,7 @@ def check_callback(callback: object, method: str, parameters: tuple[str, ...] = 
         ) from None
 
 
-def refusing_coroutines(function: Callable[P, T], remedy: str) -> Callable[P, T]:
+def refusing_coroutines[**P, T](function: Callable[P, T], remedy: str) -> Callable[P, T]:
     """Wraps a function that runs in a thread, where nothing would await a coroutine.
 
     A coroutine function raises InvalidArgument now. Any other function that returns a coroutine raises it when called.
@@ -132,7 +129,7 @@ def refusing_coroutines(function: Callable[P, T], remedy: str) -> Callable[P, T]
     return call
 
 
-def explaining_keywords(method: Callable[P, T]) -> Callable[P, T]:
+def explaining_keywords[**P, T](method: Callable[P, T]) -> Callable[P, T]:
     """Decorates a method that creates a lock, so that a keyword of another library is answered with the right one."""
 
     @wraps(method)

@@ -13,10 +13,9 @@ lists the differences from the original library.
 
 import os
 from types import TracebackType
-from typing import Any, TypeVar, overload
+from typing import Any, Self, overload
 from urllib.parse import parse_qsl
 
-from lockd_client._compat import Self
 from lockd_client._ensembl import resources
 from lockd_client._ensembl.resources import CREATED as CREATED
 from lockd_client._ensembl.resources import Client as Client
@@ -37,7 +36,6 @@ _DATABASES = frozenset(
     {"cockroachdb", "firebird", "mariadb", "mssql", "mysql", "oracle", "postgres", "postgresql", "sqlite", "sybase"}
 )
 
-T = TypeVar("T")
 
 for _known in (Client, LockException, Resource, ResourceLock):
     _known.__module__ = __name__  # so that tracebacks and pickles use the public module
@@ -171,7 +169,7 @@ class ResourceLocker:
     ) -> None:
         self.close()
 
-    def _run(self, flow: Flow[T]) -> T:
+    def _run[T](self, flow: Flow[T]) -> T:
         return self._client._transport.run(flow)
 
     def _roll_back(self, token: int) -> None:

@@ -6,8 +6,8 @@ Durations are float seconds. Fields that end in `_ms` are milliseconds on the cl
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from enum import StrEnum
 
-from lockd_client._compat import StrEnum
 from lockd_client.clock import now
 from lockd_client.runs import RunRecord
 

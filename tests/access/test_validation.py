@@ -27,11 +27,13 @@ def request(key: c.Key = FREE, not_after_ms: int = 240_000, answered: c.Answered
 
 def acquire(*names: str, **fields: Any) -> c.Acquire:
     wants = tuple(c.Want(name, c.Mode.EXCLUSIVE) for name in names or ("a",))
-    return c.Acquire(**{"call": CALL, "request": request(), "wants": wants} | fields)
+    merged: dict[str, Any] = {"call": CALL, "request": request(), "wants": wants} | fields
+    return c.Acquire(**merged)
 
 
 def release(**fields: Any) -> c.Release:
-    return c.Release(**{"call": CALL, "request": request()} | fields)
+    merged: dict[str, Any] = {"call": CALL, "request": request()} | fields
+    return c.Release(**merged)
 
 
 def answered(below: int, *ranges: tuple[int, int]) -> c.Acquire:

@@ -96,7 +96,8 @@ def test_long_wait_for_a_holder_gives_no_advice_for_python(lockd_server, lockd_c
     def slow_break(client, token, **options):
         logging.getLogger("lockd_client").warning("still waiting. Break the hold with stop_within=0")
         logging.getLogger("lockd_client").warning("a node is unreachable")
-        return break_hold(client, token, **options | {"stop_within": 0})
+        options["stop_within"] = 0
+        return break_hold(client, token, **options)
 
     monkeypatch.setattr(LockdClient, "break_hold", slow_break)
     with suppress(LockLost), lockd_client.lock("a") as lock:

@@ -69,7 +69,8 @@ class Bench:
             "cluster_id": "c" * 16,
         }
         peers = [lockd_pb2.Peer(address=each, connected=True) for each in self.engine.links.picker.endpoints]
-        answer = lockd_pb2.StatusResponse(**usual | {"cluster_id": "c" * 16, "peers": peers} | status)
+        merged: dict[str, Any] = usual | {"cluster_id": "c" * 16, "peers": peers} | status
+        answer = lockd_pb2.StatusResponse(**merged)
         self.say(link, lockd_pb2.Result(id=question.id, status=answer))
         return link
 

@@ -37,7 +37,8 @@ def node(cluster_id: str, *, up: str = "", down: str = "", **fields: Any) -> pb.
     """Return a node's status. `up` and `down` are its peers, as letters that stand for endpoints."""
     peers = [pb.Peer(address=f"{each}:1", connected=each in up) for each in up + down]
     usual = {"node_id": 1, "leader_id": 1, "clock_ms": 1000, "machine_version": 12}
-    return pb.StatusResponse(cluster_id=cluster_id, peers=peers, **usual | fields)
+    merged: dict[str, Any] = usual | fields
+    return pb.StatusResponse(cluster_id=cluster_id, peers=peers, **merged)
 
 
 def old_node() -> pb.StatusResponse:

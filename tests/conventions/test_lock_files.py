@@ -49,8 +49,7 @@ def unmet(requirements, pins):
 
 
 def test_pinned_dependency_versions_satisfy_pyproject():
-    for_the_server = [each for each in needs() if str(each.marker) != 'python_version < "3.11"']
-    assert unmet(for_the_server, locked("dev")) == [], STALE
+    assert unmet(needs(), locked("dev")) == [], STALE
 
 
 def test_lock_file_has_no_requirement_removed_from_pyproject():

@@ -74,7 +74,7 @@ class Rotation:
 
         before = editions()
         yield
-        eventually(lambda: all(map(int.__gt__, editions(), before)))
+        eventually(lambda: all(map(int.__gt__, editions(), before, strict=False)))
 
     def renew_nodes(self) -> None:
         for id in self.cluster.nodes:

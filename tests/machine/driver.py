@@ -7,7 +7,7 @@ given. A test therefore states only the fields that it is about.
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -34,7 +34,6 @@ LIFE = 7
 """The incarnation of nodes 1, 2 and 3, whose leases never end."""
 
 Wanted = str | c.Want | c.Slots
-AskedT = TypeVar("AskedT", c.Acquire, c.Release, c.OpenSession, c.Convert, c.TakeOver, c.SetSize)
 _fresh = count(1)
 
 
@@ -177,7 +176,9 @@ def barrier() -> c.Barrier:
     return c.Barrier(call=call())
 
 
-def again(command: AskedT, *, node: int = 2, life: int = LIFE, attempt: int | None = None) -> AskedT:
+def again[AskedT: (c.Acquire, c.Release, c.OpenSession, c.Convert, c.TakeOver, c.SetSize)](
+    command: AskedT, *, node: int = 2, life: int = LIFE, attempt: int | None = None
+) -> AskedT:
     """Returns the same request under a new call. The attempt number stays the same unless `attempt` is given."""
     other = replace(command, call=call(node, life))
     if attempt is not None:

@@ -86,7 +86,8 @@ def test_late_run_of_an_earlier_period_does_not_make_a_job_overdue_sooner():
 
 def test_monthly_job_is_still_listed_a_month_after_it_became_overdue():
     m = Machine()
-    attempt(m, **scheduled("january", 31 * DAY_MS) | {"once": c.Once("january", 31 * DAY_MS)})
+    january: dict[str, Any] = scheduled("january", 31 * DAY_MS) | {"once": c.Once("january", 31 * DAY_MS)}
+    attempt(m, **january)
     end_ms = overdue_at(m) + JOB_KEEP_MS
     m.entry(at=end_ms)
     assert (len(m.state.runs), len(m.state.jobs)) == (0, 1)

@@ -30,7 +30,8 @@ def request(key: c.Key | None = None, answered: c.Answered | None = None) -> c.R
 
 def acquire(*names: str, **fields: Any) -> c.Acquire:
     wants = tuple(c.Want(name, c.Mode.EXCLUSIVE) for name in names)
-    return c.Acquire(**{"call": CALL, "request": request(), "wants": wants} | fields)
+    merged: dict[str, Any] = {"call": CALL, "request": request(), "wants": wants} | fields
+    return c.Acquire(**merged)
 
 
 UNSOUND = [

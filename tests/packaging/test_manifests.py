@@ -260,4 +260,4 @@ def test_the_homebrew_formula_needs_no_pip_in_its_virtual_environment() -> None:
     formula = PACKAGING / "homebrew" / "lockd.rb"
     commands = subprocess.check_output(["ruby", "-e", HOMEBREW, formula], text=True).splitlines()
     assert [command.split()[-1] for command in commands] == ["requirements/build.txt", "requirements/run.txt"]
-    assert all(command.startswith("python3.12 -m pip --python=/libexec/bin/python install ") for command in commands)
+    assert all(command.startswith("python3.14 -m pip --python=/libexec/bin/python install ") for command in commands)

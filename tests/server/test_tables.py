@@ -130,7 +130,7 @@ def test_every_response_outcome_can_be_encoded(outcome):
             continue
         try:
             fields = method.encode(outcome, 1234)
-        except (AssertionError, Refused):
+        except AssertionError, Refused:
             continue
         assert method.response(**fields).clock_ms == 1234  # type: ignore[attr-defined]
         fitting += 1

@@ -4,9 +4,6 @@ import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 TIMEOUT_S = 60.0
 """The timeout of every wait that is expected to end. Only a hang reaches it, even on a busy machine."""
@@ -21,7 +18,7 @@ def missed(condition: Callable[[], object], timeout_s: float, last: object) -> A
     return AssertionError(f"not within {timeout_s} s: {what} (last: {last!r})")
 
 
-def eventually(condition: Callable[[], T], timeout_s: float = TIMEOUT_S, *, every_s: float = POLL_S) -> T:
+def eventually[T](condition: Callable[[], T], timeout_s: float = TIMEOUT_S, *, every_s: float = POLL_S) -> T:
     """Polls `condition` every `every_s` seconds, and returns its first true value.
 
     The condition is checked at least once, and once more at the deadline, before AssertionError is raised.
@@ -36,7 +33,7 @@ def eventually(condition: Callable[[], T], timeout_s: float = TIMEOUT_S, *, ever
         time.sleep(every_s)
 
 
-async def async_eventually(
+async def async_eventually[T](
     condition: Callable[[], T | Awaitable[T]], timeout_s: float = TIMEOUT_S, *, every_s: float = POLL_S
 ) -> T:
     """Does what `eventually` does without blocking the event loop. The condition may be a coroutine function."""

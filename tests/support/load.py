@@ -18,14 +18,12 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, S
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import asdict, dataclass, field
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from tests.support.checker import Checker, check_exclusion
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.json_process import JsonProcess, serve
 from tests.support.tally import Tally
-
-T = TypeVar("T")
 
 Caller = Callable[[Tally], Awaitable[None] | None]
 """A function or coroutine function that does one round of work, records it in the tally, and raises if it fails."""
@@ -154,7 +152,7 @@ class Load:
         """Lets every caller finish its round. The workload's clients stay open until the `with` block ends."""
         self._call(self._stop())
 
-    def _call(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def _call[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
 
     async def _start(self, clients: AsyncExitStack) -> None:

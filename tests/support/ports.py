@@ -52,7 +52,7 @@ def _reserve(port: int) -> bool:
     file = _reservations()
     try:
         fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
-    except (BlockingIOError, PermissionError):  # POSIX allows either error for a lock that another process holds.
+    except BlockingIOError, PermissionError:  # POSIX allows either error for a lock that another process holds.
         return False
     _reserved.add(port)
     return True

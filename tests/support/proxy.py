@@ -5,8 +5,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-
-from lockd_client._compat import Self
+from typing import Self
 
 HOST = "127.0.0.1"
 CHUNK_BYTES = 65536

@@ -2,18 +2,15 @@
 
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from lockd_client import CallFailed, LockdClient, LockdError, OutcomeUnknown, RequestId, Unavailable
 from tests.support.tally import Hold, Tally
-
-T = TypeVar("T")
 
 RETRY_FOR_S = 60.0
 """A call that still has no outcome after this many seconds fails the test."""
 
 
-def retried(tally: Tally, call: Callable[[RequestId | None], T]) -> T:
+def retried[T](tally: Tally, call: Callable[[RequestId | None], T]) -> T:
     """Repeats `call` until it returns. The call is given the request ID to use, or None for a new one."""
     request, began = None, time.monotonic()
     tally.calls += 1
@@ -26,7 +23,7 @@ def retried(tally: Tally, call: Callable[[RequestId | None], T]) -> T:
             tally.longest_s = max(tally.longest_s, time.monotonic() - began)
 
 
-async def async_retried(tally: Tally, call: Callable[[RequestId | None], Awaitable[T]]) -> T:
+async def async_retried[T](tally: Tally, call: Callable[[RequestId | None], Awaitable[T]]) -> T:
     """Does what `retried` does, for a call of the asyncio client."""
     request, began = None, time.monotonic()
     tally.calls += 1

@@ -108,7 +108,7 @@ def create_command(name: str, role: str, prefixes: tuple[str, ...], out: Path | 
             )
         try:
             write(made.secret)
-        except (OSError, KeyboardInterrupt):
+        except OSError, KeyboardInterrupt:
             click.echo(
                 f"lockd: token {made.id} was created, but its secret could not be written. To revoke it:\n"
                 f"{command_line('token revoke', str(made.id))}",

@@ -4,9 +4,9 @@ If no node responds in time, there are no candidates.
 """
 
 from collections.abc import Callable
-from dataclasses import fields
+from dataclasses import fields, replace
 from itertools import islice
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.shell_completion import CompletionItem
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 
     Items = list[CompletionItem[str]]
 
-T = TypeVar("T")
 
 TIMEOUT_S = 1.0
 """The timeout for fetching candidates is short, because the user is waiting after pressing Tab."""
@@ -119,13 +118,13 @@ def _held(ctx: click.Context, prefix: str) -> "list[Holder]":
     return _query(ctx, query)
 
 
-def _query(ctx: click.Context, query: "Callable[[LockdClient], list[T]]") -> "list[T]":
+def _query[T](ctx: click.Context, query: "Callable[[LockdClient], list[T]]") -> "list[T]":
     """Runs a query with the connection options that are already on the command line. Returns nothing if it fails."""
     from lockd_client import LockdError
 
     given: dict[str, Any] = {each.name: ctx.params[each.name] for each in fields(Cluster) if ctx.params.get(each.name)}
     try:
-        with Cluster(**given | {"timeout": TIMEOUT_S}).client() as client:
+        with replace(Cluster(**given), timeout=TIMEOUT_S).client() as client:
             return query(client)
-    except (LockdError, click.ClickException, OSError):
+    except LockdError, click.ClickException, OSError:
         return []

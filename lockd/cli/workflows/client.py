@@ -7,7 +7,7 @@ import uuid
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from lockd.cli import exits
 from lockd.cli.connect import PERMISSION_HINT
@@ -22,9 +22,6 @@ if TYPE_CHECKING:
     from lockd_client._rpc.channel_pool import ChannelPool
     from lockd_client._rpc.retry import Failure
 
-P = ParamSpec("P")
-Reply = TypeVar("Reply", bound="Message")
-Stub = TypeVar("Stub")
 
 RETRY_PAUSE_S = 0.5
 """The pause before a call to an unavailable service is retried."""
@@ -55,15 +52,19 @@ class Connection:
     _channels: "ChannelPool" = field(repr=False)
     _has_had_reply: bool = field(default=False, init=False)
 
-    def unary(self, method: str, request: Callable[P, "Message"], reply: type[Reply]) -> Callable[P, Reply]:
+    def unary[**P, Reply: "Message"](
+        self, method: str, request: Callable[P, "Message"], reply: type[Reply]
+    ) -> Callable[P, Reply]:
         """Returns a function that calls a method with the fields of its request, and returns the reply."""
         return lambda *args, **fields: self._call(method, request(*args, **fields), reply)
 
-    def stream(self, method: str, request: Callable[P, "Message"], reply: type[Reply]) -> Callable[P, Iterator[Reply]]:
+    def stream[**P, Reply: "Message"](
+        self, method: str, request: Callable[P, "Message"], reply: type[Reply]
+    ) -> Callable[P, Iterator[Reply]]:
         """Returns a function that calls a streaming method with the fields of its request, and yields the replies."""
         return lambda *args, **fields: self._watch(method, request(*args, **fields), reply)
 
-    def _call(self, method: str, request: "Message", reply: type[Reply]) -> Reply:
+    def _call[Reply: "Message"](self, method: str, request: "Message", reply: type[Reply]) -> Reply:
         """Makes a unary call, and returns the reply.
 
         The call is retried while the service is unavailable, until the timeout. This is safe because all calls are
@@ -88,7 +89,7 @@ class Connection:
             else:
                 return only
 
-    def _watch(self, method: str, request: "Message", reply: type[Reply]) -> Iterator[Reply]:
+    def _watch[Reply: "Message"](self, method: str, request: "Message", reply: type[Reply]) -> Iterator[Reply]:
         """Yields the replies of a streaming call.
 
         If the connection breaks, the stream starts again from the beginning, so the caller must skip replies that it
@@ -113,7 +114,9 @@ class Connection:
             else:
                 return
 
-    def _replies(self, method: str, request: "Message", reply: type[Reply], **options: Any) -> Iterator[Reply]:
+    def _replies[Reply: "Message"](
+        self, method: str, request: "Message", reply: type[Reply], **options: Any
+    ) -> Iterator[Reply]:
         """Makes one attempt at a call, and yields its replies. Raises RpcError if it fails."""
         from lockd_client._sync.responses import read
 
@@ -152,7 +155,7 @@ class Connection:
 
 
 @contextmanager
-def connected(access: Access, stub: Callable[[Connection], Stub]) -> Iterator[Stub]:
+def connected[Stub](access: Access, stub: Callable[[Connection], Stub]) -> Iterator[Stub]:
     """Yields a stub for the workflow service that the options or the environment name."""
     from lockd_client._config.settings import ClientArguments, resolve
     from lockd_client._rpc.channel_pool import ChannelPool
@@ -176,7 +179,9 @@ def connected(access: Access, stub: Callable[[Connection], Stub]) -> Iterator[St
         yield stub(Connection(access, settings.endpoints[0], channels))
 
 
-def listed(call: Callable[..., Any], rows_of: Callable[[Any], Iterable[Reply]], limit: int) -> list[Reply]:
+def listed[Reply: "Message"](
+    call: Callable[..., Any], rows_of: Callable[[Any], Iterable[Reply]], limit: int
+) -> list[Reply]:
     """Follows the pages of a List call until it has `limit` rows, or all of them."""
     found: list[Reply] = []
     token = ""

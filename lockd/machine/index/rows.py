@@ -1,15 +1,12 @@
 """Indexes holds and waiters by lock, lease and agent."""
 
 from collections import defaultdict
-from typing import TypeVar
 
 from lockd.machine import sizes
 from lockd.machine.commands import Agent, Key
 from lockd.machine.index.cohorts import Cohorts
 from lockd.machine.index.locks import Locks
 from lockd.machine.tables import Hold, Waiter
-
-KeyT = TypeVar("KeyT")
 
 _NO_WAITERS: dict[Key, int] = {}
 """This empty container is shared by all leases and agents without waiters, which is most. Never modify it."""
@@ -34,7 +31,7 @@ class Dependents:
         return not self.holds and not self.waiters
 
 
-def dependents_of(index: dict[KeyT, Dependents], key: KeyT) -> Dependents:
+def dependents_of[KeyT](index: dict[KeyT, Dependents], key: KeyT) -> Dependents:
     """Returns the holds and waiters that belong to a lease or agent, and creates an empty entry if there is none."""
     dependents = index.get(key)
     if dependents is None:
@@ -42,7 +39,7 @@ def dependents_of(index: dict[KeyT, Dependents], key: KeyT) -> Dependents:
     return dependents
 
 
-def remove_dependent(index: dict[KeyT, Dependents], key: KeyT, item: int | Key) -> None:
+def remove_dependent[KeyT](index: dict[KeyT, Dependents], key: KeyT, item: int | Key) -> None:
     """Removes a hold (by fencing token) or a waiter (by request key) from the entry of a lease or agent."""
     dependents = index[key]
     if isinstance(item, int):

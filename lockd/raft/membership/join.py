@@ -101,7 +101,7 @@ class Joiner:
             self._send(peer, LogQuery())
         try:
             await self._calls.pass_barrier(5.0)
-        except (NoLeader, OutcomeUnknown):
+        except NoLeader, OutcomeUnknown:
             self.reports.end_search()
             return  # the next tick tries again
         finally:

@@ -3,7 +3,7 @@
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf.message import DecodeError, Message
 
@@ -13,7 +13,6 @@ from lockd.raft.transport.tls import ONLY_TLS
 
 HEADER_BYTES: Final = 4
 
-M = TypeVar("M", bound=Message)
 
 _TLS_RECORDS: Final = (0x1503, 0x1603)  # the start of a TLS alert or handshake; too large as a frame length
 
@@ -103,10 +102,7 @@ class FramedConnection(asyncio.Protocol, ABC):
         """Ends the connection because of an error."""
 
 
-C = TypeVar("C", bound=FramedConnection)
-
-
-class Outbound(dict[int, C]):
+class Outbound[C: FramedConnection](dict[int, C]):
     """Maps each peer to the connection on which frames are sent to it."""
 
     def send(self, peer: int, data: bytes) -> None:
@@ -118,7 +114,7 @@ class Outbound(dict[int, C]):
             connection.send(data)
 
 
-def parse(kind: type[M], frame: bytes) -> M:
+def parse[M: Message](kind: type[M], frame: bytes) -> M:
     try:
         return kind.FromString(frame)
     except DecodeError as error:

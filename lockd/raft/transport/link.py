@@ -133,7 +133,7 @@ class TcpLink:
         """Returns whether frames can be sent to the peer now."""
         return peer in self._outbound and self._outbound[peer].open
 
-    async def fetch(self, peer: int, sha256: bytes, offset: int) -> AsyncGenerator[bytes, None]:
+    async def fetch(self, peer: int, sha256: bytes, offset: int) -> AsyncGenerator[bytes]:
         """Yields a peer's snapshot in chunks from `offset`, with flow control.
 
         Raises LinkError if the peer refuses, the connection breaks, or nothing arrives for `fetch_silence_s`.

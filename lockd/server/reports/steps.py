@@ -9,14 +9,13 @@ from bisect import insort
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
 from operator import itemgetter
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, cast
 
 from lockd.access.validation import invalid
 from lockd.raft.ports import Offload
 from lockd.serving.errors import Refused
 
-T = TypeVar("T")
-Steps: TypeAlias = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 
 STEP_S = 0.004
 """A step ends at the first pause after this time. Each switch between the threads costs about half a millisecond."""
@@ -33,7 +32,7 @@ def too_large(limit: str) -> Refused:
     return invalid("prefix and period", problem)
 
 
-async def run(steps: Steps[T], offload: Offload) -> T:
+async def run[T](steps: Steps[T], offload: Offload) -> T:
     """Runs a computation to its end and returns its result. Raises Refused if it needs too much CPU time."""
     results: list[T] = []
 
@@ -55,14 +54,14 @@ async def run(steps: Steps[T], offload: Offload) -> T:
     return results[0]
 
 
-def batches(items: Iterable[T], size: int = BATCH) -> Iterator[list[T]]:
+def batches[T](items: Iterable[T], size: int = BATCH) -> Iterator[list[T]]:
     """Splits the items into lists, so that the caller can pause after each."""
     left = iter(items)
     while batch := list(islice(left, size)):
         yield batch
 
 
-def smallest(items: Iterable[T], count: int, key: Callable[[T], Any]) -> Steps[list[T]]:
+def smallest[T](items: Iterable[T], count: int, key: Callable[[T], Any]) -> Steps[list[T]]:
     """Returns the `count` items with the smallest keys in ascending order, as heapq.nsmallest() does without pauses."""
     best: list[tuple[Any, T]] = []
     for batch in batches(items if count else ()):

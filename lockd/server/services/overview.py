@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable, Iterator
 from heapq import nsmallest
 from itertools import islice
-from typing import TypeVar
 
 from lockd.access import validation
 from lockd.access.admission import Admission
@@ -28,8 +27,6 @@ from lockd.serving.caller import Caller
 from lockd_client.proto import lockd_pb2 as pb
 
 ROWS_PER_CHUNK = 5_000
-
-Row = TypeVar("Row")
 
 
 class Overview:
@@ -106,7 +103,7 @@ class Overview:
         )
 
 
-async def _in_chunks(rows: Iterable[Row]) -> AsyncIterator[Row]:
+async def _in_chunks[Row](rows: Iterable[Row]) -> AsyncIterator[Row]:
     """Iterates over a copy of the rows, yielding to the event loop between chunks. Rows deleted
     meanwhile still appear.
     """

@@ -1,7 +1,6 @@
 """Splits long lists into pages of a size that every client accepts. gRPC clients accept 4 MiB by default."""
 
 from collections.abc import Iterable
-from typing import TypeVar
 
 from google.protobuf.message import Message
 
@@ -13,15 +12,13 @@ LIMIT, LIMIT_MAX = 100, 1000
 BYTES_MAX = 1024 * 1024
 """One list in a response ends before it exceeds this many bytes, but always keeps its first entry."""
 
-M = TypeVar("M", bound=Message)
-
 
 def page_size(requested: int) -> int:
     """Returns the page size for a request's `limit`. Raises Refused if that is too large."""
     return bounded("limit", requested, default=LIMIT, most=LIMIT_MAX)
 
 
-def fitting(entries: Iterable[M]) -> list[M]:
+def fitting[M: Message](entries: Iterable[M]) -> list[M]:
     """Returns the leading entries that fit in one list. Pass a generator, so that the others are never built."""
     found: list[M] = []
     total = 0

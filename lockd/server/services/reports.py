@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import TypeVar
 
 from lockd.access.admission import Admission
 from lockd.access.validation import bounded, check_at_most, check_name, check_text, invalid
@@ -36,7 +35,6 @@ OFFSET_MAX = 10_000
 CATCH_UP_S = 2.0
 """A follower that takes longer than this to catch up answers anyway, and declares the latest history unknown."""
 
-Response = TypeVar("Response", pb.ReportResponse, pb.TimelineResponse, pb.BlockersResponse, pb.ActivityResponse)
 PeriodRequest = pb.ReportRequest | pb.TimelineRequest | pb.ActivityRequest
 
 
@@ -109,7 +107,9 @@ class ReportService:
         nested = {each for each in own for other in own if each != other and each.startswith(other)}
         return Scope(tuple(sorted(set(own) - nested)))
 
-    async def _over_period(
+    async def _over_period[
+        Response: (pb.ReportResponse, pb.TimelineResponse, pb.BlockersResponse, pb.ActivityResponse)
+    ](
         self,
         message: PeriodRequest,
         scope: Scope,
@@ -130,7 +130,9 @@ class ReportService:
 
         return await self._compute(caller, over_period)
 
-    async def _compute(self, caller: Caller, compute: Callable[[Source], Steps[Response]]) -> Response:
+    async def _compute[Response: (pb.ReportResponse, pb.TimelineResponse, pb.BlockersResponse, pb.ActivityResponse)](
+        self, caller: Caller, compute: Callable[[Source], Steps[Response]]
+    ) -> Response:
         """Waits for the call's turn, and then runs its computation on the history as it is at that time."""
         replica, history = self._admission.replica, self._history
         with self._slots.slot(caller.key):

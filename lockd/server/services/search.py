@@ -10,7 +10,6 @@ import re
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from heapq import nlargest, nsmallest
 from itertools import islice
-from typing import TypeVar
 
 from msgspec import Struct
 
@@ -34,7 +33,6 @@ ROWS_PER_CHUNK = 2_000
 SEARCHES_MAX = 32
 """A node admits at most this many searches. It runs one at a time, because each builds a row for every lock."""
 
-T = TypeVar("T")
 SortKey = tuple[int | str, str]
 
 _NEXT_PART = re.compile(r"[^/:]*[/:]+")
@@ -117,14 +115,14 @@ def _cursor(after: str, key: Callable[[_Row], SortKey]) -> SortKey | None:
         return None
     try:
         value, name = json.loads(after)
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         value = name = None
     if type(value) is not type(key(_Row(""))[0]) or not isinstance(name, str):
         raise Refused(Reason.INVALID_ARGUMENT, "after must be the `next` value of a search with the same order")
     return value, name
 
 
-async def _chunks(rows: Iterable[T]) -> AsyncIterator[list[T]]:
+async def _chunks[T](rows: Iterable[T]) -> AsyncIterator[list[T]]:
     """Yields the rows in chunks, and lets other calls run in between. Pass a copy of anything that they may change."""
     left = iter(rows)
     while chunk := list(islice(left, ROWS_PER_CHUNK)):

@@ -10,7 +10,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 from msgspec import Struct
@@ -36,7 +36,6 @@ METADATA_ENTRIES_MAX = 32 * 1024
 _IN_LOCK = re.compile(r"(.*)\x1f(\d{1,18})\.(\d{1,18})\.(\d{1,18})\.(\d{1,18})", re.ASCII)
 """Matches a `next` that points into a lock: its name, a control character that no name contains, and a place."""
 
-Value = TypeVar("Value")
 Fields = dict[str, Any]
 Wants = tuple[tuple[c.Want, ...], tuple[c.Slots, ...]]
 """The locks that a request asks for, and the slots of those that are semaphores."""
@@ -246,7 +245,7 @@ def ask(message: pb.AskRequest, call: c.CallId, context: RequestContext) -> c.As
     )
 
 
-def _one_of(values: Sequence[Value], field: str, number: int) -> Value:
+def _one_of[Value](values: Sequence[Value], field: str, number: int) -> Value:
     """Returns the value for a protobuf enum number. Raises Refused if it is out of range, which protobuf allows."""
     if not 0 <= number < len(values):
         raise Refused(Reason.INVALID_ARGUMENT, f"{field} is {number}; it must be 0 to {len(values) - 1}")

@@ -110,7 +110,7 @@ class Acceptor:
         for _ in range(BATCH):
             try:
                 connection, _ = self._listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError:
                 self._pause(RETRY_S)

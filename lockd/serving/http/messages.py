@@ -91,7 +91,7 @@ def _flat_encoder(kind: Descriptor) -> Callable[[Message], str] | None:
         return None
     values_of = attrgetter(*[field.name for field in kind.fields])
     template = "{" + ", ".join(f'"{field.json_name}": %s' for field in kind.fields) + "}"
-    return lambda message: template % tuple(map(call, encoders, values_of(message)))
+    return lambda message: template % tuple(map(call, encoders, values_of(message), strict=True))
 
 
 def _scalar_encoder(field: Any) -> Callable[[Any], str] | None:
@@ -111,7 +111,7 @@ def check_size(body: bytes, metadata_bytes: int) -> None:
         return
     try:
         members = msgspec.json.decode(body, type=dict[str, msgspec.Raw])
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         members = {}
     largest = max(members, key=lambda name: len(members[name])) if 0 < len(members) < SPARE_VALUES else "the body"
     raise invalid(

@@ -24,6 +24,6 @@ def _fields_of(body: bytes) -> list[tuple[str, object]]:
     """Returns the fields of a JSON object. Some routes accept any body, so anything else has no fields."""
     try:
         value = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []
     return list(value.items()) if isinstance(value, dict) else []

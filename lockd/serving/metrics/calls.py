@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from time import monotonic
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.descriptor import ServiceDescriptor
 
@@ -34,8 +34,6 @@ def label(service: ServiceDescriptor, method: str) -> str:
     """Returns the method label of an RPC. Methods outside lockd.v1 are prefixed with the name of their service."""
     return method if service.file is pb.DESCRIPTOR else f"{service.name}.{method}"
 
-
-T = TypeVar("T")
 
 Answered = tuple[str, dict[str, Any], float]
 """Describes an answered call on a stream: its method, the fields of its response, and its monotonic start time."""
@@ -121,7 +119,7 @@ class CallTimer:
         self._started = monotonic()
         self._response: Any = None
 
-    def record_response(self, response: T) -> T:
+    def record_response[T](self, response: T) -> T:
         """Remembers the response, so that its outcome can be counted, and returns it."""
         self._response = response
         return response

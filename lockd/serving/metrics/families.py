@@ -1,7 +1,6 @@
 """Builds Prometheus metric families from plain counts and histograms, and renders them."""
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 from prometheus_client import GCCollector, ProcessCollector
 from prometheus_client.core import CounterMetricFamily as Counter
@@ -14,10 +13,10 @@ from lockd.logs.setup import dropped_lines
 from lockd.serving.metrics.calls import CallMetrics
 from lockd.serving.metrics.histogram import Histogram
 
-Family = TypeVar("Family", Counter, Gauge)
 
-
-def by_label(kind: type[Family], name: str, help: str, label: str, values: Mapping[str, float]) -> Family:
+def by_label[Family: (Counter, Gauge)](
+    kind: type[Family], name: str, help: str, label: str, values: Mapping[str, float]
+) -> Family:
     """Returns a counter or a gauge that has one series for each value of a label."""
     family = kind(name, help, labels=[label])
     for key, value in values.items():

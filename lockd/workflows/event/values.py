@@ -149,7 +149,7 @@ def _unix_time(value: Any) -> float | None:
         return value if 0 < value < LATEST else None
     try:
         found = datetime.fromisoformat(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return _unix_time((found if found.tzinfo else found.replace(tzinfo=UTC)).timestamp())
 

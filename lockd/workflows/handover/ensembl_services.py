@@ -188,7 +188,7 @@ def _post(run: Run, remote: RemoteJob, service: Service, request: Mapping[str, A
     run.check()
     try:
         return call(service, "POST", service.jobs, request)
-    except (Unreachable, Failed):  # This request has created no job, so there is none to look for in the list.
+    except Unreachable, Failed:  # This request has created no job, so there is none to look for in the list.
         remote.was_requested = was_requested
         raise
     except ServerError as error:
@@ -228,7 +228,7 @@ def call(service: Service, method: str, url: str, body: Mapping[str, Any] | None
     response, text = send(service.name, method, url, body, service.credentials, takes_token=service.takes_token)
     try:
         answer = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         answer = None
     if response.is_success and answer is not None:
         return answer

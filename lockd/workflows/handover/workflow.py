@@ -132,7 +132,7 @@ def place_of(id: str, spec: Mapping[str, Any], memory: Mapping[str, Any]) -> Pla
     """Queues a handover behind the earlier ones that it would replace or supersede."""
     try:
         target = Address.parse(spec["tgt_uri"])
-    except (KeyError, BadAddress):  # Its first step fails.
+    except KeyError, BadAddress:  # Its first step fails.
         return Place()
     # A handover that has loaded its metadata reports its success without another look at its target.
     return Place(queue=order.queue_of(target), name=f"{KIND}:{id}", is_under_way=HandoverMemory.of(memory).is_loaded)

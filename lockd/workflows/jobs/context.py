@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from enum import Enum
-from typing import Any, TypeVar
+from typing import Any
 
 from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost, NewReport, PrepareReport
 from lockd.workflows.jobs.database import DatabaseDown
@@ -25,8 +25,6 @@ from lockd_client.errors import LockdError
 
 DATABASE_BACKOFF_MAX_S = 10.0  # the longest delay between two attempts to write to the job database
 STABLE_S = 60.0  # a run that is still polling after this long has got past whatever killed its predecessors
-
-_T = TypeVar("_T")
 
 
 class Halt(Enum):
@@ -241,7 +239,7 @@ class JobRun:
         also_cancelled = Halt.DELETED in self._ignored
         return self._until_answered(lambda: self._claim.write(values, reports, also_cancelled=also_cancelled))
 
-    def _until_answered(self, call: Callable[[], _T]) -> _T:
+    def _until_answered[T](self, call: Callable[[], T]) -> T:
         """Calls a method of the claim, and repeats it for as long as the job database is down. Raises Stopped."""
         self.check()
         tries = 0

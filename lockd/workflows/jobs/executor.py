@@ -134,7 +134,7 @@ def _run_with_retries(run: JobRun, name: str, action: Callable[[Run], None], out
         try:
             action(run)
             return
-        except (Failed, Stopped):
+        except Failed, Stopped:
             raise
         except Exception as error:  # any other error either fails the job with a reason or is retried
             run.check()  # an error caused by a lost lock or a shutdown is not the step's fault

@@ -63,6 +63,6 @@ def decoded(text: str | None, kind: type) -> Any:
     """Returns the value of a JSON column, or None if it is not valid JSON of this type."""
     try:
         value = json.loads(text or "")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return value if isinstance(value, kind) else None

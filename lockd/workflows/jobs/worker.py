@@ -79,7 +79,7 @@ class Worker:
                 if self._stopping:
                     run.halt(Halt.SHUTDOWN)
             self._work(run, job, failure, claim)
-        except (ClaimLost, LocksLost):
+        except ClaimLost, LocksLost:
             return False
         finally:
             with self._mutex:

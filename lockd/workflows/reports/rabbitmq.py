@@ -34,7 +34,7 @@ def _declare(connection: Connection, exchange: str) -> None:
     channel: Any = connection.channel()
     try:
         channel.exchange_declare(exchange, "topic", durable=True, auto_delete=False)
-    except (PreconditionFailed, AccessRefused):
+    except PreconditionFailed, AccessRefused:
         channel = connection.channel()
         channel.exchange_declare(exchange, "topic", passive=True)
     channel.close()

@@ -5,7 +5,7 @@ import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 
@@ -25,9 +25,6 @@ from lockd.workflows.serving.health import ServiceHealth
 from lockd.workflows.serving.job_api import JobApi, Reject, page_size, page_start, states_of
 from lockd.workflows.serving.paging import PageBuilder
 from lockd_client.proto import event_pb2 as pb
-
-T = TypeVar("T")
-
 
 FOREIGN_PAGE = "others"
 """The prefix of a page token that points into the eHive jobs which other programs created."""
@@ -54,7 +51,7 @@ class EventService:
         self._health, self._reject = health, reject
         health.count_shown = events.counts
 
-    async def parse(self, given: Any, caller: Caller, build: Callable[[], T]) -> T:
+    async def parse[T](self, given: Any, caller: Caller, build: Callable[[], T]) -> T:
         """Validates an event that came as JSON, and then builds its request. A refusal is reported like one of Submit.
 
         This has to happen before the event becomes a Struct. That conversion rounds large integers, and protobuf's

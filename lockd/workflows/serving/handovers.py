@@ -249,7 +249,7 @@ class HandoverService:
             return True
         try:
             return self._callers.covers(caller, handover.locks(self._settings, job.spec))
-        except (KeyError, ValueError):  # a damaged job has no lock names to check
+        except KeyError, ValueError:  # a damaged job has no lock names to check
             return False
 
 

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 from itertools import accumulate
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.descriptor import EnumDescriptor
 
@@ -18,8 +18,6 @@ from lockd.workflows.jobs import DatabaseDown, IdConflict, Job, Jobs, Level, Rep
 from lockd.workflows.jobs.store import PAGE_MAX, REPORTS_MAX
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, TryAgain
-
-T = TypeVar("T")
 
 Reject = Callable[[Mapping[str, Any], str], None]
 """A callback that reports a rejected submission, given its fields and the reason."""
@@ -57,11 +55,11 @@ class JobApi:
         for threads in (self.health_thread, self._threads, self._slow_threads):
             threads.shutdown(wait=False, cancel_futures=True)
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         """Runs a short blocking function in a thread and returns its result. Its errors are raised as Refused."""
         return await _run_in_thread(self._threads, work)
 
-    async def run_slow(self, work: Callable[[], T]) -> T:
+    async def run_slow[T](self, work: Callable[[], T]) -> T:
         """Runs a function that may wait for other servers, like run() but in a separate thread pool."""
         return await _run_in_thread(self._slow_threads, work)
 
@@ -116,7 +114,7 @@ class JobApi:
         return job, self.jobs.reports(kind, id, after=after)
 
 
-async def _run_in_thread(threads: ThreadPoolExecutor, work: Callable[[], T]) -> T:
+async def _run_in_thread[T](threads: ThreadPoolExecutor, work: Callable[[], T]) -> T:
     try:
         return await asyncio.get_running_loop().run_in_executor(threads, work)
     except UnknownJob as error:

@@ -1,13 +1,11 @@
 """Fills the pages of List calls. A page ends at the requested number of jobs, or before it exceeds a size limit."""
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from google.protobuf.message import Message
 
 from lockd.workflows.jobs import Job, Page
-
-M = TypeVar("M", bound=Message)
 
 PAGE_BYTES: Final = 1024 * 1024  # the same as a node's limit; gRPC clients accept 4 MiB by default
 BATCH: Final = 50  # jobs that are loaded at a time; the first batches are smaller, because one job can fill a page
@@ -17,7 +15,7 @@ RESPONSE_BYTES: Final = 3 * 1024 * 1024  # for responses that have no pages
 _FRAMING_BYTES: Final = 5  # the tag and length of one element of a repeated field
 
 
-def batches(messages: Iterable[M]) -> Iterator[list[M]]:
+def batches[M: Message](messages: Iterable[M]) -> Iterator[list[M]]:
     """Splits messages into lists that each fit into one response. There is always at least one list."""
     batch: list[M] = []
     total = 0
@@ -31,7 +29,7 @@ def batches(messages: Iterable[M]) -> Iterator[list[M]]:
     yield batch
 
 
-class PageBuilder(Generic[M]):
+class PageBuilder[M: Message]:
     """Collects the messages of one page. `slots` is the number of jobs that it may still take."""
 
     def __init__(self, size: int) -> None:

@@ -66,7 +66,7 @@ export class Lock {
    * Ends an `await using` block, unless the block has called `release` itself. A lock that the program abandoned
    * lasts for its lease.
    */
-  [Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')]() {
+  [Symbol.asyncDispose]() {
     const isAbandonedWithinLease = this.#isOver && now() < this.#until
     return this.#released || isAbandonedWithinLease ? Promise.resolve() : this.release()
   }

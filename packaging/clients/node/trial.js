@@ -58,15 +58,12 @@ const commands = {
     await client.withLock(name, { ttl: 3600 }, ways[way]).catch((error) => error === PLANNED || Promise.reject(error))
     return 'left'
   },
-  /** Does what `await using` does, whose syntax needs Node 24. */
   async using(name, way) {
-    const lock = await client.lock(name, { ttl: 3600 })
+    await using lock = await client.lock(name, { ttl: 3600 })
     try {
       await ways[way](lock)
     } catch (error) {
       if (error !== PLANNED) throw error.cause ?? error // Node's APIs wrap a signal's reason in an AbortError.
-    } finally {
-      await lock[Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')]()
     }
     return 'left'
   },

@@ -4,7 +4,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from datetime import timedelta, tzinfo
 from functools import wraps
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, Unpack
 
 from lockd_client import aio_locks
 from lockd_client._api.current_run import running_under
@@ -21,7 +21,6 @@ from lockd_client._api.options import (
 from lockd_client._api.running_calls import RunningCalls
 from lockd_client._arguments import DEFAULT_TIMEOUT
 from lockd_client._async.transport import AioTransport
-from lockd_client._compat import Unpack
 from lockd_client._holds.lock_spec import LockSpec
 from lockd_client._holds.minimum_hold import allowing_retries
 from lockd_client._rpc import runs
@@ -30,9 +29,6 @@ from lockd_client._schedules.run_spec import RunSpec
 from lockd_client._usage_checks import explaining_keywords
 from lockd_client.errors import AlreadyDone, AttemptsExhausted, LockdError, LockTimeout
 from lockd_client.runs import FailureCause, PeriodicJob, RunRecord
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class _Runs:
@@ -45,7 +41,7 @@ class _Runs:
     lock: Callable[..., aio_locks.AsyncLock]
     _lock: Callable[..., aio_locks.AsyncLock]
 
-    def synchronized(
+    def synchronized[**P, T](
         self, name: str | Callable[..., str], ttl: float | timedelta = 30, **options: Unpack[LockOptions]
     ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[None, None, T]]]:
         """Return a decorator that holds a lock during each call of a function.
@@ -86,7 +82,7 @@ class _Runs:
 
         return refusing_bare_use(name, decorate)
 
-    def run_once(
+    def run_once[**P, T](
         self,
         name: str | Callable[..., str],
         *,

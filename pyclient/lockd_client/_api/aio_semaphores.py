@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
 from datetime import timedelta
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from lockd_client._arguments import acquire_timeout
 from lockd_client._async.any_loop import Event, TaskMutex
@@ -16,9 +16,6 @@ from lockd_client._holds.semaphore_base import Acquisition, _Semaphore
 from lockd_client.aio_locks import AsyncLock
 from lockd_client.clock import now
 from lockd_client.errors import NotOwned
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
@@ -46,7 +43,9 @@ class AsyncSemaphore(_Semaphore[AsyncLock], AsyncLock):
     def release(self, *, succeeded: bool = False, wait: bool | None = None) -> Coroutine[Any, Any, None]:
         return self._give_back(self._caller(), None, None, self._first._holding.waits_for_release(wait))
 
-    def run_in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]:
+    def run_in_thread[**P, T](
+        self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Coroutine[Any, Any, T]:
         async def run(candidates: list[Acquisition[AsyncLock]]) -> T:
             held = [each for each in candidates if each in self._held]
             if not held:

@@ -5,14 +5,11 @@ from collections.abc import Callable, Iterable
 from contextlib import AsyncContextDecorator, ContextDecorator
 from datetime import timedelta
 from inspect import isasyncgen, isawaitable, iscoroutine, iscoroutinefunction, isgenerator, unwrap
-from typing import Any, NoReturn, TypedDict, TypeVar, cast
+from typing import Any, NoReturn, TypedDict, cast
 
 from lockd_client._arguments import seconds
 from lockd_client._usage_checks import describe, is_coroutine_function, is_generator_function
 from lockd_client.errors import InvalidArgument
-
-T = TypeVar("T")
-D = TypeVar("D", bound=Callable[..., object])
 
 
 class ElectionOptions(TypedDict, total=False):
@@ -79,7 +76,7 @@ def missing_name(decorator: str, function: object) -> InvalidArgument:
     )
 
 
-def refusing_bare_use(name: str | Callable[..., str], decorate: D) -> D:
+def refusing_bare_use[D: Callable[..., object]](name: str | Callable[..., str], decorate: D) -> D:
     """Returns the decorator of `synchronized(name)`, guarded against `@client.synchronized` without parentheses.
 
     Without them, the decorated function arrives as `name`, and the decorator takes its place.
@@ -136,7 +133,7 @@ def check_decorated(function: Callable[..., object], *, is_async: bool, decorato
         raise InvalidArgument(f"{what} is not a coroutine function: use LockdClient's {decorator}")
 
 
-def checked_result(function: Callable[..., object], result: T, *, is_async: bool, is_recorded: bool = False) -> T:
+def checked_result[T](function: Callable[..., object], result: T, *, is_async: bool, is_recorded: bool = False) -> T:
     """Returns a decorated function's result, or raises InvalidArgument if it is a coroutine or a generator.
 
     Such a result would start to run only after the lock is released. A coroutine function may return one, unless its

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable, Iterator, Mapping
 from datetime import timedelta, tzinfo
 from functools import wraps
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, Unpack
 
 from lockd_client import locks
 from lockd_client._api.current_run import running_under
@@ -22,7 +22,6 @@ from lockd_client._api.options import (
 )
 from lockd_client._api.running_calls import RunningCalls
 from lockd_client._arguments import DEFAULT_TIMEOUT
-from lockd_client._compat import Unpack
 from lockd_client._holds.lock_spec import LockSpec
 from lockd_client._holds.minimum_hold import allowing_retries
 from lockd_client._rpc import runs
@@ -32,9 +31,6 @@ from lockd_client._transport import Transport
 from lockd_client._usage_checks import explaining_keywords
 from lockd_client.errors import AlreadyDone, AttemptsExhausted, LockdError, LockTimeout
 from lockd_client.runs import FailureCause, PeriodicJob, RunRecord
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class _Runs:
@@ -47,7 +43,7 @@ class _Runs:
     lock: Callable[..., locks.Lock]
     _lock: Callable[..., locks.Lock]
 
-    def synchronized(
+    def synchronized[**P, T](
         self, name: str | Callable[..., str], ttl: float | timedelta = 30, **options: Unpack[LockOptions]
     ) -> Callable[[Callable[P, T]], Callable[P, T]]:
         """Return a decorator that holds a lock during each call of a function.
@@ -87,7 +83,7 @@ class _Runs:
 
         return refusing_bare_use(name, decorate)
 
-    def run_once(
+    def run_once[**P, T](
         self,
         name: str | Callable[..., str],
         *,

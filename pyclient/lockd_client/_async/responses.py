@@ -4,13 +4,15 @@ import asyncio
 import math
 from functools import partial
 
+from google.protobuf.message import Message
+
 from lockd_client._async import any_loop, polling
-from lockd_client._rpc.channel_pool import ResponseT, Rpc
+from lockd_client._rpc.channel_pool import Rpc
 from lockd_client._runtime import process
 from lockd_client._runtime.signals import defer_signals
 
 
-async def read(rpc: Rpc[ResponseT], timeout: float = math.inf) -> ResponseT | None:  # as in `_sync`
+async def read[ResponseT: Message](rpc: Rpc[ResponseT], timeout: float = math.inf) -> ResponseT | None:  # as in `_sync`
     """Returns the next response, or None after the last.
 
     Raises RpcError if the call fails, and TimeoutError if nothing arrives within `timeout` seconds.

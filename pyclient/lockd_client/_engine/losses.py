@@ -5,13 +5,11 @@ when a pause left too little time to get past a dead node, so each gets a senten
 """
 
 from dataclasses import dataclass
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from lockd_client._rpc.retry import Failure
 from lockd_client.errors import LockLost, SessionLost
 from lockd_client.proto import lockd_pb2
-
-ErrorT = TypeVar("ErrorT", LockLost, SessionLost)
 
 FAILURES_BEFORE_LOGGING = 2
 """Renewals count as failing after this many failed attempts. A single one is part of an ordinary failover."""
@@ -39,7 +37,7 @@ class Loss:
             sentences.append(f"Tried {', '.join(self.endpoints)}. Last error: {self.last_error.rstrip('.')}.")
         return " ".join(filter(None, sentences))
 
-    def as_error(self, kind: type[ErrorT]) -> ErrorT:
+    def as_error[ErrorT: (LockLost, SessionLost)](self, kind: type[ErrorT]) -> ErrorT:
         error = kind(self.last_error or self.facts, endpoints=self.endpoints)
         error._why_lost = str(self)
         return error

@@ -225,12 +225,12 @@ def _failure(error: urllib.error.HTTPError) -> LockdError:
 def _error_text(error: urllib.error.HTTPError) -> str:
     try:
         content = error.read(64 * 1024).decode(errors="replace")
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         content = ""
     try:
         found = json.loads(content)
         text = next(str(found[name]) for name in ("error", "detail", "message", "title") if found.get(name))
-    except (ValueError, AttributeError, StopIteration):
+    except ValueError, AttributeError, StopIteration:
         text = f"{error.code} {error.reason}"
     return text[:REASON_MAX]
 

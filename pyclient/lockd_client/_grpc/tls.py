@@ -29,7 +29,7 @@ _CAUSES_BY_REASON = {
 def new_context(cacert: str) -> ssl.SSLContext:
     """Returns a context that trusts only these certificates, which may also be those of intermediate CAs.
 
-    `ssl.create_default_context()` would be stricter from Python 3.13 on, and refuse a CA without key usage.
+    `ssl.create_default_context()` is stricter, and would refuse a CA without key usage.
     truststore replaces `ssl.SSLContext` with a subclass that also trusts the system's CAs, and so breaks its setters.
     """
     standard: Any = next(kind for kind in ssl.SSLContext.__mro__ if kind.__module__ == "ssl")

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum, auto
 from functools import cache
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -37,8 +37,6 @@ PAGE = 1000
 STOP_WITHIN_MAX_S = 86_400
 LEAVE_TIMEOUT_S = 2.0
 
-T = TypeVar("T")
-
 
 class OnAbandon(Enum):
     """The action to take when a caller stops waiting for a call, for example after Ctrl-C or a cancellation."""
@@ -49,7 +47,7 @@ class OnAbandon(Enum):
 
 
 @dataclass(slots=True, eq=False)
-class Call(Generic[T]):
+class Call[T]:
     """A call to the cluster that the engine can send and retry.
 
     Attributes:
@@ -99,11 +97,11 @@ class Call(Generic[T]):
         return self
 
 
-Flow = Generator[Call[Any], Any, T]
+type Flow[T] = Generator[Call[Any], Any, T]
 """A generator that yields calls, is sent the result of each, and returns a final result. Both transports run flows."""
 
 
-def single_call(call: Call[T]) -> Flow[T]:
+def single_call[T](call: Call[T]) -> Flow[T]:
     """Wraps a single call in a flow."""
     answer: T = yield call
     return answer
@@ -127,7 +125,7 @@ def default_owner() -> str:
 def _owner_of(pid: int) -> str:
     try:
         user = getpass.getuser()
-    except (ImportError, KeyError, OSError):  # A container's user may have no name. Windows has no pwd module.
+    except ImportError, KeyError, OSError:  # A container's user may have no name. Windows has no pwd module.
         user = str(os.getuid()) if hasattr(os, "getuid") else "unknown"
     return f"{user}@{socket.gethostname()}:{pid}"
 

@@ -3,11 +3,10 @@
 import math
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any, Self
 
 from google.protobuf.message import DecodeError, Message
 
-from lockd_client._compat import Self
 from lockd_client._grpc.calls import Cause, GrpcCall, Metadata, Status
 from lockd_client._grpc.channel import Channel
 from lockd_client._rpc.credentials import WEAKNESSES, Credentials, Pem
@@ -16,8 +15,6 @@ from lockd_client._runtime import greenlets, poller, process
 from lockd_client._runtime.process import monotonic
 from lockd_client._runtime.signals import defer_signals
 from lockd_client.errors import ClientClosed
-
-ResponseT = TypeVar("ResponseT", bound=Message)
 
 GIVE_UP_AFTER_S = 2.0
 """A server that closes connections during the handshake is retried for this long, since it may be starting."""
@@ -44,7 +41,7 @@ class RpcError(Exception):
         self.failure = failure
 
 
-class Rpc(Generic[ResponseT]):
+class Rpc[ResponseT: Message]:
     """One call to one endpoint. Leaving its `with` block cancels it, which is safe even in a finalizer.
 
     Either set `call.on_change` and call `take()` from it, or read the call with `_sync/responses.py` or its asyncio
@@ -127,7 +124,7 @@ class ChannelPool:
         self._timeouts = Counter[str]()  # of the current connection
         self._replacements = Counter[str]()
 
-    def start(
+    def start[ResponseT: Message](
         self,
         endpoint: str,
         path: str,
@@ -155,7 +152,7 @@ class ChannelPool:
         channel.start(call)
         return Rpc(endpoint, channel, call, response, self.credentials)
 
-    def open(
+    def open[ResponseT: Message](
         self, endpoint: str, path: str, request: Message, response: type[ResponseT], **options: Any
     ) -> Rpc[ResponseT]:
         """Reloads the credentials and starts a call, with the options of `start()`. This takes the mutex itself."""

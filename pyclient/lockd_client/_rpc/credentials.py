@@ -9,7 +9,6 @@ import ssl
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from lockd_client._config import files
 from lockd_client._config.endpoints import is_loopback
@@ -34,8 +33,6 @@ WEAKNESSES = {
 }
 """What to say about a certificate that OpenSSL finds too weak, by OpenSSL's name for the reason."""
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True)
 class Pem:
@@ -58,7 +55,7 @@ def _loaded(cacert: bytes, cert: bytes | None, key: bytes | None) -> Pem:
     return Pem(context, cacert, cert, key)
 
 
-class _Reloadable(Generic[T]):
+class _Reloadable[T]:
     """A value that is read from a group of files, and read again when any of them changes."""
 
     def __init__(self, paths: tuple[Path, ...], read: Callable[[], T]) -> None:

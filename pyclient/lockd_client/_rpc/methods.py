@@ -1,7 +1,6 @@
 """Lists the gRPC methods that the client calls, with their paths, their message types and when to repeat them."""
 
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from google.protobuf.message import Message
 
@@ -9,12 +8,9 @@ from lockd_client._rpc.retry import Repeat
 from lockd_client.proto import lockapi_pb2
 from lockd_client.proto import lockd_pb2 as pb
 
-RequestT = TypeVar("RequestT", bound=Message)
-AnswerT = TypeVar("AnswerT", bound=Message)
-
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Method(Generic[RequestT, AnswerT]):
+class Method[RequestT: Message, AnswerT: Message]:
     """A gRPC method. `field` is its field in the Stream's Operation and Result, or empty if it cannot be streamed."""
 
     path: str

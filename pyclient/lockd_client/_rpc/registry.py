@@ -1,9 +1,9 @@
 """Builds the calls to the cluster's registry, which assigns numeric ids to Ensembl's clients and resources."""
 
 from dataclasses import dataclass
+from enum import StrEnum
 
 from lockd_client._arguments import build
-from lockd_client._compat import StrEnum
 from lockd_client._rpc import methods, translate
 from lockd_client._rpc.calls import PAGE, Call, Flow, all_pages
 from lockd_client.errors import InvalidArgument

@@ -2,11 +2,9 @@
 
 import math
 from collections.abc import Generator
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from lockd_client._runtime.decorated import is_in_decorated_call
-
-T = TypeVar("T")
 
 
 class _Session(Protocol):
@@ -43,7 +41,7 @@ class RetryWindow:
     def has_lost_session(self) -> bool:
         return self.session is not None and self.session.is_lost
 
-    def apply_to(self, flow: Generator[Any, Any, T]) -> Generator[Any, Any, T]:
+    def apply_to[T](self, flow: Generator[Any, Any, T]) -> Generator[Any, Any, T]:
         """Runs a flow that needs no open session, and gives this window to each of its calls."""
         self.session = None
         try:

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
@@ -32,10 +32,8 @@ from lockd_client.values import (
     Waiter,
 )
 
-T = TypeVar("T")
 
-
-def copied(kind: type[T], message: Message, /, **converted: Any) -> T:
+def copied[T](kind: type[T], message: Message, /, **converted: Any) -> T:
     """Creates a dataclass from the `converted` fields, and from the message's scalars that have the others' names."""
     for name in vars(kind)["__dataclass_fields__"]:
         if name not in converted:

@@ -14,7 +14,7 @@ try:
     import ctypes  # noqa: TID251  # Python cannot read the flags of a signal.
 
     _sigaction, _Buffer = ctypes.PyDLL(None).sigaction, ctypes.c_uint64 * (SIZE // 8)
-except (ImportError, AttributeError, OSError, TypeError):  # Windows has no sigaction(), and some builds have no ctypes.
+except ImportError, AttributeError, OSError, TypeError:  # Windows has no sigaction(), and some builds have no ctypes.
     _sigaction = None
 
 

@@ -72,8 +72,6 @@ def start_thread(target: Callable[[], object], name: str) -> None:
     Under gevent, `Thread.start()` would let other greenlets run. The caller's mutex does not keep them out if it was
     created before the patching, as it is with gunicorn's --preload.
     """
-    if sys.is_finalizing():  # Before Python 3.12, `Thread.start()` would wait forever.
-        raise RuntimeError("can't create new thread at interpreter shutdown")
     if is_gevent():
         import_module("gevent").spawn(target)
     else:

@@ -253,7 +253,7 @@ class Poller:
     def _select(self, selector: selectors.BaseSelector, timeout: float) -> list[tuple[selectors.SelectorKey, int]]:
         try:
             return selector.select(timeout)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             if self.descriptor is not None:
                 raise
             return []  # select() fails if another thread has just closed one of its sockets.

@@ -10,11 +10,9 @@ import sys
 import time
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from lockd_client._runtime import greenlets
-
-T = TypeVar("T")
 
 monotonic: Callable[[], float] = (
     partial(time.clock_gettime, time.CLOCK_MONOTONIC) if hasattr(time, "clock_gettime") else partial(time.monotonic)
@@ -34,7 +32,7 @@ def after_fork(reset: Callable[[], object]) -> None:
     _resets.append(reset)
 
 
-def after_fork_for_each(objects: Iterable[T], reset: Callable[[T], object], *, can_wait: bool = False) -> None:
+def after_fork_for_each[T](objects: Iterable[T], reset: Callable[[T], object], *, can_wait: bool = False) -> None:
     """Registers a function for each of the objects that a child inherits. If it `can_wait`, the fork hook skips it."""
     (_late_resets if can_wait else _resets).append(lambda: [reset(each) for each in list(objects)])
 

@@ -18,12 +18,11 @@ from _signal import getsignal  # type: ignore[import-not-found]  # it has no stu
 from _signal import signal as set_handler
 from collections.abc import Callable
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any
 
 from lockd_client._runtime import dispositions
 from lockd_client._runtime.greenlets import WaitLock
 
-T = TypeVar("T")
 Handler = Callable[[int, FrameType | None], Any]
 
 POLL_S = 0.5
@@ -62,7 +61,7 @@ class _SignalDeferral:
             if self._depth == 0:
                 self._restore()
 
-    def wait(self, blocks: Callable[..., T], *arguments: Any) -> T:
+    def wait[T](self, blocks: Callable[..., T], *arguments: Any) -> T:
         """Calls a blocking function with signal handlers enabled, and returns its result.
 
         If a handler raises, the caller cannot know how far the function got.

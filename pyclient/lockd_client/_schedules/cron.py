@@ -8,7 +8,7 @@ Hosts with different versions of the client must agree on the keys, so their for
 
 import re
 from collections.abc import Iterator
-from datetime import datetime, timedelta, timezone, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 from functools import lru_cache
 from itertools import pairwise
 from typing import NamedTuple
@@ -138,7 +138,7 @@ class CronSchedule(NamedTuple):
         """
         is_fixed = not any(field.startswith("*") for field in self.fields.split()[:2])
         for local in CronSim(self.fields, _EPOCH + timedelta(seconds=start), reverse=reverse):
-            as_utc = int(local.replace(tzinfo=timezone.utc).timestamp())
+            as_utc = int(local.replace(tzinfo=UTC).timestamp())
             candidates = sorted({as_utc - self._offset(as_utc + side) for side in (-DAY_S, DAY_S)})
             moments = [each for each in candidates if local_time(each, self.zone) == local]
             if is_fixed:

@@ -6,7 +6,7 @@ period ends, which comes from the caller's schedule and not from any clock. So c
 
 import time
 from collections.abc import Iterable, Iterator
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from lockd_client._schedules.other_schedules import differs
@@ -84,5 +84,5 @@ def _length(schedule: "CronSchedule", record: RunRecord) -> float:
     except ValueError:  # Another client may make up its own keys.
         return 0
     # Daylight saving changes on other dates in other zones, so it is left out.
-    moment = int(local.replace(tzinfo=timezone.utc).timestamp())
-    return schedule._replace(zone=timezone.utc).next(moment).moment - moment
+    moment = int(local.replace(tzinfo=UTC).timestamp())
+    return schedule._replace(zone=UTC).next(moment).moment - moment

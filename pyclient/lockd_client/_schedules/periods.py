@@ -6,7 +6,7 @@ Hosts with different versions of the client must agree on the keys, so their for
 import os
 import re
 from bisect import bisect_left
-from datetime import datetime, timedelta, timezone, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 from typing import NamedTuple
 
 from lockd_client._arguments import seconds, wrong_type
@@ -66,7 +66,7 @@ class Schedule(NamedTuple):
 
     @property
     def _zone(self) -> tzinfo | None:
-        return timezone.utc if self.length <= HOUR_S else self.zone
+        return UTC if self.length <= HOUR_S else self.zone
 
     def _local_start(self, moment: float) -> datetime:
         local = local_time(moment, self._zone)
@@ -104,12 +104,12 @@ def checked_zone(zone: object) -> tzinfo | None:
     if not isinstance(zone, str):
         raise wrong_type("timezone", "a str or a tzinfo", zone)
     if zone == "UTC":  # This one must work without a time zone database, which small containers lack.
-        return timezone.utc
+        return UTC
     from zoneinfo import ZoneInfo  # Most programs start faster without it.
 
     try:
         return ZoneInfo(zone)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise InvalidArgument(
             f"timezone must be UTC or a name in this host's tzdata, such as Europe/London, not {zone!r}"
         ) from None

@@ -2,13 +2,15 @@
 
 import math
 
-from lockd_client._rpc.channel_pool import ResponseT, Rpc
+from google.protobuf.message import Message
+
+from lockd_client._rpc.channel_pool import Rpc
 from lockd_client._runtime import greenlets, poller, process
 from lockd_client._runtime.process import monotonic
 from lockd_client._runtime.signals import defer_signals
 
 
-def read(rpc: Rpc[ResponseT], timeout: float = math.inf) -> ResponseT | None:
+def read[ResponseT: Message](rpc: Rpc[ResponseT], timeout: float = math.inf) -> ResponseT | None:
     """Returns the next response, or None after the last.
 
     Raises RpcError if the call fails, and TimeoutError if nothing arrives within `timeout` seconds.

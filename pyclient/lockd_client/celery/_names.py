@@ -31,7 +31,7 @@ def digest(arguments: object) -> str:
     try:
         # The round trip makes a sender's tuples and integer keys look as they do in the worker.
         return _hash(json.dumps(json.loads(kombu_json.dumps(arguments)), sort_keys=True))
-    except (TypeError, ValueError):  # The task uses another serializer, or has a default that is never sent.
+    except TypeError, ValueError:  # The task uses another serializer, or has a default that is never sent.
         return exact_digest(arguments)
 
 
@@ -44,7 +44,7 @@ def is_changed_by_json(value: object) -> bool:
     """Returns whether JSON accepts a value, but turns it into a different one."""
     try:
         return exact_digest(kombu_json.loads(kombu_json.dumps(value))) != exact_digest(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
 
 
@@ -70,7 +70,7 @@ def _parts(value: Any) -> object:
     reducer = copyreg.dispatch_table.get(type(value))
     try:
         parts = reducer(value) if reducer else value.__reduce_ex__(PICKLE_PROTOCOL)
-    except (TypeError, pickle.PicklingError):
+    except TypeError, pickle.PicklingError:
         return repr(value)
     if isinstance(parts, str):
         return [getattr(value, "__module__", ""), parts]

@@ -26,7 +26,7 @@ def circuit_breaker(client: LockdClient, name: str) -> Iterator[None]:
         raise Unavailable("lockd has not responded since an earlier call timed out")
     try:
         yield
-    except (Unavailable, OutcomeUnknown):
+    except Unavailable, OutcomeUnknown:
         _probes.setdefault(client, None)
         raise
 
@@ -35,6 +35,6 @@ def _probe(client: LockdClient, name: str) -> None:
     with suppress(LockdError):  # Any other error is an answer, which the next caller should see.
         try:
             client.is_locked(name)
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             return
     _probes.pop(client, None)

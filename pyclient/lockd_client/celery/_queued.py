@@ -8,7 +8,7 @@ import json
 import math
 import time
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 from celery.utils.time import maybe_iso8601, maybe_make_aware
@@ -71,7 +71,7 @@ def timestamp(when: float | str | datetime | None, default: float) -> float:
     if isinstance(when, int | float):
         return round(time.time() + when, 3)
     if when and isinstance(when, str | datetime):
-        return float(maybe_make_aware(maybe_iso8601(when), timezone.utc).timestamp())
+        return float(maybe_make_aware(maybe_iso8601(when), UTC).timestamp())
     return default
 
 

@@ -6,7 +6,7 @@ import ssl
 from lockd_client.distributed_lock.servers import PROBE_S
 
 CLOSED_IN_TLS = (ssl.SSLEOFError, ssl.SSLZeroReturnError)
-"""The errors for a connection that closes during the TLS handshake. Python 3.11.2 raises the second one."""
+"""The errors for a connection that closes during the TLS handshake."""
 
 
 def uses_tls(host: str, port: int) -> bool:

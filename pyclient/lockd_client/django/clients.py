@@ -1,7 +1,7 @@
 """Creates the process's clients from `settings.LOCKD`."""
 
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
@@ -9,8 +9,6 @@ from django.core.signals import setting_changed
 
 from lockd_client import AsyncLockdClient, InvalidArgument, LockdClient
 from lockd_client.django.blocking_work import ViewClient
-
-C = TypeVar("C", LockdClient, AsyncLockdClient)
 
 KEYS = ("ENDPOINTS", "TIMEOUT", "TOKEN", "TOKEN_FILE", "CACERT", "CERT", "KEY", "INSECURE", "PREFIX")
 
@@ -50,7 +48,7 @@ def read_settings() -> Mapping[str, Any]:
     return found
 
 
-def _get(kind: type[C]) -> C:
+def _get[C: (LockdClient, AsyncLockdClient)](kind: type[C]) -> C:
     client: C | None = _clients.get(kind)
     if client is None:
         arguments = {key.lower(): value for key, value in read_settings().items() if key != "PREFIX"}

@@ -125,7 +125,7 @@ def _is_session(given: Any) -> bool:
     """Returns whether `given` has the `connection()` method of a blocking ORM session, as a wrapper may too."""
     try:
         signature(given.connection).bind(bind_arguments={})
-    except (AttributeError, TypeError, ValueError):
+    except AttributeError, TypeError, ValueError:
         return False
     return not iscoroutinefunction(given.connection)
 

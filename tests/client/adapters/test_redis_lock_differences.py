@@ -171,7 +171,7 @@ def _until_it_answers(call: Callable[[], Any]) -> None:
     def answers() -> bool:
         try:
             call()
-        except (redis.exceptions.TimeoutError, redis.exceptions.ConnectionError):
+        except redis.exceptions.TimeoutError, redis.exceptions.ConnectionError:
             return False
         return True
 

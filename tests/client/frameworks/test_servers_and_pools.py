@@ -1,11 +1,10 @@
 """Runs contenders.py under real application servers and process pools.
 
-`make suite NAME=frameworks` adds Apache, Dask, joblib and the uWSGI from PyPI to those that CI runs.
+`make suite NAME=frameworks` adds Apache, Dask and joblib to those that CI runs.
 """
 
 import http.client
 import os
-import shutil
 import signal
 import socket
 import subprocess
@@ -27,10 +26,11 @@ JOBS, WORKERS = (2000, 4) if IS_FULL_SIZE else (40, 2)
 PROGRAM = Path(__file__).with_name("contenders.py")
 EXTRAS = Path(sys.prefix, "frameworks")
 """`make suite NAME=frameworks` installs its additional packages here."""
+UWSGI = Path(sys.executable).with_name("uwsgi")
 APACHE = """
 LoadModule mpm_event_module /usr/lib/apache2/modules/mod_mpm_event.so
 LoadModule authz_core_module /usr/lib/apache2/modules/mod_authz_core.so
-LoadModule wsgi_module /usr/lib/apache2/modules/mod_wsgi.so
+LoadModule wsgi_module {module}
 ServerName 127.0.0.1
 Listen {address}
 User nobody
@@ -54,16 +54,11 @@ def folder(endpoints, monkeypatch):
         yield Path(name)
 
 
-def debian_uwsgi(_folder, address):
-    plugin = f"python3{sys.version_info.minor}"
-    if not shutil.which(f"uwsgi_{plugin}"):
-        pytest.skip("Debian's uwsgi-plugin-python3 is not installed for this version of Python")
-    return [f"uwsgi_{plugin}", *pypi_uwsgi(_folder, address)[1:]]
-
-
-def pypi_uwsgi(_folder, address):
+def uwsgi(_folder, address):
+    if not UWSGI.exists():
+        pytest.skip("uWSGI is not installed: make uwsgi")
     options = ["--master", "--processes", str(WORKERS), "--need-app", "--die-on-term", "--home", sys.prefix]
-    return [str(EXTRAS / "bin/uwsgi"), "--http-socket", address, "--wsgi-file", str(PROGRAM), *options]
+    return [str(UWSGI), "--http-socket", address, "--wsgi-file", str(PROGRAM), *options]
 
 
 def gunicorn(_folder, address):
@@ -72,7 +67,10 @@ def gunicorn(_folder, address):
 
 
 def apache(folder, address):
-    text = APACHE.format(address=address, folder=folder, prefix=sys.prefix, workers=WORKERS, program=PROGRAM)
+    (module,) = EXTRAS.glob("mod_wsgi/**/mod_wsgi*.so")
+    text = APACHE.format(
+        address=address, folder=folder, prefix=sys.prefix, workers=WORKERS, program=PROGRAM, module=module
+    )
     (folder / "apache.conf").write_text(text)
     return ["/usr/sbin/apache2", "-D", "FOREGROUND", "-f", str(folder / "apache.conf")]
 
@@ -109,10 +107,9 @@ def check_jobs(folder, observer):
 
 
 MAIN_INTERPRETER, DAEMON = ["-c", "WSGIApplicationGroup %{GLOBAL}"], ["-c", "WSGIProcessGroup app"]
-SERVERS = {"uwsgi": (debian_uwsgi, []), "uwsgi with threads": (debian_uwsgi, ["--threads", "4"])}
+SERVERS = {"uwsgi": (uwsgi, []), "uwsgi with threads": (uwsgi, ["--threads", "4"])}
 SERVERS["gunicorn"] = gunicorn, []
 if IS_FULL_SIZE:
-    SERVERS["uwsgi from PyPI"] = pypi_uwsgi, []
     SERVERS["mod_wsgi embedded"] = apache, MAIN_INTERPRETER
     SERVERS["mod_wsgi daemon"] = apache, MAIN_INTERPRETER + DAEMON
     SERVERS["mod_wsgi sub-interpreter"] = apache, []
@@ -129,7 +126,7 @@ def test_web_server_workers_never_hold_the_same_lock_at_once(folder, observer, n
 @pytest.mark.needs("uWSGI")
 def test_uwsgi_workers_can_use_a_client_that_their_parent_has_connected(folder, observer, monkeypatch):
     monkeypatch.setenv("CONTENDERS_CONNECT", "1")
-    assert answers_of(debian_uwsgi, folder, "--enable-threads") == {"ok"}
+    assert answers_of(uwsgi, folder, "--enable-threads") == {"ok"}
     check_jobs(folder, observer)
 
 
@@ -154,7 +151,7 @@ def test_uwsgi_worker_keeps_its_lock_in_a_c_call_while_its_parent_holds_another(
     program = folder / "scheduler.py"
     program.write_text(HOLDS_A_LOCK_AT_IMPORT)
     try:
-        assert answers_of(debian_uwsgi, folder, "--enable-threads", "--wsgi-file", str(program)) == {"True"}
+        assert answers_of(uwsgi, folder, "--enable-threads", "--wsgi-file", str(program)) == {"True"}
     finally:
         for holder in observer.holders("scheduler"):
             observer.break_hold(holder.token, reason="The test has ended.", stop_within=0)

@@ -4,7 +4,7 @@ import functools
 import ipaddress
 import ssl
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from itertools import count
 from typing import Any
 
@@ -81,7 +81,7 @@ def issue(
     private_key = new_key(key)
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
     signer = issuer or Identity(b"", subject, private_key)
-    start, end = (datetime.now(timezone.utc) + timedelta(days=day) for day in days)
+    start, end = (datetime.now(UTC) + timedelta(days=day) for day in days)
     builder = x509.CertificateBuilder(signer.subject, subject, private_key.public_key(), next(_serials), start, end)
     if names:
         builder = builder.add_extension(x509.SubjectAlternativeName(map(_general_name, names)), critical=False)

@@ -41,7 +41,7 @@ def start(pod: str, spec: dict[str, Any], claims: dict[str, str]) -> None:
         else:
             run_in(pod, "cp", "-pRT", str(Path("secrets").absolute()), path)
     with (MACHINES / pod / "log").open("a") as log:
-        command = [MACHINES / pod / "enter", f"HOSTNAME={pod}", *container["command"]]
+        command = [str(MACHINES / pod / "enter"), f"HOSTNAME={pod}", *container["command"]]
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
     (MACHINES / pod / "service").write_text(str(process.pid))
 

@@ -19,17 +19,10 @@ import { once } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { LockdClient, LockdError, LockLost } from 'lockd-client'
 
-// Older releases of Node lack the syntax, so this does what the language specifies.
-async function emulatedUsing(lock, work) {
-  const errors = []
-  await work(lock).catch((error) => errors.push(error))
-  await lock[Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')]().catch((error) => errors.push(error))
-  const [suppressed, error] = errors
-  if (error) throw Object.assign(new Error(), { name: 'SuppressedError', error, suppressed })
-  if (suppressed) throw suppressed
+async function using(held, work) {
+  await using lock = held
+  await work(lock)
 }
-const hasSyntax = parseInt(process.versions.node) >= 24
-const using = hasSyntax ? eval('async (held, work) => { await using lock = held; await work(lock) }') : emulatedUsing
 """
 
 BLOCK = """
@@ -127,7 +120,6 @@ def test_readme_recipe_lets_a_program_exit_during_a_tls_handshake(project: Path)
 
 
 def test_readme_recipe_releases_the_lock_before_the_program_exits(project: Path, fake: FakeNode) -> None:
-    has_syntax = run(project, "console.log(hasSyntax)").stdout.strip() == "true"
-    work = "await using lock = await client.lock('job')" if has_syntax else "await client.withLock('job', {}, () => {})"
+    work = "await using lock = await client.lock('job')"
     assert run(project, exit_recipe("timeout: 60", work), fake.endpoint).returncode == 0
     assert not fake.holds

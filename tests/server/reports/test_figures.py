@@ -4,7 +4,7 @@ import random
 from collections import Counter
 from collections.abc import Callable
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -23,8 +23,6 @@ from lockd_client.proto import lockd_pb2 as pb
 from tests.machine.driver import shared
 from tests.server.reports.stories import EPOCH_UNIX_MS, Expected, Story, random_story
 
-T = TypeVar("T")
-
 SEEDS = range(12)
 ROUNDING = 1.01
 """Shares of a millisecond are rounded, once for each mode in which a lock was wanted."""
@@ -32,7 +30,7 @@ ROUNDING = 1.01
 story_of = cache(random_story)
 
 
-def result_of(steps: Steps[T]) -> T:
+def result_of[T](steps: Steps[T]) -> T:
     try:
         while True:
             next(steps)
@@ -41,7 +39,7 @@ def result_of(steps: Steps[T]) -> T:
         return result
 
 
-def with_source(story: Story, compute: Callable[[Source], Steps[T]]) -> T:
+def with_source[T](story: Story, compute: Callable[[Source], Steps[T]]) -> T:
     assert story.history
     with HistoryView(story.history) as view:
         source = Source(view, story.state, EPOCH_UNIX_MS + story.clock_ms)
@@ -49,7 +47,7 @@ def with_source(story: Story, compute: Callable[[Source], Steps[T]]) -> T:
         return result_of(compute(source))
 
 
-def computed(story: Story, prefix: str, start: int, stop: int, compute: Callable[[Selection], Steps[T]]) -> T:
+def computed[T](story: Story, prefix: str, start: int, stop: int, compute: Callable[[Selection], Steps[T]]) -> T:
     def load_and_compute(source: Source) -> Steps[T]:
         selection = Selection(source, Scope((prefix,)), Period(start, stop))
         yield from selection.load()
@@ -153,7 +151,7 @@ def test_lock_activity_histogram_matches_the_reference_model(seed: int) -> None:
     found = computed(story_of(seed), *view, lambda selection: activity(selection, 7)).buckets
     edges = [bucket.from_unix_ms - EPOCH_UNIX_MS for bucket in found] + [stop]
     assert (len(found), edges[0]) == (7, start)
-    for bucket, moments in zip(found, map(range, edges, edges[1:]), strict=True):
+    for bucket, moments in zip(found, map(range, edges, edges[1:], strict=False), strict=True):
         for began, average, spans in (
             (bucket.grants, bucket.held, expected.holds),
             (bucket.waits, bucket.waiting, expected.waits),

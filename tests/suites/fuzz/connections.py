@@ -184,7 +184,7 @@ class Abuse:
             for _ in range(count):
                 try:
                     reader, writer = await asyncio.wait_for(asyncio.open_connection("127.0.0.1", port), 10.0)
-                except (OSError, TimeoutError):
+                except OSError, TimeoutError:
                     continue
                 writers.append(writer)
                 reading.append(asyncio.create_task(_read(reader, writer, answers=bool(opening))))

@@ -4,14 +4,11 @@ import time
 import warnings
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import seed as seeded
 from hypothesis import strategies as st
 from hypothesis.errors import HypothesisWarning
-
-T = TypeVar("T")
 
 EXAMPLES_A_ROUND = 200
 
@@ -20,13 +17,13 @@ class _TimeIsUp(BaseException):
     """Ends a round early, so that Hypothesis stops generating examples. It would take an Exception for a failure."""
 
 
-def weighted(*choices: tuple[int, st.SearchStrategy[T]]) -> st.SearchStrategy[T]:
+def weighted[T](*choices: tuple[int, st.SearchStrategy[T]]) -> st.SearchStrategy[T]:
     """Chooses among strategies in proportion to their weights. Hypothesis's own one_of() flattens nested choices."""
     places = [place for place, (weight, _) in enumerate(choices) for _ in range(weight)]
     return st.sampled_from(places).flatmap(lambda place: choices[place][1])
 
 
-def drive(strategy: st.SearchStrategy[T], body: Callable[[T], None], *, seed: int, until: float) -> int:
+def drive[T](strategy: st.SearchStrategy[T], body: Callable[[T], None], *, seed: int, until: float) -> int:
     """Calls `body` with one example after another until the monotonic time `until`, and returns the number of examples.
 
     `body` must not raise.

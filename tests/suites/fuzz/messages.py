@@ -233,7 +233,7 @@ def is_allowed(kind: Descriptor, data: bytes) -> bool:
     """Returns whether the bytes name no token or session of another client. Bytes that do not decode name nothing."""
     try:
         message = message_factory.GetMessageClass(kind).FromString(data)
-    except (DecodeError, UnicodeDecodeError):
+    except DecodeError, UnicodeDecodeError:
         return True
     return all(getattr(part, name, 0) not in GUARDED for part in _parts(message) for name in NAMING)
 

@@ -202,7 +202,7 @@ class Liar:
                     async with asyncio.timeout(0.02):
                         while await reader.read(65536):
                             pass
-        except (ConnectionError, asyncio.IncompleteReadError):
+        except ConnectionError, asyncio.IncompleteReadError:
             self.done["closed by the node"] += 1
         except LinkError as error:
             self.done[str(error)] += 1

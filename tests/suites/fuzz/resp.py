@@ -220,7 +220,7 @@ class Fuzzer:
         for number in range(count):
             try:
                 reply = await _reply(reader)
-            except (asyncio.IncompleteReadError, ConnectionError):
+            except asyncio.IncompleteReadError, ConnectionError:
                 raise ValueError(f"the connection ended after {number} of {count} replies, and {reply!r}") from None
             self._count(reply)
         if reply != MARK:

@@ -96,7 +96,7 @@ class Program:
             }
         except LockLost as lost:
             error = str(lost)
-        except (LockTimeout, OutcomeUnknown, SessionLost, Unavailable):
+        except LockTimeout, OutcomeUnknown, SessionLost, Unavailable:
             pass  # A wait or a release has outlasted a fault.
         self._record(error, is_async=is_async)
 

@@ -41,7 +41,8 @@ def simulated_library(world: World, network: Network) -> Iterator[None]:
     source = ProcessClock(world)
 
     def seeded_engine(*args: Any, **kwargs: Any) -> Engine:
-        return Engine(*args, **kwargs | {"rng": world.rng.random, "random_bytes": world.rng.randbytes})
+        seeded: dict[str, Any] = kwargs | {"rng": world.rng.random, "random_bytes": world.rng.randbytes}
+        return Engine(*args, **seeded)
 
     with (
         patch.multiple(clock, _CLOCK=source, _unix_offset=UNIX_START),

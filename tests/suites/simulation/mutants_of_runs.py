@@ -78,7 +78,8 @@ def an_unused_grant_counts() -> Off:
     end_hold = Transaction.end_hold
 
     def as_used(self: Transaction, hold: Hold, kind: EventKind, **how: Any) -> None:
-        end_hold(self, hold, kind, **how | {"is_unused": False})
+        how["is_unused"] = False
+        end_hold(self, hold, kind, **how)
 
     with patch.object(Transaction, "end_hold", as_used):
         yield

@@ -658,7 +658,7 @@ def _pool(jobs: int) -> Iterator[ProcessPoolExecutor]:
 
 def many(
     seeds: Iterable[int], nodes: int, jobs: int, mutant: str = "", simulate: Simulate = simulate
-) -> Generator[Result, None, None]:
+) -> Generator[Result]:
     if jobs == 1:
         silence()
         yield from (simulate(seed, nodes, mutant) for seed in seeds)

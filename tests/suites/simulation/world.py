@@ -116,7 +116,8 @@ class Process:
         for task in asyncio.all_tasks(self.loop):
             task._log_destroy_pending = False  # type: ignore[attr-defined]
             with contextlib.suppress(RuntimeError):
-                task.get_coro().close()
+                if coroutine := task.get_coro():
+                    coroutine.close()
 
 
 class _Loop:

@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import pymysql
 
@@ -23,8 +23,6 @@ from lockd.workflows.databases.mysql.connection import Execute, first_column, op
 from lockd.workflows.databases.processlist import processes
 from lockd.workflows.databases.waits import Wait, waiting
 from lockd.workflows.steps import Failed, TryAgain, current_run
-
-T = TypeVar("T")
 
 TABLE_WAIT_S = 3
 STATEMENT_WAIT_S = 4.0
@@ -77,7 +75,7 @@ class Session:
             with suppress(pymysql.err.Error):  # If the connection is lost, the next statement will say so.
                 self._set_timeout(IN_USE_S)  # With a short one, information_schema could leave out a locked table.
 
-    def retrying(self, attempt: Callable[[], T]) -> T:
+    def retrying[T](self, attempt: Callable[[], T]) -> T:
         """Calls a function until it no longer raises InUse, for up to IN_USE_S. A job shows this time as a stall."""
         began, pause = time.monotonic(), PAUSE_MIN_S
         with suppress(InUse):

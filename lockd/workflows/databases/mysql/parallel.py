@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import FIRST_EXCEPTION, Future, wait
 from contextlib import ExitStack, suppress
 from contextvars import copy_context
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.heartbeat import Activity, Heartbeat, Progress
@@ -16,11 +16,8 @@ from lockd.workflows.steps import Failed, TryAgain
 POLL_S = 0.2
 STOP_TIMEOUT_S = 10.0
 
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
-
-def in_parallel(
+def in_parallel[Item, Result](
     database: Address,
     work: Callable[[Execute, Item], Result],
     items: Sequence[Item],
@@ -62,7 +59,7 @@ def counting(activity: Activity, items: Sequence[object], unit: str = "tables") 
     return lambda done: Progress(activity, done, len(items), unit) if items else None
 
 
-class _Pool(Generic[Item, Result]):
+class _Pool[Item, Result]:
     """A pool of threads that take items from one queue, each with its own connection.
 
     They are daemon threads, unlike those of ThreadPoolExecutor, so a server that hangs cannot block a shutdown.

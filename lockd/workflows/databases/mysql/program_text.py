@@ -62,7 +62,7 @@ def program_tokens(statement: str, sql_mode: str, charset: str, spans: Sequence[
         return Edit(start, end, data.decode(errors="surrogateescape"))
 
     bounds = [0, *(bound for span in spans for bound in span), len(statement)]
-    harmless = edited(statement, map(masked, bounds[::2], bounds[1::2]))
+    harmless = edited(statement, map(masked, bounds[::2], bounds[1::2], strict=False))
     return [token._replace(text=statement[token.start : token.end]) for token in tokens(harmless, sql_mode)]
 
 

@@ -204,7 +204,7 @@ def _has_ended(job: Mapping[str, Any]) -> bool:
 def _failure_reason(service: Service, url: str) -> str:
     try:
         answer = call(service, "GET", url)
-    except (Failed, TryAgain):
+    except Failed, TryAgain:
         answer = None
     return clean_message(str(answer.get("msg"))) if isinstance(answer, dict) else "the service gave no reason"
 

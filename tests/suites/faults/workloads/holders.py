@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from lockd_client import LockdClient
 from tests.suites.faults.workloads.commands import Command, CommandFailed
@@ -15,8 +15,6 @@ from tests.suites.faults.workloads.host import ClientHost
 from tests.support.eventually import async_eventually, eventually, sleep_in_real_time
 from tests.support.load import Caller, Listener, Workload
 from tests.support.tally import Hold, Tally
-
-T = TypeVar("T")
 
 HELD = "held/"
 KINDS = ["blocking", "session", "asyncio", "http", "command"]
@@ -85,7 +83,7 @@ class Holder:
         await self._in_thread(lock.acquire)
         return Grant(lock.token, lambda: lock.owned, partial(self._in_thread, lock.release))
 
-    async def _in_thread(self, call: Callable[[], T]) -> T:
+    async def _in_thread[T](self, call: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, call)
 
 
