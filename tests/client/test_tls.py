@@ -177,7 +177,7 @@ def test_error_says_what_is_too_weak_in_the_certificate_of_the_client(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ca_key: str, options: dict[str, str], advice: str, has_memfd: bool
 ) -> None:
     if not has_memfd:
-        monkeypatch.delattr("os.memfd_create", raising=False)
+        monkeypatch.delattr("lockd_client._runtime.memory_files.create")
     cacert, cert, key = issued_files(tmp_path, ca_key, **options)
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(cert, key)

@@ -14,7 +14,7 @@ from itertools import count
 from pathlib import Path
 
 from lockd_client._renewal import table
-from lockd_client._runtime import greenlets, poller, process
+from lockd_client._runtime import greenlets, memory_files, poller, process
 from lockd_client._runtime.process import monotonic
 
 if sys.platform == "linux":
@@ -39,21 +39,13 @@ def why_unavailable() -> str:
     return next((f"there is no {path}" for path in (interpreter(), SCRIPT) if not os.path.isfile(path)), "")
 
 
-def _anonymous_file(name: bytes) -> FileIO:
-    import ctypes  # noqa: TID251  # conda's builds of Python have no os.memfd_create().
-
-    if (descriptor := ctypes.CDLL(None, use_errno=True).memfd_create(name, 1)) < 0:  # 1 is MFD_CLOEXEC.
-        raise OSError(os.strerror(ctypes.get_errno()))
-    return FileIO(descriptor, "r+")
-
-
 class Launcher:
     """A lease table and its renewal process. Callers must hold the poller's mutex. Creating it can fail."""
 
     def __init__(self) -> None:
         import fcntl  # Windows has none.
 
-        self._memory = _anonymous_file(b"lockd-leases")
+        self._memory = memory_files.create(b"lockd-leases")
         self._memory.truncate(table.BYTES)
         self.table = table.Table(mmap.mmap(self._memory.fileno(), 0))
         fcntl.lockf(self._memory, fcntl.LOCK_EX)
@@ -127,7 +119,7 @@ class Launcher:
 
     def _send(self, channel: socket.socket, number: int) -> None:
         """Sends a client's settings in an anonymous file, since a bundle of certificates may not fit a message."""
-        with _anonymous_file(b"lockd-client") as file:
+        with memory_files.create(b"lockd-client") as file:
             file.write(self._settings.get(number, b""))
             file.seek(0)
             attached = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, file.fileno().to_bytes(4, sys.byteorder))]
