@@ -19,7 +19,7 @@ class OrderedGroup(click.Group):
         return list(self.commands)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Treats a missing command as a usage error. click 8.1 would print the help and report success."""
+        """Treats a missing command as a usage error."""
         if not args and self.no_args_is_help and not ctx.resilient_parsing:
             write_stderr(lambda: click.echo(ctx.get_help(), err=True))
             ctx.exit(exits.USAGE)

@@ -4,7 +4,7 @@ import math
 import re
 import shlex
 import signal
-from typing import TYPE_CHECKING, NoReturn, get_args
+from typing import NoReturn, get_args
 
 import click
 
@@ -19,23 +19,13 @@ TOKEN_MAX = 2**53 - 1
 SIZE_MAX = 4096
 CRON_FIELDS = 5
 
-if TYPE_CHECKING:
-    TextType = click.ParamType[str]
-    NumberType = click.ParamType[float]
-    SlotOfType = click.ParamType[tuple[str, int | None]]
-    SignalType = click.ParamType[signal.Signals]
-    ChoiceType = click.Choice[str]
-else:
-    TextType = NumberType = SlotOfType = SignalType = click.ParamType  # ParamType is not generic before click 8.5.
-    ChoiceType = click.Choice
-
 
 def _label(param: click.Parameter | None, ctx: click.Context | None) -> str:
     """Returns the name by which an error message refers to a parameter."""
     return "a value" if param is None or ctx is None else param.get_error_hint(ctx)
 
 
-class Text(TextType):
+class Text(click.ParamType[str]):
     """Accepts any valid UTF-8, which is all that can be sent to a node. The node checks the length and characters."""
 
     name = "text"
@@ -81,7 +71,7 @@ class Reason(Text):
         return super().convert(value, param, ctx)
 
 
-class SlotOf(SlotOfType):
+class SlotOf(click.ParamType[tuple[str, int | None]]):
     """Parses `NAME` or `NAME=N` into a semaphore's name and its number of slots. The last `=` separates the two."""
 
     name = "semaphore"
@@ -98,7 +88,7 @@ class SlotOf(SlotOfType):
         return candidates.semaphores(ctx, param, incomplete)
 
 
-class Signal(SignalType):
+class Signal(click.ParamType[signal.Signals]):
     """Parses a signal as kill(1) does: by its name, with or without `SIG`, or by its number."""
 
     name = "signal"
@@ -113,7 +103,7 @@ class Signal(SignalType):
         return candidates.signals(ctx, param, incomplete)
 
 
-class SignalRecipients(ChoiceType):
+class SignalRecipients(click.Choice[str]):
     """Parses who gets the signals that `lockd run` forwards."""
 
     def fail(self, message: str, param: click.Parameter | None = None, ctx: click.Context | None = None) -> NoReturn:
@@ -127,7 +117,7 @@ class Token(click.IntRange):
         return candidates.tokens(ctx, param, incomplete)
 
 
-class Duration(NumberType):
+class Duration(click.ParamType[float]):
     """Parses a duration into seconds. It accepts a plain number of seconds, or units as in `5m` and `1h30m`."""
 
     name = "duration"

@@ -5,7 +5,6 @@ import time
 import click
 
 from lockd.cli import exits
-from lockd.cli.params import NumberType
 from lockd.durations import parse_units
 from lockd.escape import escaped
 
@@ -13,7 +12,7 @@ _TIMES = ("%H:%M", "%H:%M:%S")
 _DATES = ("%Y-%m-%d", "%Y-%m-%d %H:%M", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:%S")
 
 
-class PointInTime(NumberType):
+class PointInTime(click.ParamType[float]):
     """Parses the argument of --at or --since into a Unix time."""
 
     name = "moment"
