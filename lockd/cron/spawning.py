@@ -39,6 +39,7 @@ _CLIENT_PACKAGES = (
     "_sync",
 )
 _LAZY_MODULES = (
+    "array",
     "concurrent.futures.thread",
     "difflib",
     "encodings.idna",
