@@ -135,14 +135,15 @@ export function timelineChart(root, rowLink) {
 
   function addElement(bar, top, height) {
     const kinds = ["bar", bar.isWait ? "wait" : "hold", !bar.span && "merged", bar.hasFailed && "failed"];
+    const text = bar.span && height === LANE_PX && bar.text;
     const props = {
       type: "button",
       class: bar.isRefusal ? "bar refused" : kinds.filter(Boolean).join(" "),
       tabindex: -1,
       title: bar.label,
-      "aria-label": bar.label,
+      "aria-label": text ? `${bar.label} (${text})` : bar.label, // Voice control needs the visible text in the name.
     };
-    bar.element = h("button", props, bar.span && height === LANE_PX && saidOnOneLine(bar.text));
+    bar.element = h("button", props, text && saidOnOneLine(text));
     bar.element.style.top = `${top}px`;
     bar.element.style.height = `${height - 2}px`;
     barOf.set(bar.element, bar);
