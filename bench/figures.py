@@ -15,9 +15,11 @@ from pathlib import Path
 
 import psutil
 
+from lockd.persistence.leveldb import plyvel
+
 BUSY_OVER_S = 1.0
 
-SHOWN = ("grpcio", "h2", "protobuf", "uvloop", "plyvel")
+SHOWN = ("grpcio", "h2", "protobuf", "uvloop", plyvel.__name__.replace("_", "-"))
 
 
 @dataclass(eq=False)

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.compatibility.released import RELEASES, as_released, extract
+from tests.compatibility.released import RELEASES, as_released
 from tests.compatibility.rich import DELAYED, FREE, fill
 from tests.compatibility.running import environment
 from tests.compatibility.wire import Wire, deadlines, everything, history
@@ -55,7 +55,7 @@ class Kept:
     def unpack(self, cluster: Cluster) -> None:
         """Unpacks the recording into the data directories of a cluster that has not been started."""
         with tarfile.open(self.archive) as tar:
-            extract(tar, cluster.folder)
+            tar.extractall(cluster.folder)
 
 
 def cluster_for(kind: str, folder: Path, **options: Any) -> Cluster:

@@ -120,6 +120,15 @@ def _is_in(part: str, known: str) -> bool:
     return (head, known_head) in WIDER and (not inside or inside == known_inside)
 
 
+class _WithoutOptional(ast.NodeTransformer):
+    """Rewrites `Optional[X]` as `X | None` at any depth. Python 3.14 prints the second for both."""
+
+    def visit_Subscript(self, node: ast.Subscript) -> ast.AST:
+        self.generic_visit(node)
+        is_optional = ast.unparse(node.value) == "Optional"
+        return ast.BinOp(node.slice, ast.BitOr(), ast.Constant(None)) if is_optional else node
+
+
 def _parts(annotation: str) -> set[str]:
     """Splits an annotation into the members of its union, whether it is written with |, Union or Optional."""
 
@@ -127,11 +136,9 @@ def _parts(annotation: str) -> set[str]:
         if isinstance(node, ast.BinOp) and isinstance(node.op, ast.BitOr):
             yield from split(node.left)
             yield from split(node.right)
-        elif isinstance(node, ast.Subscript) and ast.unparse(node.value) in ("Union", "Optional"):
+        elif isinstance(node, ast.Subscript) and ast.unparse(node.value) == "Union":
             yield from (part for each in getattr(node.slice, "elts", [node.slice]) for part in split(each))
-            if ast.unparse(node.value) == "Optional":
-                yield "None"
         else:
             yield ast.unparse(node)
 
-    return set(split(ast.parse(annotation, mode="eval").body))
+    return set(split(_WithoutOptional().visit(ast.parse(annotation, mode="eval").body)))

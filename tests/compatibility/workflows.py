@@ -26,7 +26,7 @@ from lockd_client import LockdClient
 from lockd_client.event import EventClient
 from lockd_client.handover import HandoverClient
 from tests.compatibility.data import anonymous
-from tests.compatibility.released import RELEASES, as_released, extract
+from tests.compatibility.released import RELEASES, as_released
 from tests.support import databases, forking
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
@@ -71,7 +71,7 @@ class Recorded:
         lacked. Nothing else is changed.
         """
         with tarfile.open(self.archive) as tar:
-            extract(tar, site.folder)
+            tar.extractall(site.folder)
         hive = site.folder / "hive.sqlite"
         for table, column in (("job", "runtime_msec"), ("log_message", "when_logged")):
             if not rows(hive, "SELECT name FROM pragma_table_info(?) WHERE name = ?", table, column):

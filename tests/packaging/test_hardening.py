@@ -19,6 +19,12 @@ UNIT = (ROOT / "packaging" / "debian" / "lockd.service").read_text()
 CALL = re.compile(r"^\d+ +(\w+)\(", re.MULTILINE)
 FAMILY = re.compile(r"\bsocket(?:pair)?\((AF_\w+)")
 WRITABLE_CODE = re.compile(r"^.*(?:PROT_WRITE\|PROT_EXEC|mprotect\(.*PROT_EXEC|SHM_EXEC).*$", re.MULTILINE)
+DENYING = """
+import ctypes, os, sys
+assert ctypes.CDLL(None).prctl(65, 1, 0, 0, 0) == 0, "PR_SET_MDWE needs Linux 6.3"
+os.execvp(sys.argv[1], sys.argv[1:])
+"""
+"""Runs a command as MemoryDenyWriteExecute does. ctypes asks for such memory once, but can do without."""
 ENDED = re.compile(r"\+\+\+ exited with 0 \+\+\+\n\Z")
 
 
@@ -44,7 +50,7 @@ def trace(tmp_path_factory: pytest.TempPathFactory) -> str:
     folder, port = tmp_path_factory.mktemp("traced"), free_port()
     trace = folder / "trace"
     node = [sys.executable, "-m", "lockd", "serve", "--listen", f"127.0.0.1:{port}", "--data-dir", str(folder / "data")]
-    traced = ["strace", "-D", "-f", "-q", "-o", str(trace), *node, "--http", "off"]
+    traced = [sys.executable, "-c", DENYING, "strace", "-D", "-f", "-q", "-o", str(trace), *node, "--http", "off"]
     with serving(traced, folder, lambda: not is_free(port)) as process, LockdClient(port=port) as client:
         with client.lock("demo"):
             process.send_signal(signal.SIGHUP)
@@ -63,6 +69,6 @@ def test_systemd_unit_allows_every_socket_family_that_the_node_uses(trace: str) 
     assert families <= set(option("RestrictAddressFamilies"))
 
 
-def test_node_maps_no_writable_and_executable_memory(trace: str) -> None:
+def test_node_works_without_writable_and_executable_memory(trace: str) -> None:
     assert option("MemoryDenyWriteExecute") == ["yes"]
-    assert WRITABLE_CODE.findall(trace) == []
+    assert len(WRITABLE_CODE.findall(trace)) <= 1  # The only attempt is that of ctypes.

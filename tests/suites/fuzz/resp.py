@@ -213,7 +213,8 @@ class Fuzzer:
             else:
                 writer.transport.abort()
             if len(self._abandoned) > ABANDONED_MAX:
-                self._abandoned.popleft().transport.abort()
+                oldest = self._abandoned.popleft()  # A writer warns if it is freed before it is closed.
+                oldest.transport.abort()
 
     async def _expect(self, reader: asyncio.StreamReader, count: int) -> None:
         reply = b""
