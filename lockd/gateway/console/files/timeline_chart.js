@@ -141,7 +141,7 @@ export function timelineChart(root, rowLink) {
       class: bar.isRefusal ? "bar refused" : kinds.filter(Boolean).join(" "),
       tabindex: -1,
       title: bar.label,
-      "aria-label": text ? `${bar.label} (${text})` : bar.label, // Voice control needs the visible text in the name.
+      "aria-label": text ? `${bar.label}; ${text}` : bar.label, // Voice control needs the visible text in the name.
     };
     bar.element = h("button", props, text && saidOnOneLine(text));
     bar.element.style.top = `${top}px`;
