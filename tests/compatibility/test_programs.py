@@ -33,8 +33,9 @@ def test_released_clients_work_with_todays_node(commit: str, tmp_path: Path, cod
         (commands,) = run("commands", cluster, as_released(code))
     assert client.startswith(str(code))
     assert commands.startswith(str(code))
-    untested = unannounced([f"`{name}`" for name in unused], (ROOT / "CHANGELOG.md").read_text())
-    assert untested == [], "use these in programs/client.py"
+    if commit == NEWEST:  # An older client also has names that were removed since.
+        untested = unannounced([f"`{name}`" for name in unused], (ROOT / "CHANGELOG.md").read_text())
+        assert untested == [], "use these in programs/client.py"
 
 
 @pytest.mark.parametrize("commit", OLDEST_AND_NEWEST)

@@ -1,4 +1,4 @@
-"""Uses everything that the manual of release 0.18 offers in the Python clients. ../README.md says when it may change.
+"""Uses everything that the manual of release 0.19 offers in the Python clients. ../README.md says when it may change.
 
     python client.py ENDPOINT CACERT TOKEN_FILE [--old-client]
 
@@ -100,6 +100,7 @@ async def use(client: Any, prefix: str) -> None:
     await use_single_calls(client, name)
     if "--old-client" not in sys.argv:
         await use_recent_calls(client, f"{prefix}/recent")
+        await use_waiting_breaks(client, f"{prefix}/waited")
     await use_locks(client, name)
     await use_session(client, name)
     await use_elections(client, f"{prefix}/lead")
@@ -174,11 +175,23 @@ async def use_recent_calls(client: Any, name: str) -> None:
     assert await settled(client.Lock(name, ttl=30)) is True
     assert name in await settled(client.List())
     assert [each.ttl for each in await settled(client.holders(name))] == [30]
+    assert len((await settled(client.get(name, limit=None))).holders) == 1
     with raises(lockd_client.LockTimeout) as caught:
         async with held(client.lock(name, wait=0, independent=True)):
             pass
     assert caught[0].release_failed is False
     assert await settled(client.Unlock(name)) is True
+
+
+async def use_waiting_breaks(client: Any, name: str) -> None:
+    """Breaks the lock of a holder that never stops, so the break lasts until the lease has ended."""
+    lock = client.lock(name, 2, auto_renew=False)
+    assert await settled(lock.acquire())
+    broken = await settled(client.break_hold(lock.token, reason="deploy"))
+    assert broken.may_run_for == 0
+    assert not await settled(client.is_locked(name))
+    with raises(lockd_client.LockLost):
+        await settled(lock.release())
 
 
 async def use_locks(client: Any, name: str) -> None:

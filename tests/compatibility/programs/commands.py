@@ -1,4 +1,4 @@
-"""Uses the commands, exit codes and JSON fields in the manual of release 0.18. ../README.md says when it may change.
+"""Uses the commands, exit codes and JSON fields in the manual of release 0.19. ../README.md says when it may change.
 
     python commands.py ENDPOINT CACERT TOKEN_FILE
 
