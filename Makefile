@@ -111,7 +111,7 @@ pictures: $(STAMP)
 
 .PHONY: proto client lock
 proto: $(STAMP)
-	@$(PYTHON) scripts/generate_proto
+	@$(BIN)/python scripts/generate_proto
 	@$(BIN)/python -m scripts.manual
 
 client: $(STAMP)
@@ -147,7 +147,7 @@ endif
 	@$(PYTHON) scripts/set_up --venv $(VENV) --packages $(SET)
 
 clean:
-	rm -rf $(VENV) $(STATE) .proto-venv .floor-venv .lock-venv .newest-venv .release-venv .site-venv .pythons .debian .mysql57 .mysql8 .python38 .grpcurl
+	rm -rf $(VENV) $(STATE) .floor-venv .lock-venv .newest-venv .release-venv .site-venv .pythons .debian .mysql57 .mysql8 .python38 .grpcurl
 	rm -rf build dist pyclient/build pyclient/dist *.egg-info pyclient/*.egg-info
 	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .fuzz .import_linter_cache
 	find lockd pyclient tests -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -2,7 +2,7 @@
 
 In a wheel, a source distribution or the output of `git archive`, commit.txt has the commit. In a checkout, that file
 has only a placeholder, so git is asked. packaging/build_hook.py runs this module before lockd is installed, so it may
-import only the standard library.
+import only the standard library. It must also run on an older Python, because pip checks the version only afterwards.
 """
 
 import re
@@ -43,7 +43,7 @@ def _ask_git(checkout: Path) -> str:
     status = ["status", "--porcelain=v2", "--branch", "--no-ahead-behind", "--untracked-files=no"]
     try:
         output = subprocess.check_output([*git, *status], stderr=subprocess.DEVNULL, timeout=GIT_TIMEOUT_S)
-    except OSError, subprocess.SubprocessError:
+    except (OSError, subprocess.SubprocessError):
         return ""
     lines = output.decode(errors="replace").splitlines()
     head = next((line.split()[-1] for line in lines if line.startswith("# branch.oid ")), "")

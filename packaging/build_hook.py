@@ -3,6 +3,8 @@
 Where the sources have no history, as in Docker's build context, the variable LOCKD_COMMIT can name the commit.
 """
 
+from __future__ import annotations  # pip runs this before it checks the version of Python.
+
 import os
 import runpy
 import tempfile

@@ -30,25 +30,25 @@ def version_in(venv: Path) -> str | None:
     return asked.stdout.strip() if asked.returncode == 0 else None
 
 
-def find_python(*versions: str) -> str:
-    """Returns an interpreter with one of the given versions, such as "3.10", or exits with advice.
+def find_python(version: str) -> str:
+    """Returns an interpreter with the given version, such as "3.15", or exits with advice.
 
-    If PATH has none, and micromamba is available, the first version is installed from conda-forge into .pythons/.
+    If PATH has none, and micromamba is available, it is installed from conda-forge into .pythons/.
     """
-    if "{}.{}".format(*sys.version_info) in versions:
+    if "{}.{}".format(*sys.version_info) == version:
         return sys.executable
-    prefix = ROOT / ".pythons" / versions[0]
+    prefix = ROOT / ".pythons" / version
     own = str(prefix / "bin" / "python")
-    for found in map(shutil.which, [*(f"python{version}" for version in versions), own]):
+    for found in map(shutil.which, [f"python{version}", own]):
         if found and subprocess.run([found, "-c", "import venv, ensurepip"], capture_output=True).returncode == 0:
             return found
     if shutil.which("micromamba") is None:
         raise SystemExit(
-            f"This needs Python {' or '.join(versions)} with its venv module. Put python{versions[0]} in PATH, or "
-            "install micromamba, which will then fetch it."
+            f"This needs Python {version} with its venv module. Put python{version} in PATH, or install micromamba, "
+            "which will then fetch it."
         )
     create = ["micromamba", "create", "--quiet", "--yes", "--prefix", str(prefix), "--channel", "conda-forge"]
-    subprocess.run([*create, f"python={versions[0]}"], check=True)
+    subprocess.run([*create, f"python={version}"], check=True)
     return own
 
 
@@ -68,19 +68,17 @@ def forget_incomplete_packages(venv: Path) -> None:
             shutil.rmtree(metadata)
 
 
-def install(python: str, lock: str, *editable: str, compiling: bool = True, bytecode: bool = True) -> None:
+def install(python: str, lock: str, *editable: str, bytecode: bool = True) -> None:
     """Installs the packages of a lock file, and then the `editable` folders without their dependencies.
 
     The build backends are installed first, also from a lock file. Build isolation is off, so that no other versions of
-    them are used. If `compiling` is false, every package must have a wheel. If `bytecode` is false, modules are
-    compiled only when they are first imported.
+    them are used. If `bytecode` is false, modules are compiled only when they are first imported.
     """
-    only_wheels = [] if compiling else ["--only-binary", ":all:"]
     locked = [python, *PIP, "--require-hashes", "--no-build-isolation", "--use-pep517"]
     if not bytecode:
         locked.append("--no-compile")
     subprocess.run([*locked, "--requirement", str(LOCKS / "build.txt")], check=True)
-    subprocess.run([*locked, "--requirement", str(LOCKS / f"{lock}.txt"), *only_wheels], check=True)
+    subprocess.run([*locked, "--requirement", str(LOCKS / f"{lock}.txt")], check=True)
     if editable:
         folders = [argument for folder in editable for argument in ("--editable", folder)]
         subprocess.run([python, *PIP, "--no-deps", "--no-build-isolation", *folders], check=True, cwd=ROOT)

@@ -1,15 +1,10 @@
-"""Prints the comments in a protobuf descriptor set as JSON, keyed by the full name of what they describe.
+"""Reads the comments in a protobuf descriptor set.
 
-    python proto_comments.py DESCRIPTOR_SET
-
-Reflection and the OpenAPI documents show these comments, which Python's descriptors lack. scripts/generate_proto runs
-this script with the generator's interpreter.
+Reflection and the OpenAPI documents show these comments, which Python's descriptors lack.
 """
 
 import json
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
@@ -47,11 +42,8 @@ def name_of(file: FileDescriptorProto, path: Any) -> str | None:
     return ".".join(names) if len(path) % 2 == 0 and len(names) > 1 else None
 
 
-def main() -> None:
-    files = FileDescriptorSet.FromString(Path(sys.argv[1]).read_bytes()).file
+def as_json(descriptor_set: bytes) -> str:
+    """Returns the comments as a JSON object, keyed by the full name of what they describe."""
+    files = FileDescriptorSet.FromString(descriptor_set).file
     found = dict(sorted(each for file in files for each in comments(file)))
-    print(json.dumps(found, indent=1, ensure_ascii=False))
-
-
-if __name__ == "__main__":
-    main()
+    return json.dumps(found, indent=1, ensure_ascii=False) + "\n"

@@ -2,7 +2,8 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -70,7 +71,7 @@ class Entry(_message.Message):
     cluster_id: int
     cluster_since: int
     checkpoint: bool
-    def __init__(self, epoch: _Optional[int] = ..., stamp_ms: _Optional[int] = ..., commands: _Optional[_Iterable[bytes]] = ..., begin: bool = ..., machine_version: _Optional[int] = ..., wall_ms: _Optional[int] = ..., packed: _Optional[_Iterable[bytes]] = ..., cluster_id: _Optional[int] = ..., cluster_since: _Optional[int] = ..., checkpoint: bool = ...) -> None: ...
+    def __init__(self, epoch: _Optional[int] = ..., stamp_ms: _Optional[int] = ..., commands: _Optional[_Iterable[bytes]] = ..., begin: _Optional[bool] = ..., machine_version: _Optional[int] = ..., wall_ms: _Optional[int] = ..., packed: _Optional[_Iterable[bytes]] = ..., cluster_id: _Optional[int] = ..., cluster_since: _Optional[int] = ..., checkpoint: _Optional[bool] = ...) -> None: ...
 
 class Call(_message.Message):
     __slots__ = ("node", "life", "number")
@@ -314,7 +315,7 @@ class Acquire(_message.Message):
     once: Once
     schedule: Schedule
     overlaps: bool
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., attempt: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., reentrant: bool = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., by_name: bool = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., in_use: bool = ..., global_agent: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ..., schedule: _Optional[_Union[Schedule, _Mapping]] = ..., overlaps: bool = ...) -> None: ...
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., attempt: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., reentrant: _Optional[bool] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., by_name: _Optional[bool] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., in_use: _Optional[bool] = ..., global_agent: _Optional[bool] = ..., once: _Optional[_Union[Once, _Mapping]] = ..., schedule: _Optional[_Union[Schedule, _Mapping]] = ..., overlaps: _Optional[bool] = ...) -> None: ...
 
 class Release(_message.Message):
     __slots__ = ("call", "request", "token", "name", "session", "agent", "by_name", "force", "reason", "owner", "credential", "succeeded", "stop_ms", "unused", "lost", "unless_stopping")
@@ -350,7 +351,7 @@ class Release(_message.Message):
     unused: bool
     lost: bool
     unless_stopping: bool
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., token: _Optional[int] = ..., name: _Optional[str] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., by_name: bool = ..., force: bool = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., credential: _Optional[str] = ..., succeeded: bool = ..., stop_ms: _Optional[int] = ..., unused: bool = ..., lost: bool = ..., unless_stopping: bool = ...) -> None: ...
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., token: _Optional[int] = ..., name: _Optional[str] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., by_name: _Optional[bool] = ..., force: _Optional[bool] = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., credential: _Optional[str] = ..., succeeded: _Optional[bool] = ..., stop_ms: _Optional[int] = ..., unused: _Optional[bool] = ..., lost: _Optional[bool] = ..., unless_stopping: _Optional[bool] = ...) -> None: ...
 
 class Cancel(_message.Message):
     __slots__ = ("call", "key")
@@ -370,7 +371,7 @@ class Withdraw(_message.Message):
     key: Key
     ended: Call
     unless_served: bool
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., ended: _Optional[_Union[Call, _Mapping]] = ..., unless_served: bool = ...) -> None: ...
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., ended: _Optional[_Union[Call, _Mapping]] = ..., unless_served: _Optional[bool] = ...) -> None: ...
 
 class Renew(_message.Message):
     __slots__ = ("call", "token", "ttl_ms", "caller", "finished", "failure", "failure_code", "is_final")
@@ -390,7 +391,7 @@ class Renew(_message.Message):
     failure: int
     failure_code: int
     is_final: bool
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., caller: _Optional[str] = ..., finished: bool = ..., failure: _Optional[int] = ..., failure_code: _Optional[int] = ..., is_final: bool = ...) -> None: ...
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., caller: _Optional[str] = ..., finished: _Optional[bool] = ..., failure: _Optional[int] = ..., failure_code: _Optional[int] = ..., is_final: _Optional[bool] = ...) -> None: ...
 
 class OpenSession(_message.Message):
     __slots__ = ("call", "request", "ttl_ms", "owner")
@@ -470,7 +471,7 @@ class ListHolds(_message.Message):
     with_waiters: bool
     token: int
     resume: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., prefix: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., owner: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., with_waiters: bool = ..., token: _Optional[int] = ..., resume: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., prefix: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., owner: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., with_waiters: _Optional[bool] = ..., token: _Optional[int] = ..., resume: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class CheckToken(_message.Message):
     __slots__ = ("call", "name", "token")
@@ -558,7 +559,7 @@ class Deny(_message.Message):
     IS_KNOWN_FIELD_NUMBER: _ClassVar[int]
     call: Call
     is_known: bool
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., is_known: bool = ...) -> None: ...
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., is_known: _Optional[bool] = ...) -> None: ...
 
 class Barrier(_message.Message):
     __slots__ = ("call",)
@@ -584,7 +585,7 @@ class ChangeMember(_message.Message):
     founders: _containers.RepeatedCompositeFieldContainer[Founder]
     refused: str
     is_passing: bool
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., part: _Optional[int] = ..., node: _Optional[int] = ..., disk: _Optional[int] = ..., after: _Optional[int] = ..., founders: _Optional[_Iterable[_Union[Founder, _Mapping]]] = ..., refused: _Optional[str] = ..., is_passing: bool = ...) -> None: ...
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., part: _Optional[int] = ..., node: _Optional[int] = ..., disk: _Optional[int] = ..., after: _Optional[int] = ..., founders: _Optional[_Iterable[_Union[Founder, _Mapping]]] = ..., refused: _Optional[str] = ..., is_passing: _Optional[bool] = ...) -> None: ...
 
 class SetQuota(_message.Message):
     __slots__ = ("call", "request", "prefix", "identity", "bounds")
@@ -658,7 +659,7 @@ class TakeOver(_message.Message):
     in_use: bool
     global_agent: bool
     by_holder: bool
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., lock_delay_ms: _Optional[int] = ..., heir: _Optional[str] = ..., in_use: bool = ..., global_agent: bool = ..., by_holder: bool = ...) -> None: ...
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., lock_delay_ms: _Optional[int] = ..., heir: _Optional[str] = ..., in_use: _Optional[bool] = ..., global_agent: _Optional[bool] = ..., by_holder: _Optional[bool] = ...) -> None: ...
 
 class Ask(_message.Message):
     __slots__ = ("call", "token", "caller", "reason", "owner", "name")
@@ -748,7 +749,7 @@ class ForgetRun(_message.Message):
     is_prefix: bool
     after: str
     after_token: int
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., name: _Optional[str] = ..., key: _Optional[str] = ..., by_admin: bool = ..., is_prefix: bool = ..., after: _Optional[str] = ..., after_token: _Optional[int] = ...) -> None: ...
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., name: _Optional[str] = ..., key: _Optional[str] = ..., by_admin: _Optional[bool] = ..., is_prefix: _Optional[bool] = ..., after: _Optional[str] = ..., after_token: _Optional[int] = ...) -> None: ...
 
 class Founder(_message.Message):
     __slots__ = ("node", "disk")
@@ -792,7 +793,7 @@ class Scalars(_message.Message):
     has_backlog: bool
     resizing: _containers.RepeatedScalarFieldContainer[str]
     sweep_from: str
-    def __init__(self, clock_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., version: _Optional[int] = ..., last_token: _Optional[int] = ..., last_lease: _Optional[int] = ..., last_arrival: _Optional[int] = ..., last_entry_id: _Optional[int] = ..., revision: _Optional[int] = ..., last_credential: _Optional[int] = ..., member_changes: _Optional[int] = ..., cluster_id: _Optional[int] = ..., cluster_since: _Optional[int] = ..., restored_from: _Optional[_Iterable[int]] = ..., has_backlog: bool = ..., resizing: _Optional[_Iterable[str]] = ..., sweep_from: _Optional[str] = ...) -> None: ...
+    def __init__(self, clock_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., version: _Optional[int] = ..., last_token: _Optional[int] = ..., last_lease: _Optional[int] = ..., last_arrival: _Optional[int] = ..., last_entry_id: _Optional[int] = ..., revision: _Optional[int] = ..., last_credential: _Optional[int] = ..., member_changes: _Optional[int] = ..., cluster_id: _Optional[int] = ..., cluster_since: _Optional[int] = ..., restored_from: _Optional[_Iterable[int]] = ..., has_backlog: _Optional[bool] = ..., resizing: _Optional[_Iterable[str]] = ..., sweep_from: _Optional[str] = ...) -> None: ...
 
 class Lease(_message.Message):
     __slots__ = ("id", "deadline_ms", "ttl_ms", "is_session", "caller", "owner", "ending", "closed", "closer", "taken")
@@ -816,7 +817,7 @@ class Lease(_message.Message):
     closed: bool
     closer: Call
     taken: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, id: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., is_session: bool = ..., caller: _Optional[str] = ..., owner: _Optional[str] = ..., ending: bool = ..., closed: bool = ..., closer: _Optional[_Union[Call, _Mapping]] = ..., taken: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., is_session: _Optional[bool] = ..., caller: _Optional[str] = ..., owner: _Optional[str] = ..., ending: _Optional[bool] = ..., closed: _Optional[bool] = ..., closer: _Optional[_Union[Call, _Mapping]] = ..., taken: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Hold(_message.Message):
     __slots__ = ("token", "key", "wants", "lease", "session", "agent", "owner", "reason", "metadata", "acquired_ms", "lock_delay_ms", "call", "count", "by_name", "slots", "replaces", "heir", "asked", "in_use", "global_agent", "once", "run_attempt", "stop", "undo", "is_finished", "is_lost")
@@ -872,7 +873,7 @@ class Hold(_message.Message):
     undo: Undo
     is_finished: bool
     is_lost: bool
-    def __init__(self, token: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., lease: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., acquired_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., count: _Optional[int] = ..., by_name: bool = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., heir: _Optional[str] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., in_use: bool = ..., global_agent: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ..., run_attempt: _Optional[int] = ..., stop: _Optional[_Union[Stop, _Mapping]] = ..., undo: _Optional[_Union[Undo, _Mapping]] = ..., is_finished: bool = ..., is_lost: bool = ...) -> None: ...
+    def __init__(self, token: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., lease: _Optional[int] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., acquired_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., count: _Optional[int] = ..., by_name: _Optional[bool] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., heir: _Optional[str] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., in_use: _Optional[bool] = ..., global_agent: _Optional[bool] = ..., once: _Optional[_Union[Once, _Mapping]] = ..., run_attempt: _Optional[int] = ..., stop: _Optional[_Union[Stop, _Mapping]] = ..., undo: _Optional[_Union[Undo, _Mapping]] = ..., is_finished: _Optional[bool] = ..., is_lost: _Optional[bool] = ...) -> None: ...
 
 class Waiter(_message.Message):
     __slots__ = ("arrival", "key", "wants", "session", "agent", "ttl_ms", "until_ms", "lock_delay_ms", "owner", "reason", "metadata", "since_ms", "call", "attempt", "parked_ms", "slots", "passes", "in_use", "global_agent", "gate", "needs_search", "once", "schedule", "must_claim")
@@ -924,7 +925,7 @@ class Waiter(_message.Message):
     once: Once
     schedule: Schedule
     must_claim: bool
-    def __init__(self, arrival: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., since_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., attempt: _Optional[int] = ..., parked_ms: _Optional[int] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., passes: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ..., gate: _Optional[_Union[Gate, _Mapping]] = ..., needs_search: bool = ..., once: _Optional[_Union[Once, _Mapping]] = ..., schedule: _Optional[_Union[Schedule, _Mapping]] = ..., must_claim: bool = ...) -> None: ...
+    def __init__(self, arrival: _Optional[int] = ..., key: _Optional[_Union[Key, _Mapping]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., lock_delay_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., since_ms: _Optional[int] = ..., call: _Optional[_Union[Call, _Mapping]] = ..., attempt: _Optional[int] = ..., parked_ms: _Optional[int] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., passes: _Optional[int] = ..., in_use: _Optional[bool] = ..., global_agent: _Optional[bool] = ..., gate: _Optional[_Union[Gate, _Mapping]] = ..., needs_search: _Optional[bool] = ..., once: _Optional[_Union[Once, _Mapping]] = ..., schedule: _Optional[_Union[Schedule, _Mapping]] = ..., must_claim: _Optional[bool] = ...) -> None: ...
 
 class Gate(_message.Message):
     __slots__ = ("kind", "name", "mode")
@@ -996,7 +997,7 @@ class NodeLease(_message.Message):
     life: int
     deadline_ms: int
     ending: bool
-    def __init__(self, node: _Optional[int] = ..., life: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., ending: bool = ...) -> None: ...
+    def __init__(self, node: _Optional[int] = ..., life: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., ending: _Optional[bool] = ...) -> None: ...
 
 class RegistryEntry(_message.Message):
     __slots__ = ("id", "kind", "name")
@@ -1082,7 +1083,7 @@ class Run(_message.Message):
     failure_code: int
     is_final: bool
     next_due_unix_ms: int
-    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., attempts: _Optional[int] = ..., succeeded: bool = ..., first_token: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., failure: _Optional[int] = ..., failure_code: _Optional[int] = ..., is_final: bool = ..., next_due_unix_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., attempts: _Optional[int] = ..., succeeded: _Optional[bool] = ..., first_token: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., failure: _Optional[int] = ..., failure_code: _Optional[int] = ..., is_final: _Optional[bool] = ..., next_due_unix_ms: _Optional[int] = ...) -> None: ...
 
 class Job(_message.Message):
     __slots__ = ("last", "success", "since_unix_ms", "until_ms", "next", "expected", "is_retrying")
@@ -1100,7 +1101,7 @@ class Job(_message.Message):
     next: Due
     expected: Due
     is_retrying: bool
-    def __init__(self, last: _Optional[_Union[Run, _Mapping]] = ..., success: _Optional[_Union[Run, _Mapping]] = ..., since_unix_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., next: _Optional[_Union[Due, _Mapping]] = ..., expected: _Optional[_Union[Due, _Mapping]] = ..., is_retrying: bool = ...) -> None: ...
+    def __init__(self, last: _Optional[_Union[Run, _Mapping]] = ..., success: _Optional[_Union[Run, _Mapping]] = ..., since_unix_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., next: _Optional[_Union[Due, _Mapping]] = ..., expected: _Optional[_Union[Due, _Mapping]] = ..., is_retrying: _Optional[bool] = ...) -> None: ...
 
 class Due(_message.Message):
     __slots__ = ("clock_ms", "unix_ms", "allowance_ms")
@@ -1164,7 +1165,7 @@ class Past(_message.Message):
     run_key: str
     run_attempt: int
     succeeded: bool
-    def __init__(self, token: _Optional[int] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session: _Optional[int] = ..., reason: _Optional[str] = ..., since_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., end: _Optional[_Union[End, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., at: _Optional[str] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., run_key: _Optional[str] = ..., run_attempt: _Optional[int] = ..., succeeded: bool = ...) -> None: ...
+    def __init__(self, token: _Optional[int] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session: _Optional[int] = ..., reason: _Optional[str] = ..., since_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., end: _Optional[_Union[End, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., at: _Optional[str] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., run_key: _Optional[str] = ..., run_attempt: _Optional[int] = ..., succeeded: _Optional[bool] = ...) -> None: ...
 
 class Member(_message.Message):
     __slots__ = ("disk", "node", "part")

@@ -1,7 +1,8 @@
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -47,7 +48,7 @@ class Welcome(_message.Message):
     duplicate: bool
     cluster_id: int
     cluster_since: int
-    def __init__(self, proof: _Optional[bytes] = ..., refused: _Optional[str] = ..., process: _Optional[int] = ..., duplicate: bool = ..., cluster_id: _Optional[int] = ..., cluster_since: _Optional[int] = ...) -> None: ...
+    def __init__(self, proof: _Optional[bytes] = ..., refused: _Optional[str] = ..., process: _Optional[int] = ..., duplicate: _Optional[bool] = ..., cluster_id: _Optional[int] = ..., cluster_since: _Optional[int] = ...) -> None: ...
 
 class LogEntry(_message.Message):
     __slots__ = ("index", "term", "data")
@@ -127,7 +128,7 @@ class NextNodeIdx(_message.Message):
     next_index: int
     reset: bool
     success: bool
-    def __init__(self, next_index: _Optional[int] = ..., reset: bool = ..., success: bool = ...) -> None: ...
+    def __init__(self, next_index: _Optional[int] = ..., reset: _Optional[bool] = ..., success: _Optional[bool] = ...) -> None: ...
 
 class RequestVote(_message.Message):
     __slots__ = ("last_index", "last_term")
@@ -145,7 +146,7 @@ class TimeoutNow(_message.Message):
     __slots__ = ("automatic",)
     AUTOMATIC_FIELD_NUMBER: _ClassVar[int]
     automatic: bool
-    def __init__(self, automatic: bool = ...) -> None: ...
+    def __init__(self, automatic: _Optional[bool] = ...) -> None: ...
 
 class PreVote(_message.Message):
     __slots__ = ("round", "last_index", "last_term")
@@ -189,7 +190,7 @@ class PeerStatus(_message.Message):
     testimony: Testimony
     grace_ms: int
     in_sync: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, commit_index: _Optional[int] = ..., seen_incarnation: _Optional[int] = ..., rolled_back: bool = ..., restoring: bool = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ..., health: _Optional[bytes] = ..., fitness: _Optional[_Union[Fitness, _Mapping]] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ..., grace_ms: _Optional[int] = ..., in_sync: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, commit_index: _Optional[int] = ..., seen_incarnation: _Optional[int] = ..., rolled_back: _Optional[bool] = ..., restoring: _Optional[bool] = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ..., health: _Optional[bytes] = ..., fitness: _Optional[_Union[Fitness, _Mapping]] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ..., grace_ms: _Optional[int] = ..., in_sync: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Testimony(_message.Message):
     __slots__ = ("sources", "copied_at", "confirmed_at", "outvoted", "disputed", "wanted_checkpoint")
@@ -205,7 +206,7 @@ class Testimony(_message.Message):
     outvoted: bool
     disputed: bool
     wanted_checkpoint: int
-    def __init__(self, sources: _Optional[_Iterable[int]] = ..., copied_at: _Optional[int] = ..., confirmed_at: _Optional[int] = ..., outvoted: bool = ..., disputed: bool = ..., wanted_checkpoint: _Optional[int] = ...) -> None: ...
+    def __init__(self, sources: _Optional[_Iterable[int]] = ..., copied_at: _Optional[int] = ..., confirmed_at: _Optional[int] = ..., outvoted: _Optional[bool] = ..., disputed: _Optional[bool] = ..., wanted_checkpoint: _Optional[int] = ...) -> None: ...
 
 class Fitness(_message.Message):
     __slots__ = ("priority", "sync_us", "slow", "can_lead")
@@ -217,7 +218,7 @@ class Fitness(_message.Message):
     sync_us: int
     slow: bool
     can_lead: bool
-    def __init__(self, priority: _Optional[int] = ..., sync_us: _Optional[int] = ..., slow: bool = ..., can_lead: bool = ...) -> None: ...
+    def __init__(self, priority: _Optional[int] = ..., sync_us: _Optional[int] = ..., slow: _Optional[bool] = ..., can_lead: _Optional[bool] = ...) -> None: ...
 
 class Propose(_message.Message):
     __slots__ = ("proposals",)
@@ -243,7 +244,7 @@ class Ask(_message.Message):
     reaches: _containers.RepeatedScalarFieldContainer[int]
     committed: int
     committed_term: int
-    def __init__(self, applies: bool = ..., reaches: _Optional[_Iterable[int]] = ..., committed: _Optional[int] = ..., committed_term: _Optional[int] = ...) -> None: ...
+    def __init__(self, applies: _Optional[bool] = ..., reaches: _Optional[_Iterable[int]] = ..., committed: _Optional[int] = ..., committed_term: _Optional[int] = ...) -> None: ...
 
 class Report(_message.Message):
     __slots__ = ("blank", "last_index", "listed", "members", "restored")
@@ -257,7 +258,7 @@ class Report(_message.Message):
     listed: bool
     members: _containers.RepeatedScalarFieldContainer[int]
     restored: Manifest
-    def __init__(self, blank: bool = ..., last_index: _Optional[int] = ..., listed: bool = ..., members: _Optional[_Iterable[int]] = ..., restored: _Optional[_Union[Manifest, _Mapping]] = ...) -> None: ...
+    def __init__(self, blank: _Optional[bool] = ..., last_index: _Optional[int] = ..., listed: _Optional[bool] = ..., members: _Optional[_Iterable[int]] = ..., restored: _Optional[_Union[Manifest, _Mapping]] = ...) -> None: ...
 
 class Gone(_message.Message):
     __slots__ = ("storage_id",)

@@ -1,8 +1,6 @@
 """Provides fixtures for a fake node that requires TLS and an access token."""
 
-import re
 from collections.abc import Iterator
-from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -11,17 +9,6 @@ from tests.client.fake_node import FakeNode
 from tests.client.guard import Guard
 from tests.client.secured import TOKEN
 from tests.support.certificates import CertificateAuthority
-
-NEEDS_SERVER = re.compile(
-    r"^from (lockd|tests\.support\.(cluster|load|node))\b|\blockd_server\b|^def .*\blockd_client\b", re.MULTILINE
-)
-
-
-def pytest_ignore_collect(collection_path: Path) -> bool | None:
-    """Leaves out the tests with a real node or its load generator where only the client is installed."""
-    source = collection_path / "conftest.py" if collection_path.is_dir() else collection_path
-    is_alone = find_spec("structlog") is None
-    return True if is_alone and source.is_file() and NEEDS_SERVER.search(source.read_text()) else None
 
 
 @pytest.fixture

@@ -3,6 +3,7 @@
 import importlib
 import shlex
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -25,7 +26,7 @@ def test_install_hint_names_the_running_python_and_only_the_packages_of_the_extr
         folder = tmp_path / f"{name}-1.0.dist-info"
         folder.mkdir()
         (folder / "METADATA").write_text(f"Name: {name}\nVersion: 1.0\n{REQUIREMENTS}")
-    monkeypatch.setattr("sys.path", [str(tmp_path)])
+    monkeypatch.setattr("sys.path", [str(tmp_path), sysconfig.get_path("stdlib")])
     expected = [sys.executable, "-m", "pip", "install", "psycopg[binary]>=3", "sqlalchemy>=2"]
     assert shlex.split(install("fence")) == expected
 

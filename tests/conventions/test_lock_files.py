@@ -8,7 +8,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from scripts.floors import FLOORS, lowest
+from scripts import floor
 from tests.conventions.sources import ROOT
 
 PROJECTS = ("pyproject.toml", "pyclient/pyproject.toml")
@@ -71,22 +71,16 @@ def test_build_dependencies_are_pinned_in_the_requirements_files():
     assert unmet(backends, locked("build")) == [], STALE
 
 
-@pytest.mark.parametrize("name", FLOORS)
-def test_requirements_for_the_oldest_supported_setup_pin_the_minimum_dependency_versions(name):
-    assert unmet(map(Requirement, FLOORS[name].pins()), locked(f"floor-{name}")) == [], STALE
+def test_lock_file_of_the_floor_has_the_lower_bounds():
+    own = project("pyproject.toml")["project"]["dependencies"]
+    assert unmet(map(Requirement, [*floor.pins(), *own]), locked("floor")) == [], STALE
 
 
-def test_every_minimum_dependency_version_has_a_test_environment():
-    tested = {pin for floor in FLOORS.values() for pin in floor.pins()}
-    for path in PROJECTS:
-        declared = project(path)["project"]
-        extras = [group for name, group in declared["optional-dependencies"].items() if name not in ("dev", "test")]
-        assert {lowest(each) for group in (declared["dependencies"], *extras) for each in group} <= tested
+def test_floor_has_every_extra_of_the_client():
+    assert set(project("pyclient/pyproject.toml")["project"]["optional-dependencies"]) <= set(floor.EXTRAS)
 
 
-@pytest.mark.parametrize(
-    "name", ["build", "run", "demo", "dev", "proto", "site", *(f"floor-{name}" for name in FLOORS)]
-)
+@pytest.mark.parametrize("name", sorted(path.stem for path in (ROOT / "requirements").glob("*.txt")))
 def test_requirements_files_have_hashes_for_every_package_and_no_urls(name):
     text = (ROOT / "requirements" / f"{name}.txt").read_text()
     assert "://" not in text

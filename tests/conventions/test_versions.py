@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 from packaging.requirements import Requirement
+from packaging.version import Version
 
 import lockd
 from tests.compatibility.released import COMMITS, NoHistory, unpack
@@ -42,6 +43,21 @@ def test_lockd_declares_the_dependencies_and_entry_points_of_its_bundled_client(
             assert floors[need.name] in need.specifier
     assert client["optional-dependencies"].items() <= daemon["optional-dependencies"].items()
     assert client["entry-points"].items() <= daemon["entry-points"].items()
+
+
+@pytest.mark.parametrize("path", ["pyproject.toml", "pyclient/pyproject.toml"])
+@pytest.mark.parametrize(
+    ("library", "module", "demand"),
+    [
+        ("protobuf", "lockd_pb2.py", r"Protobuf Python Version: (.+)"),
+        ("grpcio", "lockd_pb2_grpc.py", r"GRPC_GENERATED_VERSION = '(.+)'"),
+    ],
+)
+def test_lower_bounds_exclude_the_versions_that_the_generated_code_rejects(path, library, module, demand):
+    [demanded] = re.findall(demand, (ROOT / "pyclient/lockd_client/proto" / module).read_text())
+    needs = [*project(path)["dependencies"], *project(path)["optional-dependencies"]["grpc"]]
+    bounds = re.findall(rf"^{library}>=([\d.]+)", "\n".join(needs), re.MULTILINE)
+    assert min(map(Version, bounds)) >= Version(demanded)
 
 
 def test_the_changelog_has_a_section_for_this_version():

@@ -13,7 +13,6 @@ from typing import Any
 
 import pytest
 import yaml
-from packaging.requirements import Requirement
 
 from lockd.config import Flags, load
 from lockd.config.cluster_file import parse, read_cluster
@@ -222,14 +221,6 @@ def test_systemd_unit_leaves_the_files_visible_that_process_metrics_need() -> No
     """prometheus_client reports no process_* metrics if it cannot read /proc/stat."""
     unit = (PACKAGING / "debian" / "lockd.service").read_text()
     assert re.findall(r"^ProcSubset=(\w+)", unit, re.M) in ([], ["all"])
-
-
-def test_intel_macs_get_a_version_of_cryptography_that_has_a_wheel_for_them() -> None:
-    """Homebrew's formula installs requirements/run.txt without a Rust compiler."""
-    lines = re.findall(r"^(cryptography==.*) \\$", (ROOT / "requirements" / "run.txt").read_text(), re.M)
-    mac = {"sys_platform": "darwin", "platform_machine": "x86_64"}
-    (pinned,) = (each for each in map(Requirement, lines) if not each.marker or each.marker.evaluate(mac))
-    assert int(next(iter(pinned.specifier)).version.partition(".")[0]) < 49
 
 
 HOMEBREW = """

@@ -3,7 +3,8 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -77,7 +78,7 @@ class Step(_message.Message):
     done: bool
     began_ms: int
     ended_ms: int
-    def __init__(self, name: _Optional[str] = ..., done: bool = ..., began_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., done: _Optional[bool] = ..., began_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ...) -> None: ...
 
 class Report(_message.Message):
     __slots__ = ("id", "level", "message", "time_ms")
@@ -107,7 +108,7 @@ class SubmitResponse(_message.Message):
     EXISTED_FIELD_NUMBER: _ClassVar[int]
     jobs: _containers.RepeatedCompositeFieldContainer[Job]
     existed: bool
-    def __init__(self, jobs: _Optional[_Iterable[_Union[Job, _Mapping]]] = ..., existed: bool = ...) -> None: ...
+    def __init__(self, jobs: _Optional[_Iterable[_Union[Job, _Mapping]]] = ..., existed: _Optional[bool] = ...) -> None: ...
 
 class GetRequest(_message.Message):
     __slots__ = ("process", "id")
@@ -171,7 +172,7 @@ class RetryRequest(_message.Message):
     id: str
     request_id: str
     out_of_order: bool
-    def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ..., request_id: _Optional[str] = ..., out_of_order: bool = ...) -> None: ...
+    def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ..., request_id: _Optional[str] = ..., out_of_order: _Optional[bool] = ...) -> None: ...
 
 class RetryResponse(_message.Message):
     __slots__ = ("job",)

@@ -5,11 +5,31 @@ try:
 except ImportError as error:
     message = f"{error}. The stubs need lockd-client's extra 'grpc': pip install grpcio"
     raise ImportError(message, name=error.name) from error
+import warnings
 
 from lockd_client.proto import event_pb2 as lockd__client_dot_proto_dot_event__pb2
 
+GRPC_GENERATED_VERSION = '1.86.1'
+GRPC_VERSION = grpc.__version__
+_version_not_supported = False
 
-class EventServiceStub(object):
+try:
+    from grpc._utilities import first_version_is_lower
+    _version_not_supported = first_version_is_lower(GRPC_VERSION, GRPC_GENERATED_VERSION)
+except ImportError:
+    _version_not_supported = True
+
+if _version_not_supported:
+    raise RuntimeError(
+        f'The grpc package installed is at version {GRPC_VERSION},'
+        + ' but the generated code in lockd_client/proto/event_pb2_grpc.py depends on'
+        + f' grpcio>={GRPC_GENERATED_VERSION}.'
+        + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
+        + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
+    )
+
+
+class EventServiceStub:
     """Submits events and manages their jobs. An event has one job for each of its processes. ListTypes shows which events
     the service accepts. Times are Unix times in milliseconds. Errors and access tokens work as in lockd.v1.LockService.
     """
@@ -24,50 +44,50 @@ class EventServiceStub(object):
                 '/lockd.event.v1.EventService/Submit',
                 request_serializer=lockd__client_dot_proto_dot_event__pb2.SubmitRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_event__pb2.SubmitResponse.FromString,
-                )
+                _registered_method=True)
         self.Get = channel.unary_unary(
                 '/lockd.event.v1.EventService/Get',
                 request_serializer=lockd__client_dot_proto_dot_event__pb2.GetRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_event__pb2.GetResponse.FromString,
-                )
+                _registered_method=True)
         self.List = channel.unary_unary(
                 '/lockd.event.v1.EventService/List',
                 request_serializer=lockd__client_dot_proto_dot_event__pb2.ListRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_event__pb2.ListResponse.FromString,
-                )
+                _registered_method=True)
         self.Delete = channel.unary_unary(
                 '/lockd.event.v1.EventService/Delete',
                 request_serializer=lockd__client_dot_proto_dot_event__pb2.DeleteRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_event__pb2.DeleteResponse.FromString,
-                )
+                _registered_method=True)
         self.Retry = channel.unary_unary(
                 '/lockd.event.v1.EventService/Retry',
                 request_serializer=lockd__client_dot_proto_dot_event__pb2.RetryRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_event__pb2.RetryResponse.FromString,
-                )
+                _registered_method=True)
         self.Cancel = channel.unary_unary(
                 '/lockd.event.v1.EventService/Cancel',
                 request_serializer=lockd__client_dot_proto_dot_event__pb2.CancelRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_event__pb2.CancelResponse.FromString,
-                )
+                _registered_method=True)
         self.Watch = channel.unary_stream(
                 '/lockd.event.v1.EventService/Watch',
                 request_serializer=lockd__client_dot_proto_dot_event__pb2.WatchRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_event__pb2.WatchResponse.FromString,
-                )
+                _registered_method=True)
         self.ListTypes = channel.unary_unary(
                 '/lockd.event.v1.EventService/ListTypes',
                 request_serializer=lockd__client_dot_proto_dot_event__pb2.ListTypesRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_event__pb2.ListTypesResponse.FromString,
-                )
+                _registered_method=True)
         self.Status = channel.unary_unary(
                 '/lockd.event.v1.EventService/Status',
                 request_serializer=lockd__client_dot_proto_dot_event__pb2.StatusRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_event__pb2.StatusResponse.FromString,
-                )
+                _registered_method=True)
 
 
-class EventServiceServicer(object):
+class EventServiceServicer:
     """Submits events and manages their jobs. An event has one job for each of its processes. ListTypes shows which events
     the service accepts. Times are Unix times in milliseconds. Errors and access tokens work as in lockd.v1.LockService.
     """
@@ -188,10 +208,11 @@ def add_EventServiceServicer_to_server(servicer, server):
     generic_handler = grpc.method_handlers_generic_handler(
             'lockd.event.v1.EventService', rpc_method_handlers)
     server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('lockd.event.v1.EventService', rpc_method_handlers)
 
 
  # This class is part of an EXPERIMENTAL API.
-class EventService(object):
+class EventService:
     """Submits events and manages their jobs. An event has one job for each of its processes. ListTypes shows which events
     the service accepts. Times are Unix times in milliseconds. Errors and access tokens work as in lockd.v1.LockService.
     """
@@ -207,11 +228,21 @@ class EventService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.event.v1.EventService/Submit',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.event.v1.EventService/Submit',
             lockd__client_dot_proto_dot_event__pb2.SubmitRequest.SerializeToString,
             lockd__client_dot_proto_dot_event__pb2.SubmitResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Get(request,
@@ -224,11 +255,21 @@ class EventService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.event.v1.EventService/Get',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.event.v1.EventService/Get',
             lockd__client_dot_proto_dot_event__pb2.GetRequest.SerializeToString,
             lockd__client_dot_proto_dot_event__pb2.GetResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def List(request,
@@ -241,11 +282,21 @@ class EventService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.event.v1.EventService/List',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.event.v1.EventService/List',
             lockd__client_dot_proto_dot_event__pb2.ListRequest.SerializeToString,
             lockd__client_dot_proto_dot_event__pb2.ListResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Delete(request,
@@ -258,11 +309,21 @@ class EventService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.event.v1.EventService/Delete',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.event.v1.EventService/Delete',
             lockd__client_dot_proto_dot_event__pb2.DeleteRequest.SerializeToString,
             lockd__client_dot_proto_dot_event__pb2.DeleteResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Retry(request,
@@ -275,11 +336,21 @@ class EventService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.event.v1.EventService/Retry',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.event.v1.EventService/Retry',
             lockd__client_dot_proto_dot_event__pb2.RetryRequest.SerializeToString,
             lockd__client_dot_proto_dot_event__pb2.RetryResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Cancel(request,
@@ -292,11 +363,21 @@ class EventService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.event.v1.EventService/Cancel',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.event.v1.EventService/Cancel',
             lockd__client_dot_proto_dot_event__pb2.CancelRequest.SerializeToString,
             lockd__client_dot_proto_dot_event__pb2.CancelResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Watch(request,
@@ -309,11 +390,21 @@ class EventService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_stream(request, target, '/lockd.event.v1.EventService/Watch',
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/lockd.event.v1.EventService/Watch',
             lockd__client_dot_proto_dot_event__pb2.WatchRequest.SerializeToString,
             lockd__client_dot_proto_dot_event__pb2.WatchResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def ListTypes(request,
@@ -326,11 +417,21 @@ class EventService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.event.v1.EventService/ListTypes',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.event.v1.EventService/ListTypes',
             lockd__client_dot_proto_dot_event__pb2.ListTypesRequest.SerializeToString,
             lockd__client_dot_proto_dot_event__pb2.ListTypesResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Status(request,
@@ -343,8 +444,18 @@ class EventService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.event.v1.EventService/Status',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.event.v1.EventService/Status',
             lockd__client_dot_proto_dot_event__pb2.StatusRequest.SerializeToString,
             lockd__client_dot_proto_dot_event__pb2.StatusResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)

@@ -2,7 +2,8 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -79,7 +80,7 @@ class Step(_message.Message):
     began_ms: int
     ended_ms: int
     skipped: bool
-    def __init__(self, name: _Optional[str] = ..., done: bool = ..., began_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., skipped: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., done: _Optional[bool] = ..., began_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., skipped: _Optional[bool] = ...) -> None: ...
 
 class Report(_message.Message):
     __slots__ = ("id", "level", "message", "time_ms")
@@ -121,7 +122,7 @@ class SubmitRequest(_message.Message):
     token: str
     drop_unreadable: bool
     unless_submitted: bool
-    def __init__(self, src_uri: _Optional[str] = ..., tgt_uri: _Optional[str] = ..., contact: _Optional[str] = ..., comment: _Optional[str] = ..., token: _Optional[str] = ..., drop_unreadable: bool = ..., unless_submitted: bool = ...) -> None: ...
+    def __init__(self, src_uri: _Optional[str] = ..., tgt_uri: _Optional[str] = ..., contact: _Optional[str] = ..., comment: _Optional[str] = ..., token: _Optional[str] = ..., drop_unreadable: _Optional[bool] = ..., unless_submitted: _Optional[bool] = ...) -> None: ...
 
 class SubmitResponse(_message.Message):
     __slots__ = ("handover", "existed")
@@ -129,7 +130,7 @@ class SubmitResponse(_message.Message):
     EXISTED_FIELD_NUMBER: _ClassVar[int]
     handover: Handover
     existed: bool
-    def __init__(self, handover: _Optional[_Union[Handover, _Mapping]] = ..., existed: bool = ...) -> None: ...
+    def __init__(self, handover: _Optional[_Union[Handover, _Mapping]] = ..., existed: _Optional[bool] = ...) -> None: ...
 
 class DryRunResponse(_message.Message):
     __slots__ = ("src_uri", "tgt_uri", "creates", "replaces", "drops", "problems", "notes")
@@ -197,7 +198,7 @@ class RetryRequest(_message.Message):
     token: str
     recheck: bool
     request_id: str
-    def __init__(self, token: _Optional[str] = ..., recheck: bool = ..., request_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, token: _Optional[str] = ..., recheck: _Optional[bool] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class RetryResponse(_message.Message):
     __slots__ = ("handover",)
@@ -268,4 +269,4 @@ class StatusResponse(_message.Message):
     jobs: _containers.ScalarMap[str, int]
     lockd_console: str
     has_staging: bool
-    def __init__(self, version: _Optional[str] = ..., identity: _Optional[str] = ..., caller_role: _Optional[str] = ..., trouble: _Optional[str] = ..., jobs: _Optional[_Mapping[str, int]] = ..., lockd_console: _Optional[str] = ..., has_staging: bool = ...) -> None: ...
+    def __init__(self, version: _Optional[str] = ..., identity: _Optional[str] = ..., caller_role: _Optional[str] = ..., trouble: _Optional[str] = ..., jobs: _Optional[_Mapping[str, int]] = ..., lockd_console: _Optional[str] = ..., has_staging: _Optional[bool] = ...) -> None: ...

@@ -5,11 +5,31 @@ try:
 except ImportError as error:
     message = f"{error}. The stubs need lockd-client's extra 'grpc': pip install grpcio"
     raise ImportError(message, name=error.name) from error
+import warnings
 
 from lockd_client.proto import handover_pb2 as lockd__client_dot_proto_dot_handover__pb2
 
+GRPC_GENERATED_VERSION = '1.86.1'
+GRPC_VERSION = grpc.__version__
+_version_not_supported = False
 
-class HandoverServiceStub(object):
+try:
+    from grpc._utilities import first_version_is_lower
+    _version_not_supported = first_version_is_lower(GRPC_VERSION, GRPC_GENERATED_VERSION)
+except ImportError:
+    _version_not_supported = True
+
+if _version_not_supported:
+    raise RuntimeError(
+        f'The grpc package installed is at version {GRPC_VERSION},'
+        + ' but the generated code in lockd_client/proto/handover_pb2_grpc.py depends on'
+        + f' grpcio>={GRPC_GENERATED_VERSION}.'
+        + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
+        + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
+    )
+
+
+class HandoverServiceStub:
     """Submits and manages database handovers. A handover checks a database, copies it to its target and announces it. Times
     are Unix times in milliseconds. Errors and access tokens work as in lockd.v1.LockService.
     """
@@ -24,50 +44,50 @@ class HandoverServiceStub(object):
                 '/lockd.handover.v1.HandoverService/Submit',
                 request_serializer=lockd__client_dot_proto_dot_handover__pb2.SubmitRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_handover__pb2.SubmitResponse.FromString,
-                )
+                _registered_method=True)
         self.DryRun = channel.unary_unary(
                 '/lockd.handover.v1.HandoverService/DryRun',
                 request_serializer=lockd__client_dot_proto_dot_handover__pb2.SubmitRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_handover__pb2.DryRunResponse.FromString,
-                )
+                _registered_method=True)
         self.Get = channel.unary_unary(
                 '/lockd.handover.v1.HandoverService/Get',
                 request_serializer=lockd__client_dot_proto_dot_handover__pb2.GetRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_handover__pb2.GetResponse.FromString,
-                )
+                _registered_method=True)
         self.List = channel.unary_unary(
                 '/lockd.handover.v1.HandoverService/List',
                 request_serializer=lockd__client_dot_proto_dot_handover__pb2.ListRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_handover__pb2.ListResponse.FromString,
-                )
+                _registered_method=True)
         self.Retry = channel.unary_unary(
                 '/lockd.handover.v1.HandoverService/Retry',
                 request_serializer=lockd__client_dot_proto_dot_handover__pb2.RetryRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_handover__pb2.RetryResponse.FromString,
-                )
+                _registered_method=True)
         self.Cancel = channel.unary_unary(
                 '/lockd.handover.v1.HandoverService/Cancel',
                 request_serializer=lockd__client_dot_proto_dot_handover__pb2.CancelRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_handover__pb2.CancelResponse.FromString,
-                )
+                _registered_method=True)
         self.Delete = channel.unary_unary(
                 '/lockd.handover.v1.HandoverService/Delete',
                 request_serializer=lockd__client_dot_proto_dot_handover__pb2.DeleteRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_handover__pb2.DeleteResponse.FromString,
-                )
+                _registered_method=True)
         self.Watch = channel.unary_stream(
                 '/lockd.handover.v1.HandoverService/Watch',
                 request_serializer=lockd__client_dot_proto_dot_handover__pb2.WatchRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_handover__pb2.WatchResponse.FromString,
-                )
+                _registered_method=True)
         self.Status = channel.unary_unary(
                 '/lockd.handover.v1.HandoverService/Status',
                 request_serializer=lockd__client_dot_proto_dot_handover__pb2.StatusRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_handover__pb2.StatusResponse.FromString,
-                )
+                _registered_method=True)
 
 
-class HandoverServiceServicer(object):
+class HandoverServiceServicer:
     """Submits and manages database handovers. A handover checks a database, copies it to its target and announces it. Times
     are Unix times in milliseconds. Errors and access tokens work as in lockd.v1.LockService.
     """
@@ -188,10 +208,11 @@ def add_HandoverServiceServicer_to_server(servicer, server):
     generic_handler = grpc.method_handlers_generic_handler(
             'lockd.handover.v1.HandoverService', rpc_method_handlers)
     server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('lockd.handover.v1.HandoverService', rpc_method_handlers)
 
 
  # This class is part of an EXPERIMENTAL API.
-class HandoverService(object):
+class HandoverService:
     """Submits and manages database handovers. A handover checks a database, copies it to its target and announces it. Times
     are Unix times in milliseconds. Errors and access tokens work as in lockd.v1.LockService.
     """
@@ -207,11 +228,21 @@ class HandoverService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.handover.v1.HandoverService/Submit',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.handover.v1.HandoverService/Submit',
             lockd__client_dot_proto_dot_handover__pb2.SubmitRequest.SerializeToString,
             lockd__client_dot_proto_dot_handover__pb2.SubmitResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def DryRun(request,
@@ -224,11 +255,21 @@ class HandoverService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.handover.v1.HandoverService/DryRun',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.handover.v1.HandoverService/DryRun',
             lockd__client_dot_proto_dot_handover__pb2.SubmitRequest.SerializeToString,
             lockd__client_dot_proto_dot_handover__pb2.DryRunResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Get(request,
@@ -241,11 +282,21 @@ class HandoverService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.handover.v1.HandoverService/Get',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.handover.v1.HandoverService/Get',
             lockd__client_dot_proto_dot_handover__pb2.GetRequest.SerializeToString,
             lockd__client_dot_proto_dot_handover__pb2.GetResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def List(request,
@@ -258,11 +309,21 @@ class HandoverService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.handover.v1.HandoverService/List',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.handover.v1.HandoverService/List',
             lockd__client_dot_proto_dot_handover__pb2.ListRequest.SerializeToString,
             lockd__client_dot_proto_dot_handover__pb2.ListResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Retry(request,
@@ -275,11 +336,21 @@ class HandoverService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.handover.v1.HandoverService/Retry',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.handover.v1.HandoverService/Retry',
             lockd__client_dot_proto_dot_handover__pb2.RetryRequest.SerializeToString,
             lockd__client_dot_proto_dot_handover__pb2.RetryResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Cancel(request,
@@ -292,11 +363,21 @@ class HandoverService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.handover.v1.HandoverService/Cancel',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.handover.v1.HandoverService/Cancel',
             lockd__client_dot_proto_dot_handover__pb2.CancelRequest.SerializeToString,
             lockd__client_dot_proto_dot_handover__pb2.CancelResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Delete(request,
@@ -309,11 +390,21 @@ class HandoverService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.handover.v1.HandoverService/Delete',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.handover.v1.HandoverService/Delete',
             lockd__client_dot_proto_dot_handover__pb2.DeleteRequest.SerializeToString,
             lockd__client_dot_proto_dot_handover__pb2.DeleteResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Watch(request,
@@ -326,11 +417,21 @@ class HandoverService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_stream(request, target, '/lockd.handover.v1.HandoverService/Watch',
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/lockd.handover.v1.HandoverService/Watch',
             lockd__client_dot_proto_dot_handover__pb2.WatchRequest.SerializeToString,
             lockd__client_dot_proto_dot_handover__pb2.WatchResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Status(request,
@@ -343,8 +444,18 @@ class HandoverService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.handover.v1.HandoverService/Status',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.handover.v1.HandoverService/Status',
             lockd__client_dot_proto_dot_handover__pb2.StatusRequest.SerializeToString,
             lockd__client_dot_proto_dot_handover__pb2.StatusResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)

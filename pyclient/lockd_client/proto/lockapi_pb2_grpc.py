@@ -5,11 +5,31 @@ try:
 except ImportError as error:
     message = f"{error}. The stubs need lockd-client's extra 'grpc': pip install grpcio"
     raise ImportError(message, name=error.name) from error
+import warnings
 
 from lockd_client.proto import lockapi_pb2 as lockd__client_dot_proto_dot_lockapi__pb2
 
+GRPC_GENERATED_VERSION = '1.86.1'
+GRPC_VERSION = grpc.__version__
+_version_not_supported = False
 
-class LockingStub(object):
+try:
+    from grpc._utilities import first_version_is_lower
+    _version_not_supported = first_version_is_lower(GRPC_VERSION, GRPC_GENERATED_VERSION)
+except ImportError:
+    _version_not_supported = True
+
+if _version_not_supported:
+    raise RuntimeError(
+        f'The grpc package installed is at version {GRPC_VERSION},'
+        + ' but the generated code in lockd_client/proto/lockapi_pb2_grpc.py depends on'
+        + f' grpcio>={GRPC_GENERATED_VERSION}.'
+        + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
+        + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
+    )
+
+
+class LockingStub:
     """Exists so that programs written for the Go lockd work unchanged. New programs should use lockd.v1.LockService. These
     calls take exclusive locks without a TTL, and have no request id, so retries are not safe.
     """
@@ -24,20 +44,20 @@ class LockingStub(object):
                 '/lockapi.Locking/IsLocked',
                 request_serializer=lockd__client_dot_proto_dot_lockapi__pb2.LockName.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockapi__pb2.LockState.FromString,
-                )
+                _registered_method=True)
         self.Lock = channel.unary_unary(
                 '/lockapi.Locking/Lock',
                 request_serializer=lockd__client_dot_proto_dot_lockapi__pb2.LockName.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockapi__pb2.LockResult.FromString,
-                )
+                _registered_method=True)
         self.Unlock = channel.unary_unary(
                 '/lockapi.Locking/Unlock',
                 request_serializer=lockd__client_dot_proto_dot_lockapi__pb2.LockName.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockapi__pb2.LockResult.FromString,
-                )
+                _registered_method=True)
 
 
-class LockingServicer(object):
+class LockingServicer:
     """Exists so that programs written for the Go lockd work unchanged. New programs should use lockd.v1.LockService. These
     calls take exclusive locks without a TTL, and have no request id, so retries are not safe.
     """
@@ -85,10 +105,11 @@ def add_LockingServicer_to_server(servicer, server):
     generic_handler = grpc.method_handlers_generic_handler(
             'lockapi.Locking', rpc_method_handlers)
     server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('lockapi.Locking', rpc_method_handlers)
 
 
  # This class is part of an EXPERIMENTAL API.
-class Locking(object):
+class Locking:
     """Exists so that programs written for the Go lockd work unchanged. New programs should use lockd.v1.LockService. These
     calls take exclusive locks without a TTL, and have no request id, so retries are not safe.
     """
@@ -104,11 +125,21 @@ class Locking(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockapi.Locking/IsLocked',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockapi.Locking/IsLocked',
             lockd__client_dot_proto_dot_lockapi__pb2.LockName.SerializeToString,
             lockd__client_dot_proto_dot_lockapi__pb2.LockState.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Lock(request,
@@ -121,11 +152,21 @@ class Locking(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockapi.Locking/Lock',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockapi.Locking/Lock',
             lockd__client_dot_proto_dot_lockapi__pb2.LockName.SerializeToString,
             lockd__client_dot_proto_dot_lockapi__pb2.LockResult.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Unlock(request,
@@ -138,8 +179,18 @@ class Locking(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockapi.Locking/Unlock',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockapi.Locking/Unlock',
             lockd__client_dot_proto_dot_lockapi__pb2.LockName.SerializeToString,
             lockd__client_dot_proto_dot_lockapi__pb2.LockResult.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)

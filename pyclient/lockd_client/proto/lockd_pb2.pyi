@@ -2,7 +2,8 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -309,7 +310,7 @@ class Holder(_message.Message):
     run_attempt: int
     in_use: bool
     stopping: Asked
-    def __init__(self, name: _Optional[str] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., acquired_ms: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., lease_remaining_ms: _Optional[int] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., mode: _Optional[_Union[Mode, str]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., count: _Optional[int] = ..., names: _Optional[int] = ..., identity: _Optional[str] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., slots: _Optional[int] = ..., key: _Optional[str] = ..., run_attempt: _Optional[int] = ..., in_use: bool = ..., stopping: _Optional[_Union[Asked, _Mapping]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., acquired_ms: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., lease_remaining_ms: _Optional[int] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., mode: _Optional[_Union[Mode, str]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., count: _Optional[int] = ..., names: _Optional[int] = ..., identity: _Optional[str] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., slots: _Optional[int] = ..., key: _Optional[str] = ..., run_attempt: _Optional[int] = ..., in_use: _Optional[bool] = ..., stopping: _Optional[_Union[Asked, _Mapping]] = ...) -> None: ...
 
 class Waiter(_message.Message):
     __slots__ = ("name", "mode", "position", "owner", "session_id", "agent", "since_ms", "until_ms", "reason", "metadata", "identity", "tree", "take", "slots", "arrival", "passes", "key", "offered_to_node")
@@ -433,7 +434,7 @@ class LockRequest(_message.Message):
     due_unix_ms: int
     allowance_ms: int
     overlap: bool
-    def __init__(self, name: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., mode: _Optional[_Union[Mode, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., wait_ms: _Optional[int] = ..., reentrant: bool = ..., lock_delay_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., in_use: bool = ..., global_agent: bool = ..., key: _Optional[str] = ..., keep_ms: _Optional[int] = ..., max_attempts: _Optional[int] = ..., period_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., due_in_ms: _Optional[int] = ..., due_unix_ms: _Optional[int] = ..., allowance_ms: _Optional[int] = ..., overlap: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., mode: _Optional[_Union[Mode, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., wait_ms: _Optional[int] = ..., reentrant: _Optional[bool] = ..., lock_delay_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., in_use: _Optional[bool] = ..., global_agent: _Optional[bool] = ..., key: _Optional[str] = ..., keep_ms: _Optional[int] = ..., max_attempts: _Optional[int] = ..., period_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., due_in_ms: _Optional[int] = ..., due_unix_ms: _Optional[int] = ..., allowance_ms: _Optional[int] = ..., overlap: _Optional[bool] = ...) -> None: ...
 
 class LockResponse(_message.Message):
     __slots__ = ("outcome", "acquired", "token", "lease_remaining_ms", "holders", "clock_ms", "waited_ms", "queue_position", "cycle", "delayed_until_ms", "waiters", "count", "granted", "run")
@@ -465,7 +466,7 @@ class LockResponse(_message.Message):
     count: int
     granted: _containers.RepeatedCompositeFieldContainer[Want]
     run: Run
-    def __init__(self, outcome: _Optional[_Union[Outcome, str]] = ..., acquired: bool = ..., token: _Optional[int] = ..., lease_remaining_ms: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., queue_position: _Optional[int] = ..., cycle: _Optional[_Iterable[_Union[CycleLink, _Mapping]]] = ..., delayed_until_ms: _Optional[int] = ..., waiters: _Optional[int] = ..., count: _Optional[int] = ..., granted: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., run: _Optional[_Union[Run, _Mapping]] = ...) -> None: ...
+    def __init__(self, outcome: _Optional[_Union[Outcome, str]] = ..., acquired: _Optional[bool] = ..., token: _Optional[int] = ..., lease_remaining_ms: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., queue_position: _Optional[int] = ..., cycle: _Optional[_Iterable[_Union[CycleLink, _Mapping]]] = ..., delayed_until_ms: _Optional[int] = ..., waiters: _Optional[int] = ..., count: _Optional[int] = ..., granted: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., run: _Optional[_Union[Run, _Mapping]] = ...) -> None: ...
 
 class ConvertRequest(_message.Message):
     __slots__ = ("token", "wants", "request")
@@ -512,7 +513,7 @@ class TakeOverRequest(_message.Message):
     in_use: bool
     global_agent: bool
     by_holder: bool
-    def __init__(self, token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., lock_delay_ms: _Optional[int] = ..., heir: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., in_use: bool = ..., global_agent: bool = ..., by_holder: bool = ...) -> None: ...
+    def __init__(self, token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., lock_delay_ms: _Optional[int] = ..., heir: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., in_use: _Optional[bool] = ..., global_agent: _Optional[bool] = ..., by_holder: _Optional[bool] = ...) -> None: ...
 
 class AskRequest(_message.Message):
     __slots__ = ("token", "reason", "owner", "name")
@@ -624,7 +625,7 @@ class Run(_message.Message):
     failure_code: int
     is_final: bool
     next_due_unix_ms: int
-    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., succeeded: bool = ..., held: bool = ..., attempts: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., failure: _Optional[_Union[Failure, str]] = ..., failure_code: _Optional[int] = ..., is_final: bool = ..., next_due_unix_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., succeeded: _Optional[bool] = ..., held: _Optional[bool] = ..., attempts: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., failure: _Optional[_Union[Failure, str]] = ..., failure_code: _Optional[int] = ..., is_final: _Optional[bool] = ..., next_due_unix_ms: _Optional[int] = ...) -> None: ...
 
 class ListRunsRequest(_message.Message):
     __slots__ = ("prefix", "name", "key", "after", "limit")
@@ -670,7 +671,7 @@ class PeriodicJob(_message.Message):
     schedule: str
     due_unix_ms: int
     failed: bool
-    def __init__(self, name: _Optional[str] = ..., period_ms: _Optional[int] = ..., last_attempt: _Optional[_Union[Run, _Mapping]] = ..., last_success: _Optional[_Union[Run, _Mapping]] = ..., overdue_unix_ms: _Optional[int] = ..., overdue: bool = ..., schedule: _Optional[str] = ..., due_unix_ms: _Optional[int] = ..., failed: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., period_ms: _Optional[int] = ..., last_attempt: _Optional[_Union[Run, _Mapping]] = ..., last_success: _Optional[_Union[Run, _Mapping]] = ..., overdue_unix_ms: _Optional[int] = ..., overdue: _Optional[bool] = ..., schedule: _Optional[str] = ..., due_unix_ms: _Optional[int] = ..., failed: _Optional[bool] = ...) -> None: ...
 
 class ListPeriodicJobsRequest(_message.Message):
     __slots__ = ("prefix", "after", "limit")
@@ -706,7 +707,7 @@ class ForgetRunRequest(_message.Message):
     request: RequestId
     prefix: str
     after: str
-    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., job: bool = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., prefix: _Optional[str] = ..., after: _Optional[str] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., job: _Optional[bool] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., prefix: _Optional[str] = ..., after: _Optional[str] = ...) -> None: ...
 
 class ForgetRunResponse(_message.Message):
     __slots__ = ("forgotten", "run", "clock_ms", "count", "kept", "next")
@@ -722,7 +723,7 @@ class ForgetRunResponse(_message.Message):
     count: int
     kept: int
     next: str
-    def __init__(self, forgotten: bool = ..., run: _Optional[_Union[Run, _Mapping]] = ..., clock_ms: _Optional[int] = ..., count: _Optional[int] = ..., kept: _Optional[int] = ..., next: _Optional[str] = ...) -> None: ...
+    def __init__(self, forgotten: _Optional[bool] = ..., run: _Optional[_Union[Run, _Mapping]] = ..., clock_ms: _Optional[int] = ..., count: _Optional[int] = ..., kept: _Optional[int] = ..., next: _Optional[str] = ...) -> None: ...
 
 class UnlockRequest(_message.Message):
     __slots__ = ("token", "name", "request", "session_id", "agent", "force", "reason", "owner", "succeeded", "stop_ms", "unused", "lost")
@@ -750,7 +751,7 @@ class UnlockRequest(_message.Message):
     stop_ms: int
     unused: bool
     lost: bool
-    def __init__(self, token: _Optional[int] = ..., name: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., force: bool = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., succeeded: bool = ..., stop_ms: _Optional[int] = ..., unused: bool = ..., lost: bool = ...) -> None: ...
+    def __init__(self, token: _Optional[int] = ..., name: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., force: _Optional[bool] = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., succeeded: _Optional[bool] = ..., stop_ms: _Optional[int] = ..., unused: _Optional[bool] = ..., lost: _Optional[bool] = ...) -> None: ...
 
 class UnlockResponse(_message.Message):
     __slots__ = ("outcome", "released", "holders", "clock_ms", "count", "run", "told_to_stop", "confirmed", "may_run_ms")
@@ -772,7 +773,7 @@ class UnlockResponse(_message.Message):
     told_to_stop: bool
     confirmed: bool
     may_run_ms: int
-    def __init__(self, outcome: _Optional[_Union[Outcome, str]] = ..., released: bool = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., count: _Optional[int] = ..., run: _Optional[_Union[Run, _Mapping]] = ..., told_to_stop: bool = ..., confirmed: bool = ..., may_run_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, outcome: _Optional[_Union[Outcome, str]] = ..., released: _Optional[bool] = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., count: _Optional[int] = ..., run: _Optional[_Union[Run, _Mapping]] = ..., told_to_stop: _Optional[bool] = ..., confirmed: _Optional[bool] = ..., may_run_ms: _Optional[int] = ...) -> None: ...
 
 class CancelRequest(_message.Message):
     __slots__ = ("request",)
@@ -820,7 +821,7 @@ class IsLockedResponse(_message.Message):
     delayed_until_ms: int
     staleness: Staleness
     holders_count: int
-    def __init__(self, is_locked: bool = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., delayed_until_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., holders_count: _Optional[int] = ...) -> None: ...
+    def __init__(self, is_locked: _Optional[bool] = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., delayed_until_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., holders_count: _Optional[int] = ...) -> None: ...
 
 class GetRequest(_message.Message):
     __slots__ = ("name", "limit", "consistency", "after")
@@ -860,7 +861,7 @@ class GetResponse(_message.Message):
     slots_reserved: int
     next: str
     splits_locks: bool
-    def __init__(self, holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., waiters: _Optional[_Iterable[_Union[Waiter, _Mapping]]] = ..., holders_count: _Optional[int] = ..., waiters_count: _Optional[int] = ..., delayed_until_ms: _Optional[int] = ..., clock_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., size: _Optional[int] = ..., slots_held: _Optional[int] = ..., slots_reserved: _Optional[int] = ..., next: _Optional[str] = ..., splits_locks: bool = ...) -> None: ...
+    def __init__(self, holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., waiters: _Optional[_Iterable[_Union[Waiter, _Mapping]]] = ..., holders_count: _Optional[int] = ..., waiters_count: _Optional[int] = ..., delayed_until_ms: _Optional[int] = ..., clock_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., size: _Optional[int] = ..., slots_held: _Optional[int] = ..., slots_reserved: _Optional[int] = ..., next: _Optional[str] = ..., splits_locks: _Optional[bool] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ("prefix", "after", "limit", "owner", "mode", "with_waiters", "consistency", "token")
@@ -880,7 +881,7 @@ class ListRequest(_message.Message):
     with_waiters: bool
     consistency: Consistency
     token: int
-    def __init__(self, prefix: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., owner: _Optional[str] = ..., mode: _Optional[_Union[ModeFilter, str]] = ..., with_waiters: bool = ..., consistency: _Optional[_Union[Consistency, str]] = ..., token: _Optional[int] = ...) -> None: ...
+    def __init__(self, prefix: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., owner: _Optional[str] = ..., mode: _Optional[_Union[ModeFilter, str]] = ..., with_waiters: _Optional[bool] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., token: _Optional[int] = ...) -> None: ...
 
 class ListResponse(_message.Message):
     __slots__ = ("holders", "next", "clock_ms", "waiters", "staleness", "splits_locks")
@@ -896,7 +897,7 @@ class ListResponse(_message.Message):
     waiters: _containers.RepeatedCompositeFieldContainer[Waiter]
     staleness: Staleness
     splits_locks: bool
-    def __init__(self, holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ..., waiters: _Optional[_Iterable[_Union[Waiter, _Mapping]]] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., splits_locks: bool = ...) -> None: ...
+    def __init__(self, holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ..., waiters: _Optional[_Iterable[_Union[Waiter, _Mapping]]] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., splits_locks: _Optional[bool] = ...) -> None: ...
 
 class RenewRequest(_message.Message):
     __slots__ = ("token", "ttl_ms", "finished", "failure", "failure_code", "is_final")
@@ -912,7 +913,7 @@ class RenewRequest(_message.Message):
     failure: Failure
     failure_code: int
     is_final: bool
-    def __init__(self, token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., finished: bool = ..., failure: _Optional[_Union[Failure, str]] = ..., failure_code: _Optional[int] = ..., is_final: bool = ...) -> None: ...
+    def __init__(self, token: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., finished: _Optional[bool] = ..., failure: _Optional[_Union[Failure, str]] = ..., failure_code: _Optional[int] = ..., is_final: _Optional[bool] = ...) -> None: ...
 
 class RenewResponse(_message.Message):
     __slots__ = ("outcome", "lease_remaining_ms", "clock_ms")
@@ -944,7 +945,7 @@ class CheckTokenResponse(_message.Message):
     clock_ms: int
     wanted: bool
     asked: Asked
-    def __init__(self, is_current: bool = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., wanted: bool = ..., asked: _Optional[_Union[Asked, _Mapping]] = ...) -> None: ...
+    def __init__(self, is_current: _Optional[bool] = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., wanted: _Optional[bool] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ...) -> None: ...
 
 class OpenSessionRequest(_message.Message):
     __slots__ = ("ttl_ms", "owner", "request")
@@ -1004,7 +1005,7 @@ class WatchRequest(_message.Message):
     prefix: str
     from_revision: int
     progress: bool
-    def __init__(self, prefix: _Optional[str] = ..., from_revision: _Optional[int] = ..., progress: bool = ...) -> None: ...
+    def __init__(self, prefix: _Optional[str] = ..., from_revision: _Optional[int] = ..., progress: _Optional[bool] = ...) -> None: ...
 
 class WatchResponse(_message.Message):
     __slots__ = ("events", "revision", "clock_ms", "progress")
@@ -1016,7 +1017,7 @@ class WatchResponse(_message.Message):
     revision: int
     clock_ms: int
     progress: bool
-    def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., revision: _Optional[int] = ..., clock_ms: _Optional[int] = ..., progress: bool = ...) -> None: ...
+    def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., revision: _Optional[int] = ..., clock_ms: _Optional[int] = ..., progress: _Optional[bool] = ...) -> None: ...
 
 class Event(_message.Message):
     __slots__ = ("revision", "kind", "wants", "clock_ms", "token", "owner", "session_id", "reason", "by", "by_identity", "by_credential", "replaces", "replaced_by")
@@ -1140,7 +1141,7 @@ class HistoryEntry(_message.Message):
     key: str
     run_attempt: int
     succeeded: bool
-    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., others: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session_id: _Optional[int] = ..., reason: _Optional[str] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., revision: _Optional[int] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., refused: _Optional[int] = ..., outage_ms: _Optional[int] = ..., key: _Optional[str] = ..., run_attempt: _Optional[int] = ..., succeeded: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., others: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session_id: _Optional[int] = ..., reason: _Optional[str] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., revision: _Optional[int] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., refused: _Optional[int] = ..., outage_ms: _Optional[int] = ..., key: _Optional[str] = ..., run_attempt: _Optional[int] = ..., succeeded: _Optional[bool] = ...) -> None: ...
 
 class ReportRequest(_message.Message):
     __slots__ = ("prefix", "from_unix_ms", "until_unix_ms", "duration_ms", "limit")
@@ -1198,7 +1199,7 @@ class Coverage(_message.Message):
     gaps: _containers.RepeatedCompositeFieldContainer[HistoryGap]
     outages: _containers.RepeatedCompositeFieldContainer[Outage]
     total_outages: int
-    def __init__(self, from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., complete: bool = ..., complete_since_unix_ms: _Optional[int] = ..., kept_since_unix_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., gaps: _Optional[_Iterable[_Union[HistoryGap, _Mapping]]] = ..., outages: _Optional[_Iterable[_Union[Outage, _Mapping]]] = ..., total_outages: _Optional[int] = ...) -> None: ...
+    def __init__(self, from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., complete: _Optional[bool] = ..., complete_since_unix_ms: _Optional[int] = ..., kept_since_unix_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., gaps: _Optional[_Iterable[_Union[HistoryGap, _Mapping]]] = ..., outages: _Optional[_Iterable[_Union[Outage, _Mapping]]] = ..., total_outages: _Optional[int] = ...) -> None: ...
 
 class HistoryGap(_message.Message):
     __slots__ = ("from_unix_ms", "until_unix_ms", "reason")
@@ -1220,7 +1221,7 @@ class Outage(_message.Message):
     until_unix_ms: int
     certain: bool
     ongoing: bool
-    def __init__(self, from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., certain: bool = ..., ongoing: bool = ...) -> None: ...
+    def __init__(self, from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., certain: _Optional[bool] = ..., ongoing: _Optional[bool] = ...) -> None: ...
 
 class Refusals(_message.Message):
     __slots__ = ("name", "tree", "attempts", "first_unix_ms", "last_unix_ms", "first_owner", "holder", "holds")
@@ -1240,7 +1241,7 @@ class Refusals(_message.Message):
     first_owner: str
     holder: Span
     holds: int
-    def __init__(self, name: _Optional[str] = ..., tree: bool = ..., attempts: _Optional[int] = ..., first_unix_ms: _Optional[int] = ..., last_unix_ms: _Optional[int] = ..., first_owner: _Optional[str] = ..., holder: _Optional[_Union[Span, _Mapping]] = ..., holds: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., tree: _Optional[bool] = ..., attempts: _Optional[int] = ..., first_unix_ms: _Optional[int] = ..., last_unix_ms: _Optional[int] = ..., first_owner: _Optional[str] = ..., holder: _Optional[_Union[Span, _Mapping]] = ..., holds: _Optional[int] = ...) -> None: ...
 
 class ReportTotals(_message.Message):
     __slots__ = ("holds", "held_ms", "waits", "waited_ms", "unattributed_ms", "timeouts", "expiries", "breaks", "contended_names", "blocking_owners", "refused", "refusal_groups", "outage_wait_ms")
@@ -1288,7 +1289,7 @@ class Contention(_message.Message):
     timeouts: int
     names: int
     tree: bool
-    def __init__(self, name: _Optional[str] = ..., waited_ms: _Optional[int] = ..., waits: _Optional[int] = ..., longest_wait_ms: _Optional[int] = ..., timeouts: _Optional[int] = ..., names: _Optional[int] = ..., tree: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., waited_ms: _Optional[int] = ..., waits: _Optional[int] = ..., longest_wait_ms: _Optional[int] = ..., timeouts: _Optional[int] = ..., names: _Optional[int] = ..., tree: _Optional[bool] = ...) -> None: ...
 
 class BlockingOwner(_message.Message):
     __slots__ = ("owner", "caused_wait_ms", "holds", "worst")
@@ -1342,7 +1343,7 @@ class Span(_message.Message):
     caused_wait_ms: int
     outage_ms: int
     refused: int
-    def __init__(self, kind: _Optional[_Union[SpanKind, str]] = ..., name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., tree: bool = ..., other_names: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., reason: _Optional[str] = ..., token: _Optional[int] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., caused_wait_ms: _Optional[int] = ..., outage_ms: _Optional[int] = ..., refused: _Optional[int] = ...) -> None: ...
+    def __init__(self, kind: _Optional[_Union[SpanKind, str]] = ..., name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., tree: _Optional[bool] = ..., other_names: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., reason: _Optional[str] = ..., token: _Optional[int] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., caused_wait_ms: _Optional[int] = ..., outage_ms: _Optional[int] = ..., refused: _Optional[int] = ...) -> None: ...
 
 class TimelineRequest(_message.Message):
     __slots__ = ("prefix", "from_unix_ms", "until_unix_ms", "duration_ms", "group_by", "name", "name_contains", "owner_contains", "limit", "offset", "columns", "owner", "without_owner")
@@ -1372,7 +1373,7 @@ class TimelineRequest(_message.Message):
     columns: int
     owner: str
     without_owner: bool
-    def __init__(self, prefix: _Optional[str] = ..., from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., group_by: _Optional[_Union[TimelineGrouping, str]] = ..., name: _Optional[str] = ..., name_contains: _Optional[str] = ..., owner_contains: _Optional[str] = ..., limit: _Optional[int] = ..., offset: _Optional[int] = ..., columns: _Optional[int] = ..., owner: _Optional[str] = ..., without_owner: bool = ...) -> None: ...
+    def __init__(self, prefix: _Optional[str] = ..., from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., group_by: _Optional[_Union[TimelineGrouping, str]] = ..., name: _Optional[str] = ..., name_contains: _Optional[str] = ..., owner_contains: _Optional[str] = ..., limit: _Optional[int] = ..., offset: _Optional[int] = ..., columns: _Optional[int] = ..., owner: _Optional[str] = ..., without_owner: _Optional[bool] = ...) -> None: ...
 
 class TimelineResponse(_message.Message):
     __slots__ = ("coverage", "rows", "total_rows", "merged_spans", "routine")
@@ -1498,7 +1499,7 @@ class ActivityBucket(_message.Message):
     held: float
     waiting: float
     complete: bool
-    def __init__(self, from_unix_ms: _Optional[int] = ..., grants: _Optional[int] = ..., waits: _Optional[int] = ..., timeouts: _Optional[int] = ..., expiries: _Optional[int] = ..., breaks: _Optional[int] = ..., held: _Optional[float] = ..., waiting: _Optional[float] = ..., complete: bool = ...) -> None: ...
+    def __init__(self, from_unix_ms: _Optional[int] = ..., grants: _Optional[int] = ..., waits: _Optional[int] = ..., timeouts: _Optional[int] = ..., expiries: _Optional[int] = ..., breaks: _Optional[int] = ..., held: _Optional[float] = ..., waiting: _Optional[float] = ..., complete: _Optional[bool] = ...) -> None: ...
 
 class StreamRequest(_message.Message):
     __slots__ = ("operations", "client")
@@ -1558,7 +1559,7 @@ class StreamResponse(_message.Message):
     slow_disk: bool
     notices: _containers.RepeatedCompositeFieldContainer[Notice]
     stalled: bool
-    def __init__(self, results: _Optional[_Iterable[_Union[Result, _Mapping]]] = ..., leader_address: _Optional[str] = ..., slow_disk: bool = ..., notices: _Optional[_Iterable[_Union[Notice, _Mapping]]] = ..., stalled: bool = ...) -> None: ...
+    def __init__(self, results: _Optional[_Iterable[_Union[Result, _Mapping]]] = ..., leader_address: _Optional[str] = ..., slow_disk: _Optional[bool] = ..., notices: _Optional[_Iterable[_Union[Notice, _Mapping]]] = ..., stalled: _Optional[bool] = ...) -> None: ...
 
 class Notice(_message.Message):
     __slots__ = ("token", "session_id", "stop_ms", "reason", "by", "by_identity")
@@ -1628,7 +1629,7 @@ class StatusRequest(_message.Message):
     __slots__ = ("brief",)
     BRIEF_FIELD_NUMBER: _ClassVar[int]
     brief: bool
-    def __init__(self, brief: bool = ...) -> None: ...
+    def __init__(self, brief: _Optional[bool] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
     __slots__ = ("node_id", "version", "role", "leader_id", "leader_address", "term", "epoch", "clock_ms", "commit_index", "applied_index", "first_log_index", "last_log_index", "held_locks", "request_records", "machine_version", "peers", "waiters", "sessions", "revision", "refused", "recently_refused", "identity", "prefixes", "state_bytes", "state_bytes_max", "certificate_expires_ms", "caller_role", "version_in_force", "unix_ms", "disk_free_bytes", "disk_bytes", "write_us", "write_max_us", "members", "members_complaint", "quotas", "members_settled", "cluster_id", "restored_from", "problems", "slow_disk", "max_machine_version", "has_next_peer_secret", "commit", "restored_token", "warnings")
@@ -1738,7 +1739,7 @@ class StatusResponse(_message.Message):
     commit: str
     restored_token: int
     warnings: _containers.RepeatedCompositeFieldContainer[Problem]
-    def __init__(self, node_id: _Optional[int] = ..., version: _Optional[str] = ..., role: _Optional[str] = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ..., term: _Optional[int] = ..., epoch: _Optional[int] = ..., clock_ms: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., first_log_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., held_locks: _Optional[int] = ..., request_records: _Optional[int] = ..., machine_version: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[Peer, _Mapping]]] = ..., waiters: _Optional[int] = ..., sessions: _Optional[int] = ..., revision: _Optional[int] = ..., refused: _Optional[_Mapping[str, int]] = ..., recently_refused: _Optional[_Mapping[str, int]] = ..., identity: _Optional[str] = ..., prefixes: _Optional[_Iterable[str]] = ..., state_bytes: _Optional[int] = ..., state_bytes_max: _Optional[int] = ..., certificate_expires_ms: _Optional[int] = ..., caller_role: _Optional[_Union[Role, str]] = ..., version_in_force: _Optional[int] = ..., unix_ms: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., write_us: _Optional[int] = ..., write_max_us: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., members_complaint: _Optional[str] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ..., members_settled: bool = ..., cluster_id: _Optional[str] = ..., restored_from: _Optional[_Iterable[str]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., slow_disk: _Optional[str] = ..., max_machine_version: _Optional[int] = ..., has_next_peer_secret: bool = ..., commit: _Optional[str] = ..., restored_token: _Optional[int] = ..., warnings: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ...) -> None: ...
+    def __init__(self, node_id: _Optional[int] = ..., version: _Optional[str] = ..., role: _Optional[str] = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ..., term: _Optional[int] = ..., epoch: _Optional[int] = ..., clock_ms: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., first_log_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., held_locks: _Optional[int] = ..., request_records: _Optional[int] = ..., machine_version: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[Peer, _Mapping]]] = ..., waiters: _Optional[int] = ..., sessions: _Optional[int] = ..., revision: _Optional[int] = ..., refused: _Optional[_Mapping[str, int]] = ..., recently_refused: _Optional[_Mapping[str, int]] = ..., identity: _Optional[str] = ..., prefixes: _Optional[_Iterable[str]] = ..., state_bytes: _Optional[int] = ..., state_bytes_max: _Optional[int] = ..., certificate_expires_ms: _Optional[int] = ..., caller_role: _Optional[_Union[Role, str]] = ..., version_in_force: _Optional[int] = ..., unix_ms: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., write_us: _Optional[int] = ..., write_max_us: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., members_complaint: _Optional[str] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ..., members_settled: _Optional[bool] = ..., cluster_id: _Optional[str] = ..., restored_from: _Optional[_Iterable[str]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., slow_disk: _Optional[str] = ..., max_machine_version: _Optional[int] = ..., has_next_peer_secret: _Optional[bool] = ..., commit: _Optional[str] = ..., restored_token: _Optional[int] = ..., warnings: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ...) -> None: ...
 
 class Problem(_message.Message):
     __slots__ = ("kind", "node_id", "message")
@@ -1840,7 +1841,7 @@ class Member(_message.Message):
     priority: int
     slow_disk: bool
     behind: bool
-    def __init__(self, node_id: _Optional[int] = ..., part: _Optional[_Union[Part, str]] = ..., address: _Optional[str] = ..., connected: bool = ..., priority: _Optional[int] = ..., slow_disk: bool = ..., behind: bool = ...) -> None: ...
+    def __init__(self, node_id: _Optional[int] = ..., part: _Optional[_Union[Part, str]] = ..., address: _Optional[str] = ..., connected: _Optional[bool] = ..., priority: _Optional[int] = ..., slow_disk: _Optional[bool] = ..., behind: _Optional[bool] = ...) -> None: ...
 
 class ChangeMemberRequest(_message.Message):
     __slots__ = ("node_id", "change")
@@ -1860,7 +1861,7 @@ class ChangeMemberResponse(_message.Message):
     refused: str
     passing: bool
     clock_ms: int
-    def __init__(self, changed: bool = ..., refused: _Optional[str] = ..., passing: bool = ..., clock_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, changed: _Optional[bool] = ..., refused: _Optional[str] = ..., passing: _Optional[bool] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class ResolveRequest(_message.Message):
     __slots__ = ("keep_node",)
@@ -1874,7 +1875,7 @@ class ResolveResponse(_message.Message):
     REJECTED_FIELD_NUMBER: _ClassVar[int]
     kept: bool
     rejected: bool
-    def __init__(self, kept: bool = ..., rejected: bool = ...) -> None: ...
+    def __init__(self, kept: _Optional[bool] = ..., rejected: _Optional[bool] = ...) -> None: ...
 
 class Peer(_message.Message):
     __slots__ = ("node_id", "address", "connected", "match_index", "http_address", "machine_version")
@@ -1890,7 +1891,7 @@ class Peer(_message.Message):
     match_index: int
     http_address: str
     machine_version: int
-    def __init__(self, node_id: _Optional[int] = ..., address: _Optional[str] = ..., connected: bool = ..., match_index: _Optional[int] = ..., http_address: _Optional[str] = ..., machine_version: _Optional[int] = ...) -> None: ...
+    def __init__(self, node_id: _Optional[int] = ..., address: _Optional[str] = ..., connected: _Optional[bool] = ..., match_index: _Optional[int] = ..., http_address: _Optional[str] = ..., machine_version: _Optional[int] = ...) -> None: ...
 
 class CreateTokenRequest(_message.Message):
     __slots__ = ("name", "role", "prefixes", "secret_sha256", "request")
@@ -1960,7 +1961,7 @@ class RevokeTokenResponse(_message.Message):
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     revoked: bool
     clock_ms: int
-    def __init__(self, revoked: bool = ..., clock_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, revoked: _Optional[bool] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class SetQuotaRequest(_message.Message):
     __slots__ = ("prefix", "identity", "holds", "waiters", "sessions", "request", "runs")
@@ -2016,7 +2017,7 @@ class RemoveQuotaResponse(_message.Message):
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     removed: bool
     clock_ms: int
-    def __init__(self, removed: bool = ..., clock_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, removed: _Optional[bool] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class Quota(_message.Message):
     __slots__ = ("prefix", "identity", "holds", "waiters", "sessions", "runs")
@@ -2074,7 +2075,7 @@ class UnregisterResponse(_message.Message):
     removed: bool
     in_use: bool
     clock_ms: int
-    def __init__(self, removed: bool = ..., in_use: bool = ..., clock_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, removed: _Optional[bool] = ..., in_use: _Optional[bool] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class ListRegisteredRequest(_message.Message):
     __slots__ = ("kind", "after", "limit", "name", "id")
@@ -2132,7 +2133,7 @@ class ListAwaitedResponse(_message.Message):
     clock_ms: int
     staleness: Staleness
     hides_nothing: bool
-    def __init__(self, locks: _Optional[_Iterable[_Union[AwaitedLock, _Mapping]]] = ..., next: _Optional[int] = ..., clock_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., hides_nothing: bool = ...) -> None: ...
+    def __init__(self, locks: _Optional[_Iterable[_Union[AwaitedLock, _Mapping]]] = ..., next: _Optional[int] = ..., clock_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., hides_nothing: _Optional[bool] = ...) -> None: ...
 
 class AwaitedLock(_message.Message):
     __slots__ = ("name", "waiters_count", "since_ms", "holders_count", "holder", "tree", "waiter")
@@ -2174,7 +2175,7 @@ class SearchRequest(_message.Message):
     reverse: bool
     after: str
     limit: int
-    def __init__(self, prefix: _Optional[str] = ..., owner: _Optional[str] = ..., mode: _Optional[_Union[ModeFilter, str]] = ..., session_id: _Optional[int] = ..., only_awaited: bool = ..., group: bool = ..., order: _Optional[_Union[SearchOrder, str]] = ..., reverse: bool = ..., after: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+    def __init__(self, prefix: _Optional[str] = ..., owner: _Optional[str] = ..., mode: _Optional[_Union[ModeFilter, str]] = ..., session_id: _Optional[int] = ..., only_awaited: _Optional[bool] = ..., group: _Optional[bool] = ..., order: _Optional[_Union[SearchOrder, str]] = ..., reverse: _Optional[bool] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class SearchResponse(_message.Message):
     __slots__ = ("rows", "next", "total_rows", "total_locks", "clock_ms")

@@ -5,11 +5,31 @@ try:
 except ImportError as error:
     message = f"{error}. The stubs need lockd-client's extra 'grpc': pip install grpcio"
     raise ImportError(message, name=error.name) from error
+import warnings
 
 from lockd_client.proto import lockd_pb2 as lockd__client_dot_proto_dot_lockd__pb2
 
+GRPC_GENERATED_VERSION = '1.86.1'
+GRPC_VERSION = grpc.__version__
+_version_not_supported = False
 
-class LockServiceStub(object):
+try:
+    from grpc._utilities import first_version_is_lower
+    _version_not_supported = first_version_is_lower(GRPC_VERSION, GRPC_GENERATED_VERSION)
+except ImportError:
+    _version_not_supported = True
+
+if _version_not_supported:
+    raise RuntimeError(
+        f'The grpc package installed is at version {GRPC_VERSION},'
+        + ' but the generated code in lockd_client/proto/lockd_pb2_grpc.py depends on'
+        + f' grpcio>={GRPC_GENERATED_VERSION}.'
+        + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
+        + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
+    )
+
+
+class LockServiceStub:
     """Acquires, releases and inspects locks. Start with Lock, Renew and Unlock. A granted request is called a hold. Its
     fencing token identifies it, and is higher than that of any earlier hold. A hold with a time to live (TTL) has a
     lease, and expires unless that is renewed.
@@ -31,150 +51,150 @@ class LockServiceStub(object):
                 '/lockd.v1.LockService/Lock',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.LockRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.LockResponse.FromString,
-                )
+                _registered_method=True)
         self.Unlock = channel.unary_unary(
                 '/lockd.v1.LockService/Unlock',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.UnlockRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.UnlockResponse.FromString,
-                )
+                _registered_method=True)
         self.Cancel = channel.unary_unary(
                 '/lockd.v1.LockService/Cancel',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.CancelRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.CancelResponse.FromString,
-                )
+                _registered_method=True)
         self.IsLocked = channel.unary_unary(
                 '/lockd.v1.LockService/IsLocked',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.IsLockedRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.IsLockedResponse.FromString,
-                )
+                _registered_method=True)
         self.Get = channel.unary_unary(
                 '/lockd.v1.LockService/Get',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.GetRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.GetResponse.FromString,
-                )
+                _registered_method=True)
         self.List = channel.unary_unary(
                 '/lockd.v1.LockService/List',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListResponse.FromString,
-                )
+                _registered_method=True)
         self.Renew = channel.unary_unary(
                 '/lockd.v1.LockService/Renew',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.RenewRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.RenewResponse.FromString,
-                )
+                _registered_method=True)
         self.CheckToken = channel.unary_unary(
                 '/lockd.v1.LockService/CheckToken',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.CheckTokenRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.CheckTokenResponse.FromString,
-                )
+                _registered_method=True)
         self.ListAwaited = channel.unary_unary(
                 '/lockd.v1.LockService/ListAwaited',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListAwaitedRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListAwaitedResponse.FromString,
-                )
+                _registered_method=True)
         self.Search = channel.unary_unary(
                 '/lockd.v1.LockService/Search',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.SearchRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.SearchResponse.FromString,
-                )
+                _registered_method=True)
         self.Convert = channel.unary_unary(
                 '/lockd.v1.LockService/Convert',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ConvertRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.LockResponse.FromString,
-                )
+                _registered_method=True)
         self.TakeOver = channel.unary_unary(
                 '/lockd.v1.LockService/TakeOver',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.TakeOverRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.LockResponse.FromString,
-                )
+                _registered_method=True)
         self.Ask = channel.unary_unary(
                 '/lockd.v1.LockService/Ask',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.AskRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.AskResponse.FromString,
-                )
+                _registered_method=True)
         self.SetSize = channel.unary_unary(
                 '/lockd.v1.LockService/SetSize',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.SetSizeRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.SetSizeResponse.FromString,
-                )
+                _registered_method=True)
         self.ListSizes = channel.unary_unary(
                 '/lockd.v1.LockService/ListSizes',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListSizesRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListSizesResponse.FromString,
-                )
+                _registered_method=True)
         self.ListRuns = channel.unary_unary(
                 '/lockd.v1.LockService/ListRuns',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListRunsRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListRunsResponse.FromString,
-                )
+                _registered_method=True)
         self.ListPeriodicJobs = channel.unary_unary(
                 '/lockd.v1.LockService/ListPeriodicJobs',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListPeriodicJobsRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListPeriodicJobsResponse.FromString,
-                )
+                _registered_method=True)
         self.ForgetRun = channel.unary_unary(
                 '/lockd.v1.LockService/ForgetRun',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ForgetRunRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ForgetRunResponse.FromString,
-                )
+                _registered_method=True)
         self.OpenSession = channel.unary_unary(
                 '/lockd.v1.LockService/OpenSession',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.OpenSessionRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.OpenSessionResponse.FromString,
-                )
+                _registered_method=True)
         self.KeepAlive = channel.unary_unary(
                 '/lockd.v1.LockService/KeepAlive',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.KeepAliveRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.KeepAliveResponse.FromString,
-                )
+                _registered_method=True)
         self.CloseSession = channel.unary_unary(
                 '/lockd.v1.LockService/CloseSession',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.CloseSessionRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.CloseSessionResponse.FromString,
-                )
+                _registered_method=True)
         self.ListSessions = channel.unary_unary(
                 '/lockd.v1.LockService/ListSessions',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListSessionsRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListSessionsResponse.FromString,
-                )
+                _registered_method=True)
         self.History = channel.unary_unary(
                 '/lockd.v1.LockService/History',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.HistoryRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.HistoryResponse.FromString,
-                )
+                _registered_method=True)
         self.Report = channel.unary_unary(
                 '/lockd.v1.LockService/Report',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ReportRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ReportResponse.FromString,
-                )
+                _registered_method=True)
         self.Timeline = channel.unary_unary(
                 '/lockd.v1.LockService/Timeline',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.TimelineRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.TimelineResponse.FromString,
-                )
+                _registered_method=True)
         self.Blockers = channel.unary_unary(
                 '/lockd.v1.LockService/Blockers',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.BlockersRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.BlockersResponse.FromString,
-                )
+                _registered_method=True)
         self.Activity = channel.unary_unary(
                 '/lockd.v1.LockService/Activity',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ActivityRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ActivityResponse.FromString,
-                )
+                _registered_method=True)
         self.Watch = channel.unary_stream(
                 '/lockd.v1.LockService/Watch',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.WatchRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.WatchResponse.FromString,
-                )
+                _registered_method=True)
         self.Stream = channel.stream_stream(
                 '/lockd.v1.LockService/Stream',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.StreamRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.StreamResponse.FromString,
-                )
+                _registered_method=True)
 
 
-class LockServiceServicer(object):
+class LockServiceServicer:
     """Acquires, releases and inspects locks. Start with Lock, Renew and Unlock. A granted request is called a hold. Its
     fencing token identifies it, and is higher than that of any earlier hold. A hold with a time to live (TTL) has a
     lease, and expires unless that is renewed.
@@ -559,10 +579,11 @@ def add_LockServiceServicer_to_server(servicer, server):
     generic_handler = grpc.method_handlers_generic_handler(
             'lockd.v1.LockService', rpc_method_handlers)
     server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('lockd.v1.LockService', rpc_method_handlers)
 
 
  # This class is part of an EXPERIMENTAL API.
-class LockService(object):
+class LockService:
     """Acquires, releases and inspects locks. Start with Lock, Renew and Unlock. A granted request is called a hold. Its
     fencing token identifies it, and is higher than that of any earlier hold. A hold with a time to live (TTL) has a
     lease, and expires unless that is renewed.
@@ -585,11 +606,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/Lock',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Lock',
             lockd__client_dot_proto_dot_lockd__pb2.LockRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.LockResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Unlock(request,
@@ -602,11 +633,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/Unlock',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Unlock',
             lockd__client_dot_proto_dot_lockd__pb2.UnlockRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.UnlockResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Cancel(request,
@@ -619,11 +660,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/Cancel',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Cancel',
             lockd__client_dot_proto_dot_lockd__pb2.CancelRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.CancelResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def IsLocked(request,
@@ -636,11 +687,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/IsLocked',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/IsLocked',
             lockd__client_dot_proto_dot_lockd__pb2.IsLockedRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.IsLockedResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Get(request,
@@ -653,11 +714,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/Get',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Get',
             lockd__client_dot_proto_dot_lockd__pb2.GetRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.GetResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def List(request,
@@ -670,11 +741,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/List',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/List',
             lockd__client_dot_proto_dot_lockd__pb2.ListRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ListResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Renew(request,
@@ -687,11 +768,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/Renew',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Renew',
             lockd__client_dot_proto_dot_lockd__pb2.RenewRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.RenewResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def CheckToken(request,
@@ -704,11 +795,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/CheckToken',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/CheckToken',
             lockd__client_dot_proto_dot_lockd__pb2.CheckTokenRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.CheckTokenResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def ListAwaited(request,
@@ -721,11 +822,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/ListAwaited',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/ListAwaited',
             lockd__client_dot_proto_dot_lockd__pb2.ListAwaitedRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ListAwaitedResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Search(request,
@@ -738,11 +849,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/Search',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Search',
             lockd__client_dot_proto_dot_lockd__pb2.SearchRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.SearchResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Convert(request,
@@ -755,11 +876,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/Convert',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Convert',
             lockd__client_dot_proto_dot_lockd__pb2.ConvertRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.LockResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def TakeOver(request,
@@ -772,11 +903,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/TakeOver',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/TakeOver',
             lockd__client_dot_proto_dot_lockd__pb2.TakeOverRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.LockResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Ask(request,
@@ -789,11 +930,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/Ask',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Ask',
             lockd__client_dot_proto_dot_lockd__pb2.AskRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.AskResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def SetSize(request,
@@ -806,11 +957,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/SetSize',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/SetSize',
             lockd__client_dot_proto_dot_lockd__pb2.SetSizeRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.SetSizeResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def ListSizes(request,
@@ -823,11 +984,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/ListSizes',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/ListSizes',
             lockd__client_dot_proto_dot_lockd__pb2.ListSizesRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ListSizesResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def ListRuns(request,
@@ -840,11 +1011,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/ListRuns',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/ListRuns',
             lockd__client_dot_proto_dot_lockd__pb2.ListRunsRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ListRunsResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def ListPeriodicJobs(request,
@@ -857,11 +1038,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/ListPeriodicJobs',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/ListPeriodicJobs',
             lockd__client_dot_proto_dot_lockd__pb2.ListPeriodicJobsRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ListPeriodicJobsResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def ForgetRun(request,
@@ -874,11 +1065,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/ForgetRun',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/ForgetRun',
             lockd__client_dot_proto_dot_lockd__pb2.ForgetRunRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ForgetRunResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def OpenSession(request,
@@ -891,11 +1092,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/OpenSession',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/OpenSession',
             lockd__client_dot_proto_dot_lockd__pb2.OpenSessionRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.OpenSessionResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def KeepAlive(request,
@@ -908,11 +1119,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/KeepAlive',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/KeepAlive',
             lockd__client_dot_proto_dot_lockd__pb2.KeepAliveRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.KeepAliveResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def CloseSession(request,
@@ -925,11 +1146,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/CloseSession',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/CloseSession',
             lockd__client_dot_proto_dot_lockd__pb2.CloseSessionRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.CloseSessionResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def ListSessions(request,
@@ -942,11 +1173,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/ListSessions',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/ListSessions',
             lockd__client_dot_proto_dot_lockd__pb2.ListSessionsRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ListSessionsResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def History(request,
@@ -959,11 +1200,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/History',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/History',
             lockd__client_dot_proto_dot_lockd__pb2.HistoryRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.HistoryResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Report(request,
@@ -976,11 +1227,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/Report',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Report',
             lockd__client_dot_proto_dot_lockd__pb2.ReportRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ReportResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Timeline(request,
@@ -993,11 +1254,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/Timeline',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Timeline',
             lockd__client_dot_proto_dot_lockd__pb2.TimelineRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.TimelineResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Blockers(request,
@@ -1010,11 +1281,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/Blockers',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Blockers',
             lockd__client_dot_proto_dot_lockd__pb2.BlockersRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.BlockersResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Activity(request,
@@ -1027,11 +1308,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.LockService/Activity',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/Activity',
             lockd__client_dot_proto_dot_lockd__pb2.ActivityRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ActivityResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Watch(request,
@@ -1044,11 +1335,21 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_stream(request, target, '/lockd.v1.LockService/Watch',
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/lockd.v1.LockService/Watch',
             lockd__client_dot_proto_dot_lockd__pb2.WatchRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.WatchResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Stream(request_iterator,
@@ -1061,14 +1362,24 @@ class LockService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.stream_stream(request_iterator, target, '/lockd.v1.LockService/Stream',
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/lockd.v1.LockService/Stream',
             lockd__client_dot_proto_dot_lockd__pb2.StreamRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.StreamResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
 
-class ClusterServiceStub(object):
+class ClusterServiceStub:
     """Inspects and administers the cluster.
     """
 
@@ -1082,40 +1393,40 @@ class ClusterServiceStub(object):
                 '/lockd.v1.ClusterService/Status',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.StatusRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.StatusResponse.FromString,
-                )
+                _registered_method=True)
         self.Diagnose = channel.unary_unary(
                 '/lockd.v1.ClusterService/Diagnose',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.DiagnoseRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.DiagnoseResponse.FromString,
-                )
+                _registered_method=True)
         self.Transfer = channel.unary_unary(
                 '/lockd.v1.ClusterService/Transfer',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.TransferRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.TransferResponse.FromString,
-                )
+                _registered_method=True)
         self.Backup = channel.unary_stream(
                 '/lockd.v1.ClusterService/Backup',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.BackupRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.BackupResponse.FromString,
-                )
+                _registered_method=True)
         self.ShortenGrace = channel.unary_unary(
                 '/lockd.v1.ClusterService/ShortenGrace',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ShortenGraceRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ShortenGraceResponse.FromString,
-                )
+                _registered_method=True)
         self.ChangeMember = channel.unary_unary(
                 '/lockd.v1.ClusterService/ChangeMember',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ChangeMemberRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ChangeMemberResponse.FromString,
-                )
+                _registered_method=True)
         self.Resolve = channel.unary_unary(
                 '/lockd.v1.ClusterService/Resolve',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ResolveRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ResolveResponse.FromString,
-                )
+                _registered_method=True)
 
 
-class ClusterServiceServicer(object):
+class ClusterServiceServicer:
     """Inspects and administers the cluster.
     """
 
@@ -1217,10 +1528,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
     generic_handler = grpc.method_handlers_generic_handler(
             'lockd.v1.ClusterService', rpc_method_handlers)
     server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('lockd.v1.ClusterService', rpc_method_handlers)
 
 
  # This class is part of an EXPERIMENTAL API.
-class ClusterService(object):
+class ClusterService:
     """Inspects and administers the cluster.
     """
 
@@ -1235,11 +1547,21 @@ class ClusterService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.ClusterService/Status',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.ClusterService/Status',
             lockd__client_dot_proto_dot_lockd__pb2.StatusRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.StatusResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Diagnose(request,
@@ -1252,11 +1574,21 @@ class ClusterService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.ClusterService/Diagnose',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.ClusterService/Diagnose',
             lockd__client_dot_proto_dot_lockd__pb2.DiagnoseRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.DiagnoseResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Transfer(request,
@@ -1269,11 +1601,21 @@ class ClusterService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.ClusterService/Transfer',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.ClusterService/Transfer',
             lockd__client_dot_proto_dot_lockd__pb2.TransferRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.TransferResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Backup(request,
@@ -1286,11 +1628,21 @@ class ClusterService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_stream(request, target, '/lockd.v1.ClusterService/Backup',
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/lockd.v1.ClusterService/Backup',
             lockd__client_dot_proto_dot_lockd__pb2.BackupRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.BackupResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def ShortenGrace(request,
@@ -1303,11 +1655,21 @@ class ClusterService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.ClusterService/ShortenGrace',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.ClusterService/ShortenGrace',
             lockd__client_dot_proto_dot_lockd__pb2.ShortenGraceRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ShortenGraceResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def ChangeMember(request,
@@ -1320,11 +1682,21 @@ class ClusterService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.ClusterService/ChangeMember',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.ClusterService/ChangeMember',
             lockd__client_dot_proto_dot_lockd__pb2.ChangeMemberRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ChangeMemberResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Resolve(request,
@@ -1337,14 +1709,24 @@ class ClusterService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.ClusterService/Resolve',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.ClusterService/Resolve',
             lockd__client_dot_proto_dot_lockd__pb2.ResolveRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ResolveResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
 
-class AccessServiceStub(object):
+class AccessServiceStub:
     """Manages access tokens. All calls require an admin without prefixes.
     """
 
@@ -1358,20 +1740,20 @@ class AccessServiceStub(object):
                 '/lockd.v1.AccessService/CreateToken',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.CreateTokenRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.CreateTokenResponse.FromString,
-                )
+                _registered_method=True)
         self.ListTokens = channel.unary_unary(
                 '/lockd.v1.AccessService/ListTokens',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListTokensRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListTokensResponse.FromString,
-                )
+                _registered_method=True)
         self.RevokeToken = channel.unary_unary(
                 '/lockd.v1.AccessService/RevokeToken',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.RevokeTokenRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.RevokeTokenResponse.FromString,
-                )
+                _registered_method=True)
 
 
-class AccessServiceServicer(object):
+class AccessServiceServicer:
     """Manages access tokens. All calls require an admin without prefixes.
     """
 
@@ -1418,10 +1800,11 @@ def add_AccessServiceServicer_to_server(servicer, server):
     generic_handler = grpc.method_handlers_generic_handler(
             'lockd.v1.AccessService', rpc_method_handlers)
     server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('lockd.v1.AccessService', rpc_method_handlers)
 
 
  # This class is part of an EXPERIMENTAL API.
-class AccessService(object):
+class AccessService:
     """Manages access tokens. All calls require an admin without prefixes.
     """
 
@@ -1436,11 +1819,21 @@ class AccessService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.AccessService/CreateToken',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.AccessService/CreateToken',
             lockd__client_dot_proto_dot_lockd__pb2.CreateTokenRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.CreateTokenResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def ListTokens(request,
@@ -1453,11 +1846,21 @@ class AccessService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.AccessService/ListTokens',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.AccessService/ListTokens',
             lockd__client_dot_proto_dot_lockd__pb2.ListTokensRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ListTokensResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def RevokeToken(request,
@@ -1470,14 +1873,24 @@ class AccessService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.AccessService/RevokeToken',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.AccessService/RevokeToken',
             lockd__client_dot_proto_dot_lockd__pb2.RevokeTokenRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.RevokeTokenResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
 
-class QuotaServiceStub(object):
+class QuotaServiceStub:
     """Limits holds, waiters and sessions across the cluster, by lock name prefix or by caller. A request that would exceed
     a quota is rejected with the reason QUOTA_REACHED. Existing holds can still be renewed and released.
     """
@@ -1492,20 +1905,20 @@ class QuotaServiceStub(object):
                 '/lockd.v1.QuotaService/SetQuota',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.SetQuotaRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.SetQuotaResponse.FromString,
-                )
+                _registered_method=True)
         self.ListQuotas = channel.unary_unary(
                 '/lockd.v1.QuotaService/ListQuotas',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListQuotasRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListQuotasResponse.FromString,
-                )
+                _registered_method=True)
         self.RemoveQuota = channel.unary_unary(
                 '/lockd.v1.QuotaService/RemoveQuota',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.RemoveQuotaRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.RemoveQuotaResponse.FromString,
-                )
+                _registered_method=True)
 
 
-class QuotaServiceServicer(object):
+class QuotaServiceServicer:
     """Limits holds, waiters and sessions across the cluster, by lock name prefix or by caller. A request that would exceed
     a quota is rejected with the reason QUOTA_REACHED. Existing holds can still be renewed and released.
     """
@@ -1554,10 +1967,11 @@ def add_QuotaServiceServicer_to_server(servicer, server):
     generic_handler = grpc.method_handlers_generic_handler(
             'lockd.v1.QuotaService', rpc_method_handlers)
     server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('lockd.v1.QuotaService', rpc_method_handlers)
 
 
  # This class is part of an EXPERIMENTAL API.
-class QuotaService(object):
+class QuotaService:
     """Limits holds, waiters and sessions across the cluster, by lock name prefix or by caller. A request that would exceed
     a quota is rejected with the reason QUOTA_REACHED. Existing holds can still be renewed and released.
     """
@@ -1573,11 +1987,21 @@ class QuotaService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.QuotaService/SetQuota',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.QuotaService/SetQuota',
             lockd__client_dot_proto_dot_lockd__pb2.SetQuotaRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.SetQuotaResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def ListQuotas(request,
@@ -1590,11 +2014,21 @@ class QuotaService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.QuotaService/ListQuotas',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.QuotaService/ListQuotas',
             lockd__client_dot_proto_dot_lockd__pb2.ListQuotasRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ListQuotasResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def RemoveQuota(request,
@@ -1607,14 +2041,24 @@ class QuotaService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.QuotaService/RemoveQuota',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.QuotaService/RemoveQuota',
             lockd__client_dot_proto_dot_lockd__pb2.RemoveQuotaRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.RemoveQuotaResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
 
-class RegistryServiceStub(object):
+class RegistryServiceStub:
     """Assigns numeric ids to clients (owner labels) and resources (lock names), for services that refer to them by number.
     Locks work without registry entries.
     """
@@ -1629,20 +2073,20 @@ class RegistryServiceStub(object):
                 '/lockd.v1.RegistryService/Register',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.RegisterRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.RegisterResponse.FromString,
-                )
+                _registered_method=True)
         self.Unregister = channel.unary_unary(
                 '/lockd.v1.RegistryService/Unregister',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.UnregisterRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.UnregisterResponse.FromString,
-                )
+                _registered_method=True)
         self.ListRegistered = channel.unary_unary(
                 '/lockd.v1.RegistryService/ListRegistered',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ListRegisteredRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ListRegisteredResponse.FromString,
-                )
+                _registered_method=True)
 
 
-class RegistryServiceServicer(object):
+class RegistryServiceServicer:
     """Assigns numeric ids to clients (owner labels) and resources (lock names), for services that refer to them by number.
     Locks work without registry entries.
     """
@@ -1690,10 +2134,11 @@ def add_RegistryServiceServicer_to_server(servicer, server):
     generic_handler = grpc.method_handlers_generic_handler(
             'lockd.v1.RegistryService', rpc_method_handlers)
     server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('lockd.v1.RegistryService', rpc_method_handlers)
 
 
  # This class is part of an EXPERIMENTAL API.
-class RegistryService(object):
+class RegistryService:
     """Assigns numeric ids to clients (owner labels) and resources (lock names), for services that refer to them by number.
     Locks work without registry entries.
     """
@@ -1709,11 +2154,21 @@ class RegistryService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.RegistryService/Register',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.RegistryService/Register',
             lockd__client_dot_proto_dot_lockd__pb2.RegisterRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.RegisterResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Unregister(request,
@@ -1726,11 +2181,21 @@ class RegistryService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.RegistryService/Unregister',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.RegistryService/Unregister',
             lockd__client_dot_proto_dot_lockd__pb2.UnregisterRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.UnregisterResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def ListRegistered(request,
@@ -1743,8 +2208,18 @@ class RegistryService(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/lockd.v1.RegistryService/ListRegistered',
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.RegistryService/ListRegistered',
             lockd__client_dot_proto_dot_lockd__pb2.ListRegisteredRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ListRegisteredResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
