@@ -1,55 +1,7 @@
-"""Asks Django, Celery and AnyIO about the caller's situation. It never imports them, so they remain optional."""
+"""Asks Celery and AnyIO about the caller's situation. It never imports them, so they remain optional."""
 
 import sys
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any
-
-from lockd_client._runtime import process
-
-DJANGO_PREFIX = "django/"
-
-_inherited_blocks: list[list[object]] = []
-"""The `atomic_blocks` of each connection that was in a transaction at a fork. Reconnecting replaces that list."""
-
-
-def django_connections() -> list[Any]:
-    """Returns the calling thread's database connections, except those that are in a parent process's transaction."""
-    connections = getattr(sys.modules.get("django.db"), "connections", None)
-    if not connections or sys.modules["django"].VERSION < (4, 1) or not sys.modules["django.conf"].settings.configured:
-        return []
-    opened = connections.all(initialized_only=True)
-    return [each for each in opened if not any(each.atomic_blocks is blocks for blocks in _inherited_blocks)]
-
-
-def has_open_block(connection: Any) -> bool:
-    """Returns whether a connection is in an atomic block whose end commits, or would do so outside a test."""
-    blocks = connection.atomic_blocks
-    if blocks and getattr(blocks[0], "_from_testcase", False):
-        # TestCase's own blocks never commit, and inside them the end of a block without a savepoint cannot be seen.
-        return any(block.savepoint and not getattr(block, "_from_testcase", False) for block in blocks)
-    return bool(blocks) and not connection.closed_in_transaction
-
-
-def connections_in_transaction() -> list[Any]:
-    """Returns the Django connections on which the calling thread is in an atomic block."""
-    return list(filter(has_open_block, django_connections()))
-
-
-def database_in_transaction() -> str | None:
-    """Returns the alias of a Django database for which the calling thread is in an atomic block, if there is one."""
-    return next((str(connection.alias) for connection in connections_in_transaction()), None)
-
-
-def django_prefix() -> str:
-    """Returns the prefix of the lock names that lockd chooses for a Django project."""
-    return str(getattr(sys.modules["django.conf"].settings, "LOCKD", {}).get("PREFIX", DJANGO_PREFIX))
-
-
-def _note_inherited_blocks() -> None:
-    _inherited_blocks.extend(connection.atomic_blocks for connection in connections_in_transaction())
-
-
-process.after_fork(_note_inherited_blocks)
 
 
 def is_in_celery_task() -> bool:

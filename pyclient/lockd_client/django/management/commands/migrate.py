@@ -7,7 +7,7 @@ from typing import Any
 from django.core.management.commands import migrate
 from django.db import connections
 
-from lockd_client._runtime.frameworks import django_prefix
+from lockd_client._django.connections import django_prefix
 from lockd_client.django.commands import LockedCommandMixin
 
 

@@ -8,12 +8,12 @@ import math
 from contextlib import suppress
 from typing import Any
 
+from lockd_client._django.connections import connections_in_transaction
+from lockd_client._django.holds import UPGRADE_WAIT_S, Hold, find_covering, scopes_of
+from lockd_client._django.transactions import TransactionLocks
 from lockd_client._holds.hold_changes import ChangeableLockState
 from lockd_client._holds.lock_base import Usage
 from lockd_client._holds.lock_items import Items
-from lockd_client._runtime.frameworks import connections_in_transaction
-from lockd_client._sync.transaction_holds import UPGRADE_WAIT_S, Hold, find_covering, scopes_of
-from lockd_client._sync.transactions import TransactionLocks
 from lockd_client.clock import now
 from lockd_client.errors import ClientClosed, DeadlockError, InvalidArgument, LockTimeout
 

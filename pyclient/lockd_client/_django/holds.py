@@ -6,9 +6,9 @@ from collections.abc import Collection, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from typing import Any, NamedTuple, Protocol
 
+from lockd_client._django.connections import django_prefix
 from lockd_client._holds.hold_changes import ChangeableLockState
 from lockd_client._holds.lock_items import Items, pair_of
-from lockd_client._runtime.frameworks import django_prefix
 from lockd_client._runtime.signals import defer_signals
 from lockd_client.clock import now
 from lockd_client.errors import DeadlockError, LockdError, LockTimeout, PermissionDenied

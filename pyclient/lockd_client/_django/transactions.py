@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from lockd_client._runtime.frameworks import django_connections, has_open_block
-from lockd_client._sync.transaction_holds import Hold, Scope
+from lockd_client._django.connections import django_connections, has_open_block
+from lockd_client._django.holds import Hold, Scope
 
 
 class TransactionLocks:
