@@ -165,6 +165,12 @@ def test_cli_shows_which_slots_of_a_semaphore_are_held_and_by_whom(cli: Cli, que
     assert [each["name"] for each in cli.json("list --mode shared")["holders"]] == ["plain"]
 
 
+def test_usage_of_a_semaphore_counts_its_size_even_if_its_holders_state_a_lower_limit(cli: Cli) -> None:
+    cli.ok("slots set gpu 3")
+    cli.ok("lock gpu --slots 2 --take 2")
+    assert cli.ok("info gpu").startswith("gpu: 2 of 3 slots held (its callers use at most 2), no waiters\n")
+
+
 @pytest.mark.slow
 def test_slots_command_sets_lists_and_removes_a_semaphore_size(cli: Cli) -> None:
     assert cli.json("slots set gpu 3") == {"name": "gpu", "size": 3, "previous_size": 0}

@@ -114,11 +114,13 @@ def describe_usage(info: "LockInfo") -> str:
     """Summarises a semaphore, as in `6 of 8 slots held, 2 reserved`. Returns an empty string for any other lock."""
     from lockd_client._rpc.explain import usable_slots
 
-    slots = usable_slots(info)
+    usable = usable_slots(info)
+    slots = info.size or usable
     if not slots and not info.slots_held:
         return ""
     held = f"{info.slots_held} of {counted(slots, 'slot')}" if slots else counted(info.slots_held, "slot")
-    return f"{held} held" + (f", {info.slots_reserved} reserved" if info.slots_reserved else "")
+    limited = f" (its callers use at most {usable})" if usable < slots else ""
+    return f"{held} held{limited}" + (f", {info.slots_reserved} reserved" if info.slots_reserved else "")
 
 
 def describe_blockers(info: "LockInfo", *, is_tree: bool = False, with_leases: bool = False) -> list[str]:
