@@ -33,6 +33,7 @@ SECTIONS = {
     },
     "Take and release locks": {
         "lock": "commands.locks",
+        "renew": "commands.renew",
         "unlock": "commands.locks",
         "convert": "commands.convert",
         "wait": "commands.queries",
