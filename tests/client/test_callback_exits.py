@@ -45,6 +45,7 @@ def run(code: str) -> subprocess.CompletedProcess[str]:
     [
         pytest.param("lock.on_lost(lambda: sys.exit(3))", 3, marks=pytest.mark.slow_but_first),
         ("lock.on_lost(sys.exit)", 1),
+        ("lock.on_lost(lambda: sys.exit(0))", 1),
         ("lock.on_state(lambda state: sys.exit('lost'))", 1),
         ("session.on_lost(lambda: sys.exit(3))", 3),
     ],
@@ -61,13 +62,13 @@ def test_exit_in_a_callback_of_the_blocking_client_ends_the_process(registration
     """)
     assert result.returncode == code
     assert result.stdout == "working\n"
-    assert "exiting, because a lock's callback called sys.exit(" in result.stderr
+    assert "because a lock's callback called sys.exit()" in result.stderr
 
 
-@pytest.mark.parametrize("callback", ["lambda: sys.exit(3)", "exit_later"])
-def test_exit_on_the_main_threads_loop_unwinds_the_program(callback: str) -> None:
+@pytest.mark.parametrize(("callback", "code"), [("lambda: sys.exit(256)", 1), ("exit_later", 3)])
+def test_exit_on_the_main_threads_loop_unwinds_the_program(callback: str, code: int) -> None:
     result = run(f"asyncio.run(work({callback}))")
-    assert result.returncode == 3
+    assert result.returncode == code
     assert result.stdout == "unwound\n"
 
 

@@ -8,7 +8,9 @@ from contextlib import nullcontext
 from datetime import timedelta
 from typing import Any
 
+import click
 import pytest
+from click.testing import CliRunner
 
 from lockd.testing import InProcessLockd
 from lockd_client import InvalidArgument, LockdClient, LockLost, LockTimeout
@@ -152,6 +154,19 @@ def test_run_that_exits_is_not_recorded_as_done_and_never_exits_with_0(
     record = lockd_client.run_record("a", "key")
     assert record is not None
     assert (record.attempts, record.succeeded) == (2, False)
+
+
+@pytest.mark.parametrize("code", [0, 3])
+def test_run_that_click_ends_never_exits_with_0(
+    lockd_client: LockdClient, caplog: pytest.LogCaptureFixture, code: int
+) -> None:
+    @click.command
+    @lockd_client.run_once("a", key="key")
+    def work() -> None:
+        click.get_current_context().exit(code)
+
+    assert CliRunner().invoke(work).exit_code == (code or 1)
+    assert ("ended with ctx.exit(0)" in caplog.text) == (code == 0)
 
 
 @pytest.mark.slow_but_first

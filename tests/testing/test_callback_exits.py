@@ -34,4 +34,4 @@ def test_exit_does_not_end_a_test_run_until_its_server_is_closed() -> None:
         command = [sys.executable, "-c", PROGRAM, node.endpoint]
         result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
     assert result.returncode == 3
-    assert "called sys.exit(1). Outside a test, that ends the process." in result.stderr
+    assert "called sys.exit(). Outside a test, that ends the process with 1." in result.stderr

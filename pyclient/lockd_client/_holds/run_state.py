@@ -7,6 +7,8 @@ from lockd_client._holds.lock_state import LockState
 from lockd_client._rpc import methods, runs
 from lockd_client._rpc.calls import Call, Flow, OnAbandon
 from lockd_client._rpc.retry_window import RetryWindow
+from lockd_client._runtime.callback_exits import means_success
+from lockd_client._runtime.frameworks import is_click_exit
 from lockd_client.clock import now
 from lockd_client.errors import (
     LockdError,
@@ -31,18 +33,27 @@ class RecordingLockState(LockState):
     """The state of a lock object whose hold may have a run record, from its own key or from a ticket."""
 
     def fail_clean_exit(self, error: BaseException | None) -> None:
-        """Changes the code of a `sys.exit(0)` that ends a run to 1, so that the exit code agrees with the record.
+        """Changes the code of `sys.exit(0)` or click's `ctx.exit(0)` to 1 in a run, so that it agrees with the record.
 
         It cannot count as a success, because many programs call it from a signal handler to abandon their work.
         A forked child does not end its parent's run, so it keeps its code.
         """
         run, lease = self.run, self.lease
-        if isinstance(error, SystemExit) and error.code in (None, 0) and run and lease and not lease.is_inherited:
-            error.code = 1
+        if error is None or not run or not lease or lease.is_inherited:
+            return
+        if isinstance(error, SystemExit):
+            call, attribute = "sys.exit(0)", "code"
+        elif is_click_exit(error):
+            call, attribute = "ctx.exit(0)", "exit_code"
+        else:
+            return
+        if means_success(getattr(error, attribute)):
+            setattr(error, attribute, 1)
             logging.getLogger("lockd_client").error(
-                "The run of %r ended with sys.exit(0), so it is not recorded as done and exits with 1. If the work is "
+                "The run of %r ended with %s, so it is not recorded as done and exits with 1. If the work is "
                 "finished, return instead, and exit after the lock is released.",
                 run.name,
+                call,
             )
 
     def release_succeeded(self, *, wait: bool = True) -> Flow[None]:
