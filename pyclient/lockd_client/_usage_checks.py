@@ -8,6 +8,7 @@ from types import FunctionType, MethodType
 from typing import cast
 
 from lockd_client._arguments import warn
+from lockd_client._runtime.signatures import signature_of
 from lockd_client.errors import InvalidArgument
 
 _WAIT = "pass wait= to limit the wait"
@@ -99,7 +100,7 @@ def check_callback(callback: object, method: str, parameters: tuple[str, ...] = 
     if function is None or hasattr(called, "__signature__") or hasattr(function, "__signature__"):
         return  # A decorator can declare a signature that is not its wrapper's.
     try:
-        signature = inspect.signature(called, follow_wrapped=False)
+        signature = signature_of(called, follow_wrapped=False)
     except ValueError:  # A partial has arguments that its function does not take.
         return
     try:

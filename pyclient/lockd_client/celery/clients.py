@@ -1,12 +1,12 @@
 """Creates a Celery application's client from its settings."""
 
-import inspect
 import os
 import sys
 import weakref
 from typing import Any
 
 from lockd_client import InvalidArgument, LimitReached, LockdClient, OutcomeUnknown, Unavailable
+from lockd_client._runtime.signatures import signature_of
 
 DEFAULT_PREFIX = "celery/"
 
@@ -32,7 +32,7 @@ def get_client(app: Any) -> LockdClient:
             from lockd_client.django import clients  # Django is optional.
 
             return clients.get_client()
-        options, known = app.conf.get("lockd_options") or {}, inspect.signature(LockdClient).parameters
+        options, known = app.conf.get("lockd_options") or {}, signature_of(LockdClient).parameters
         if not isinstance(options, dict):
             raise InvalidArgument('lockd_options must be a dict, as in {"endpoints": ["db1:2080"]}')
         for key in options:

@@ -1,10 +1,10 @@
 """Implements the `lockd` backend of `distributed_lock`."""
 
-import inspect
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
+from lockd_client._runtime.signatures import signature_of
 from lockd_client.client import LockdClient
 from lockd_client.distributed_lock.probing import uses_tls
 from lockd_client.distributed_lock.servers import PROBE_S, TTL_S, Hold, Refused, Unreachable
@@ -13,7 +13,7 @@ from lockd_client.locks import Lock
 
 _HANDSHAKE, _CLOSED = "TLS handshake failed", "closed the connection"  # fragments of the client's error messages
 
-FIELDS = frozenset(inspect.signature(LockdClient).parameters) | {"ttl"}
+FIELDS = frozenset(signature_of(LockdClient).parameters) | {"ttl"}
 
 
 class LockdHold:

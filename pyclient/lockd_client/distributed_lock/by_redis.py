@@ -1,6 +1,5 @@
 """Implements the `redis` backend with redis-py's Lock, whose key is the lock name. All locks are exclusive."""
 
-import inspect
 import math
 import ssl
 import threading
@@ -16,6 +15,7 @@ from redis.exceptions import AuthenticationError, LockError, LockNotOwnedError, 
 from redis.lock import Lock
 from redis.retry import Retry
 
+from lockd_client._runtime.signatures import signature_of
 from lockd_client.distributed_lock.probing import CLOSED_IN_TLS, uses_tls
 from lockd_client.distributed_lock.servers import PROBE_S, TTL_S, Hold, Refused, Unreachable
 from lockd_client.errors import LockLost
@@ -40,7 +40,7 @@ _OBJECTS = {
     "ssl_ocsp_context",
 }
 """The arguments of the Redis client that take Python objects, and so cannot be set in YAML."""
-FIELDS = frozenset(inspect.signature(redis.Redis).parameters) - _OBJECTS | {"ttl"}
+FIELDS = frozenset(signature_of(redis.Redis).parameters) - _OBJECTS | {"ttl"}
 
 
 class _Lock(Lock):

@@ -1,6 +1,5 @@
 """Implements the `zookeeper` backend with kazoo's ReadLock and WriteLock, using one znode for each lock name."""
 
-import inspect
 import logging
 import math
 from collections.abc import Mapping
@@ -20,6 +19,7 @@ from kazoo.retry import KazooRetry  # type: ignore[import-untyped]  # the same
 
 from lockd_client._rpc.calls import default_owner
 from lockd_client._runtime.background_log import BackgroundLog
+from lockd_client._runtime.signatures import signature_of
 from lockd_client.distributed_lock.servers import PROBE_S, Hold, Refused, Unreachable
 from lockd_client.errors import LockLost
 
@@ -29,7 +29,7 @@ RETRY_S = 1.0
 
 _OBJECTS = {"client_id", "default_acl", "handler", "kwargs", "logger"}
 """The arguments of KazooClient that take Python objects, and so cannot be set in YAML."""
-FIELDS = frozenset(inspect.signature(KazooClient).parameters) - _OBJECTS | {"port"}
+FIELDS = frozenset(signature_of(KazooClient).parameters) - _OBJECTS | {"port"}
 
 _LOG = logging.getLogger("lockd_client.distributed_lock.zookeeper")
 

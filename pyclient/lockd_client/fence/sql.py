@@ -17,10 +17,11 @@ retried. Autocommit connections are rejected, because the check would end before
 SQLite 3.35 or later, PostgreSQL, and MySQL and MariaDB with InnoDB are supported.
 """
 
-from inspect import iscoroutinefunction, signature
+from inspect import iscoroutinefunction
 from typing import Any
 
 from lockd_client._config.extras import install
+from lockd_client._runtime.signatures import signature_of
 from lockd_client.errors import InvalidArgument
 from lockd_client.fence._waiting import warning_if_slow
 from lockd_client.fence.values import check_not_stale, checked_name, checked_slot, checked_token
@@ -124,7 +125,7 @@ class SqlMarks:
 def _is_session(given: Any) -> bool:
     """Returns whether `given` has the `connection()` method of a blocking ORM session, as a wrapper may too."""
     try:
-        signature(given.connection).bind(bind_arguments={})
+        signature_of(given.connection).bind(bind_arguments={})
     except AttributeError, TypeError, ValueError:
         return False
     return not iscoroutinefunction(given.connection)
