@@ -4,8 +4,11 @@ import threading
 from collections.abc import Callable
 from contextlib import ExitStack
 from datetime import timedelta
+from functools import partial
 
 from lockd_client._arguments import acquire_timeout
+from lockd_client._django.connections import is_in_transaction
+from lockd_client._django.waits import acquire_in_transaction
 from lockd_client._holds.blocks import Block, PairedExit, claim_block
 from lockd_client._holds.lock_base import noting_failure
 from lockd_client._holds.lock_timeout import lock_timeout
@@ -53,7 +56,7 @@ class Semaphore(_Semaphore[Lock], Lock):
         try:
             with defer_signals:
                 acquisition = self._start(self._caller(), block)
-                if self._acquire_in_lane(acquisition, wait, before):
+                if self._acquire_slots(acquisition, wait, before):
                     self._granted(acquisition)
                     return acquisition.lock
                 self._finish(acquisition)
@@ -65,6 +68,13 @@ class Semaphore(_Semaphore[Lock], Lock):
                     acquisition.lock._roll_back(before)
                     self._finish(acquisition)
             raise
+
+    def _acquire_slots(self, acquisition: Acquisition[Lock], wait: float, before: list[tuple[int, int]]) -> bool:
+        if not is_in_transaction():
+            return self._acquire_in_lane(acquisition, wait, before)
+        acquire = partial(self._acquire_in_lane, acquisition, before=before)
+        argument = "timeout" if acquisition.block is None else "wait"
+        return acquire_in_transaction(acquire, wait, acquisition.lock._first_name(), argument)
 
     def _acquire_in_lane(self, acquisition: Acquisition[Lock], wait: float, before: list[tuple[int, int]]) -> bool:
         lane, end = FifoMutex(), now() + wait

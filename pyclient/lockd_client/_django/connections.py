@@ -14,7 +14,7 @@ _inherited_blocks: list[list[object]] = []
 def django_connections() -> list[Any]:
     """Returns the calling thread's database connections, except those that are in a parent process's transaction."""
     connections = getattr(sys.modules.get("django.db"), "connections", None)
-    if not connections or sys.modules["django"].VERSION < (4, 1) or not sys.modules["django.conf"].settings.configured:
+    if not connections or not sys.modules["django.conf"].settings.configured:
         return []
     opened = connections.all(initialized_only=True)
     return [each for each in opened if not any(each.atomic_blocks is blocks for blocks in _inherited_blocks)]
@@ -34,9 +34,21 @@ def connections_in_transaction() -> list[Any]:
     return list(filter(has_open_block, django_connections()))
 
 
+def is_in_transaction() -> bool:
+    """Returns whether the calling thread is in an atomic block, or has a connection whose autocommit is off."""
+    return any(has_open_block(each) or _is_managed_by_hand(each) for each in django_connections())
+
+
+def _is_managed_by_hand(connection: Any) -> bool:
+    return connection.connection is not None and not (connection.autocommit or connection.in_atomic_block)
+
+
 def database_in_transaction() -> str | None:
-    """Returns the alias of a Django database for which the calling thread is in an atomic block, if there is one."""
-    return next((str(connection.alias) for connection in connections_in_transaction()), None)
+    """Returns the alias of a Django database for which the calling thread is in an atomic block, if there is one.
+
+    Of several, it returns the last in the settings, whose block is the outermost under `ATOMIC_REQUESTS`.
+    """
+    return next((str(connection.alias) for connection in reversed(connections_in_transaction())), None)
 
 
 def django_prefix() -> str:

@@ -14,8 +14,6 @@ from lockd_client.clock import now
 from lockd_client.errors import DeadlockError, LockdError, LockTimeout, PermissionDenied
 from lockd_client.values import Slots, Tree
 
-UPGRADE_WAIT_S = 30.0
-"""An upgrade waits this long by default. It needs a limit, because the cluster's deadlock detection does not see it."""
 _FIRST_PAUSE_S = 0.01
 _LONGEST_PAUSE_S = 0.25
 _NEEDED_UNTIL_COMMIT = "The transaction was rolled back, because it needs its locks and sessions until it commits."
@@ -115,13 +113,13 @@ def find_covering(held: Collection[Hold], wanted: Sequence[Scope], wait: float) 
     for hold in held:
         if hold.conflicts_with(wanted):
             if len(wanted) > 1 or len(hold.lock._holding.items) > 1:
-                raise DeadlockError(
+                raise DeadlockError._with_advice(
                     f"This transaction holds {hold.name!r} until it ends, and sets of locks cannot be merged. "
                     "Take all of its locks first, with one lock_all()."
                 )
             both = (hold.scopes[0] if hold.scopes[0].contains(wanted[0]) else wanted[0])._replace(shared=False)
             if any(other.conflicts_with([both]) for other in held if other is not hold):
-                raise DeadlockError(
+                raise DeadlockError._with_advice(
                     f"This transaction holds several locks under {both.name!r}, which cannot be merged. "
                     "Take the exclusive tree lock first."
                 )
@@ -155,7 +153,7 @@ def _announce_upgrade(client: Any, scope: Scope, stack: ExitStack) -> None:
             stack.callback(_release_marker, marker)
         except LockTimeout:
             if any(not holder.tree for holder in client.get(name).holders):
-                raise DeadlockError(
+                raise DeadlockError._with_advice(
                     f"Two transactions are waiting for each other to make {scope.name!r} exclusive. "
                     "Retry this transaction, or take the exclusive lock first."
                 ) from None

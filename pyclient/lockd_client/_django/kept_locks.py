@@ -4,13 +4,13 @@ The hold moves to a lock object of the transaction's, and the caller's object is
 for the same lock, the hold moves to the object that asks.
 """
 
-import math
 from contextlib import suppress
 from typing import Any
 
 from lockd_client._django.connections import connections_in_transaction
-from lockd_client._django.holds import UPGRADE_WAIT_S, Hold, find_covering, scopes_of
+from lockd_client._django.holds import Hold, find_covering, scopes_of
 from lockd_client._django.transactions import TransactionLocks
+from lockd_client._django.waits import DEFAULT_WAIT_S
 from lockd_client._holds.hold_changes import ChangeableLockState
 from lockd_client._holds.lock_base import Usage
 from lockd_client._holds.lock_items import Items
@@ -40,24 +40,23 @@ def keep(client: Any, holding: ChangeableLockState) -> bool:
     return True
 
 
-def take_back(client: Any, holding: ChangeableLockState, end: float) -> bool:
+def take_back(client: Any, holding: ChangeableLockState, wait: float, end: float) -> bool:
     """Gives `holding` a kept hold that covers its locks. Returns False if the caller must ask the cluster instead.
 
-    Raises DeadlockError if the request could only wait for the caller's own transaction.
+    The caller's `wait` runs out at the time `end`. Raises DeadlockError if the request could only wait for the caller's
+    own transaction.
     """
     wanted = holding.spec
     scopes = scopes_of(wanted.items)
     kept = [hold for hold in TransactionLocks.holds_near(client, scopes) if not hold.open_blocks]
     try:
-        hold = find_covering(kept, scopes, UPGRADE_WAIT_S if end == math.inf else end - now())
+        hold = find_covering(kept, scopes, end - now())
     except LockTimeout:
-        if end == math.inf:
-            raise
         return False  # The cluster refuses too, and says who holds the lock.
     if hold is None:
         return False
     state = hold.lock._holding
-    if state.spec.at_least and end < math.inf:  # The minimum time keeps out the holder itself too.
+    if state.spec.at_least and wait is not DEFAULT_WAIT_S:  # The minimum time keeps out the holder itself too.
         return False
     if state.driver is not holding.driver:
         raise _held_until_commit(hold, "through another client: use one client, such as lockd_client.django's")
@@ -94,4 +93,6 @@ def _is_suitable(kept: ChangeableLockState, holding: ChangeableLockState) -> boo
 
 
 def _held_until_commit(hold: Hold, how: str) -> DeadlockError:
-    return DeadlockError(f"This transaction holds {hold.name!r} until it ends, and cannot take it again {how}.")
+    return DeadlockError._with_advice(
+        f"This transaction holds {hold.name!r} until it ends, and cannot take it again {how}."
+    )

@@ -48,9 +48,8 @@ def check_enclosing_runs(refusal: LockAnswer, agent: str) -> None:
     may_get_other_slots = len(outer) < len(refusal.holders) or refusal.waiters
     for holder in outer:
         if not (holder.held_slots and may_get_other_slots):
-            error = DeadlockError(_HELD_BY_RUN.format(holder.name), cycle=[CycleLink("", 0, agent, holder.name)])
-            error._has_own_advice = True
-            raise error
+            cycle = [CycleLink("", 0, agent, holder.name)]
+            raise DeadlockError._with_advice(_HELD_BY_RUN.format(holder.name), cycle)
 
 
 def collect_abandoned_holders(error: DeadlockError) -> None:

@@ -1,7 +1,9 @@
 """Defines the Django application that provides the locking `migrate` command."""
 
 from django.apps import AppConfig
+from django.core import checks
 
+from lockd_client.django.checks import check_prefix
 from lockd_client.django.clients import read_settings
 
 
@@ -13,3 +15,4 @@ class LockdConfig(AppConfig):  # type: ignore[misc]  # Django has no types.
 
     def ready(self) -> None:
         read_settings()
+        checks.register(check_prefix, checks.Tags.commands)

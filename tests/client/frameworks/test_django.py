@@ -3,9 +3,12 @@
 import asyncio
 import io
 import pickle
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import nullcontext
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -420,6 +423,26 @@ def test_django_command_that_can_be_skipped_needs_a_prefix_or_a_lock_name(server
         assert call_command(command()) == "ran"
 
 
+@pytest.mark.parametrize(
+    ("attributes", "is_refused"),
+    [
+        ({"lock_cron": "@yearly"}, True),
+        ({"skip_if_locked": True}, True),
+        ({}, False),
+        ({"lock_cron": "@yearly", "lock_name": "yearly"}, False),
+        ({"lock_cron": "@yearly", "get_lock_name": lambda _, **options: options["shop"]}, False),
+    ],
+)
+def test_check_fails_if_a_command_lacks_the_prefix_that_it_needs(monkeypatch, attributes, is_refused) -> None:
+    module = SimpleNamespace(Command=type(command(**attributes)))
+    monkeypatch.setitem(sys.modules, "shop.management.commands.remind", module)
+    monkeypatch.setattr("lockd_client.django.checks.get_commands", lambda: {"broken": "missing", "remind": "shop"})
+    call_command("check", stdout=io.StringIO())
+    refusal = pytest.raises(CommandError, match=r'manage.py remind: \(lockd.E001\) .*"PREFIX". is not set')
+    with override_settings(LOCKD={}), refusal if is_refused else nullcontext():
+        call_command("check", stdout=io.StringIO())
+
+
 def test_scheduled_django_command_runs_until_it_returns_once(caplog: pytest.LogCaptureFixture) -> None:
     def exit_cleanly(_: object) -> None:
         raise SystemExit(0)
@@ -562,6 +585,15 @@ def test_run_once_with_a_key_is_refused_inside_a_django_transaction() -> None:
         assert get_client().run_record("load", "v1") is None
         transaction.on_commit(load)
     load()
+    assert rows() == 1
+
+
+def test_refusal_of_a_run_names_the_database_whose_commit_ends_an_atomic_request() -> None:
+    load = get_client().run_once("load", key="v2")(insert)
+    with transaction.atomic("archive"), transaction.atomic():  # ATOMIC_REQUESTS nests them in this order.
+        with pytest.raises(InvalidArgument, match=r"on_commit\(work, using='archive'\)"):
+            load()
+        transaction.on_commit(load, using="archive")
     assert rows() == 1
 
 

@@ -1,6 +1,6 @@
 """Checks the behaviour of Django's connections that `atomic_lock()` relies on.
 
-Django does not promise this behaviour, so run these tests after upgrading it. `lockd_client.django.transactions`
+Django does not promise this behaviour, so run these tests after upgrading it. `lockd_client._django.transactions`
 explains how it is used.
 """
 

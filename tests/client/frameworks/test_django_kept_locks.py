@@ -129,6 +129,49 @@ def test_lock_is_kept_until_the_transactions_of_all_databases_have_ended(server)
         assert server.holders("a")
 
 
+@pytest.mark.parametrize("new_lock", [KINDS["plain"], lambda: atomic_lock("a")], ids=["plain", "atomic_lock"])
+@pytest.mark.parametrize("ending", ["commit", "rollback", "lost connection"])
+def test_callbacks_of_a_commit_wait_for_another_database_that_keeps_its_lock(server, new_lock, ending):
+    seen = []
+
+    def note(name):
+        seen.append((name, bool(server.holders("a")), transaction.get_autocommit()))
+
+    with transaction.atomic("archive"):
+        with transaction.atomic():
+            use(new_lock())
+            transaction.on_commit(lambda: note("first"))
+        with transaction.atomic():
+            transaction.on_commit(lambda: note("second"))
+        transaction.on_commit(lambda: note("archive"), "archive")
+        assert server.holders("a")
+        transaction.set_rollback(ending == "rollback", "archive")
+        if ending == "lost connection":
+            connections["archive"].close()
+    names = ["first", "second", "archive"] if ending == "commit" else ["first", "second"]
+    assert seen == [(name, False, True) for name in names]
+
+
+def test_callbacks_are_not_postponed_if_no_other_database_keeps_a_lock():
+    seen = []
+    use(atomic_lock("a"))
+    with transaction.atomic("archive"):
+        with transaction.atomic():
+            transaction.on_commit(lambda: seen.append(True))
+        assert seen
+
+
+def test_postponed_callback_that_fails_cancels_the_later_ones_unless_it_is_robust(caplog):
+    seen = []
+    with pytest.raises(ZeroDivisionError), transaction.atomic("archive"), transaction.atomic():
+        use(get_client().lock("a"))
+        for is_robust in (True, False):
+            transaction.on_commit(lambda: 1 / 0, robust=is_robust)
+            transaction.on_commit(lambda: seen.append(True))
+    assert seen == [True]
+    assert "callback" in caplog.text
+
+
 def test_lock_outlasts_its_atomic_block_until_the_manual_commit_if_autocommit_is_off(server):
     transaction.set_autocommit(False)
     with transaction.atomic():
@@ -220,9 +263,9 @@ def test_redis_lock_that_has_expired_is_not_kept(server):
 
 def test_redis_lock_waits_for_a_hold_that_an_earlier_request_of_its_thread_left_to_expire(server):
     with transaction.atomic():
-        assert redis_lock.Lock(get_client(), "a", timeout=30).acquire()
+        assert redis_lock.Lock(get_client(), "a", timeout=20).acquire()
     with ThreadPoolExecutor(1) as pool, transaction.atomic():
-        pool.submit(lambda: (server.until_waiting("a"), server.advance(31)))
+        pool.submit(lambda: (server.until_waiting("a"), server.advance(21)))
         use(redis_lock.Lock(get_client(), "a", timeout=30))
 
 
@@ -246,6 +289,8 @@ def test_minimum_time_still_applies_to_a_kept_lock(server):
     with transaction.atomic():
         use(get_client().lock("a", at_least=60))
         assert not get_client().lock("a", at_least=60).acquire(blocking=False)
+        with pytest.raises(DeadlockError, match="take it once"):
+            use(get_client().lock("a", at_least=60))
     assert server.holders("a")
     server.advance(61)
 
@@ -264,7 +309,7 @@ def test_minimum_time_still_applies_to_a_kept_lock(server):
 def test_request_that_would_wait_for_its_own_transaction_is_refused(server, again, remedy):
     with LockdClient(endpoints=server.endpoint) as other, transaction.atomic():
         use(get_client().lock("a"))
-        with pytest.raises(DeadlockError, match=remedy):
+        with pytest.raises(DeadlockError, match=f"^This transaction holds 'a' .*{remedy}"):
             use(again(other))
 
 

@@ -1,0 +1,143 @@
+"""Tests that a Django transaction never waits for a lock for ever, and that the advice of its errors works."""
+
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import Any
+
+import django.test
+import pytest
+from django.db import connections, transaction
+from redis.exceptions import LockError
+
+from lockd.testing import InProcessLockd
+from lockd_client import DeadlockError, LockdClient, LockTimeout, distributed_lock, redis_lock
+from lockd_client.distributed_lock.choice import CHOICE
+from lockd_client.django import atomic_lock, get_client
+from tests.client.frameworks.django_settings import configure_django
+from tests.support.eventually import TIMEOUT_S
+
+NAME = "/a"
+
+
+def use(lock: Any) -> None:
+    with lock:
+        pass
+
+
+def acquire(lock: Any, **options: float) -> None:
+    assert lock.acquire(**options)
+    lock.release()
+
+
+WAITS: dict[str, tuple[str, Callable[..., None]]] = {
+    "with": ("wait", lambda **limit: use(get_client().lock(NAME, **limit))),
+    "acquire": ("timeout", lambda **limit: acquire(get_client().lock(NAME), **limit)),
+    "set": ("wait", lambda **limit: use(get_client().lock_all([NAME, "b"], **limit))),
+    "semaphore": ("wait", lambda **limit: use(get_client().semaphore(NAME, slots=1, **limit))),
+    "semaphore's acquire": ("timeout", lambda **limit: acquire(get_client().semaphore(NAME, slots=1), **limit)),
+    "atomic_lock": ("wait", lambda **limit: use(atomic_lock(NAME, **limit))),
+    "redis-py": ("blocking_timeout", lambda **limit: use(redis_lock.Lock(get_client(), NAME, **limit))),
+    "distributed_lock": ("timeout", lambda **limit: acquire(distributed_lock.get_lock(NAME), **limit)),
+}
+"""Each way to wait, with the argument that limits it."""
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessLockd]:
+    configure_django(tmp_path_factory)
+    with InProcessLockd() as server, django.test.override_settings(LOCKD={"ENDPOINTS": server.endpoint}):
+        distributed_lock.update_config([{"type": "lockd", "config": {"endpoints": [server.endpoint]}}])
+        yield server
+        CHOICE.forget()
+    connections.close_all()
+
+
+@pytest.fixture
+def other(server: InProcessLockd) -> Iterator[LockdClient]:
+    with server.client() as client:
+        yield client
+
+
+@contextmanager
+def without_autocommit() -> Iterator[None]:
+    transaction.set_autocommit(False)
+    yield
+
+
+@contextmanager
+def waiting(
+    server: InProcessLockd, work: Callable[[], None], block: Callable[[], AbstractContextManager[object]]
+) -> Iterator[Future[None]]:
+    """Starts work in a block of another thread, and yields its future once it waits for the lock."""
+
+    def run() -> None:
+        try:
+            with block():
+                work()
+        finally:
+            connections.close_all()
+
+    with ThreadPoolExecutor(1) as pool:
+        future = pool.submit(run)
+        server.until_waiting(NAME)
+        try:
+            yield future
+        finally:
+            if server.waiters(NAME):  # A failed test must not hang.
+                server.expire(NAME)
+
+
+@pytest.mark.parametrize(("argument", "wait"), WAITS.values(), ids=WAITS)
+def test_wait_in_a_transaction_ends_after_30_seconds_and_names_its_argument(server, other, argument, wait):
+    with other.lock(NAME), waiting(server, wait, transaction.atomic) as result:
+        server.advance(29)
+        assert server.waiters(NAME)
+        server.advance(1)
+        with pytest.raises((LockTimeout, LockError), match=f"waiting for a row .* pass {argument}=SECONDS.$"):
+            result.result(TIMEOUT_S)
+
+
+@pytest.mark.slow_but_first
+@pytest.mark.parametrize(("argument", "wait"), WAITS.values(), ids=WAITS)
+def test_wait_in_a_transaction_lasts_longer_if_it_has_its_own_limit(server, other, argument, wait):
+    holder = other.try_lock(NAME, ttl=60)
+    with waiting(server, lambda: wait(**{argument: 100}), transaction.atomic) as result:
+        server.advance(40)
+        other.unlock(holder.token)
+        result.result(TIMEOUT_S)
+
+
+@pytest.mark.parametrize("kind", ["with", "atomic_lock"])
+def test_wait_before_the_transaction_begins_has_no_limit(server, other, kind):
+    holder = other.try_lock(NAME, ttl=60)
+    with waiting(server, WAITS[kind][1], nullcontext) as result:
+        server.advance(40)
+        other.unlock(holder.token)
+        result.result(TIMEOUT_S)
+
+
+def test_wait_is_limited_while_autocommit_is_off_and_its_error_has_the_holder(server, other):
+    with other.lock(NAME, owner="ada"), waiting(server, WAITS["with"][1], without_autocommit) as result:
+        server.advance(30)
+        with pytest.raises(LockTimeout, match=r"held by ada .* ends after 30 seconds") as raised:
+            result.result(TIMEOUT_S)
+    assert [holder.owner for holder in raised.value.holders] == ["ada"]
+
+
+def test_deadlock_of_two_transactions_advises_a_retry_which_succeeds(server):
+    def take(*names: str) -> None:
+        for name in names:
+            use(get_client().lock(name))
+
+    with ThreadPoolExecutor(1) as pool:
+        with pytest.raises(DeadlockError, match="Retry the whole transaction") as raised, transaction.atomic():
+            take(NAME)
+            opposite = pool.submit(transaction.atomic(take), "b", NAME)
+            server.until_waiting(NAME)
+            take("b")
+        transaction.atomic(take)(NAME, "b")
+        opposite.result(TIMEOUT_S)
+        pool.submit(connections.close_all)
+    assert "independent" not in str(raised.value)
+    assert "Release" not in str(raised.value)
