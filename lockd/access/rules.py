@@ -40,6 +40,7 @@ from lockd.machine.runs import can_forget
 from lockd.machine.state import State
 from lockd.machine.tables import REMOVED
 from lockd.machine.validation import is_period
+from lockd.machine.versions import INTERVENTIONS
 from lockd.machine.wants import TREE_MODES
 
 AGENT_BYTES_MAX = 128
@@ -194,6 +195,27 @@ def check_forget_run(command: c.ForgetRun, limits: Limits) -> None:
     else:
         check_name(command.name, limits)
     check_text("key", command.key, RUN_KEY_BYTES_MAX)
+    check_request(command.request)
+
+
+def check_cancel_run(command: c.CancelRun, limits: Limits) -> None:
+    if not command.key:
+        raise invalid("key", "is empty; ListRuns shows the keys of a lock's runs")
+    check_text("key", command.key, RUN_KEY_BYTES_MAX)
+    _check_intervention(command, limits, needs_reason=True)
+
+
+def check_set_pause(command: c.SetPause, limits: Limits) -> None:
+    check_at_most("duration_ms", command.duration_ms, RUN_KEEP_MAX_MS)
+    _check_intervention(command, limits, needs_reason=command.duration_ms > 0)
+
+
+def _check_intervention(command: c.CancelRun | c.SetPause, limits: Limits, *, needs_reason: bool) -> None:
+    check_name(command.name, limits)
+    if needs_reason and not command.reason.strip():
+        raise invalid("reason", "is empty; it tells the callers who are turned away why")
+    check_text("reason", command.reason, limits.reason_bytes, "reason_bytes")
+    check_text("owner", command.owner, limits.owner_bytes, "owner_bytes")
     check_request(command.request)
 
 
@@ -404,6 +426,36 @@ def _audit_forget_run(command: c.ForgetRun, outcome: object) -> AuditEntry:
     return AuditEntry(event, outcome.forgotten, fields)
 
 
+def _audit_cancel_run(command: c.CancelRun, outcome: object) -> AuditEntry | None:
+    """Describes a cancellation. As for a break, the end of its holder's stop is logged when the caller sees it."""
+    fields: dict[str, object] = {"name": command.name, "key": command.key}
+    fields |= {"reason": command.reason, "label": command.owner}
+    if not isinstance(outcome, o.RunCancelled):
+        return AuditEntry("run cancelled", False, fields)
+    run, hold = outcome.run, outcome.hold
+    if isinstance(hold, o.Stopping) and not hold.is_new:
+        return None
+    if not isinstance(hold, o.NotHeld):
+        fields["token"] = hold.token
+    if isinstance(hold, o.Confirmed | o.Unconfirmed):
+        return AuditEntry("lock broken", True, fields | {"confirmed": isinstance(hold, o.Confirmed)})
+    if run is None:
+        fields["outcome"] = "not found"
+    elif run.succeeded:
+        fields |= {"outcome": "refused", "why": "it has succeeded"}
+    return AuditEntry("run cancelled", bool(run and run.cancelled), fields)
+
+
+def _audit_set_pause(command: c.SetPause, outcome: object) -> AuditEntry:
+    fields: dict[str, object] = {"name": command.name, "label": command.owner}
+    if command.duration_ms:
+        fields |= {"duration_ms": command.duration_ms, "reason": command.reason}
+    if isinstance(outcome, o.PauseSet) and not outcome.is_changed:
+        fields |= {"outcome": "refused", "why": "it is not paused"} if outcome.page.jobs else {"outcome": "not found"}
+    is_changed = isinstance(outcome, o.PauseSet) and outcome.is_changed
+    return AuditEntry("periodic job paused" if command.duration_ms else "periodic job resumed", is_changed, fields)
+
+
 def _audit_ask(command: c.Ask, outcome: object) -> AuditEntry:
     fields = {"token": command.token, "reason": command.reason, "label": command.owner}
     return AuditEntry("holder asked", isinstance(outcome, o.HoldAsked), fields)
@@ -446,6 +498,8 @@ class Rule:
     """True if a caller with prefixes is authorized by the locks of the hold whose fencing token it gives."""
     audit: Callable[[Any, object], AuditEntry | None] | None = None
     """The function that describes the command and its outcome for the audit log, or None if it is not audited."""
+    version: int = 0
+    """The machine version that must be in force, if the command is newer than BASELINE."""
 
 
 def _named(command: Any, _state: State) -> Iterable[str]:
@@ -511,6 +565,15 @@ def _always(_command: c.Command, _state: State) -> bool:
 _READING = partial(Rule, role=Role.READ, is_read_only=True)
 _GIVING_UP = partial(Rule, role=Role.LOCK, has_priority=True, is_recorded=True, may_use_reserve=_always)
 _OPERATOR = partial(Rule, role=Role.ADMIN, unrestricted_only=True)
+_INTERVENING = partial(
+    Rule,
+    role=Role.ADMIN,
+    names=_named,
+    has_priority=True,
+    is_recorded=True,
+    may_use_reserve=_always,
+    version=INTERVENTIONS,
+)
 _PREFIX_PAGE = _READING(check=check_prefix_page, names=lambda command, _state: (command.prefix,))
 
 RULES: Mapping[type, Rule] = {
@@ -558,6 +621,8 @@ RULES: Mapping[type, Rule] = {
         frees=lambda command, state: can_forget(state, command),
         audit=_audit_forget_run,
     ),
+    c.CancelRun: _INTERVENING(check=check_cancel_run, audit=_audit_cancel_run),
+    c.SetPause: _INTERVENING(check=check_set_pause, audit=_audit_set_pause),
     c.Register: Rule(check=check_register, role=Role.LOCK, names=_of_entry),
     c.Unregister: Rule(check=check_unregister, role=Role.LOCK, names=_to_unregister),
     c.ListRegistered: _READING(check=check_list_registered, names=_of_entry),

@@ -8,7 +8,7 @@ from msgspec.structs import asdict
 
 from lockd.history.records import STORED_ENDS, STORED_MODES, TIMES, Changes, encode_time, number_key, row_key
 from lockd.machine.commands import Mode, Want
-from lockd.machine.outcomes import Ended, EventKind
+from lockd.machine.outcomes import Ended, Event, EventKind
 from lockd.machine.tables import Hold
 from lockd.proto import log_pb2 as pb
 from lockd.raft.errors import CodecError
@@ -45,6 +45,22 @@ class RowWriter:
         others = pointers(row.wants, event.revision)
         records.update(others)
         return size_of({key: data, **others})
+
+
+def intervention_record(event: Event) -> dict[bytes, bytes]:
+    """Returns the record of a cancellation, a pause or a resumption."""
+    stored = pb.Past(
+        since_ms=event.clock_ms,
+        ended_ms=event.clock_ms,
+        end=STORED_ENDS[event.kind],
+        why=event.reason,
+        by=event.by,
+        by_identity=event.by_identity,
+        by_credential=event.by_credential,
+        run_key=event.run_key,
+        pause_ms=event.pause_ms,
+    )
+    return {row_key(event.wants[0].name, event.revision): stored.SerializeToString()}
 
 
 def pointers(wants: tuple[Want, ...], revision: int) -> dict[bytes, bytes]:

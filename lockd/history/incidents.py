@@ -23,7 +23,7 @@ FAILED_REQUEST_MS = 10_000
 """A request that was refused or timed out counts as much as this much waiting."""
 
 LOST_HOLD_MS = 60_000
-"""A hold that expired or was broken counts as much as this much waiting."""
+"""A hold that expired or was broken, or an intervention, counts as much as this much waiting."""
 
 YOUNG_ROWS = 50
 """An incident that is still going on and has at most this many rows is kept first, because its harm is yet to come."""
@@ -39,6 +39,8 @@ def harm_of(row: Row) -> int:
     """Estimates the harm that a row shows, in milliseconds of waiting."""
     if row.attempts:
         return min(MINUTE_MS, row.attempts * FAILED_REQUEST_MS)  # Fast polling is no worse than waiting.
+    if row.is_intervention:
+        return LOST_HOLD_MS
     if not row.token:
         return row.ended_ms - row.began_ms + FAILED_REQUEST_MS * (row.why == "timed out")
     return row.began_ms - row.asked_ms + LOST_HOLD_MS * (row.end in (EventKind.EXPIRED, EventKind.BROKEN))

@@ -54,7 +54,7 @@ class HistoryQuery:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryRow:
-    """Describes one hold of a lock, or one wait that ended without a grant.
+    """Describes one hold of a lock, one wait that ended without a grant, or one intervention.
 
     Times are on the cluster's clock, except for the `*_wall_ms` fields, which are 0 if unknown.
     """
@@ -89,6 +89,7 @@ class HistoryRow:
     run_key: str = ""
     run_attempt: int = 0
     succeeded: bool = False
+    pause_ms: int = 0
 
     @property
     def size(self) -> int:
@@ -252,6 +253,7 @@ class _PageReader:
             run_key=stored.run_key,
             run_attempt=stored.run_attempt,
             succeeded=stored.succeeded,
+            pause_ms=stored.pause_ms,
             ended_wall_ms=self._wall(stored.ended_ms),
         )
 

@@ -9,7 +9,7 @@ import asyncio
 import struct
 
 from lockd.config.values import HistoryLimits
-from lockd.history.by_name import RowWriter, time_record
+from lockd.history.by_name import RowWriter, intervention_record, size_of, time_record
 from lockd.history.contention import Demands
 from lockd.history.filing import Filing
 from lockd.history.records import (
@@ -35,7 +35,7 @@ from lockd.history.records import (
 )
 from lockd.history.summary import Gap, Summary, decode_summary, first_complete_revision
 from lockd.machine import versions
-from lockd.machine.outcomes import Applied, Ended, EventKind, Refused
+from lockd.machine.outcomes import INTERVENTION_KINDS, Applied, Ended, Event, EventKind, Refused
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Scalars
 from lockd.raft.errors import CodecError, JournalCorrupt
@@ -177,7 +177,7 @@ class History:
             epoch, clock_ms, wall_ms = scalars.epoch, scalars.clock_ms, entry_wall_ms
             unused_ms = UNUSED_ENTRY_MS if scalars.version >= versions.RUNS else FOREVER
             self.summary.entry_interval_ms = IDLE_ENTRY_MS if has_leases else unused_ms
-            self._add_waits(applied, clock_ms)
+            self._add_events(applied, clock_ms)
             for refused in applied.refused:
                 self._add_refusal(refused, clock_ms)
             if applied.ended:
@@ -197,15 +197,25 @@ class History:
         outage = Outage(clock_ms, from_unix_ms, from_unix_ms + lost_ms, is_certain)
         self.filing.records[number_key(OUTAGES, clock_ms)] = encode(outage)
 
-    def _add_waits(self, applied: Applied, clock_ms: int) -> None:
+    def _add_events(self, applied: Applied, clock_ms: int) -> None:
+        """Notes the waits that began or ended, and adds a row for each intervention."""
         for event in applied.events:
             if event.kind is _WAITING:
                 self._demands.note(event.wants, clock_ms, 1)
             elif event.kind is _GRANTED and event.since_ms < clock_ms:
                 self.waited_since[event.token] = event.since_ms
                 self.filing.records[number_key(WAITS, event.token)] = encode_number(event.since_ms)
+            elif event.kind in INTERVENTION_KINDS:
+                self._add_intervention(event)
         for waiter in applied.dequeued:
             self._demands.note(waiter.wants, clock_ms, -1)
+
+    def _add_intervention(self, event: Event) -> None:
+        record = intervention_record(event)
+        self.filing.records.update(record)
+        times = event.clock_ms, event.clock_ms, event.clock_ms
+        labels = "", "", "", event.reason, event.by or event.by_identity
+        self.filing.add_notable(Row(event.wants, 0, *times, event.kind, *labels, event.revision, size_of(record)))
 
     def _add_refusal(self, refused: Refused, clock_ms: int) -> None:
         self._demands.note(refused.request.wants, clock_ms, 0)

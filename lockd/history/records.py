@@ -1,7 +1,7 @@
 """Defines the keys and values of the history's records. All keys start with HISTORY.
 
 table    key                        value
-ROWS     name, 0, revision*         One hold or wait that has ended, with all its details (by_name.py).
+ROWS     name, 0, revision*         One ended hold or wait, or an intervention, with all its details (by_name.py).
 NOTABLE  length class, end*, ID     A notable Row.
 BLOCKS   part, 0, minute, revision  A Block of routine holds. Revision 0 is the total of those whose rows are gone.
 TIMES    revision                   The clock at one entry, and the keys of its rows that await sorting (sorting.py).
@@ -28,7 +28,7 @@ from typing import NamedTuple
 from msgspec import DecodeError, Struct, msgpack
 
 from lockd.machine.commands import Mode, Want
-from lockd.machine.outcomes import EventKind
+from lockd.machine.outcomes import INTERVENTION_KINDS, EventKind
 from lockd.proto import log_pb2 as pb
 from lockd.raft.errors import CodecError
 
@@ -69,11 +69,14 @@ STORED_ENDS = {
     EventKind.EXPIRED: pb.EXPIRED,
     EventKind.BROKEN: pb.BROKEN,
     EventKind.LEFT: pb.LEFT,
+    EventKind.CANCELLED: pb.CANCELLED,
+    EventKind.PAUSED: pb.PAUSED,
+    EventKind.RESUMED: pb.RESUMED,
 }
 
 
 class Row(Struct, array_like=True, gc=False):
-    """Describes a hold, a wait that ended without a grant, or some refusals. Times are on the cluster's clock."""
+    """Describes a hold, a wait without a grant, some refusals or an intervention. Times are on the cluster's clock."""
 
     wants: tuple[Want, ...]
     token: int
@@ -104,9 +107,14 @@ class Row(Struct, array_like=True, gc=False):
     """Whether this is a hold with a record in REFUSED."""
 
     @property
+    def is_intervention(self) -> bool:
+        """Whether an admin cancelled a run, or paused or resumed a job. Such a row has no duration."""
+        return self.end in INTERVENTION_KINDS
+
+    @property
     def was_blocked(self) -> bool:
         """Whether the request waited or was refused."""
-        return not self.token or self.asked_ms < self.began_ms
+        return not (self.token or self.is_intervention) or self.asked_ms < self.began_ms
 
     @property
     def is_notable_alone(self) -> bool:

@@ -10,6 +10,9 @@ undone, but its holder can record that the work has not started. The next attemp
 
 Runs that may *overlap* hold their lock in shared mode, together with an exclusive lock for their key. Each key thus
 still has one attempt at a time, and a request that does not overlap waits for all of them.
+
+A run that is requested while its job is paused is *skipped*: its record becomes final, so that nobody makes up for it
+later. If it had no attempt, the request counts as one that has not started.
 """
 
 from msgspec.structs import replace
@@ -18,7 +21,7 @@ from lockd.machine import jobs
 from lockd.machine.commands import Acquire, Failure, Mode, Renew, Schedule, Want
 from lockd.machine.outcomes import AttemptsExhausted, Done, EventKind
 from lockd.machine.state import State
-from lockd.machine.tables import Hold, Run, RunKey, Undo, Waiter
+from lockd.machine.tables import Hold, Intervention, Run, RunKey, Undo, Waiter
 from lockd.machine.versions import FAILURES, OVERLAPS, SCHEDULES
 
 _FAILURES = {EventKind.EXPIRED: Failure.EXPIRED, EventKind.BROKEN: Failure.BROKEN}
@@ -43,6 +46,52 @@ def dismissal(state: State, row: Acquire | Waiter) -> Done | AttemptsExhausted |
     if run is None or not run.refuses(row.once.max_attempts):
         return None
     return Done(run) if run.succeeded else AttemptsExhausted(run)
+
+
+def dismissal_reason(run: Run) -> str:
+    """Returns why a record ends a wait, for the event."""
+    if run.succeeded:
+        return "done"
+    if run.cancelled or run.paused:
+        return "run cancelled" if run.cancelled else "job paused"
+    return "attempts exhausted"
+
+
+def skipping_pause(state: State, row: Acquire | Waiter) -> Intervention | None:
+    """Returns the pause because of which a request's run must be skipped, unless that run is held or settled."""
+    if row.once is None or not (row.once.period_ms or row.schedule):
+        return None
+    run = state.runs.get(run_key(row))
+    if run and (run.is_held or run.succeeded or run.is_final):
+        return None
+    return jobs.pause_of(state, row.wants[0].name)
+
+
+def skip(state: State, row: Acquire | Waiter, pause: Intervention, token: int, unix_ms: int) -> None:
+    """Makes a request's run final because of a pause. An unused fencing `token` gives a new record its order."""
+    assert row.once is not None
+    (name, key), schedule, now_ms = run_key(row), row.schedule or Schedule(), state.scalars.clock_ms
+    caller, since_ms = (row.key.caller, row.since_ms) if isinstance(row, Waiter) else (row.request.key.caller, now_ms)
+    unstarted = Run(
+        name=name,
+        key=key,
+        attempts=1,
+        first_token=token,
+        token=token,
+        owner=row.owner,
+        identity=caller,
+        began_unix_ms=unix_ms,
+        ended_unix_ms=unix_ms,
+        keep_ms=row.once.keep_ms,
+        period_ms=row.once.period_ms,
+        schedule=schedule.text,
+        failure=Failure.NOT_STARTED,
+        next_due_unix_ms=schedule.due_unix_ms,
+    )
+    before = state.runs.get((name, key))
+    run = before if before and before.attempts else unstarted
+    state.put_run(replace(run, is_final=True, paused=pause, until_ms=now_ms + run.keep_ms))
+    jobs.skip(state, unstarted, schedule, since_ms)
 
 
 def reserve(state: State, waiter: Waiter) -> None:
@@ -111,7 +160,9 @@ def succeed(state: State, hold: Hold, unix_ms: int) -> None:
     """Records the success of a current hold."""
     run = state.runs[run_key(hold)]
     if not run.succeeded:
-        run = replace(run, succeeded=True, ended_unix_ms=unix_ms, failure=None, failure_code=0, is_final=False)
+        run = replace(
+            run, succeeded=True, ended_unix_ms=unix_ms, failure=None, failure_code=0, is_final=False, cancelled=None
+        )
         state.put_run(run)
         if run.is_periodic:
             jobs.succeed(state, run)

@@ -36,6 +36,7 @@ from lockd.machine.dedup import (
 )
 from lockd.machine.index.locks import NO_LOCK
 from lockd.machine.outcomes import (
+    AttemptsExhausted,
     Cancelled,
     Deadlock,
     EventKind,
@@ -165,6 +166,8 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
             return record_run_outcome(txn, request, dismissal)
         if refusal := check_run(txn, command):
             return refusal
+        if txn.skip_if_paused(command):
+            return record_run_outcome(txn, request, AttemptsExhausted(state.runs[attempts.run_key(command)]))
     if command.reentrant and command.session and (outcome := _reenter(txn, command)):
         return outcome
     if command.slots and (too_few := check_bounds(state, command.slots)):

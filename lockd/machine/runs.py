@@ -7,16 +7,16 @@ from lockd.machine import attempts, jobs
 from lockd.machine.commands import ForgetRun, ListPeriodicJobs, ListRuns
 from lockd.machine.constants import RUNS_PER_ENTRY
 from lockd.machine.dedup import look_up, record_run_outcome, replay_final
-from lockd.machine.outcomes import JobPage, Outcome, RunForgotten, RunPage, RunsForgotten
+from lockd.machine.outcomes import JobPage, Outcome, Refusal, RunForgotten, RunPage, RunsForgotten
 from lockd.machine.state import State
-from lockd.machine.tables import Run
+from lockd.machine.tables import Run, RunKey
 from lockd.machine.transaction import Transaction
 
 
 def list_runs(state: State, command: ListRuns) -> RunPage:
     name, prefix, index = command.name, command.prefix, state.run_index
     if command.key:
-        run = _attempted(state, name, command.key)
+        run = attempted(state, name, command.key)
         return RunPage((run,) if run else ())
     if command.after >= (name or prefix):
         rest = index.listed_from(command.after, command.after_token)
@@ -39,11 +39,13 @@ def forget(txn: Transaction, command: ForgetRun) -> Outcome:
         return replay_final(txn, previous)
     if command.is_prefix:
         return _forget_prefix(txn, command)
+    if not command.key and jobs.pause_of(state, name):
+        return Refusal.PAUSED
     run = _target(state, command)
     if not can_forget(state, command):
         return record_run_outcome(txn, request, RunForgotten(run, forgotten=False))
     if command.key:
-        attempts.remove(state, (name, command.key))
+        _remove(txn, (name, command.key))
     else:
         state.drop_job(name)
     return record_run_outcome(txn, request, RunForgotten(run, forgotten=True))
@@ -55,9 +57,14 @@ def _forget_prefix(txn: Transaction, command: ForgetRun) -> Outcome:
     last = examined[-1] if next(matching, None) else None
     removable = [run for run in examined if _may_forget(command, run)]
     for run in removable:
-        attempts.remove(txn.state, (run.name, run.key))
+        _remove(txn, (run.name, run.key))
     outcome = RunsForgotten(len(removable), len(examined) - len(removable), last)
     return record_run_outcome(txn, command.request, outcome)
+
+
+def _remove(txn: Transaction, key: RunKey) -> None:
+    attempts.remove(txn.state, key)
+    txn.skip_waiters(key[0])
 
 
 def _under_prefix(state: State, command: ForgetRun) -> Iterator[Run]:
@@ -82,11 +89,11 @@ def _may_forget(command: ForgetRun, run: Run) -> bool:
 
 def _target(state: State, command: ForgetRun) -> Run | None:
     if command.key:
-        return _attempted(state, command.name, command.key)
+        return attempted(state, command.name, command.key)
     return state.jobs[command.name].last if command.name in state.jobs else None
 
 
-def _attempted(state: State, name: str, key: str) -> Run | None:
+def attempted(state: State, name: str, key: str) -> Run | None:
     """Returns a run record, unless it is only a reservation."""
     run = state.runs.get((name, key))
     return run if run and run.attempts else None

@@ -13,6 +13,7 @@ from lockd.machine.tables import (
     CycleLink,
     Delay,
     Hold,
+    Intervention,
     Job,
     Lease,
     Mark,
@@ -45,7 +46,7 @@ _HELD, _WAITED_FOR, _NAMED = 480, 900, 80
 
 _AGENT, _PAIR, _LINK, _RANGE = 500, 180, 300, 160
 _SEMAPHORE, _SLOT, _ASKED, _STOP, _TOKEN = 1_300, 40, 250, 600, 40
-_ONCE, _RUN, _RUN_INDEXES, _JOB = 400, 500, 450, 900
+_ONCE, _RUN, _RUN_INDEXES, _JOB, _INTERVENTION = 400, 500, 450, 900, 500
 
 
 def of_hold(hold: Hold) -> int:
@@ -109,11 +110,18 @@ def of_run(run: Run) -> int:
 
 
 def of_job(job: Job) -> int:
-    return _JOB + _of_run_row(job.last) + _of_run_row(job.success)
+    return _JOB + _of_run_row(job.last) + _of_run_row(job.success) + _of_intervention(job.pause)
 
 
 def _of_run_row(run: Run | None) -> int:
-    return _RUN + _string_bytes((run.name, run.key, run.owner, run.identity, run.schedule)) if run else 0
+    if run is None:
+        return 0
+    size = _RUN + _string_bytes((run.name, run.key, run.owner, run.identity, run.schedule))
+    return size + _of_intervention(run.cancelled) + _of_intervention(run.paused) if run.is_final else size
+
+
+def _of_intervention(row: Intervention | None) -> int:
+    return _INTERVENTION + _string_bytes((row.reason, row.by, row.by_identity)) if row else 0
 
 
 def _of_link(link: CycleLink) -> int:

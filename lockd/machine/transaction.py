@@ -12,8 +12,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from lockd.machine import attempts, blocking, gates
-from lockd.machine.commands import Acquire, CallId, Key, Mode, Release, Slots, Want
+from lockd.machine import attempts, blocking, gates, jobs
+from lockd.machine.commands import Acquire, CallId, CancelRun, Key, Mode, Release, SetPause, Slots, Want
 from lockd.machine.constants import (
     CLAIM_WITHIN_MS,
     FULL_SEARCH_STEPS,
@@ -34,7 +34,6 @@ from lockd.machine.outcomes import (
     Applied,
     Confirmed,
     Conflict,
-    Done,
     Ended,
     Event,
     EventKind,
@@ -110,7 +109,8 @@ class Transaction:
 
     def finish(self) -> Applied:
         """Writes the counters back to the state and returns the entry's results. Call it once, at the end."""
-        if self._events or self.last_lease != self.state.scalars.last_lease:
+        scalars = self.state.scalars
+        if self._events or self.last_lease != scalars.last_lease or self._last_token != scalars.last_token:
             self.state.set_scalars(revision=self._revision, last_token=self._last_token, last_lease=self.last_lease)
         if self.state.scalars.has_backlog != (self.steps_left <= 0):
             self.state.set_scalars(has_backlog=self.steps_left <= 0)
@@ -141,6 +141,13 @@ class Transaction:
         """Sets further fields of the last event, and returns it."""
         event = self._events[-1] = replace(self._events[-1], **fields)
         return event
+
+    def emit_intervention(self, kind: EventKind, command: CancelRun | SetPause, **fields: Any) -> None:
+        """Appends the event of a cancellation, a pause or a resumption, with any further fields."""
+        self._revision += 1
+        wants = (Want(command.name, Mode.EXCLUSIVE),)
+        self._events.append(Event(self._revision, kind, wants, self.now, reason=command.reason, **fields))
+        self._amend_event(by=command.owner, by_identity=command.request.key.caller, by_credential=command.credential)
 
     def expire_record(self, record: Record) -> None:
         """Stores a request record that expires after RECORD_KEEP_MS, because no waiter or hold keeps it alive."""
@@ -239,7 +246,7 @@ class Transaction:
         however it ends. `is_taken` means that someone other than the holder ends it, and `is_confirmed` that the
         holder is known not to work under it any more. With `is_unused` it never did, so the hold was no attempt.
         """
-        state, stop = self.state, hold.stop
+        state, stop, has_run = self.state, hold.stop, hold.once is not None
         if hold.is_lost and kind is EventKind.RELEASED and not successor:
             kind = EventKind.EXPIRED  # The holder's releases can arrive in any order.
         if is_taken:
@@ -273,6 +280,8 @@ class Transaction:
             hold = replace(hold, once=None, run_attempt=0)  # the history must not show a failed attempt either
         succeeded = hold.once is not None and attempts.end(state, hold, kind, successor, self.unix_ms)
         self._ended.append(Ended(hold, event, with_session, succeeded))
+        if has_run:
+            self.skip_waiters(hold.wants[0].name)
 
     def end_with_lease(self, hold: Hold) -> None:
         """Ends a hold whose lease has expired or whose session was closed."""
@@ -331,11 +340,29 @@ class Transaction:
         self._dequeue(waiter, "timed out", outcome=TimedOut.__name__)
         self.answer(waiter.call, TimedOut(self.conflict(*split_names(waiter.wants))), waiter.key)
 
+    def skip_if_paused(self, row: Acquire | Waiter) -> bool:
+        """Skips the run of a request if its job is paused, and returns whether it did."""
+        pause = attempts.skipping_pause(self.state, row)
+        if pause:
+            self._last_token += 1
+            attempts.skip(self.state, row, pause, self._last_token, self.unix_ms)
+            self.dirty[row.wants[0]] = None  # the run's waiters must be dismissed
+        return pause is not None
+
+    def skip_waiters(self, name: str) -> None:
+        """Skips the runs for which a job's waiters ask, if it is paused. grant_waiters() then dismisses them.
+
+        This follows every change that could let such a waiter start: a pause, the end of a run, and forgetting one.
+        """
+        if jobs.pause_of(self.state, name):
+            for waiter in [self.state.waiters[key] for key in self.state.lock(name).queue]:
+                self.skip_if_paused(waiter)
+
     def _dismiss(self, waiter: Waiter) -> bool:
         """Ends the wait of a request whose run has succeeded or has no attempts left. Returns whether it did."""
         outcome = attempts.dismissal(self.state, waiter)
         if outcome is not None:
-            self.end_wait(waiter, outcome, "done" if type(outcome) is Done else "attempts exhausted", run=outcome.run)
+            self.end_wait(waiter, outcome, attempts.dismissal_reason(outcome.run), run=outcome.run)
         return outcome is not None
 
     def _dismiss_decided(self) -> None:

@@ -10,7 +10,7 @@ from lockd.machine.state import State
 
 JOBS_MAX = 200
 """This many scheduled jobs get series of their own: those that became overdue first, or will do so next. So do as many
-of those that have failed.
+of those that have failed, and of those that are paused.
 """
 
 
@@ -22,25 +22,29 @@ def totals(state: State, runs_max: int) -> Iterator[Gauge]:
     yield Gauge("lockd_periodic_jobs", "Scheduled jobs in the cluster.", len(state.jobs))
     yield Gauge("lockd_periodic_jobs_overdue", "Scheduled jobs that are overdue.", count_overdue(state))
     yield Gauge("lockd_periodic_jobs_failed", "Scheduled jobs whose last finished attempt failed.", count_failed(state))
+    paused = state.job_index.paused(state.scalars.clock_ms)
+    yield Gauge("lockd_periodic_jobs_paused", "Scheduled jobs that are paused.", len(paused))
 
 
 def jobs(state: State, can_see: Callable[[str], bool]) -> Iterator[Gauge]:
     """Yields the gauges of the scheduled jobs that the caller may see."""
     overdue = _job_gauge("overdue_seconds", "How long a scheduled job has been overdue, or 0.")
     failed = _job_gauge("failed", "1 if the last finished attempt of a scheduled job failed, and otherwise 0.")
+    paused = _job_gauge("paused", "1 if a scheduled job is paused, and otherwise 0.")
     due = _job_gauge("next_due_timestamp_seconds", "When the next run of a scheduled job is due, in Unix time.")
     success = _job_gauge(
         "last_success_timestamp_seconds", "When a scheduled job last succeeded, in Unix time, or 0 if it never has."
     )
-    by_overdue = in_overdue_order(state)
-    names = {name for each in (by_overdue, state.job_index.failed) for name in islice(filter(can_see, each), JOBS_MAX)}
+    groups = in_overdue_order(state), state.job_index.failed, state.job_index.paused(state.scalars.clock_ms)
+    names = {name for each in groups for name in islice(filter(can_see, each), JOBS_MAX)}
     for name in sorted(names):
         job = state.jobs[name]
         overdue.add_metric([name], max(0, state.scalars.clock_ms - overdue_ms(state, job)) / 1000)
         failed.add_metric([name], job.has_failed)
+        paused.add_metric([name], job.pause_at(state.scalars.clock_ms) is not None)
         due.add_metric([name], job.due_unix_ms / 1000)
         success.add_metric([name], job.success.ended_unix_ms / 1000 if job.success else 0)
-    yield from (overdue, failed, due, success)
+    yield from (overdue, failed, paused, due, success)
 
 
 def _job_gauge(suffix: str, documentation: str) -> Gauge:

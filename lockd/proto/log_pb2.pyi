@@ -33,6 +33,9 @@ class End(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     EXPIRED: _ClassVar[End]
     BROKEN: _ClassVar[End]
     LEFT: _ClassVar[End]
+    CANCELLED: _ClassVar[End]
+    PAUSED: _ClassVar[End]
+    RESUMED: _ClassVar[End]
 EXCLUSIVE: Mode
 SHARED: Mode
 SLOTS: Mode
@@ -48,6 +51,9 @@ RELEASED: End
 EXPIRED: End
 BROKEN: End
 LEFT: End
+CANCELLED: End
+PAUSED: End
+RESUMED: End
 
 class Entry(_message.Message):
     __slots__ = ("epoch", "stamp_ms", "commands", "begin", "machine_version", "wall_ms", "packed", "cluster_id", "cluster_since", "checkpoint")
@@ -206,7 +212,7 @@ class Link(_message.Message):
     def __init__(self, owner: _Optional[str] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
 
 class Command(_message.Message):
-    __slots__ = ("acquire", "release", "cancel", "withdraw", "renew", "open_session", "keep_alive", "close_session", "open_node", "is_locked", "get", "list_holds", "check_token", "register", "unregister", "list_registered", "barrier", "create_credential", "revoke_credential", "list_credentials", "deny", "change_member", "set_quota", "list_quotas", "convert", "take_over", "ask", "set_size", "list_sizes", "list_runs", "list_jobs", "forget_run")
+    __slots__ = ("acquire", "release", "cancel", "withdraw", "renew", "open_session", "keep_alive", "close_session", "open_node", "is_locked", "get", "list_holds", "check_token", "register", "unregister", "list_registered", "barrier", "create_credential", "revoke_credential", "list_credentials", "deny", "change_member", "set_quota", "list_quotas", "convert", "take_over", "ask", "set_size", "list_sizes", "list_runs", "list_jobs", "forget_run", "cancel_run", "set_pause")
     ACQUIRE_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     CANCEL_FIELD_NUMBER: _ClassVar[int]
@@ -239,6 +245,8 @@ class Command(_message.Message):
     LIST_RUNS_FIELD_NUMBER: _ClassVar[int]
     LIST_JOBS_FIELD_NUMBER: _ClassVar[int]
     FORGET_RUN_FIELD_NUMBER: _ClassVar[int]
+    CANCEL_RUN_FIELD_NUMBER: _ClassVar[int]
+    SET_PAUSE_FIELD_NUMBER: _ClassVar[int]
     acquire: Acquire
     release: Release
     cancel: Cancel
@@ -271,7 +279,9 @@ class Command(_message.Message):
     list_runs: ListRuns
     list_jobs: ListPeriodicJobs
     forget_run: ForgetRun
-    def __init__(self, acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., cancel: _Optional[_Union[Cancel, _Mapping]] = ..., withdraw: _Optional[_Union[Withdraw, _Mapping]] = ..., renew: _Optional[_Union[Renew, _Mapping]] = ..., open_session: _Optional[_Union[OpenSession, _Mapping]] = ..., keep_alive: _Optional[_Union[KeepAlive, _Mapping]] = ..., close_session: _Optional[_Union[CloseSession, _Mapping]] = ..., open_node: _Optional[_Union[OpenNode, _Mapping]] = ..., is_locked: _Optional[_Union[IsLocked, _Mapping]] = ..., get: _Optional[_Union[Get, _Mapping]] = ..., list_holds: _Optional[_Union[ListHolds, _Mapping]] = ..., check_token: _Optional[_Union[CheckToken, _Mapping]] = ..., register: _Optional[_Union[Register, _Mapping]] = ..., unregister: _Optional[_Union[Unregister, _Mapping]] = ..., list_registered: _Optional[_Union[ListRegistered, _Mapping]] = ..., barrier: _Optional[_Union[Barrier, _Mapping]] = ..., create_credential: _Optional[_Union[CreateCredential, _Mapping]] = ..., revoke_credential: _Optional[_Union[RevokeCredential, _Mapping]] = ..., list_credentials: _Optional[_Union[ListCredentials, _Mapping]] = ..., deny: _Optional[_Union[Deny, _Mapping]] = ..., change_member: _Optional[_Union[ChangeMember, _Mapping]] = ..., set_quota: _Optional[_Union[SetQuota, _Mapping]] = ..., list_quotas: _Optional[_Union[ListQuotas, _Mapping]] = ..., convert: _Optional[_Union[Convert, _Mapping]] = ..., take_over: _Optional[_Union[TakeOver, _Mapping]] = ..., ask: _Optional[_Union[Ask, _Mapping]] = ..., set_size: _Optional[_Union[SetSize, _Mapping]] = ..., list_sizes: _Optional[_Union[ListSizes, _Mapping]] = ..., list_runs: _Optional[_Union[ListRuns, _Mapping]] = ..., list_jobs: _Optional[_Union[ListPeriodicJobs, _Mapping]] = ..., forget_run: _Optional[_Union[ForgetRun, _Mapping]] = ...) -> None: ...
+    cancel_run: CancelRun
+    set_pause: SetPause
+    def __init__(self, acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., cancel: _Optional[_Union[Cancel, _Mapping]] = ..., withdraw: _Optional[_Union[Withdraw, _Mapping]] = ..., renew: _Optional[_Union[Renew, _Mapping]] = ..., open_session: _Optional[_Union[OpenSession, _Mapping]] = ..., keep_alive: _Optional[_Union[KeepAlive, _Mapping]] = ..., close_session: _Optional[_Union[CloseSession, _Mapping]] = ..., open_node: _Optional[_Union[OpenNode, _Mapping]] = ..., is_locked: _Optional[_Union[IsLocked, _Mapping]] = ..., get: _Optional[_Union[Get, _Mapping]] = ..., list_holds: _Optional[_Union[ListHolds, _Mapping]] = ..., check_token: _Optional[_Union[CheckToken, _Mapping]] = ..., register: _Optional[_Union[Register, _Mapping]] = ..., unregister: _Optional[_Union[Unregister, _Mapping]] = ..., list_registered: _Optional[_Union[ListRegistered, _Mapping]] = ..., barrier: _Optional[_Union[Barrier, _Mapping]] = ..., create_credential: _Optional[_Union[CreateCredential, _Mapping]] = ..., revoke_credential: _Optional[_Union[RevokeCredential, _Mapping]] = ..., list_credentials: _Optional[_Union[ListCredentials, _Mapping]] = ..., deny: _Optional[_Union[Deny, _Mapping]] = ..., change_member: _Optional[_Union[ChangeMember, _Mapping]] = ..., set_quota: _Optional[_Union[SetQuota, _Mapping]] = ..., list_quotas: _Optional[_Union[ListQuotas, _Mapping]] = ..., convert: _Optional[_Union[Convert, _Mapping]] = ..., take_over: _Optional[_Union[TakeOver, _Mapping]] = ..., ask: _Optional[_Union[Ask, _Mapping]] = ..., set_size: _Optional[_Union[SetSize, _Mapping]] = ..., list_sizes: _Optional[_Union[ListSizes, _Mapping]] = ..., list_runs: _Optional[_Union[ListRuns, _Mapping]] = ..., list_jobs: _Optional[_Union[ListPeriodicJobs, _Mapping]] = ..., forget_run: _Optional[_Union[ForgetRun, _Mapping]] = ..., cancel_run: _Optional[_Union[CancelRun, _Mapping]] = ..., set_pause: _Optional[_Union[SetPause, _Mapping]] = ...) -> None: ...
 
 class Acquire(_message.Message):
     __slots__ = ("call", "request", "wants", "attempt", "session", "agent", "ttl_ms", "wait_ms", "lock_delay_ms", "reentrant", "owner", "reason", "metadata", "by_name", "slots", "in_use", "global_agent", "once", "schedule", "overlaps")
@@ -751,6 +761,44 @@ class ForgetRun(_message.Message):
     after_token: int
     def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., name: _Optional[str] = ..., key: _Optional[str] = ..., by_admin: _Optional[bool] = ..., is_prefix: _Optional[bool] = ..., after: _Optional[str] = ..., after_token: _Optional[int] = ...) -> None: ...
 
+class CancelRun(_message.Message):
+    __slots__ = ("call", "request", "name", "key", "reason", "owner", "credential", "now")
+    CALL_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    CREDENTIAL_FIELD_NUMBER: _ClassVar[int]
+    NOW_FIELD_NUMBER: _ClassVar[int]
+    call: Call
+    request: Request
+    name: str
+    key: str
+    reason: str
+    owner: str
+    credential: str
+    now: bool
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., name: _Optional[str] = ..., key: _Optional[str] = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., credential: _Optional[str] = ..., now: _Optional[bool] = ...) -> None: ...
+
+class SetPause(_message.Message):
+    __slots__ = ("call", "request", "name", "duration_ms", "reason", "owner", "credential")
+    CALL_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    CREDENTIAL_FIELD_NUMBER: _ClassVar[int]
+    call: Call
+    request: Request
+    name: str
+    duration_ms: int
+    reason: str
+    owner: str
+    credential: str
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., request: _Optional[_Union[Request, _Mapping]] = ..., name: _Optional[str] = ..., duration_ms: _Optional[int] = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., credential: _Optional[str] = ...) -> None: ...
+
 class Founder(_message.Message):
     __slots__ = ("node", "disk")
     NODE_FIELD_NUMBER: _ClassVar[int]
@@ -1045,8 +1093,26 @@ class Size(_message.Message):
     size: int
     def __init__(self, name: _Optional[str] = ..., size: _Optional[int] = ...) -> None: ...
 
+class Intervention(_message.Message):
+    __slots__ = ("reason", "by", "by_identity", "since_ms", "since_unix_ms", "until_ms", "until_unix_ms")
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    BY_IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    SINCE_MS_FIELD_NUMBER: _ClassVar[int]
+    SINCE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    reason: str
+    by: str
+    by_identity: str
+    since_ms: int
+    since_unix_ms: int
+    until_ms: int
+    until_unix_ms: int
+    def __init__(self, reason: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., since_ms: _Optional[int] = ..., since_unix_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ...) -> None: ...
+
 class Run(_message.Message):
-    __slots__ = ("name", "key", "attempts", "succeeded", "first_token", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "keep_ms", "period_ms", "until_ms", "schedule", "failure", "failure_code", "is_final", "next_due_unix_ms")
+    __slots__ = ("name", "key", "attempts", "succeeded", "first_token", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "keep_ms", "period_ms", "until_ms", "schedule", "failure", "failure_code", "is_final", "next_due_unix_ms", "cancelled", "paused")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
@@ -1065,6 +1131,8 @@ class Run(_message.Message):
     FAILURE_CODE_FIELD_NUMBER: _ClassVar[int]
     IS_FINAL_FIELD_NUMBER: _ClassVar[int]
     NEXT_DUE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    CANCELLED_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
     name: str
     key: str
     attempts: int
@@ -1083,10 +1151,12 @@ class Run(_message.Message):
     failure_code: int
     is_final: bool
     next_due_unix_ms: int
-    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., attempts: _Optional[int] = ..., succeeded: _Optional[bool] = ..., first_token: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., failure: _Optional[int] = ..., failure_code: _Optional[int] = ..., is_final: _Optional[bool] = ..., next_due_unix_ms: _Optional[int] = ...) -> None: ...
+    cancelled: Intervention
+    paused: Intervention
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., attempts: _Optional[int] = ..., succeeded: _Optional[bool] = ..., first_token: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., failure: _Optional[int] = ..., failure_code: _Optional[int] = ..., is_final: _Optional[bool] = ..., next_due_unix_ms: _Optional[int] = ..., cancelled: _Optional[_Union[Intervention, _Mapping]] = ..., paused: _Optional[_Union[Intervention, _Mapping]] = ...) -> None: ...
 
 class Job(_message.Message):
-    __slots__ = ("last", "success", "since_unix_ms", "until_ms", "next", "expected", "is_retrying")
+    __slots__ = ("last", "success", "since_unix_ms", "until_ms", "next", "expected", "is_retrying", "gap_ms", "pause")
     LAST_FIELD_NUMBER: _ClassVar[int]
     SUCCESS_FIELD_NUMBER: _ClassVar[int]
     SINCE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
@@ -1094,6 +1164,8 @@ class Job(_message.Message):
     NEXT_FIELD_NUMBER: _ClassVar[int]
     EXPECTED_FIELD_NUMBER: _ClassVar[int]
     IS_RETRYING_FIELD_NUMBER: _ClassVar[int]
+    GAP_MS_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_FIELD_NUMBER: _ClassVar[int]
     last: Run
     success: Run
     since_unix_ms: int
@@ -1101,7 +1173,9 @@ class Job(_message.Message):
     next: Due
     expected: Due
     is_retrying: bool
-    def __init__(self, last: _Optional[_Union[Run, _Mapping]] = ..., success: _Optional[_Union[Run, _Mapping]] = ..., since_unix_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., next: _Optional[_Union[Due, _Mapping]] = ..., expected: _Optional[_Union[Due, _Mapping]] = ..., is_retrying: _Optional[bool] = ...) -> None: ...
+    gap_ms: int
+    pause: Intervention
+    def __init__(self, last: _Optional[_Union[Run, _Mapping]] = ..., success: _Optional[_Union[Run, _Mapping]] = ..., since_unix_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., next: _Optional[_Union[Due, _Mapping]] = ..., expected: _Optional[_Union[Due, _Mapping]] = ..., is_retrying: _Optional[bool] = ..., gap_ms: _Optional[int] = ..., pause: _Optional[_Union[Intervention, _Mapping]] = ...) -> None: ...
 
 class Due(_message.Message):
     __slots__ = ("clock_ms", "unix_ms", "allowance_ms")
@@ -1122,7 +1196,7 @@ class Undo(_message.Message):
     def __init__(self, run: _Optional[_Union[Run, _Mapping]] = ..., job: _Optional[_Union[Job, _Mapping]] = ...) -> None: ...
 
 class Past(_message.Message):
-    __slots__ = ("token", "wants", "owner", "identity", "session", "reason", "since_ms", "ended_ms", "end", "why", "by", "by_identity", "by_credential", "at", "slots", "replaces", "replaced_by", "asked", "run_key", "run_attempt", "succeeded")
+    __slots__ = ("token", "wants", "owner", "identity", "session", "reason", "since_ms", "ended_ms", "end", "why", "by", "by_identity", "by_credential", "at", "slots", "replaces", "replaced_by", "asked", "run_key", "run_attempt", "succeeded", "pause_ms")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     WANTS_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
@@ -1144,6 +1218,7 @@ class Past(_message.Message):
     RUN_KEY_FIELD_NUMBER: _ClassVar[int]
     RUN_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
     token: int
     wants: _containers.RepeatedCompositeFieldContainer[Want]
     owner: str
@@ -1165,7 +1240,8 @@ class Past(_message.Message):
     run_key: str
     run_attempt: int
     succeeded: bool
-    def __init__(self, token: _Optional[int] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session: _Optional[int] = ..., reason: _Optional[str] = ..., since_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., end: _Optional[_Union[End, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., at: _Optional[str] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., run_key: _Optional[str] = ..., run_attempt: _Optional[int] = ..., succeeded: _Optional[bool] = ...) -> None: ...
+    pause_ms: int
+    def __init__(self, token: _Optional[int] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session: _Optional[int] = ..., reason: _Optional[str] = ..., since_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., end: _Optional[_Union[End, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., at: _Optional[str] = ..., slots: _Optional[_Iterable[_Union[Slots, _Mapping]]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., run_key: _Optional[str] = ..., run_attempt: _Optional[int] = ..., succeeded: _Optional[bool] = ..., pause_ms: _Optional[int] = ...) -> None: ...
 
 class Member(_message.Message):
     __slots__ = ("disk", "node", "part")

@@ -385,7 +385,9 @@ class TokenCheck:
 
 
 class EventKind(StrEnum):
-    """The kind of an event. `LEFT` means that a waiter left the queue without getting the lock."""
+    """The kind of an event. `LEFT` means that a waiter left the queue without getting the lock. The last three
+    mean that an admin cancelled a run, or paused or resumed a scheduled job.
+    """
 
     UNSPECIFIED = "UNSPECIFIED"  # a kind that only a newer node knows
     GRANTED = "GRANTED"
@@ -396,6 +398,9 @@ class EventKind(StrEnum):
     LEFT = "LEFT"
     DELAY_ENDED = "DELAY_ENDED"
     ASKED = "ASKED"
+    CANCELLED = "CANCELLED"
+    PAUSED = "PAUSED"
+    RESUMED = "RESUMED"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

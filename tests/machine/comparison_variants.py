@@ -10,6 +10,7 @@ from lockd.machine.versions import (
     CLAIMS,
     FAILURES,
     FINISHED_HOLDS,
+    INTERVENTIONS,
     LAPSES,
     LATE_RELEASES,
     LOST_HOLDS,
@@ -133,6 +134,45 @@ class ComparisonWithFailures(ComparisonWithSchedules):
         return c.Renew(
             call=call, caller="ann", token=token, ttl_ms=0, failure=failure, failure_code=3, is_final=is_final
         )
+
+
+class ComparisonWithInterventions(ComparisonWithFailures):
+    """Cancels runs, and pauses and resumes jobs. It may start before version 13."""
+
+    def __init__(self, pick: Pick) -> None:
+        super().__init__(pick)
+        self.version = pick([RUNS, *[INTERVENTIONS] * 7])
+        self.kinds += ["cancel_run"] * 4 + ["pause"] * 6 + ["intervention_again"] * 2
+        self.crowd_kinds += ["cancel_run", "pause"]
+        self.interventions: list[c.CancelRun | c.SetPause] = []
+
+    def new_lock(self, call: c.CallId) -> c.Acquire:
+        ask = super().new_lock(call)
+        ask = self.locks[ask.request.key] = replace(ask, in_use=self.pick([True, False]))
+        return ask
+
+    def new_cancel_run(self, call: c.CallId) -> c.Command:
+        name, key = self.pick([*self.model.runs, ("a/b", "k")])
+        request, now = self.request(b"cancel"), self.pick([True, False])
+        return self.intervene(c.CancelRun(call=call, request=request, name=name, key=key, now=now))
+
+    def new_pause(self, call: c.CallId) -> c.Command:
+        name, duration_ms = self.pick(["a/b", "a/b", "é"]), self.pick([0, 0, 5, 1_000, KEEP_MS, 2 * JOB_KEEP_MS])
+        return self.intervene(c.SetPause(call=call, request=self.request(b"pause"), name=name, duration_ms=duration_ms))
+
+    def intervene(self, ask: c.CancelRun | c.SetPause) -> c.Command:
+        if self.model.scalars.version < INTERVENTIONS:
+            return c.Barrier(call=ask.call)
+        self.interventions.append(
+            replace(ask, reason=self.pick(["hangs", "repairs"]), owner="oncall", credential="t:2")
+        )
+        return self.interventions[-1]
+
+    def new_intervention_again(self, call: c.CallId) -> c.Command:
+        if not self.interventions:
+            return c.Barrier(call=call)
+        earlier: c.CancelRun | c.SetPause = self.pick(self.interventions[-6:])
+        return replace(earlier, call=call)
 
 
 class ComparisonWithStops(ComparisonWithRuns):

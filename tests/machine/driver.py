@@ -176,7 +176,7 @@ def barrier() -> c.Barrier:
     return c.Barrier(call=call())
 
 
-def again[AskedT: (c.Acquire, c.Release, c.OpenSession, c.Convert, c.TakeOver, c.SetSize)](
+def again[AskedT: (c.Acquire, c.Release, c.OpenSession, c.Convert, c.TakeOver, c.SetSize, c.CancelRun, c.SetPause)](
     command: AskedT, *, node: int = 2, life: int = LIFE, attempt: int | None = None
 ) -> AskedT:
     """Returns the same request under a new call. The attempt number stays the same unless `attempt` is given."""

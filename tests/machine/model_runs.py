@@ -25,6 +25,10 @@ class ModelRuns(ModelQuotas):
     def is_v11(self) -> bool:
         return self.scalars.version >= 11
 
+    def pause_of(self, name: str) -> t.Intervention | None:
+        pause = self.jobs[name].pause if name in self.jobs else None
+        return pause if pause and self.now < pause.until_ms else None
+
     def is_running(self, run: t.Run) -> bool:
         return run.token in self.holds
 
@@ -81,6 +85,8 @@ class ModelRuns(ModelQuotas):
             expected = due if job is None else job.expected or t.Due(self.overdue_at(job), job.overdue_unix_ms)
             is_retrying = job is not None and not job.last.succeeded and (job.is_retrying or job.last.until_ms > 0)
             self.jobs[name] = replace(self.jobs[name], next=due, expected=expected, is_retrying=is_retrying)
+        if waiter.schedule and self.scalars.version >= 13:
+            self.jobs[name] = replace(self.jobs[name], gap_ms=schedule.due_in_ms)
         return replace(hold, run_attempt=attempt, undo=undo if self.is_v9 else None)
 
     def next_due(self, once: c.Once, waiter: t.Waiter, job: t.Job | None) -> t.Due:
@@ -93,7 +99,16 @@ class ModelRuns(ModelQuotas):
             return t.Due(job.next.clock_ms, job.next.unix_ms, allowance_ms)
         return t.Due(self.now + once.period_ms, self.wall_ms + once.period_ms, allowance_ms)
 
+    def excused(self, job: t.Job, expected: t.Due) -> t.Due:
+        """Returns when a success is expected, given that none is during the job's pause."""
+        if job.pause is None or expected.clock_ms not in range(job.pause.since_ms, job.pause.until_ms):
+            return expected
+        gap_ms = job.last.period_ms or max(job.gap_ms, 2 * expected.allowance_ms)
+        return t.Due(job.pause.until_ms + gap_ms, job.pause.until_unix_ms + gap_ms, expected.allowance_ms)
+
     def overdue_at(self, job: t.Job) -> int:
+        if job.expected and job.pause:
+            return max(job.pause.until_ms, self.excused(job, job.expected).clock_ms + job.expected.allowance_ms)
         if job.expected:
             return job.expected.clock_ms + job.expected.allowance_ms
         run = job.success or job.last
@@ -118,7 +133,8 @@ class ModelRuns(ModelQuotas):
             expected = max(filter(None, candidates), key=lambda due: due.clock_ms)
             is_retrying = job.is_retrying and self.is_overtaken(run)
             self.jobs[run.name] = replace(job, expected=expected, is_retrying=is_retrying)
-        self.update_run(hold, succeeded=True, ended_unix_ms=self.wall_ms, failure=None, failure_code=0, is_final=False)
+        no_failure: dict[str, Any] = {"failure": None, "failure_code": 0, "is_final": False, "cancelled": None}
+        self.update_run(hold, succeeded=True, ended_unix_ms=self.wall_ms, **no_failure)
 
     def record_failure(self, hold: t.Hold, ask: c.Renew) -> None:
         run = self.runs[run_of(hold)]
@@ -165,6 +181,33 @@ class ModelRuns(ModelQuotas):
         later = [each for each in self.runs.values() if each.name == run.name and each.first_token > run.first_token]
         has_result = any(each.succeeded or each.until_ms for each in later)
         return self.is_v11 and self.jobs[run.name].last.key != run.key and has_result
+
+    def skip(self, waiter: t.Waiter) -> bool:
+        """Makes the run of a request final if its job is paused, and returns whether it did."""
+        once, (name, key) = waiter.once, run_of(waiter)
+        pause, run = self.pause_of(name), self.runs.get((name, key), t.Run(name=name, key=key))
+        if not (once and pause and (once.period_ms or waiter.schedule)):
+            return False
+        if run.succeeded or run.is_final or (run.attempts and self.is_running(run)):
+            return False
+        self.set(last_token=self.scalars.last_token + 1)
+        schedule, token = waiter.schedule or c.Schedule(), self.scalars.last_token
+        if not run.attempts:
+            run = replace(run, attempts=1, first_token=token, token=token, failure=c.Failure.NOT_STARTED)
+            run = replace(run, owner=waiter.owner, identity=waiter.key.caller, keep_ms=once.keep_ms)
+            run = replace(run, began_unix_ms=self.wall_ms, ended_unix_ms=self.wall_ms, period_ms=once.period_ms)
+            run = replace(run, schedule=schedule.text, next_due_unix_ms=schedule.due_unix_ms)
+        self.runs[name, key] = replace(run, is_final=True, paused=pause, until_ms=self.now + run.keep_ms)
+        job, due = self.jobs[name], self.next_due(once, waiter, None)
+        following = max(filter(None, [due, job.next]), key=lambda each: each.clock_ms)
+        expected = max(filter(None, [due, job.expected]), key=lambda each: each.clock_ms)
+        self.update_job(replace(job, next=following, expected=expected, gap_ms=schedule.due_in_ms), job.last)
+        return True
+
+    def skip_waiters(self, name: str) -> None:
+        for waiter in self.waiters:
+            if waiter.once and run_of(waiter)[0] == name:
+                self.skip(waiter)
 
     def update_job(self, job: t.Job, run: t.Run) -> None:
         ends = [run.until_ms, self.now + JOB_KEEP_MS, self.overdue_at(job) + JOB_KEEP_MS if job.expected else 0]
@@ -220,19 +263,25 @@ class ModelRuns(ModelQuotas):
         runs = [run for run in runs if (run.name, -run.first_token) > (ask.after, -ask.after_token)]
         examined, caller = runs[: self.limits.runs], ask.request.key.caller
         gone = [run for run in examined if not self.is_running(run) and (ask.by_admin or run.identity == caller)]
-        self.runs = {key: run for key, run in self.runs.items() if run not in gone}
-        self.update_reservations()
+        for run in gone:
+            del self.runs[run.name, run.key]
+            self.update_reservations()
+            self.skip_waiters(run.name)
         last, kept = examined[-1] if runs != examined else None, len(examined) - len(gone)
         self.note(ask.request.key, "RunsForgotten", run=last, count=len(gone), token=kept)
         return o.RunsForgotten(len(gone), kept, last)
 
     def forget(self, ask: c.ForgetRun) -> o.Outcome:
+        if not ask.key and self.pause_of(ask.name):
+            del self.records[ask.request.key]
+            return o.Refusal.PAUSED
         runs = self.runs.values() if ask.key else [job.last for job in self.jobs.values()]
         run = next((run for run in runs if run.attempts and run.name == ask.name and ask.key in ("", run.key)), None)
         forgotten = bool(run and not self.is_running(run) and (ask.by_admin or run.identity == ask.request.key.caller))
         if forgotten and ask.key:
             del self.runs[ask.name, ask.key]
             self.update_reservations()
+            self.skip_waiters(ask.name)
         elif forgotten:
             del self.jobs[ask.name]
         self.note(ask.request.key, "RunForgotten", run=run, count=int(forgotten))

@@ -257,6 +257,8 @@ class ModelState:
                 return o.UpgradeRefused(record.token)
             case "TooFewSlots":
                 return o.TooFewSlots(record.names[0], record.count, record.token)
+            case "PauseSet":
+                return o.PauseSet(bool(record.count))
             case "SizeSet":
                 return o.SizeSet(record.count)
         without_fields: o.Outcome = getattr(o, record.outcome)()

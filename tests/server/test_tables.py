@@ -103,6 +103,8 @@ ANSWERS = (
     o.JobPage((Job(last=RUN),), overdue_ms=(1,)),
     o.RunForgotten(RUN, forgotten=True),
     o.RunsForgotten(2, 1, RUN),
+    o.RunCancelled(RUN, o.Unconfirmed(token=7, may_run_ms=5)),
+    o.PauseSet(is_changed=False),
     o.Done(RUN),
     o.AttemptsExhausted(RUN),
     o.TooFewSlots("gpu", 5, 4),

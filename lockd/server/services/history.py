@@ -105,6 +105,7 @@ def _entry(row: HistoryRow, may_see: Callable[[str], bool]) -> pb.HistoryEntry:
         key=row.run_key,
         run_attempt=row.run_attempt,
         succeeded=row.succeeded,
+        pause_ms=row.pause_ms,
         ended_ms=row.ended_ms,
         ended_unix_ms=row.ended_wall_ms,
         end=translate.EVENT_KINDS[row.end] if row.end else pb.EVENT_UNSPECIFIED,

@@ -19,6 +19,7 @@ def summarize_jobs(state: State, prefixes: tuple[str, ...]) -> pb.JobSummary:
     failed_count = jobs.count_failed(state)
     overdue: Iterable[str] = islice(jobs.in_overdue_order(state), overdue_count)
     failed: Iterable[str] = state.job_index.failed
+    paused = [name for name in state.job_index.paused(state.scalars.clock_ms) if name.startswith(prefixes or "")]
     if prefixes:
         overdue = [name for name in overdue if name.startswith(prefixes)]
         failed = [name for name in failed if name.startswith(prefixes)]
@@ -29,4 +30,4 @@ def summarize_jobs(state: State, prefixes: tuple[str, ...]) -> pb.JobSummary:
     examples = tuple(state.jobs[name] for name in (*first_overdue, *first_failed))
     page = JobPage(examples, overdue_ms=tuple(jobs.overdue_ms(state, job) for job in examples))
     listed = list_jobs_response(page, state.scalars.clock_ms)
-    return pb.JobSummary(overdue=overdue_count, failed=failed_count, examples=listed["jobs"])
+    return pb.JobSummary(overdue=overdue_count, failed=failed_count, paused=len(paused), examples=listed["jobs"])

@@ -21,7 +21,7 @@ from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.constants import DAY_MS, NAMES_PER_REQUEST_MAX, RUN_KEEP_MAX_MS
 from lockd.machine.queries import place_after
-from lockd.machine.tables import Asked, CycleLink, Run, Stop
+from lockd.machine.tables import Asked, CycleLink, Intervention, Run, Stop
 from lockd.machine.wants import EXCLUSIVE_MODES, TREE_MODES, slots_of
 from lockd.server.services import paging
 from lockd.serving.errors import Reason, Refused
@@ -56,6 +56,9 @@ EVENT_KINDS = {
     o.EventKind.LEFT: pb.EVENT_LEFT,
     o.EventKind.DELAY_ENDED: pb.EVENT_DELAY_ENDED,
     o.EventKind.ASKED: pb.EVENT_ASKED,
+    o.EventKind.CANCELLED: pb.EVENT_CANCELLED,
+    o.EventKind.PAUSED: pb.EVENT_PAUSED,
+    o.EventKind.RESUMED: pb.EVENT_RESUMED,
 }
 
 
@@ -609,6 +612,20 @@ def run(found: Run | None) -> Fields | None:
         "failure_code": found.failure_code,
         "is_final": found.is_final,
         "next_due_unix_ms": found.next_due_unix_ms,
+        "cancelled": intervention(found.cancelled),
+        "paused": intervention(found.paused),
+    }
+
+
+def intervention(found: Intervention | None) -> Fields | None:
+    if found is None:
+        return None
+    return {
+        "reason": found.reason,
+        "by": found.by,
+        "by_identity": found.by_identity,
+        "since_unix_ms": found.since_unix_ms,
+        "until_unix_ms": found.until_unix_ms,
     }
 
 
@@ -647,6 +664,8 @@ def event(found: o.Event, may_see: Callable[[str], bool], watched: str) -> Field
         "by_credential": found.by_credential,
         "replaces": found.replaces,
         "replaced_by": found.replaced_by,
+        "key": found.run_key,
+        "pause_ms": found.pause_ms,
     }
 
 

@@ -71,6 +71,9 @@ class EventKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     EVENT_LEFT: _ClassVar[EventKind]
     EVENT_DELAY_ENDED: _ClassVar[EventKind]
     EVENT_ASKED: _ClassVar[EventKind]
+    EVENT_CANCELLED: _ClassVar[EventKind]
+    EVENT_PAUSED: _ClassVar[EventKind]
+    EVENT_RESUMED: _ClassVar[EventKind]
 
 class GapReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -173,6 +176,9 @@ EVENT_WAITING: EventKind
 EVENT_LEFT: EventKind
 EVENT_DELAY_ENDED: EventKind
 EVENT_ASKED: EventKind
+EVENT_CANCELLED: EventKind
+EVENT_PAUSED: EventKind
+EVENT_RESUMED: EventKind
 GAP_UNSPECIFIED: GapReason
 GAP_EXPIRED: GapReason
 GAP_MISSING: GapReason
@@ -587,8 +593,22 @@ class SemaphoreSize(_message.Message):
     waiters: int
     def __init__(self, name: _Optional[str] = ..., size: _Optional[int] = ..., held: _Optional[int] = ..., waiters: _Optional[int] = ...) -> None: ...
 
+class Intervention(_message.Message):
+    __slots__ = ("reason", "by", "by_identity", "since_unix_ms", "until_unix_ms")
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    BY_IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    SINCE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    reason: str
+    by: str
+    by_identity: str
+    since_unix_ms: int
+    until_unix_ms: int
+    def __init__(self, reason: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., since_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ...) -> None: ...
+
 class Run(_message.Message):
-    __slots__ = ("name", "key", "succeeded", "held", "attempts", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "expires_ms", "keep_ms", "period_ms", "schedule", "failure", "failure_code", "is_final", "next_due_unix_ms")
+    __slots__ = ("name", "key", "succeeded", "held", "attempts", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "expires_ms", "keep_ms", "period_ms", "schedule", "failure", "failure_code", "is_final", "next_due_unix_ms", "cancelled", "paused")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
@@ -607,6 +627,8 @@ class Run(_message.Message):
     FAILURE_CODE_FIELD_NUMBER: _ClassVar[int]
     IS_FINAL_FIELD_NUMBER: _ClassVar[int]
     NEXT_DUE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    CANCELLED_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
     name: str
     key: str
     succeeded: bool
@@ -625,7 +647,9 @@ class Run(_message.Message):
     failure_code: int
     is_final: bool
     next_due_unix_ms: int
-    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., succeeded: _Optional[bool] = ..., held: _Optional[bool] = ..., attempts: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., failure: _Optional[_Union[Failure, str]] = ..., failure_code: _Optional[int] = ..., is_final: _Optional[bool] = ..., next_due_unix_ms: _Optional[int] = ...) -> None: ...
+    cancelled: Intervention
+    paused: Intervention
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., succeeded: _Optional[bool] = ..., held: _Optional[bool] = ..., attempts: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., failure: _Optional[_Union[Failure, str]] = ..., failure_code: _Optional[int] = ..., is_final: _Optional[bool] = ..., next_due_unix_ms: _Optional[int] = ..., cancelled: _Optional[_Union[Intervention, _Mapping]] = ..., paused: _Optional[_Union[Intervention, _Mapping]] = ...) -> None: ...
 
 class ListRunsRequest(_message.Message):
     __slots__ = ("prefix", "name", "key", "after", "limit")
@@ -652,7 +676,7 @@ class ListRunsResponse(_message.Message):
     def __init__(self, runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class PeriodicJob(_message.Message):
-    __slots__ = ("name", "period_ms", "last_attempt", "last_success", "overdue_unix_ms", "overdue", "schedule", "due_unix_ms", "failed")
+    __slots__ = ("name", "period_ms", "last_attempt", "last_success", "overdue_unix_ms", "overdue", "schedule", "due_unix_ms", "failed", "paused", "pause")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
     LAST_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
@@ -662,6 +686,8 @@ class PeriodicJob(_message.Message):
     SCHEDULE_FIELD_NUMBER: _ClassVar[int]
     DUE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     FAILED_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_FIELD_NUMBER: _ClassVar[int]
     name: str
     period_ms: int
     last_attempt: Run
@@ -671,7 +697,9 @@ class PeriodicJob(_message.Message):
     schedule: str
     due_unix_ms: int
     failed: bool
-    def __init__(self, name: _Optional[str] = ..., period_ms: _Optional[int] = ..., last_attempt: _Optional[_Union[Run, _Mapping]] = ..., last_success: _Optional[_Union[Run, _Mapping]] = ..., overdue_unix_ms: _Optional[int] = ..., overdue: _Optional[bool] = ..., schedule: _Optional[str] = ..., due_unix_ms: _Optional[int] = ..., failed: _Optional[bool] = ...) -> None: ...
+    paused: bool
+    pause: Intervention
+    def __init__(self, name: _Optional[str] = ..., period_ms: _Optional[int] = ..., last_attempt: _Optional[_Union[Run, _Mapping]] = ..., last_success: _Optional[_Union[Run, _Mapping]] = ..., overdue_unix_ms: _Optional[int] = ..., overdue: _Optional[bool] = ..., schedule: _Optional[str] = ..., due_unix_ms: _Optional[int] = ..., failed: _Optional[bool] = ..., paused: _Optional[bool] = ..., pause: _Optional[_Union[Intervention, _Mapping]] = ...) -> None: ...
 
 class ListPeriodicJobsRequest(_message.Message):
     __slots__ = ("prefix", "after", "limit")
@@ -724,6 +752,84 @@ class ForgetRunResponse(_message.Message):
     kept: int
     next: str
     def __init__(self, forgotten: _Optional[bool] = ..., run: _Optional[_Union[Run, _Mapping]] = ..., clock_ms: _Optional[int] = ..., count: _Optional[int] = ..., kept: _Optional[int] = ..., next: _Optional[str] = ...) -> None: ...
+
+class CancelRunRequest(_message.Message):
+    __slots__ = ("name", "key", "reason", "owner", "now", "request")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    NOW_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    key: str
+    reason: str
+    owner: str
+    now: bool
+    request: RequestId
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., now: _Optional[bool] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+
+class CancelRunResponse(_message.Message):
+    __slots__ = ("cancelled", "run", "outcome", "clock_ms", "told_to_stop", "confirmed", "may_run_ms")
+    CANCELLED_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    TOLD_TO_STOP_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    MAY_RUN_MS_FIELD_NUMBER: _ClassVar[int]
+    cancelled: bool
+    run: Run
+    outcome: Outcome
+    clock_ms: int
+    told_to_stop: bool
+    confirmed: bool
+    may_run_ms: int
+    def __init__(self, cancelled: _Optional[bool] = ..., run: _Optional[_Union[Run, _Mapping]] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., clock_ms: _Optional[int] = ..., told_to_stop: _Optional[bool] = ..., confirmed: _Optional[bool] = ..., may_run_ms: _Optional[int] = ...) -> None: ...
+
+class PauseJobRequest(_message.Message):
+    __slots__ = ("name", "duration_ms", "reason", "owner", "request")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    duration_ms: int
+    reason: str
+    owner: str
+    request: RequestId
+    def __init__(self, name: _Optional[str] = ..., duration_ms: _Optional[int] = ..., reason: _Optional[str] = ..., owner: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+
+class PauseJobResponse(_message.Message):
+    __slots__ = ("paused", "job", "clock_ms")
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    paused: bool
+    job: PeriodicJob
+    clock_ms: int
+    def __init__(self, paused: _Optional[bool] = ..., job: _Optional[_Union[PeriodicJob, _Mapping]] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+
+class ResumeJobRequest(_message.Message):
+    __slots__ = ("name", "owner", "request")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    owner: str
+    request: RequestId
+    def __init__(self, name: _Optional[str] = ..., owner: _Optional[str] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+
+class ResumeJobResponse(_message.Message):
+    __slots__ = ("resumed", "job", "clock_ms")
+    RESUMED_FIELD_NUMBER: _ClassVar[int]
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    resumed: bool
+    job: PeriodicJob
+    clock_ms: int
+    def __init__(self, resumed: _Optional[bool] = ..., job: _Optional[_Union[PeriodicJob, _Mapping]] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class UnlockRequest(_message.Message):
     __slots__ = ("token", "name", "request", "session_id", "agent", "force", "reason", "owner", "succeeded", "stop_ms", "unused", "lost")
@@ -1020,7 +1126,7 @@ class WatchResponse(_message.Message):
     def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., revision: _Optional[int] = ..., clock_ms: _Optional[int] = ..., progress: _Optional[bool] = ...) -> None: ...
 
 class Event(_message.Message):
-    __slots__ = ("revision", "kind", "wants", "clock_ms", "token", "owner", "session_id", "reason", "by", "by_identity", "by_credential", "replaces", "replaced_by")
+    __slots__ = ("revision", "kind", "wants", "clock_ms", "token", "owner", "session_id", "reason", "by", "by_identity", "by_credential", "replaces", "replaced_by", "key", "pause_ms")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     WANTS_FIELD_NUMBER: _ClassVar[int]
@@ -1034,6 +1140,8 @@ class Event(_message.Message):
     BY_CREDENTIAL_FIELD_NUMBER: _ClassVar[int]
     REPLACES_FIELD_NUMBER: _ClassVar[int]
     REPLACED_BY_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
     revision: int
     kind: EventKind
     wants: _containers.RepeatedCompositeFieldContainer[Want]
@@ -1047,7 +1155,9 @@ class Event(_message.Message):
     by_credential: str
     replaces: int
     replaced_by: int
-    def __init__(self, revision: _Optional[int] = ..., kind: _Optional[_Union[EventKind, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., session_id: _Optional[int] = ..., reason: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ...) -> None: ...
+    key: str
+    pause_ms: int
+    def __init__(self, revision: _Optional[int] = ..., kind: _Optional[_Union[EventKind, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., clock_ms: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., session_id: _Optional[int] = ..., reason: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., key: _Optional[str] = ..., pause_ms: _Optional[int] = ...) -> None: ...
 
 class HistoryRequest(_message.Message):
     __slots__ = ("name", "prefix", "after", "limit", "from_unix_ms", "until_unix_ms")
@@ -1082,7 +1192,7 @@ class HistoryResponse(_message.Message):
     def __init__(self, entries: _Optional[_Iterable[_Union[HistoryEntry, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ..., complete_since_ms: _Optional[int] = ..., complete_since_unix_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ...) -> None: ...
 
 class HistoryEntry(_message.Message):
-    __slots__ = ("name", "mode", "others", "token", "owner", "identity", "session_id", "reason", "began_ms", "began_unix_ms", "waited_ms", "ended_ms", "ended_unix_ms", "end", "why", "by", "by_identity", "by_credential", "revision", "tree", "held_slots", "replaces", "replaced_by", "asked", "refused", "outage_ms", "key", "run_attempt", "succeeded")
+    __slots__ = ("name", "mode", "others", "token", "owner", "identity", "session_id", "reason", "began_ms", "began_unix_ms", "waited_ms", "ended_ms", "ended_unix_ms", "end", "why", "by", "by_identity", "by_credential", "revision", "tree", "held_slots", "replaces", "replaced_by", "asked", "refused", "outage_ms", "key", "run_attempt", "succeeded", "pause_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
     OTHERS_FIELD_NUMBER: _ClassVar[int]
@@ -1112,6 +1222,7 @@ class HistoryEntry(_message.Message):
     KEY_FIELD_NUMBER: _ClassVar[int]
     RUN_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     mode: Mode
     others: _containers.RepeatedCompositeFieldContainer[Want]
@@ -1141,7 +1252,8 @@ class HistoryEntry(_message.Message):
     key: str
     run_attempt: int
     succeeded: bool
-    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., others: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session_id: _Optional[int] = ..., reason: _Optional[str] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., revision: _Optional[int] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., refused: _Optional[int] = ..., outage_ms: _Optional[int] = ..., key: _Optional[str] = ..., run_attempt: _Optional[int] = ..., succeeded: _Optional[bool] = ...) -> None: ...
+    pause_ms: int
+    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., others: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., session_id: _Optional[int] = ..., reason: _Optional[str] = ..., began_ms: _Optional[int] = ..., began_unix_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., end: _Optional[_Union[EventKind, str]] = ..., why: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., by_credential: _Optional[str] = ..., revision: _Optional[int] = ..., tree: _Optional[str] = ..., held_slots: _Optional[_Iterable[int]] = ..., replaces: _Optional[int] = ..., replaced_by: _Optional[int] = ..., asked: _Optional[_Union[Asked, _Mapping]] = ..., refused: _Optional[int] = ..., outage_ms: _Optional[int] = ..., key: _Optional[str] = ..., run_attempt: _Optional[int] = ..., succeeded: _Optional[bool] = ..., pause_ms: _Optional[int] = ...) -> None: ...
 
 class ReportRequest(_message.Message):
     __slots__ = ("prefix", "from_unix_ms", "until_unix_ms", "duration_ms", "limit")
@@ -1768,14 +1880,16 @@ class DiagnoseResponse(_message.Message):
     def __init__(self, summary: _Optional[str] = ..., findings: _Optional[_Iterable[_Union[Finding, _Mapping]]] = ..., nodes: _Optional[_Iterable[_Union[StatusResponse, _Mapping]]] = ..., jobs: _Optional[_Union[JobSummary, _Mapping]] = ...) -> None: ...
 
 class JobSummary(_message.Message):
-    __slots__ = ("overdue", "failed", "examples")
+    __slots__ = ("overdue", "failed", "examples", "paused")
     OVERDUE_FIELD_NUMBER: _ClassVar[int]
     FAILED_FIELD_NUMBER: _ClassVar[int]
     EXAMPLES_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
     overdue: int
     failed: int
     examples: _containers.RepeatedCompositeFieldContainer[PeriodicJob]
-    def __init__(self, overdue: _Optional[int] = ..., failed: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[PeriodicJob, _Mapping]]] = ...) -> None: ...
+    paused: int
+    def __init__(self, overdue: _Optional[int] = ..., failed: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[PeriodicJob, _Mapping]]] = ..., paused: _Optional[int] = ...) -> None: ...
 
 class Finding(_message.Message):
     __slots__ = ("about", "what", "advice")

@@ -137,6 +137,21 @@ class LockServiceStub:
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ForgetRunRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ForgetRunResponse.FromString,
                 _registered_method=True)
+        self.CancelRun = channel.unary_unary(
+                '/lockd.v1.LockService/CancelRun',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.CancelRunRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.CancelRunResponse.FromString,
+                _registered_method=True)
+        self.PauseJob = channel.unary_unary(
+                '/lockd.v1.LockService/PauseJob',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.PauseJobRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.PauseJobResponse.FromString,
+                _registered_method=True)
+        self.ResumeJob = channel.unary_unary(
+                '/lockd.v1.LockService/ResumeJob',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ResumeJobRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ResumeJobResponse.FromString,
+                _registered_method=True)
         self.OpenSession = channel.unary_unary(
                 '/lockd.v1.LockService/OpenSession',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.OpenSessionRequest.SerializeToString,
@@ -343,6 +358,29 @@ class LockServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CancelRun(self, request, context):
+        """Stops a run as a break does, and makes it final, so that nobody starts it again until it is forgotten. A success
+        stays a success. Requires the admin role for the name.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PauseJob(self, request, context):
+        """Keeps all hosts from starting a scheduled job for a while. A running attempt goes on, and the runs that are
+        requested meanwhile are skipped for good. Requires the admin role for the name.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ResumeJob(self, request, context):
+        """Ends the pause of a scheduled job early. Requires the admin role for the name.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def OpenSession(self, request, context):
         """Opens a session. A session is one lease that many holds and waiting requests share.
         """
@@ -519,6 +557,21 @@ def add_LockServiceServicer_to_server(servicer, server):
                     servicer.ForgetRun,
                     request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ForgetRunRequest.FromString,
                     response_serializer=lockd__client_dot_proto_dot_lockd__pb2.ForgetRunResponse.SerializeToString,
+            ),
+            'CancelRun': grpc.unary_unary_rpc_method_handler(
+                    servicer.CancelRun,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.CancelRunRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.CancelRunResponse.SerializeToString,
+            ),
+            'PauseJob': grpc.unary_unary_rpc_method_handler(
+                    servicer.PauseJob,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.PauseJobRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.PauseJobResponse.SerializeToString,
+            ),
+            'ResumeJob': grpc.unary_unary_rpc_method_handler(
+                    servicer.ResumeJob,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ResumeJobRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.ResumeJobResponse.SerializeToString,
             ),
             'OpenSession': grpc.unary_unary_rpc_method_handler(
                     servicer.OpenSession,
@@ -1071,6 +1124,87 @@ class LockService:
             '/lockd.v1.LockService/ForgetRun',
             lockd__client_dot_proto_dot_lockd__pb2.ForgetRunRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ForgetRunResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CancelRun(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/CancelRun',
+            lockd__client_dot_proto_dot_lockd__pb2.CancelRunRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.CancelRunResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PauseJob(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/PauseJob',
+            lockd__client_dot_proto_dot_lockd__pb2.PauseJobRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.PauseJobResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ResumeJob(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/ResumeJob',
+            lockd__client_dot_proto_dot_lockd__pb2.ResumeJobRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.ResumeJobResponse.FromString,
             options,
             channel_credentials,
             insecure,
