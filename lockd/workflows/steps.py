@@ -190,10 +190,11 @@ class Workflow:
 
     kind: str
     steps: tuple[Step, ...]
-    rollback: Callable[[Run, str], None] | None = None
+    rollback: Callable[[Run, str], str | None] | None = None
     """Undoes the unfinished work of a job that has failed, or was cancelled or deleted, and receives the reason.
 
-    The job's locks are still held. Like a step, it is restarted after a crash or a transient error.
+    The job's locks are still held. Like a step, it is restarted after a crash or a transient error. It may return
+    sentences for the job's final report.
     """
     at_once: int = 4
     lanes: Mapping[str, float] = field(default_factory=dict)

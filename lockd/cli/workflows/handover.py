@@ -441,8 +441,8 @@ def _last_report(service: HandoverStub, token: str) -> int:
 @yes_option
 @service_options(HANDOVER)
 def delete_command(id_or_database: str, yes: bool, access: Access) -> None:
-    """Delete a handover and its reports. A running handover stops before its next step, and its target is rolled back.
-    Databases that were already handed over are not affected.
+    """Delete a handover and its reports. A running handover is stopped, and its target is rolled back unless its
+    metadata are already loaded. The command says which it is.
 
     The command shows the handover and asks for confirmation. In a script, pass --yes.
 
@@ -456,7 +456,8 @@ def delete_command(id_or_database: str, yes: bool, access: Access) -> None:
             found = service.get(token=token).handover
             print_stderr(_details(found))
             terminal.confirm("Delete it?")
-        service.delete(token=token)
+        if message := service.delete(token=token).message:
+            print_stderr(message_text(message))
 
 
 handover_command.add_command(bulk_command)

@@ -103,6 +103,13 @@ def is_abandoned(connection: Connection, token: str) -> bool:
     return bool(connection.scalar(select(ANNOUNCEMENTS.c.state).where(_is_of(token))) == ABANDONED)
 
 
+def events_of(store: Address, token: str) -> Sequence[Event]:
+    """Returns the events in a handover's announcement. There are none once a later attempt has taken them over."""
+    with writing(store) as connection:
+        row = connection.execute(select(ANNOUNCEMENTS).where(_is_of(token))).first()
+    return _parsed(row).events if row else ()
+
+
 def record(store: Address, token: str, announcement: Announcement) -> None:
     """Stores the announcement of a recorded handover, unless it has one."""
     with writing(store) as connection:

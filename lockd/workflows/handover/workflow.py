@@ -10,7 +10,7 @@ from lockd.workflows.databases.heartbeat import Activity
 from lockd.workflows.databases.interruption import interrupting
 from lockd.workflows.databases.preflight import check_copy
 from lockd.workflows.databases.stalls import reporting_stalls
-from lockd.workflows.handover import order, required_checks
+from lockd.workflows.handover import aftermath, order, required_checks
 from lockd.workflows.handover.checks import check_access, check_replacement
 from lockd.workflows.handover.locking import lock_databases, lock_for_copy
 from lockd.workflows.handover.memory import HandoverMemory
@@ -24,6 +24,7 @@ from lockd.workflows.handover.steps.datachecks import check_data
 from lockd.workflows.handover.steps.drop_superseded import drop_superseded
 from lockd.workflows.handover.steps.metadata import abandon, keep_if_loaded, load_metadata, roll_back_target
 from lockd.workflows.handover.steps.verify_legacy import verify_earlier_copies
+from lockd.workflows.jobs.rows import CANCEL_REQUESTED
 from lockd.workflows.steps import Place, Run, Step, TryAgain, Workflow
 
 KIND = "handover"
@@ -122,7 +123,7 @@ def build_workflow(settings: Settings, record_checks: Callable[[OwnChecks], None
     return Workflow(
         KIND,
         tuple(Step(step.name, partial(_run_step, step, settings)) for step in _STEPS),
-        rollback=lambda run, _reason: _run_step(HandoverStep("undo", _roll_back), settings, run),
+        rollback=partial(_roll_back, settings),
         place_of=place_with_obstacle,
         reload=reload,
     )
@@ -154,13 +155,25 @@ def _run_step(step: HandoverStep, settings: Settings, run: Run) -> None:
         run.report(report)
 
 
-def _roll_back(settings: Settings, run: Run) -> None:
-    """Rolls a handover back. Its target gets its former content back, unless the metadata have already been loaded."""
-    plan = Plan.of(settings, run.spec)
-    keep_if_loaded(settings, run, plan)
-    roll_back_target(settings, run, plan)
-    abandon(settings, run, plan)
-    if plan.dispatch:
-        roll_back(settings, run, HandoverMemory(run).dispatch, plan.source, plan.dispatch)
-    if HandoverMemory(run).is_loaded:
-        run.report(f"{plan.target} keeps its new content, because its metadata are loaded", "WARN")
+def _roll_back(settings: Settings, run: Run, reason: str) -> str:
+    """Rolls a handover back. Its target gets its former content back, unless the metadata have already been loaded.
+
+    The final report of a cancellation says which it was. That of a failure is left to the failure's reason.
+    """
+    plan, memory = Plan.of(settings, run.spec), HandoverMemory(run)
+    with interrupting(run.is_halted), reporting_stalls(run):
+        keep_if_loaded(settings, run, plan)
+        was_restored = roll_back_target(settings, run, plan)
+        abandon(settings, run, plan)
+        if plan.dispatch:
+            roll_back(settings, run, memory.dispatch, plan.source, plan.dispatch)
+    if memory.is_loaded:
+        outcome = aftermath.kept(settings, run.job_id, plan, "Retry the handover")
+    elif memory.events is not None and not was_restored:  # It was stopped while it dropped the former content.
+        outcome = f"{plan.target} may have the new content, because its metadata were loaded. Retry the handover."
+    else:
+        return f"It has left {plan.target} as it was." if reason == CANCEL_REQUESTED else ""
+    if reason == CANCEL_REQUESTED:
+        return outcome
+    run.report(outcome, "WARN")
+    return ""

@@ -59,16 +59,20 @@ def _finish(run: JobRun, job: Job, failure: str | None, workflow: Workflow, outa
             return _set_aside(run, job, f"{failure or CANCEL_REQUESTED}. Then {error}", "its rollback is incomplete")
     run.begin_rollback()
     failure = failure or CANCEL_REQUESTED
-    rollback_note = _roll_back(run, workflow, failure, outage_max)
+    level = Level.WARN
+    try:
+        note = _roll_back(run, workflow, failure, outage_max)
+    except Failed as error:
+        note = f"The rollback failed too: {error}"
+        level = Level.ERROR
     run.release_all()
     kind = workflow.kind.capitalize()
     if failure == CANCEL_REQUESTED:
-        level = Level.ERROR if rollback_note else Level.WARN
         state = State.CANCELLED
-        report = run.new_report(f"{kind} cancelled.{rollback_note}", level)
+        report = run.new_report(f"{kind} cancelled. {note}".rstrip(), level)
     else:
         state = State.FAILED
-        report = run.new_report(f"{kind} failed: {failure}{rollback_note}", Level.ERROR)
+        report = run.new_report(f"{kind} failed: {failure} {note}".rstrip(), Level.ERROR)
     return run.write({"state": state, "waits_for": [], "ended_ms": now_ms()}, [report])
 
 
@@ -109,21 +113,14 @@ def _run_steps(run: JobRun, job: Job, workflow: Workflow, outage_max: float) -> 
 
 
 def _roll_back(run: JobRun, workflow: Workflow, reason: str, outage_max: float) -> str:
-    """Runs the workflow's rollback.
-
-    Returns a sentence for the final report if that failed, or else "". Raises Stopped.
-    """
+    """Runs the workflow's rollback, and returns what it adds to the final report. Raises Failed or Stopped."""
     roll_back = workflow.rollback
     if roll_back is None:
         return ""
-    try:
-        _run_with_retries(run, "undo", lambda run: roll_back(run, reason), outage_max)
-    except Failed as error:
-        return f" The rollback failed too: {error}"
-    return ""
+    return _run_with_retries(run, "undo", lambda run: roll_back(run, reason), outage_max) or ""
 
 
-def _run_with_retries(run: JobRun, name: str, action: Callable[[Run], None], outage_max: float) -> None:
+def _run_with_retries[T](run: JobRun, name: str, action: Callable[[Run], T], outage_max: float) -> T:
     """Calls a step until it succeeds, with exponential backoff after transient errors. Raises Failed or Stopped.
 
     The step fails if it makes no progress for `outage_max` seconds, or if signals stop it SIGNALS_MAX times.
@@ -132,8 +129,7 @@ def _run_with_retries(run: JobRun, name: str, action: Callable[[Run], None], out
     signals = 0
     while True:
         try:
-            action(run)
-            return
+            return action(run)
         except Failed, Stopped:
             raise
         except Exception as error:  # any other error either fails the job with a reason or is retried

@@ -5,11 +5,12 @@ looks up the others for each number. That choice is not left to the database, wh
 nothing about single values. Only numbers are sorted, because one row can exceed MySQL's sort buffer.
 """
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 from functools import lru_cache
-from typing import Any
+from typing import Any, NamedTuple
 
-from sqlalchemy import Connection, Select, bindparam, func, select, true, union_all
+from sqlalchemy import Connection, Select, String, bindparam, func, select, true, union_all
 
 from lockd.workflows.jobs import tables
 from lockd.workflows.jobs.rows import COLUMNS, job_of
@@ -22,11 +23,17 @@ _NUMBER_MAX = 2**63 - 1
 _jobs = tables.jobs
 
 
+class Containing(NamedTuple):
+    """Matches the labels that contain a text, ignoring case. That reads the label's index for all jobs."""
+
+    text: str
+
+
 def newest(
     connection: Connection,
     kind: str | None,
     states: Collection[State],
-    labels: Mapping[str, str],
+    labels: Mapping[str, str | Containing],
     *,
     before: int,
     limit: int,
@@ -35,14 +42,20 @@ def newest(
     unknown = _unknown_states(connection, kind) if State.FAILED in states else ()
     # Each state gets its own walk, because the index returns jobs in order only within one state.
     by_state = [_in_state(kind, state) for state in sorted({*states, *unknown})] or [_in_state(kind, None)]
-    by_label = [_with_label(name) for name in labels]
-    values: dict[str, Any] = {f"label_{name}": label_key(connection, value) for name, value in labels.items()}
+    by_label = [_with_label(name, is_part=isinstance(value, Containing)) for name, value in labels.items()]
+    values: dict[str, Any] = {f"label_{name}": _parameter(connection, value) for name, value in labels.items()}
     values |= {"before": before or _NUMBER_MAX, "sample": SAMPLE, "limit": limit}
     conditions = (*by_label, *by_state)
     reach = dict(zip(conditions, connection.execute(_sample(conditions), values).one(), strict=True)) if labels else {}
     walks = tuple(tuple(sorted([*by_label, in_state], key=lambda each: reach.get(each) or 0)) for in_state in by_state)
     rows = connection.execute(_page(walks), values)
     return sorted(map(job_of, rows), key=lambda job: job.number, reverse=True)
+
+
+def _parameter(connection: Connection, value: str | Containing) -> str:
+    if isinstance(value, Containing):
+        return re.sub("[%_/]", r"/\g<0>", label_key(connection, value.text.lower()))
+    return label_key(connection, value)
 
 
 # The queries are cached, because building one takes SQLAlchemy longer than running it takes the database.
@@ -68,9 +81,10 @@ def _in_state(kind: str | None, state: str | None) -> Select[Any]:
 
 
 @lru_cache
-def _with_label(name: str) -> Select[Any]:
-    labels = tables.labels.alias()
-    return select(labels.c.job).where(labels.c.name == name, labels.c.value == bindparam(f"label_{name}"))
+def _with_label(name: str, *, is_part: bool) -> Select[Any]:
+    labels, wanted = tables.labels.alias(), bindparam(f"label_{name}", type_=String)
+    matches = func.lower(labels.c.value).contains(wanted, escape="/") if is_part else labels.c.value == wanted
+    return select(labels.c.job).where(labels.c.name == name, matches)
 
 
 @lru_cache

@@ -91,7 +91,7 @@ class Jobs:
         *,
         kind: str | None = None,
         states: Collection[State] = (),
-        labels: Mapping[str, str] | None = None,
+        labels: Mapping[str, str | listing.Containing] | None = None,
         before: int = 0,
         limit: int = 100,
     ) -> Page:
@@ -157,20 +157,22 @@ class Jobs:
                 update_job(connection, job.number, memory=trace.join({**job.memory, **values}, job.trace))
 
     @retried_while_busy
-    def delete(self, kind: str, id: str) -> None:
-        """Deletes a job with its reports. Raises UnknownJob.
+    def delete(self, kind: str, id: str) -> Job:
+        """Deletes a job with its reports, and returns it as it was. Raises UnknownJob.
 
         A job that has started becomes CANCELLED first. Its worker stops before the next irreversible action, rolls the
         job back, and then removes it.
         """
         with self.database.writing() as connection:
             row = _locked(connection, kind, id)
+            job = _get(connection, kind, id)
             if row.state == State.SUCCEEDED:
-                receipts.add(connection, _get(connection, kind, id))
+                receipts.add(connection, job)
             if row.fence == 0 or row.has_ended or row.state not in State.__members__:
                 remove(connection, row.number)
             elif row.state != State.CANCELLED:
                 update_job(connection, row.number, state=State.CANCELLED, waits_for=[], ended_ms=None)
+        return job
 
     @retried_while_busy
     def cancel(self, kind: str, id: str, *, by: str = "") -> Job:

@@ -138,5 +138,7 @@ class Worker:
             log.info("job interrupted", kind=job.kind, job=job.id, reason=str(error))
             with suppress(ClaimLost, Cancelled, DatabaseDown):  # another worker will find the job in its present state
                 claim.write({"state": State.QUEUED, "waits_for": []})
+                if self._stopping:
+                    claim.report_shutdown()
             if isinstance(error, OutOfThreads):
                 raise

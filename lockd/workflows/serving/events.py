@@ -142,7 +142,9 @@ class EventService:
         job = await self._get(message.process, message.id, caller, Role.LOCK)
         await self._api.run_slow(lambda: self._events.delete(job.process, job.id))
         log.info("event job deleted", process=job.process, id=job.id, identity=caller.identity, peer=caller.peer)
-        return pb.DeleteResponse()
+        if job.state.is_final:
+            return pb.DeleteResponse(message="It had already ended, and what it has done stays.")
+        return pb.DeleteResponse(message="It is being stopped, and what it has done so far stays.")
 
     async def Watch(self, message: pb.WatchRequest, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
         job = await self._get(message.process, message.id, caller, Role.READ)

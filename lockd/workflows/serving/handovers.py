@@ -16,11 +16,13 @@ from lockd.serving.grpc.rpc import Send
 from lockd.serving.limits.slots import FairSlots
 from lockd.workflows import handover
 from lockd.workflows.databases import Address, BadAddress
+from lockd.workflows.handover.aftermath import after_deletion
 from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.required_checks import OwnChecks
 from lockd.workflows.handover.workflow import KIND, STEP_NAMES, place_of
 from lockd.workflows.jobs import Backlog, Job, State, Submission, UnknownJob
 from lockd.workflows.jobs.context import storable
+from lockd.workflows.jobs.listing import Containing
 from lockd.workflows.jobs.tables import ID_MAX
 from lockd.workflows.memory import JobMemory
 from lockd.workflows.passwords import MASK, mask_passwords
@@ -99,7 +101,11 @@ class HandoverService:
         release = str(message.release) if message.release else ""
         labels = {"contact": message.contact, "release": release, "database": message.database}
         states = set(map(State, states_of(message.states, pb.State.DESCRIPTOR)))
-        wanted = {name: value for name, value in labels.items() if value}
+        wanted: dict[str, str | Containing] = {name: value for name, value in labels.items() if value}
+        if message.database_contains:
+            if message.database:
+                raise Refused(Reason.INVALID_ARGUMENT, "database_contains cannot be combined with database")
+            wanted["database"] = Containing(message.database_contains)
         load = partial(self._api.jobs.list, kind=KIND, states=states, labels=wanted)
         page: PageBuilder[pb.Handover] = PageBuilder(page_size(message.page_size))
 
@@ -132,9 +138,9 @@ class HandoverService:
 
     async def Delete(self, message: pb.DeleteRequest, caller: Caller) -> pb.DeleteResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.LOCK)
-        await self._api.run(lambda: self._api.jobs.delete(KIND, job.id))
+        job = await self._api.run(partial(self._api.jobs.delete, KIND, job.id))
         log.info("handover deleted", handover=job.id, identity=caller.identity, peer=caller.peer)
-        return pb.DeleteResponse()
+        return pb.DeleteResponse(message=await self._api.run(partial(after_deletion, self._settings, job)))
 
     async def Watch(self, message: pb.WatchRequest, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.READ)

@@ -59,18 +59,22 @@ _FIELDS = {
 _ENDED = (pb.SUCCEEDED, pb.FAILED, pb.CANCELLED)
 
 _EXAMPLE = {
-    "srcUri": "mysql://USER:PASSWORD@HOST:3306/homo_sapiens_core_100_38",
+    "src_uri": "sqlite:////tmp/workflows/homo_sapiens_core_100_38.db",
+    "tgt_uri": "sqlite:////tmp/workflows/staging/",
     "contact": "me@example.org",
     "comment": "tried in a browser",
 }
+"""The first handover of the manual."""
+
+_V1_EXAMPLE = {pb.SubmitRequest.DESCRIPTOR.fields_by_name[name].json_name: text for name, text in _EXAMPLE.items()}
 _RETRY = {"recheck": False}
 
-_SUBMIT = ApiRoute("POST", "/v1/handovers", SERVICE, "Submit", errors=(409,), example=_EXAMPLE)
+_SUBMIT = ApiRoute("POST", "/v1/handovers", SERVICE, "Submit", errors=(409,), example=_V1_EXAMPLE)
 ROUTES = (
     _SUBMIT,
     ApiRoute("GET", "/v1/handovers", SERVICE, "List"),
     ApiRoute("GET", "/v1/handovers", SERVICE, "Get", "token", errors=(404,)),
-    ApiRoute("POST", "/v1/dry-runs", SERVICE, "DryRun", example=_EXAMPLE),
+    ApiRoute("POST", "/v1/dry-runs", SERVICE, "DryRun", example=_V1_EXAMPLE),
     ApiRoute("POST", "/v1/handovers", SERVICE, "Retry", "token", "/retry", errors=(404, 409), example=_RETRY),
     ApiRoute("POST", "/v1/handovers", SERVICE, "Cancel", "token", "/cancel", errors=(404, 409), example={}),
     ApiRoute("DELETE", "/v1/handovers", SERVICE, "Delete", "token", errors=(404,)),
@@ -281,6 +285,7 @@ def _describe() -> Api:
             "required": ["src_uri", "contact", "comment"],
             "properties": dict.fromkeys(("src_uri", "tgt_uri", "contact", "comment", "token"), _TEXT)
             | {"drop_unreadable": {"type": "boolean"}},
+            "examples": [_EXAMPLE],
         },
         "HandoverDetail": {"type": "object", "required": list(properties), "properties": properties},
     }

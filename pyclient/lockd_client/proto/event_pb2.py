@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from google.protobuf import struct_pb2 as google_dot_protobuf_dot_struct__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1elockd_client/proto/event.proto\x12\x0elockd.event.v1\x1a\x1cgoogle/protobuf/struct.proto\"\x8d\x03\n\x03Job\x12\x0f\n\x07process\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x0c\n\x04task\x18\x03 \x01(\t\x12&\n\x05\x65vent\x18\x04 \x01(\x0b\x32\x17.google.protobuf.Struct\x12$\n\x05state\x18\x05 \x01(\x0e\x32\x15.lockd.event.v1.State\x12\x0f\n\x07message\x18\x06 \x01(\t\x12\x11\n\twaits_for\x18\x07 \x03(\t\x12\x19\n\x11progress_complete\x18\x08 \x01(\r\x12\x16\n\x0eprogress_total\x18\t \x01(\r\x12\'\n\x06output\x18\n \x01(\x0b\x32\x17.google.protobuf.Struct\x12\x12\n\ncreated_ms\x18\x0b \x01(\x04\x12\x14\n\x0c\x63ompleted_ms\x18\x0c \x01(\x04\x12\x0f\n\x07omitted\x18\r \x03(\t\x12\x17\n\x0fwaits_for_locks\x18\x0e \x03(\t\x12#\n\x05steps\x18\x0f \x03(\x0b\x32\x14.lockd.event.v1.Step\x12\x14\n\x0covertaken_by\x18\x10 \x01(\t\"F\n\x04Step\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04\x64one\x18\x02 \x01(\x08\x12\x10\n\x08\x62\x65gan_ms\x18\x03 \x01(\x04\x12\x10\n\x08\x65nded_ms\x18\x04 \x01(\x04\"E\n\x06Report\x12\n\n\x02id\x18\x01 \x01(\x04\x12\r\n\x05level\x18\x02 \x01(\t\x12\x0f\n\x07message\x18\x03 \x01(\t\x12\x0f\n\x07time_ms\x18\x04 \x01(\x04\"r\n\rSubmitRequest\x12&\n\x05\x65vent\x18\x01 \x01(\x0b\x32\x17.google.protobuf.Struct\x12-\n\nif_running\x18\x02 \x01(\x0e\x32\x19.lockd.event.v1.IfRunning\x12\n\n\x02id\x18\x03 \x01(\t\"D\n\x0eSubmitResponse\x12!\n\x04jobs\x18\x01 \x03(\x0b\x32\x13.lockd.event.v1.Job\x12\x0f\n\x07\x65xisted\x18\x02 \x01(\x08\")\n\nGetRequest\x12\x0f\n\x07process\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\"X\n\x0bGetResponse\x12 \n\x03job\x18\x01 \x01(\x0b\x32\x13.lockd.event.v1.Job\x12\'\n\x07reports\x18\x02 \x03(\x0b\x32\x16.lockd.event.v1.Report\"|\n\x0bListRequest\x12\x0f\n\x07process\x18\x01 \x01(\t\x12\x0e\n\x06genome\x18\x02 \x01(\t\x12%\n\x06states\x18\x03 \x03(\x0e\x32\x15.lockd.event.v1.State\x12\x11\n\tpage_size\x18\x04 \x01(\r\x12\x12\n\npage_token\x18\x05 \x01(\t\"[\n\x0cListResponse\x12!\n\x04jobs\x18\x01 \x03(\x0b\x32\x13.lockd.event.v1.Job\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\x12\x0f\n\x07missing\x18\x03 \x01(\t\",\n\rDeleteRequest\x12\x0f\n\x07process\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\"\x10\n\x0e\x44\x65leteResponse\"U\n\x0cRetryRequest\x12\x0f\n\x07process\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x14\n\x0cout_of_order\x18\x04 \x01(\x08\"1\n\rRetryResponse\x12 \n\x03job\x18\x01 \x01(\x0b\x32\x13.lockd.event.v1.Job\",\n\rCancelRequest\x12\x0f\n\x07process\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\"2\n\x0e\x43\x61ncelResponse\x12 \n\x03job\x18\x01 \x01(\x0b\x32\x13.lockd.event.v1.Job\"+\n\x0cWatchRequest\x12\x0f\n\x07process\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\"1\n\rWatchResponse\x12 \n\x03job\x18\x01 \x01(\x0b\x32\x13.lockd.event.v1.Job\"\x12\n\x10ListTypesRequest\"K\n\x11ListTypesResponse\x12#\n\x05types\x18\x01 \x03(\x0b\x32\x14.lockd.event.v1.Type\x12\x11\n\tprocesses\x18\x02 \x03(\t\"\'\n\x04Type\x12\x0c\n\x04type\x18\x01 \x01(\t\x12\x11\n\tprocesses\x18\x02 \x03(\t\"\x0f\n\rStatusRequest\"\xd5\x01\n\x0eStatusResponse\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x10\n\x08identity\x18\x02 \x01(\t\x12\x13\n\x0b\x63\x61ller_role\x18\x03 \x01(\t\x12\x0f\n\x07trouble\x18\x04 \x01(\t\x12\x36\n\x04jobs\x18\x05 \x03(\x0b\x32(.lockd.event.v1.StatusResponse.JobsEntry\x12\x15\n\rlockd_console\x18\x06 \x01(\t\x1a+\n\tJobsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01*p\n\x05State\x12\x15\n\x11STATE_UNSPECIFIED\x10\x00\x12\r\n\tSUBMITTED\x10\x01\x12\x0b\n\x07RUNNING\x10\x02\x12\x0b\n\x07WAITING\x10\x03\x12\x0c\n\x08\x43OMPLETE\x10\x04\x12\n\n\x06\x46\x41ILED\x10\x05\x12\r\n\tCANCELLED\x10\x06*!\n\tIfRunning\x12\x08\n\x04WAIT\x10\x00\x12\n\n\x06REFUSE\x10\x01\x32\x95\x05\n\x0c\x45ventService\x12G\n\x06Submit\x12\x1d.lockd.event.v1.SubmitRequest\x1a\x1e.lockd.event.v1.SubmitResponse\x12>\n\x03Get\x12\x1a.lockd.event.v1.GetRequest\x1a\x1b.lockd.event.v1.GetResponse\x12\x41\n\x04List\x12\x1b.lockd.event.v1.ListRequest\x1a\x1c.lockd.event.v1.ListResponse\x12G\n\x06\x44\x65lete\x12\x1d.lockd.event.v1.DeleteRequest\x1a\x1e.lockd.event.v1.DeleteResponse\x12\x44\n\x05Retry\x12\x1c.lockd.event.v1.RetryRequest\x1a\x1d.lockd.event.v1.RetryResponse\x12G\n\x06\x43\x61ncel\x12\x1d.lockd.event.v1.CancelRequest\x1a\x1e.lockd.event.v1.CancelResponse\x12\x46\n\x05Watch\x12\x1c.lockd.event.v1.WatchRequest\x1a\x1d.lockd.event.v1.WatchResponse0\x01\x12P\n\tListTypes\x12 .lockd.event.v1.ListTypesRequest\x1a!.lockd.event.v1.ListTypesResponse\x12G\n\x06Status\x12\x1d.lockd.event.v1.StatusRequest\x1a\x1e.lockd.event.v1.StatusResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1elockd_client/proto/event.proto\x12\x0elockd.event.v1\x1a\x1cgoogle/protobuf/struct.proto\"\x8d\x03\n\x03Job\x12\x0f\n\x07process\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x0c\n\x04task\x18\x03 \x01(\t\x12&\n\x05\x65vent\x18\x04 \x01(\x0b\x32\x17.google.protobuf.Struct\x12$\n\x05state\x18\x05 \x01(\x0e\x32\x15.lockd.event.v1.State\x12\x0f\n\x07message\x18\x06 \x01(\t\x12\x11\n\twaits_for\x18\x07 \x03(\t\x12\x19\n\x11progress_complete\x18\x08 \x01(\r\x12\x16\n\x0eprogress_total\x18\t \x01(\r\x12\'\n\x06output\x18\n \x01(\x0b\x32\x17.google.protobuf.Struct\x12\x12\n\ncreated_ms\x18\x0b \x01(\x04\x12\x14\n\x0c\x63ompleted_ms\x18\x0c \x01(\x04\x12\x0f\n\x07omitted\x18\r \x03(\t\x12\x17\n\x0fwaits_for_locks\x18\x0e \x03(\t\x12#\n\x05steps\x18\x0f \x03(\x0b\x32\x14.lockd.event.v1.Step\x12\x14\n\x0covertaken_by\x18\x10 \x01(\t\"F\n\x04Step\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04\x64one\x18\x02 \x01(\x08\x12\x10\n\x08\x62\x65gan_ms\x18\x03 \x01(\x04\x12\x10\n\x08\x65nded_ms\x18\x04 \x01(\x04\"E\n\x06Report\x12\n\n\x02id\x18\x01 \x01(\x04\x12\r\n\x05level\x18\x02 \x01(\t\x12\x0f\n\x07message\x18\x03 \x01(\t\x12\x0f\n\x07time_ms\x18\x04 \x01(\x04\"r\n\rSubmitRequest\x12&\n\x05\x65vent\x18\x01 \x01(\x0b\x32\x17.google.protobuf.Struct\x12-\n\nif_running\x18\x02 \x01(\x0e\x32\x19.lockd.event.v1.IfRunning\x12\n\n\x02id\x18\x03 \x01(\t\"D\n\x0eSubmitResponse\x12!\n\x04jobs\x18\x01 \x03(\x0b\x32\x13.lockd.event.v1.Job\x12\x0f\n\x07\x65xisted\x18\x02 \x01(\x08\")\n\nGetRequest\x12\x0f\n\x07process\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\"X\n\x0bGetResponse\x12 \n\x03job\x18\x01 \x01(\x0b\x32\x13.lockd.event.v1.Job\x12\'\n\x07reports\x18\x02 \x03(\x0b\x32\x16.lockd.event.v1.Report\"|\n\x0bListRequest\x12\x0f\n\x07process\x18\x01 \x01(\t\x12\x0e\n\x06genome\x18\x02 \x01(\t\x12%\n\x06states\x18\x03 \x03(\x0e\x32\x15.lockd.event.v1.State\x12\x11\n\tpage_size\x18\x04 \x01(\r\x12\x12\n\npage_token\x18\x05 \x01(\t\"[\n\x0cListResponse\x12!\n\x04jobs\x18\x01 \x03(\x0b\x32\x13.lockd.event.v1.Job\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\x12\x0f\n\x07missing\x18\x03 \x01(\t\",\n\rDeleteRequest\x12\x0f\n\x07process\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\"!\n\x0e\x44\x65leteResponse\x12\x0f\n\x07message\x18\x01 \x01(\t\"U\n\x0cRetryRequest\x12\x0f\n\x07process\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x14\n\x0cout_of_order\x18\x04 \x01(\x08\"1\n\rRetryResponse\x12 \n\x03job\x18\x01 \x01(\x0b\x32\x13.lockd.event.v1.Job\",\n\rCancelRequest\x12\x0f\n\x07process\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\"2\n\x0e\x43\x61ncelResponse\x12 \n\x03job\x18\x01 \x01(\x0b\x32\x13.lockd.event.v1.Job\"+\n\x0cWatchRequest\x12\x0f\n\x07process\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\"1\n\rWatchResponse\x12 \n\x03job\x18\x01 \x01(\x0b\x32\x13.lockd.event.v1.Job\"\x12\n\x10ListTypesRequest\"K\n\x11ListTypesResponse\x12#\n\x05types\x18\x01 \x03(\x0b\x32\x14.lockd.event.v1.Type\x12\x11\n\tprocesses\x18\x02 \x03(\t\"\'\n\x04Type\x12\x0c\n\x04type\x18\x01 \x01(\t\x12\x11\n\tprocesses\x18\x02 \x03(\t\"\x0f\n\rStatusRequest\"\xd5\x01\n\x0eStatusResponse\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x10\n\x08identity\x18\x02 \x01(\t\x12\x13\n\x0b\x63\x61ller_role\x18\x03 \x01(\t\x12\x0f\n\x07trouble\x18\x04 \x01(\t\x12\x36\n\x04jobs\x18\x05 \x03(\x0b\x32(.lockd.event.v1.StatusResponse.JobsEntry\x12\x15\n\rlockd_console\x18\x06 \x01(\t\x1a+\n\tJobsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01*p\n\x05State\x12\x15\n\x11STATE_UNSPECIFIED\x10\x00\x12\r\n\tSUBMITTED\x10\x01\x12\x0b\n\x07RUNNING\x10\x02\x12\x0b\n\x07WAITING\x10\x03\x12\x0c\n\x08\x43OMPLETE\x10\x04\x12\n\n\x06\x46\x41ILED\x10\x05\x12\r\n\tCANCELLED\x10\x06*!\n\tIfRunning\x12\x08\n\x04WAIT\x10\x00\x12\n\n\x06REFUSE\x10\x01\x32\x95\x05\n\x0c\x45ventService\x12G\n\x06Submit\x12\x1d.lockd.event.v1.SubmitRequest\x1a\x1e.lockd.event.v1.SubmitResponse\x12>\n\x03Get\x12\x1a.lockd.event.v1.GetRequest\x1a\x1b.lockd.event.v1.GetResponse\x12\x41\n\x04List\x12\x1b.lockd.event.v1.ListRequest\x1a\x1c.lockd.event.v1.ListResponse\x12G\n\x06\x44\x65lete\x12\x1d.lockd.event.v1.DeleteRequest\x1a\x1e.lockd.event.v1.DeleteResponse\x12\x44\n\x05Retry\x12\x1c.lockd.event.v1.RetryRequest\x1a\x1d.lockd.event.v1.RetryResponse\x12G\n\x06\x43\x61ncel\x12\x1d.lockd.event.v1.CancelRequest\x1a\x1e.lockd.event.v1.CancelResponse\x12\x46\n\x05Watch\x12\x1c.lockd.event.v1.WatchRequest\x1a\x1d.lockd.event.v1.WatchResponse0\x01\x12P\n\tListTypes\x12 .lockd.event.v1.ListTypesRequest\x1a!.lockd.event.v1.ListTypesResponse\x12G\n\x06Status\x12\x1d.lockd.event.v1.StatusRequest\x1a\x1e.lockd.event.v1.StatusResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,10 +34,10 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_STATUSRESPONSE_JOBSENTRY']._loaded_options = None
   _globals['_STATUSRESPONSE_JOBSENTRY']._serialized_options = b'8\001'
-  _globals['_STATE']._serialized_start=1928
-  _globals['_STATE']._serialized_end=2040
-  _globals['_IFRUNNING']._serialized_start=2042
-  _globals['_IFRUNNING']._serialized_end=2075
+  _globals['_STATE']._serialized_start=1945
+  _globals['_STATE']._serialized_end=2057
+  _globals['_IFRUNNING']._serialized_start=2059
+  _globals['_IFRUNNING']._serialized_end=2092
   _globals['_JOB']._serialized_start=81
   _globals['_JOB']._serialized_end=478
   _globals['_STEP']._serialized_start=480
@@ -59,31 +59,31 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_DELETEREQUEST']._serialized_start=1161
   _globals['_DELETEREQUEST']._serialized_end=1205
   _globals['_DELETERESPONSE']._serialized_start=1207
-  _globals['_DELETERESPONSE']._serialized_end=1223
-  _globals['_RETRYREQUEST']._serialized_start=1225
-  _globals['_RETRYREQUEST']._serialized_end=1310
-  _globals['_RETRYRESPONSE']._serialized_start=1312
-  _globals['_RETRYRESPONSE']._serialized_end=1361
-  _globals['_CANCELREQUEST']._serialized_start=1363
-  _globals['_CANCELREQUEST']._serialized_end=1407
-  _globals['_CANCELRESPONSE']._serialized_start=1409
-  _globals['_CANCELRESPONSE']._serialized_end=1459
-  _globals['_WATCHREQUEST']._serialized_start=1461
-  _globals['_WATCHREQUEST']._serialized_end=1504
-  _globals['_WATCHRESPONSE']._serialized_start=1506
-  _globals['_WATCHRESPONSE']._serialized_end=1555
-  _globals['_LISTTYPESREQUEST']._serialized_start=1557
-  _globals['_LISTTYPESREQUEST']._serialized_end=1575
-  _globals['_LISTTYPESRESPONSE']._serialized_start=1577
-  _globals['_LISTTYPESRESPONSE']._serialized_end=1652
-  _globals['_TYPE']._serialized_start=1654
-  _globals['_TYPE']._serialized_end=1693
-  _globals['_STATUSREQUEST']._serialized_start=1695
-  _globals['_STATUSREQUEST']._serialized_end=1710
-  _globals['_STATUSRESPONSE']._serialized_start=1713
-  _globals['_STATUSRESPONSE']._serialized_end=1926
-  _globals['_STATUSRESPONSE_JOBSENTRY']._serialized_start=1883
-  _globals['_STATUSRESPONSE_JOBSENTRY']._serialized_end=1926
-  _globals['_EVENTSERVICE']._serialized_start=2078
-  _globals['_EVENTSERVICE']._serialized_end=2739
+  _globals['_DELETERESPONSE']._serialized_end=1240
+  _globals['_RETRYREQUEST']._serialized_start=1242
+  _globals['_RETRYREQUEST']._serialized_end=1327
+  _globals['_RETRYRESPONSE']._serialized_start=1329
+  _globals['_RETRYRESPONSE']._serialized_end=1378
+  _globals['_CANCELREQUEST']._serialized_start=1380
+  _globals['_CANCELREQUEST']._serialized_end=1424
+  _globals['_CANCELRESPONSE']._serialized_start=1426
+  _globals['_CANCELRESPONSE']._serialized_end=1476
+  _globals['_WATCHREQUEST']._serialized_start=1478
+  _globals['_WATCHREQUEST']._serialized_end=1521
+  _globals['_WATCHRESPONSE']._serialized_start=1523
+  _globals['_WATCHRESPONSE']._serialized_end=1572
+  _globals['_LISTTYPESREQUEST']._serialized_start=1574
+  _globals['_LISTTYPESREQUEST']._serialized_end=1592
+  _globals['_LISTTYPESRESPONSE']._serialized_start=1594
+  _globals['_LISTTYPESRESPONSE']._serialized_end=1669
+  _globals['_TYPE']._serialized_start=1671
+  _globals['_TYPE']._serialized_end=1710
+  _globals['_STATUSREQUEST']._serialized_start=1712
+  _globals['_STATUSREQUEST']._serialized_end=1727
+  _globals['_STATUSRESPONSE']._serialized_start=1730
+  _globals['_STATUSRESPONSE']._serialized_end=1943
+  _globals['_STATUSRESPONSE_JOBSENTRY']._serialized_start=1900
+  _globals['_STATUSRESPONSE_JOBSENTRY']._serialized_end=1943
+  _globals['_EVENTSERVICE']._serialized_start=2095
+  _globals['_EVENTSERVICE']._serialized_end=2756
 # @@protoc_insertion_point(module_scope)

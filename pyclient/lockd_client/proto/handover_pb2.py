@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!lockd_client/proto/handover.proto\x12\x11lockd.handover.v1\"\x9f\x03\n\x08Handover\x12\r\n\x05token\x18\x01 \x01(\t\x12\x0f\n\x07src_uri\x18\x02 \x01(\t\x12\x0f\n\x07tgt_uri\x18\x03 \x01(\t\x12\x0f\n\x07\x63ontact\x18\x04 \x01(\t\x12\x0f\n\x07\x63omment\x18\x05 \x01(\t\x12\'\n\x05state\x18\x06 \x01(\x0e\x32\x18.lockd.handover.v1.State\x12\x0c\n\x04step\x18\x07 \x01(\t\x12\x0f\n\x07message\x18\x08 \x01(\t\x12\x11\n\twaits_for\x18\t \x03(\t\x12\x19\n\x11progress_complete\x18\n \x01(\r\x12\x16\n\x0eprogress_total\x18\x0b \x01(\r\x12\x12\n\ncreated_ms\x18\x0c \x01(\x04\x12\x12\n\nchanged_ms\x18\r \x01(\x04\x12\x10\n\x08\x65nded_ms\x18\x0e \x01(\x04\x12\x10\n\x08\x64\x61tabase\x18\x0f \x01(\t\x12\x0f\n\x07release\x18\x10 \x01(\r\x12\x14\n\x0csubmitted_by\x18\x11 \x01(\t\x12\x17\n\x0fwaits_for_locks\x18\x12 \x03(\t\x12&\n\x05steps\x18\x13 \x03(\x0b\x32\x17.lockd.handover.v1.Step\"W\n\x04Step\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04\x64one\x18\x02 \x01(\x08\x12\x10\n\x08\x62\x65gan_ms\x18\x03 \x01(\x04\x12\x10\n\x08\x65nded_ms\x18\x04 \x01(\x04\x12\x0f\n\x07skipped\x18\x05 \x01(\x08\"E\n\x06Report\x12\n\n\x02id\x18\x01 \x01(\x04\x12\r\n\x05level\x18\x02 \x01(\t\x12\x0f\n\x07message\x18\x03 \x01(\t\x12\x0f\n\x07time_ms\x18\x04 \x01(\x04\"F\n\x08\x45ventJob\x12\x0c\n\x04type\x18\x01 \x01(\t\x12\x0e\n\x06genome\x18\x02 \x01(\t\x12\x0f\n\x07process\x18\x03 \x01(\t\x12\x0b\n\x03url\x18\x04 \x01(\t\"\x95\x01\n\rSubmitRequest\x12\x0f\n\x07src_uri\x18\x01 \x01(\t\x12\x0f\n\x07tgt_uri\x18\x02 \x01(\t\x12\x0f\n\x07\x63ontact\x18\x03 \x01(\t\x12\x0f\n\x07\x63omment\x18\x04 \x01(\t\x12\r\n\x05token\x18\x05 \x01(\t\x12\x17\n\x0f\x64rop_unreadable\x18\x06 \x01(\x08\x12\x18\n\x10unless_submitted\x18\x07 \x01(\x08\"P\n\x0eSubmitResponse\x12-\n\x08handover\x18\x01 \x01(\x0b\x32\x1b.lockd.handover.v1.Handover\x12\x0f\n\x07\x65xisted\x18\x02 \x01(\x08\"\x85\x01\n\x0e\x44ryRunResponse\x12\x0f\n\x07src_uri\x18\x01 \x01(\t\x12\x0f\n\x07tgt_uri\x18\x02 \x01(\t\x12\x0f\n\x07\x63reates\x18\x03 \x03(\t\x12\x10\n\x08replaces\x18\x04 \x03(\t\x12\r\n\x05\x64rops\x18\x05 \x03(\t\x12\x10\n\x08problems\x18\x06 \x03(\t\x12\r\n\x05notes\x18\x07 \x03(\t\"\x1b\n\nGetRequest\x12\r\n\x05token\x18\x01 \x01(\t\"\x99\x01\n\x0bGetResponse\x12-\n\x08handover\x18\x01 \x01(\x0b\x32\x1b.lockd.handover.v1.Handover\x12*\n\x07reports\x18\x02 \x03(\x0b\x32\x19.lockd.handover.v1.Report\x12/\n\nevent_jobs\x18\x03 \x03(\x0b\x32\x1b.lockd.handover.v1.EventJob\"\x92\x01\n\x0bListRequest\x12\x0f\n\x07release\x18\x01 \x01(\r\x12\x0f\n\x07\x63ontact\x18\x02 \x01(\t\x12(\n\x06states\x18\x03 \x03(\x0e\x32\x18.lockd.handover.v1.State\x12\x11\n\tpage_size\x18\x04 \x01(\r\x12\x12\n\npage_token\x18\x05 \x01(\t\x12\x10\n\x08\x64\x61tabase\x18\x06 \x01(\t\"W\n\x0cListResponse\x12.\n\thandovers\x18\x01 \x03(\x0b\x32\x1b.lockd.handover.v1.Handover\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"B\n\x0cRetryRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\x0f\n\x07recheck\x18\x02 \x01(\x08\x12\x12\n\nrequest_id\x18\x03 \x01(\t\">\n\rRetryResponse\x12-\n\x08handover\x18\x01 \x01(\x0b\x32\x1b.lockd.handover.v1.Handover\"\x1e\n\rCancelRequest\x12\r\n\x05token\x18\x01 \x01(\t\"?\n\x0e\x43\x61ncelResponse\x12-\n\x08handover\x18\x01 \x01(\x0b\x32\x1b.lockd.handover.v1.Handover\"\x1e\n\rDeleteRequest\x12\r\n\x05token\x18\x01 \x01(\t\"\x10\n\x0e\x44\x65leteResponse\"\x1d\n\x0cWatchRequest\x12\r\n\x05token\x18\x01 \x01(\t\"j\n\rWatchResponse\x12-\n\x08handover\x18\x01 \x01(\x0b\x32\x1b.lockd.handover.v1.Handover\x12*\n\x07reports\x18\x02 \x03(\x0b\x32\x19.lockd.handover.v1.Report\"\x0f\n\rStatusRequest\"\xed\x01\n\x0eStatusResponse\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x10\n\x08identity\x18\x02 \x01(\t\x12\x13\n\x0b\x63\x61ller_role\x18\x03 \x01(\t\x12\x0f\n\x07trouble\x18\x04 \x01(\t\x12\x39\n\x04jobs\x18\x05 \x03(\x0b\x32+.lockd.handover.v1.StatusResponse.JobsEntry\x12\x15\n\rlockd_console\x18\x06 \x01(\t\x12\x13\n\x0bhas_staging\x18\x07 \x01(\x08\x1a+\n\tJobsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01*|\n\x05State\x12\x15\n\x11STATE_UNSPECIFIED\x10\x00\x12\n\n\x06QUEUED\x10\x01\x12\x0b\n\x07RUNNING\x10\x02\x12\x0b\n\x07WAITING\x10\x03\x12\x0c\n\x08RETRYING\x10\x04\x12\r\n\tSUCCEEDED\x10\x05\x12\n\n\x06\x46\x41ILED\x10\x06\x12\r\n\tCANCELLED\x10\x07\x32\xc5\x05\n\x0fHandoverService\x12M\n\x06Submit\x12 .lockd.handover.v1.SubmitRequest\x1a!.lockd.handover.v1.SubmitResponse\x12M\n\x06\x44ryRun\x12 .lockd.handover.v1.SubmitRequest\x1a!.lockd.handover.v1.DryRunResponse\x12\x44\n\x03Get\x12\x1d.lockd.handover.v1.GetRequest\x1a\x1e.lockd.handover.v1.GetResponse\x12G\n\x04List\x12\x1e.lockd.handover.v1.ListRequest\x1a\x1f.lockd.handover.v1.ListResponse\x12J\n\x05Retry\x12\x1f.lockd.handover.v1.RetryRequest\x1a .lockd.handover.v1.RetryResponse\x12M\n\x06\x43\x61ncel\x12 .lockd.handover.v1.CancelRequest\x1a!.lockd.handover.v1.CancelResponse\x12M\n\x06\x44\x65lete\x12 .lockd.handover.v1.DeleteRequest\x1a!.lockd.handover.v1.DeleteResponse\x12L\n\x05Watch\x12\x1f.lockd.handover.v1.WatchRequest\x1a .lockd.handover.v1.WatchResponse0\x01\x12M\n\x06Status\x12 .lockd.handover.v1.StatusRequest\x1a!.lockd.handover.v1.StatusResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!lockd_client/proto/handover.proto\x12\x11lockd.handover.v1\"\x9f\x03\n\x08Handover\x12\r\n\x05token\x18\x01 \x01(\t\x12\x0f\n\x07src_uri\x18\x02 \x01(\t\x12\x0f\n\x07tgt_uri\x18\x03 \x01(\t\x12\x0f\n\x07\x63ontact\x18\x04 \x01(\t\x12\x0f\n\x07\x63omment\x18\x05 \x01(\t\x12\'\n\x05state\x18\x06 \x01(\x0e\x32\x18.lockd.handover.v1.State\x12\x0c\n\x04step\x18\x07 \x01(\t\x12\x0f\n\x07message\x18\x08 \x01(\t\x12\x11\n\twaits_for\x18\t \x03(\t\x12\x19\n\x11progress_complete\x18\n \x01(\r\x12\x16\n\x0eprogress_total\x18\x0b \x01(\r\x12\x12\n\ncreated_ms\x18\x0c \x01(\x04\x12\x12\n\nchanged_ms\x18\r \x01(\x04\x12\x10\n\x08\x65nded_ms\x18\x0e \x01(\x04\x12\x10\n\x08\x64\x61tabase\x18\x0f \x01(\t\x12\x0f\n\x07release\x18\x10 \x01(\r\x12\x14\n\x0csubmitted_by\x18\x11 \x01(\t\x12\x17\n\x0fwaits_for_locks\x18\x12 \x03(\t\x12&\n\x05steps\x18\x13 \x03(\x0b\x32\x17.lockd.handover.v1.Step\"W\n\x04Step\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04\x64one\x18\x02 \x01(\x08\x12\x10\n\x08\x62\x65gan_ms\x18\x03 \x01(\x04\x12\x10\n\x08\x65nded_ms\x18\x04 \x01(\x04\x12\x0f\n\x07skipped\x18\x05 \x01(\x08\"E\n\x06Report\x12\n\n\x02id\x18\x01 \x01(\x04\x12\r\n\x05level\x18\x02 \x01(\t\x12\x0f\n\x07message\x18\x03 \x01(\t\x12\x0f\n\x07time_ms\x18\x04 \x01(\x04\"F\n\x08\x45ventJob\x12\x0c\n\x04type\x18\x01 \x01(\t\x12\x0e\n\x06genome\x18\x02 \x01(\t\x12\x0f\n\x07process\x18\x03 \x01(\t\x12\x0b\n\x03url\x18\x04 \x01(\t\"\x95\x01\n\rSubmitRequest\x12\x0f\n\x07src_uri\x18\x01 \x01(\t\x12\x0f\n\x07tgt_uri\x18\x02 \x01(\t\x12\x0f\n\x07\x63ontact\x18\x03 \x01(\t\x12\x0f\n\x07\x63omment\x18\x04 \x01(\t\x12\r\n\x05token\x18\x05 \x01(\t\x12\x17\n\x0f\x64rop_unreadable\x18\x06 \x01(\x08\x12\x18\n\x10unless_submitted\x18\x07 \x01(\x08\"P\n\x0eSubmitResponse\x12-\n\x08handover\x18\x01 \x01(\x0b\x32\x1b.lockd.handover.v1.Handover\x12\x0f\n\x07\x65xisted\x18\x02 \x01(\x08\"\x85\x01\n\x0e\x44ryRunResponse\x12\x0f\n\x07src_uri\x18\x01 \x01(\t\x12\x0f\n\x07tgt_uri\x18\x02 \x01(\t\x12\x0f\n\x07\x63reates\x18\x03 \x03(\t\x12\x10\n\x08replaces\x18\x04 \x03(\t\x12\r\n\x05\x64rops\x18\x05 \x03(\t\x12\x10\n\x08problems\x18\x06 \x03(\t\x12\r\n\x05notes\x18\x07 \x03(\t\"\x1b\n\nGetRequest\x12\r\n\x05token\x18\x01 \x01(\t\"\x99\x01\n\x0bGetResponse\x12-\n\x08handover\x18\x01 \x01(\x0b\x32\x1b.lockd.handover.v1.Handover\x12*\n\x07reports\x18\x02 \x03(\x0b\x32\x19.lockd.handover.v1.Report\x12/\n\nevent_jobs\x18\x03 \x03(\x0b\x32\x1b.lockd.handover.v1.EventJob\"\xad\x01\n\x0bListRequest\x12\x0f\n\x07release\x18\x01 \x01(\r\x12\x0f\n\x07\x63ontact\x18\x02 \x01(\t\x12(\n\x06states\x18\x03 \x03(\x0e\x32\x18.lockd.handover.v1.State\x12\x11\n\tpage_size\x18\x04 \x01(\r\x12\x12\n\npage_token\x18\x05 \x01(\t\x12\x10\n\x08\x64\x61tabase\x18\x06 \x01(\t\x12\x19\n\x11\x64\x61tabase_contains\x18\x07 \x01(\t\"W\n\x0cListResponse\x12.\n\thandovers\x18\x01 \x03(\x0b\x32\x1b.lockd.handover.v1.Handover\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"B\n\x0cRetryRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\x0f\n\x07recheck\x18\x02 \x01(\x08\x12\x12\n\nrequest_id\x18\x03 \x01(\t\">\n\rRetryResponse\x12-\n\x08handover\x18\x01 \x01(\x0b\x32\x1b.lockd.handover.v1.Handover\"\x1e\n\rCancelRequest\x12\r\n\x05token\x18\x01 \x01(\t\"?\n\x0e\x43\x61ncelResponse\x12-\n\x08handover\x18\x01 \x01(\x0b\x32\x1b.lockd.handover.v1.Handover\"\x1e\n\rDeleteRequest\x12\r\n\x05token\x18\x01 \x01(\t\"!\n\x0e\x44\x65leteResponse\x12\x0f\n\x07message\x18\x01 \x01(\t\"\x1d\n\x0cWatchRequest\x12\r\n\x05token\x18\x01 \x01(\t\"j\n\rWatchResponse\x12-\n\x08handover\x18\x01 \x01(\x0b\x32\x1b.lockd.handover.v1.Handover\x12*\n\x07reports\x18\x02 \x03(\x0b\x32\x19.lockd.handover.v1.Report\"\x0f\n\rStatusRequest\"\xed\x01\n\x0eStatusResponse\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x10\n\x08identity\x18\x02 \x01(\t\x12\x13\n\x0b\x63\x61ller_role\x18\x03 \x01(\t\x12\x0f\n\x07trouble\x18\x04 \x01(\t\x12\x39\n\x04jobs\x18\x05 \x03(\x0b\x32+.lockd.handover.v1.StatusResponse.JobsEntry\x12\x15\n\rlockd_console\x18\x06 \x01(\t\x12\x13\n\x0bhas_staging\x18\x07 \x01(\x08\x1a+\n\tJobsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01*|\n\x05State\x12\x15\n\x11STATE_UNSPECIFIED\x10\x00\x12\n\n\x06QUEUED\x10\x01\x12\x0b\n\x07RUNNING\x10\x02\x12\x0b\n\x07WAITING\x10\x03\x12\x0c\n\x08RETRYING\x10\x04\x12\r\n\tSUCCEEDED\x10\x05\x12\n\n\x06\x46\x41ILED\x10\x06\x12\r\n\tCANCELLED\x10\x07\x32\xc5\x05\n\x0fHandoverService\x12M\n\x06Submit\x12 .lockd.handover.v1.SubmitRequest\x1a!.lockd.handover.v1.SubmitResponse\x12M\n\x06\x44ryRun\x12 .lockd.handover.v1.SubmitRequest\x1a!.lockd.handover.v1.DryRunResponse\x12\x44\n\x03Get\x12\x1d.lockd.handover.v1.GetRequest\x1a\x1e.lockd.handover.v1.GetResponse\x12G\n\x04List\x12\x1e.lockd.handover.v1.ListRequest\x1a\x1f.lockd.handover.v1.ListResponse\x12J\n\x05Retry\x12\x1f.lockd.handover.v1.RetryRequest\x1a .lockd.handover.v1.RetryResponse\x12M\n\x06\x43\x61ncel\x12 .lockd.handover.v1.CancelRequest\x1a!.lockd.handover.v1.CancelResponse\x12M\n\x06\x44\x65lete\x12 .lockd.handover.v1.DeleteRequest\x1a!.lockd.handover.v1.DeleteResponse\x12L\n\x05Watch\x12\x1f.lockd.handover.v1.WatchRequest\x1a .lockd.handover.v1.WatchResponse0\x01\x12M\n\x06Status\x12 .lockd.handover.v1.StatusRequest\x1a!.lockd.handover.v1.StatusResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,8 +33,8 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_STATUSRESPONSE_JOBSENTRY']._loaded_options = None
   _globals['_STATUSRESPONSE_JOBSENTRY']._serialized_options = b'8\001'
-  _globals['_STATE']._serialized_start=2174
-  _globals['_STATE']._serialized_end=2298
+  _globals['_STATE']._serialized_start=2218
+  _globals['_STATE']._serialized_end=2342
   _globals['_HANDOVER']._serialized_start=57
   _globals['_HANDOVER']._serialized_end=472
   _globals['_STEP']._serialized_start=474
@@ -54,31 +54,31 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GETRESPONSE']._serialized_start=1106
   _globals['_GETRESPONSE']._serialized_end=1259
   _globals['_LISTREQUEST']._serialized_start=1262
-  _globals['_LISTREQUEST']._serialized_end=1408
-  _globals['_LISTRESPONSE']._serialized_start=1410
-  _globals['_LISTRESPONSE']._serialized_end=1497
-  _globals['_RETRYREQUEST']._serialized_start=1499
-  _globals['_RETRYREQUEST']._serialized_end=1565
-  _globals['_RETRYRESPONSE']._serialized_start=1567
-  _globals['_RETRYRESPONSE']._serialized_end=1629
-  _globals['_CANCELREQUEST']._serialized_start=1631
-  _globals['_CANCELREQUEST']._serialized_end=1661
-  _globals['_CANCELRESPONSE']._serialized_start=1663
-  _globals['_CANCELRESPONSE']._serialized_end=1726
-  _globals['_DELETEREQUEST']._serialized_start=1728
-  _globals['_DELETEREQUEST']._serialized_end=1758
-  _globals['_DELETERESPONSE']._serialized_start=1760
-  _globals['_DELETERESPONSE']._serialized_end=1776
-  _globals['_WATCHREQUEST']._serialized_start=1778
-  _globals['_WATCHREQUEST']._serialized_end=1807
-  _globals['_WATCHRESPONSE']._serialized_start=1809
-  _globals['_WATCHRESPONSE']._serialized_end=1915
-  _globals['_STATUSREQUEST']._serialized_start=1917
-  _globals['_STATUSREQUEST']._serialized_end=1932
-  _globals['_STATUSRESPONSE']._serialized_start=1935
-  _globals['_STATUSRESPONSE']._serialized_end=2172
-  _globals['_STATUSRESPONSE_JOBSENTRY']._serialized_start=2129
-  _globals['_STATUSRESPONSE_JOBSENTRY']._serialized_end=2172
-  _globals['_HANDOVERSERVICE']._serialized_start=2301
-  _globals['_HANDOVERSERVICE']._serialized_end=3010
+  _globals['_LISTREQUEST']._serialized_end=1435
+  _globals['_LISTRESPONSE']._serialized_start=1437
+  _globals['_LISTRESPONSE']._serialized_end=1524
+  _globals['_RETRYREQUEST']._serialized_start=1526
+  _globals['_RETRYREQUEST']._serialized_end=1592
+  _globals['_RETRYRESPONSE']._serialized_start=1594
+  _globals['_RETRYRESPONSE']._serialized_end=1656
+  _globals['_CANCELREQUEST']._serialized_start=1658
+  _globals['_CANCELREQUEST']._serialized_end=1688
+  _globals['_CANCELRESPONSE']._serialized_start=1690
+  _globals['_CANCELRESPONSE']._serialized_end=1753
+  _globals['_DELETEREQUEST']._serialized_start=1755
+  _globals['_DELETEREQUEST']._serialized_end=1785
+  _globals['_DELETERESPONSE']._serialized_start=1787
+  _globals['_DELETERESPONSE']._serialized_end=1820
+  _globals['_WATCHREQUEST']._serialized_start=1822
+  _globals['_WATCHREQUEST']._serialized_end=1851
+  _globals['_WATCHRESPONSE']._serialized_start=1853
+  _globals['_WATCHRESPONSE']._serialized_end=1959
+  _globals['_STATUSREQUEST']._serialized_start=1961
+  _globals['_STATUSREQUEST']._serialized_end=1976
+  _globals['_STATUSRESPONSE']._serialized_start=1979
+  _globals['_STATUSRESPONSE']._serialized_end=2216
+  _globals['_STATUSRESPONSE_JOBSENTRY']._serialized_start=2173
+  _globals['_STATUSRESPONSE_JOBSENTRY']._serialized_end=2216
+  _globals['_HANDOVERSERVICE']._serialized_start=2345
+  _globals['_HANDOVERSERVICE']._serialized_end=3054
 # @@protoc_insertion_point(module_scope)

@@ -167,20 +167,22 @@ class GetResponse(_message.Message):
     def __init__(self, handover: _Optional[_Union[Handover, _Mapping]] = ..., reports: _Optional[_Iterable[_Union[Report, _Mapping]]] = ..., event_jobs: _Optional[_Iterable[_Union[EventJob, _Mapping]]] = ...) -> None: ...
 
 class ListRequest(_message.Message):
-    __slots__ = ("release", "contact", "states", "page_size", "page_token", "database")
+    __slots__ = ("release", "contact", "states", "page_size", "page_token", "database", "database_contains")
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     CONTACT_FIELD_NUMBER: _ClassVar[int]
     STATES_FIELD_NUMBER: _ClassVar[int]
     PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     DATABASE_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_CONTAINS_FIELD_NUMBER: _ClassVar[int]
     release: int
     contact: str
     states: _containers.RepeatedScalarFieldContainer[State]
     page_size: int
     page_token: str
     database: str
-    def __init__(self, release: _Optional[int] = ..., contact: _Optional[str] = ..., states: _Optional[_Iterable[_Union[State, str]]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., database: _Optional[str] = ...) -> None: ...
+    database_contains: str
+    def __init__(self, release: _Optional[int] = ..., contact: _Optional[str] = ..., states: _Optional[_Iterable[_Union[State, str]]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., database: _Optional[str] = ..., database_contains: _Optional[str] = ...) -> None: ...
 
 class ListResponse(_message.Message):
     __slots__ = ("handovers", "next_page_token")
@@ -225,8 +227,10 @@ class DeleteRequest(_message.Message):
     def __init__(self, token: _Optional[str] = ...) -> None: ...
 
 class DeleteResponse(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("message",)
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    message: str
+    def __init__(self, message: _Optional[str] = ...) -> None: ...
 
 class WatchRequest(_message.Message):
     __slots__ = ("token",)

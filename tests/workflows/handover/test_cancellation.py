@@ -48,7 +48,7 @@ def cancel_during(tmp_path, lockd_client):
             eventually(lambda: jobs.get("handover", "h").state is State.CANCELLED)
             eventually(lambda: not is_running(source.location, statement))
             eventually(lambda: not list(lockd_client.list()))
-            assert jobs.get("handover", "h").message == "Handover cancelled."
+            assert jobs.get("handover", "h").message == f"Handover cancelled. It has left {target} as it was."
             assert rows(source.location, f"SHOW DATABASES LIKE '{target.name}_lockd%%'") == []
         finally:
             workers.stop()

@@ -56,6 +56,35 @@ def staged(service):
 
 
 @pytest.mark.parametrize(
+    ("place", "count", "outcome"),
+    [
+        ("copy", 1, "as it was."),
+        ("swapped", 1, "as it was."),
+        ("events", 3, "keeps its new content"),
+    ],
+)
+def test_cancelled_handover_says_what_its_target_contains(service, place, count, outcome):
+    service.submit(service.source(3), "job")
+    job = work(service, "job", place, partial(service.jobs.cancel, "handover", "job"))
+    assert job.state is State.CANCELLED
+    assert genes(service.target) == count
+    assert outcome in job.message
+
+
+def test_handover_that_is_cancelled_while_it_drops_the_former_content_does_not_claim_a_rollback(service, monkeypatch):
+    finalize = databases.finalize
+
+    def finalize_and_cancel(*arguments):
+        finalize(*arguments)
+        service.jobs.cancel("handover", "job")
+
+    monkeypatch.setattr(databases, "finalize", finalize_and_cancel)
+    service.submit(service.source(3), "job")
+    assert "may have the new content" in work(service, "job").message
+    assert genes(service.target) == 3
+
+
+@pytest.mark.parametrize(
     ("place", "state"),
     [("copied", State.FAILED), ("swapped", State.FAILED), ("recorded", State.FAILED), ("swapped", State.CANCELLED)],
 )

@@ -181,6 +181,13 @@ def test_label_matches_only_its_exact_value(jobs: Jobs) -> None:
         jobs.submit(KIND, Submission({}, {"genome": values[-1] + "x"}))
 
 
+def test_label_is_found_by_a_part_in_any_case_and_without_wildcards(jobs: Jobs) -> None:
+    for name in ("Homo_sapiens_core", "homoxsapiens", "mus/musculus"):
+        jobs.submit(KIND, Submission({}, labels={"database": name}))
+    for part, count in {"hOMO_s": 1, "sapiens": 2, "%": 0, "s/m": 1, "\0": 0, "人": 0}.items():
+        assert len(jobs.list(kind=KIND, labels={"database": listing.Containing(part)}).jobs) == count
+
+
 def test_id_matches_only_its_exact_value(jobs: Jobs) -> None:
     longest = "x" * tables.ID_MAX
     for id in ("a", longest):

@@ -67,6 +67,8 @@ def test_killed_workflow_service_resumes_its_job_at_the_interrupted_step_after_a
         assert service.end(signal.SIGTERM) == 0
     assert acts(settings) == ["first", "second", "second", "third"]
     assert not list(client.list())
+    reports = [report.message for report in local_jobs.reports("handover", "a")]
+    assert sum(message.startswith("Interrupted, because its worker was killed") for message in reports) == 1
 
 
 @pytest.mark.slow

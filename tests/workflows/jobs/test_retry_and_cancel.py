@@ -89,7 +89,10 @@ def test_cancelled_job_is_rolled_back_and_stays_visible_as_cancelled(
     if restart:
         serve(workflow=workflow)
     assert ended(local_jobs, "a").state is State.CANCELLED
-    assert messages(local_jobs, "a") == ["Cancellation requested by ada", "rolled back", "Handover cancelled."]
+    reports = messages(local_jobs, "a")
+    if restart:
+        assert reports.pop(0).startswith("Interrupted, because its worker was stopped or restarted")
+    assert reports == ["Cancellation requested by ada", "rolled back", "Handover cancelled."]
     eventually(lambda: not list(client.list()))
     assert local_jobs.get(KIND, "a").ended is not None
 

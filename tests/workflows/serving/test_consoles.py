@@ -20,7 +20,8 @@ import pytest
 from playwright.sync_api import Browser, Locator, Page, Route, expect
 
 from lockd.workflows.databases import Address, exists
-from tests.gateway.console.browsing import browser, check, looking, nodes
+from lockd_client import LockdClient
+from tests.gateway.console.browsing import PHONE, browser, check, looking, nodes, split_words
 from tests.support import forking
 from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import ROOT
@@ -43,6 +44,7 @@ class Example(NamedTuple):
     folder: Path
     handovers: httpx.Client
     events: httpx.Client
+    endpoint: str
 
     def jobs(self, genome: str) -> list[Any]:
         return list(self.events.get("/v1/jobs", params={"genome": genome}).json()["jobs"])
@@ -104,7 +106,7 @@ def example(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Example]:
             stack.enter_context(httpx.Client(base_url=url, timeout=TIMEOUT_S, trust_env=False, verify=trust))
             for url in urls
         )
-        yield Example(folder, handovers, events)
+        yield Example(folder, handovers, events, endpoint)
 
 
 @pytest.fixture(scope="module")
@@ -302,6 +304,59 @@ def test_deleting_a_job_leads_to_the_list_without_it(events, example, type, stat
     expect(link).to_have_count(0)
 
 
+def test_deleting_a_job_that_ended_while_the_dialog_was_open_says_so_and_keeps_the_filter(events, example):
+    path = example.run("endless", "late", "RUNNING")
+    events.get_by_label("Genome").fill("late")
+    expect(events).to_have_url(re.compile("genome=late"))
+    events.get_by_role("link", name="late · endless").click()
+    press(events, "Delete…")
+    example.events.post(f"{path}/cancel", json={}).raise_for_status()
+    eventually(lambda: example.jobs("late")[0]["state"] == "CANCELLED")
+    press(events, "Delete")
+    expect(notice(events)).to_contain_text("late · endless was deleted. It had already ended")
+    expect(events.get_by_label("Genome")).to_have_value("late")
+
+
+def test_deleting_a_handover_that_succeeded_while_the_dialog_was_open_names_the_new_content(handovers, example):
+    fields = example.source("raced")
+    with LockdClient(endpoints=[example.endpoint]) as client, client.lock(fields["Source database"]):
+        hand_over(handovers, fields)
+        handovers.get_by_role("link", name="raced_core_100_1", exact=True).click()
+        expect(handovers.locator("#answer .badge")).to_have_text("waiting")
+        press(handovers, "Delete…")
+    eventually(lambda: example.handovers_of("raced")[0]["state"] == "SUCCEEDED")
+    press(handovers, "Delete")
+    expect(notice(handovers)).to_contain_text(re.compile(r"It had succeeded, and \S+/staging/raced\S+ keeps its new"))
+
+
+def test_handover_that_cannot_send_its_events_tells_of_a_restart_a_cancellation_and_a_deletion(
+    chromium, example, tmp_path
+):
+    @contextmanager
+    def console() -> Iterator[Page]:
+        with (
+            serve(tmp_path, "handover", example.endpoint, f"--set=event_uri={nobody}") as port,
+            looking(chromium, f"http://127.0.0.1:{port}") as page,
+        ):
+            page.goto("/ui/")
+            yield page
+
+    nobody = f"http://127.0.0.1:{free_port()}"
+    kept = re.compile(r"staging/unheard\S+ keeps its new content, .* No event is known to have been sent")
+    with console() as page:
+        hand_over(page, example.source("unheard"))
+        expect(page.locator("#rows")).to_contain_text("Retrying events")
+    with console() as page:
+        page.get_by_role("link", name="unheard_core_100_1", exact=True).click()
+        expect(page.locator("#reports")).to_contain_text("Interrupted, because its worker was stopped or restarted")
+        press(page, "Cancel…")
+        press(page, "Stop it")
+        expect(page.locator("#answer")).to_contain_text(kept)
+        press(page, "Delete…")
+        press(page, "Delete")
+        expect(notice(page)).to_contain_text(kept)
+
+
 def test_page_of_a_job_that_is_gone_says_so_and_a_repeated_deletion_succeeds(events, example):
     example.run("fail", "gone", "FAILED")
     events.get_by_role("link", name="gone · fail").click()
@@ -364,8 +419,12 @@ def test_handover_is_found_by_its_database_and_links_to_the_job_of_its_event(han
     expect(notice(handovers)).to_contain_text("was accepted")
     hand_over(handovers, example.source("unwanted") | {"Source database": uri})
     expect(handovers.get_by_role("dialog")).to_have_count(0)
-    handovers.get_by_label("Database", exact=True).fill(f"{samples.CORE} ")
-    expect(handovers.locator("#rows th a")).to_have_text([samples.CORE])
+    search = handovers.get_by_label("Database", exact=True)
+    for text in (f"{samples.CORE}.db", uri, "Homo sapiens", f"{samples.CORE} "):
+        search.fill("homo%sapiens")
+        expect(handovers.get_by_text("No results match this search.")).to_be_visible()
+        search.fill(text)
+        expect(handovers.locator("#rows th a")).to_have_text([samples.CORE])
     handovers.locator("#rows th a").click()
     expect(handovers).to_have_title(re.compile(f"^{samples.CORE}"))
     events.goto(handovers.get_by_role("link", name="homo_sapiens · dump_genes").get_attribute("href"))
@@ -404,3 +463,24 @@ def test_example_event_of_the_api_documentation_succeeds(events, example, path):
     assert len(example.jobs("homo_sapiens")) == before + 1
     eventually(lambda: example.jobs("homo_sapiens")[0]["completedMs"] != "0")
     assert example.jobs("homo_sapiens")[0]["state"] == "COMPLETE"
+
+
+@pytest.mark.parametrize("path", ["/v1/handovers", "/jobs"])
+def test_example_handover_of_the_api_documentation_succeeds_in_the_folder_of_the_manual(handovers, example, path):
+    handovers.goto("/apidocs")
+    operation = handovers.locator(".opblock-post").filter(has=handovers.locator(f'[data-path="{path}"]'))
+    operation.locator(".opblock-summary-control").click()
+    operation.get_by_role("button", name="Try it out").click()
+    body = operation.locator("textarea")
+    body.fill(body.input_value().replace("/tmp/workflows", str(example.folder)))
+    operation.get_by_role("button", name="Execute").click()
+    expect(operation.locator(".live-responses-table tbody .response-col_status")).to_have_text("200")
+    newest = "/v1/handovers?contact=me@example.org&pageSize=1"
+    eventually(lambda: example.handovers.get(newest).json()["handovers"][0]["state"] == "SUCCEEDED")
+
+
+def test_api_documentation_breaks_no_word_on_a_phone(handovers):
+    handovers.set_viewport_size(PHONE)
+    handovers.goto("/apidocs")
+    expect(handovers.get_by_text("Submits a database")).to_be_visible()
+    assert split_words(handovers) == []

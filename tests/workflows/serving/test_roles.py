@@ -54,6 +54,7 @@ COMMON = {
     "GET /readyz": PUBLIC,
     "GET /openapi.json": PUBLIC,
     "GET /apidocs": PUBLIC,
+    "GET /apidocs/page.css": PUBLIC,
     "GET /apidocs/page.js": PUBLIC,
     "GET /apidocs/swagger-ui-bundle.js": PUBLIC,
     "GET /apidocs/swagger-ui.css": PUBLIC,

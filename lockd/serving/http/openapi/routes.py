@@ -26,7 +26,12 @@ POLICY = "; ".join(
 """The Content-Security-Policy of Swagger UI. It allows only this node's files and the icons embedded as data URLs."""
 
 _FOLDER = Path(__file__).with_name("apidocs")
-_FILES = {"page.js": "text/javascript", "swagger-ui-bundle.js": "text/javascript", "swagger-ui.css": "text/css"}
+_FILES = {
+    "page.css": "text/css",
+    "page.js": "text/javascript",
+    "swagger-ui-bundle.js": "text/javascript",
+    "swagger-ui.css": "text/css",
+}
 _MAX_AGE_S = 3600
 
 

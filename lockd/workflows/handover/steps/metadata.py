@@ -68,10 +68,13 @@ def _lock_assemblies(run: Run, plan: Plan) -> None:
         raise TryAgain(f"another handover has used {plan.target} in the meantime")
 
 
-def roll_back_target(settings: Settings, run: Run, plan: Plan) -> None:
-    """Gives the target its former content back, and withdraws the record of the content that is gone."""
+def roll_back_target(settings: Settings, run: Run, plan: Plan) -> bool:
+    """Gives the target its former content back, and withdraws the record of the content that is gone.
+
+    Returns whether the target had been replaced.
+    """
     withdraw = partial(metadata.withdraw, settings.metadata_store, run.job_id)
-    copy.roll_back(settings, run, HandoverMemory(run).copy, plan.source, plan.target, withdraw)
+    return copy.roll_back(settings, run, HandoverMemory(run).copy, plan.source, plan.target, withdraw)
 
 
 def announcement_of(job_id: str, plan: Plan, memory: HandoverMemory) -> Announcement:

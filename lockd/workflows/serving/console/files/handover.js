@@ -57,7 +57,7 @@ function eventJob({ type, genome, process, url }) {
 const STOPPED = "It will be stopped. Unless its metadata are already loaded, the target gets its former content back.";
 
 function buttons({ state, database, endedMs }) {
-  const subject = { path, name: database, state, done: refresh };
+  const subject = { path, name: database, done: refresh };
   const canRetry = ["FAILED", "CANCELLED"].includes(state) && endedMs !== "0";
   return [
     canRetry && action("Retry", subject, "It resumes at the step that did not finish."),

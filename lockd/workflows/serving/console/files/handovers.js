@@ -11,8 +11,11 @@ const MAIL = "lockd.mail";
 
 const page = (token) => `handover?${new URLSearchParams({ token })}`;
 
-async function load({ state, ...filters }, after) {
-  const query = { ...filters, states: state, pageSize: ROWS, pageToken: after };
+/** Reduces a file's name, a URI or a species such as "Homo sapiens" to the part that a database's name has. */
+const namePart = (text) => text.replace(/^.*\/|\..*$/g, "").replace(/\s+/g, "_") || text;
+
+async function load({ state, database, ...filters }, after) {
+  const query = { ...filters, databaseContains: namePart(database), states: state, pageSize: ROWS, pageToken: after };
   const found = await ask("GET", "handovers", { query });
   await loadBlockers(found.handovers);
   return { rows: found.handovers, next: found.nextPageToken };

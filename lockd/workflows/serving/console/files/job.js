@@ -72,7 +72,7 @@ const overtaken = (newer) => [
 
 function buttons(job) {
   const { state, task, overtakenBy } = job;
-  const subject = { path, name: jobName(job), state, done: refresh };
+  const subject = { path, name: jobName(job), done: refresh };
   const isOurs = task !== ""; // A job that another program created in eHive can only be deleted.
   return [
     isOurs &&

@@ -148,6 +148,7 @@ export async function submitJob(path, body, timeoutMs) {
 }
 
 const NOTICE = "lockd.notice"; // The key of a notice for the list to show once it has opened.
+const SEARCH = `lockd.search ${new URL(".", location).pathname}`; // The key of the list's latest query string.
 
 const ACTIONS = {
   async Retry({ path, name, done, body }, { id }) {
@@ -160,11 +161,10 @@ const ACTIONS = {
     tell([said(name), " is being cancelled."]);
     done();
   },
-  async Delete({ path, name, state }) {
-    const wasThere = await unlessMissing(ask("DELETE", path));
-    const result = wasThere && !hasEnded(state) ? "It stays in the list only until it has stopped." : "";
-    sessionStorage.setItem(NOTICE, `${name} ${wasThere ? "was" : "had already been"} deleted. ${result}`);
-    location.replace("./");
+  async Delete({ path, name }) {
+    const deleted = await unlessMissing(ask("DELETE", path));
+    sessionStorage.setItem(NOTICE, `${name} ${deleted ? "was" : "had already been"} deleted. ${deleted?.message ?? ""}`);
+    location.replace(`./${sessionStorage.getItem(SEARCH) ?? ""}`);
   },
 };
 
@@ -195,7 +195,9 @@ export function jobList(load, line, nothing) {
     pages.show(next, { isEmpty: !rows.length });
   }
 
-  if (sessionStorage.getItem(NOTICE)) tell(said(sessionStorage.getItem(NOTICE)));
+  addEventListener("pagehide", () => sessionStorage.setItem(SEARCH, location.search));
+  // The notice stays, because the record that could say the same is gone.
+  if (sessionStorage.getItem(NOTICE)) tell(said(sessionStorage.getItem(NOTICE)), "waiting");
   sessionStorage.removeItem(NOTICE);
   const reload = live(() => load(wanted(), pages.cursor()), show);
   return reload;
