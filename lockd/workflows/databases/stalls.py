@@ -34,6 +34,7 @@ _GOES_ON = "The job then continues by itself"
 _FREE_SPACE = f"Free some space on that server's disk. {_GOES_ON}, within a minute"
 _END_BLOCKER = f"Another connection is blocking it: find that one with SHOW PROCESSLIST, and end its work. {_GOES_ON}"
 _END_PROGRAM = f"Find that program with lsof or fuser, and make it close the file. {_GOES_ON}"
+_END_QUERY = f"Let its query finish, or find that program with lsof or fuser and stop it. {_GOES_ON}"
 _CHECK_DISK = f"Check whether that server's disk is full, or an open transaction holds these rows. {_GOES_ON}"
 _IDLE_TIMEOUT = "The idle timeout of a proxy or firewall may be too short"
 _CHECK_SERVER = "Check the server and the network. If it does not recover, cancel the job and retry it"
@@ -119,6 +120,8 @@ def _ask(server: Address) -> Mapping[int, Process] | pymysql.err.Error | OSError
 
 def _explain(wait: Wait, ask: Callable[[Address], Mapping[int, Process] | Exception]) -> str:
     """Says why a slow request is stalled and what to do, or returns "" if the server is working on it."""
+    if wait.is_for_checkpoint:
+        return f"another program is still reading earlier content, which the file must keep until then. {_END_QUERY}"
     if isinstance(wait.server, Address) and wait.server.engine == "sqlite":
         return f"another program is using it. {_END_PROGRAM}"
     if wait.is_in_use:

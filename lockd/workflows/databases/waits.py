@@ -20,6 +20,8 @@ class Wait:
     since: float = field(default_factory=time.monotonic)
     is_in_use: bool = False
     """Whether this stands for repeated attempts to lock the tables of a database that others are using."""
+    is_for_checkpoint: bool = False
+    """Whether this stands for repeated attempts to move a SQLite file's write-ahead log into the file."""
 
 
 @dataclass(slots=True)

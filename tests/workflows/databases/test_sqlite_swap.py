@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from lockd.workflows.databases import Address, copy, drop, finalize, is_swapped_in, meta, replace, restore, tables
-from lockd.workflows.databases.sqlite import live, swap
+from lockd.workflows.databases.sqlite import live, swap, turns
 from lockd.workflows.steps import Failed, Stopped
 
 TOKEN = "token-a"
@@ -20,8 +20,8 @@ TOKEN = "token-a"
 
 @pytest.fixture(autouse=True)
 def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(live, "ATTEMPT_S", 0)
-    monkeypatch.setattr(live, "PAUSE_S", 0.001)
+    monkeypatch.setattr(turns, "ATTEMPT_S", 0)
+    monkeypatch.setattr(turns, "PAUSE_S", 0.001)
     monkeypatch.setattr(swap, "DROP_WAIT_S", 0)
 
 

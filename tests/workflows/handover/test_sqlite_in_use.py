@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import shutil
 import signal
 import sqlite3
 import subprocess
@@ -15,7 +16,7 @@ import pytest
 
 from lockd.workflows import databases
 from lockd.workflows.databases import Address, stalls
-from lockd.workflows.databases.sqlite import live, swap
+from lockd.workflows.databases.sqlite import swap, turns
 from lockd.workflows.jobs import State
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.workflows.handover import samples, sqlite_users
@@ -119,8 +120,8 @@ def test_swap_that_is_killed_beside_readers_and_writers_can_be_rolled_back(tmp_p
 def test_handover_says_that_it_waits_for_a_writer_until_that_ends_or_it_is_cancelled(service, monkeypatch, ending):
     monkeypatch.setattr(stalls, "STALLED_AFTER_S", 0)
     monkeypatch.setattr(stalls, "POLL_S", 0.05)
-    monkeypatch.setattr(live, "ATTEMPT_S", 0.05)
-    monkeypatch.setattr(live, "PAUSE_S", 0.05)
+    monkeypatch.setattr(turns, "ATTEMPT_S", 0.05)
+    monkeypatch.setattr(turns, "PAUSE_S", 0.05)
     target = make(Path(service.target.path), "former")
     service.submit(make(service.folder / "build" / f"{CORE}.db", "new"), "job")
     with closing(sqlite3.connect(target.path, isolation_level=None)) as writer:
@@ -135,8 +136,28 @@ def test_handover_says_that_it_waits_for_a_writer_until_that_ends_or_it_is_cance
     assert os.listdir(target.location.path) == [f"{CORE}.db"]
 
 
+@pytest.mark.parametrize("ending", [State.SUCCEEDED, State.CANCELLED])
+def test_handover_says_that_a_reader_keeps_the_new_content_out_of_the_file(service, monkeypatch, ending):
+    monkeypatch.setattr(stalls, "STALLED_AFTER_S", 0)
+    monkeypatch.setattr(stalls, "POLL_S", 0.05)
+    monkeypatch.setattr(turns, "ATTEMPT_S", 0.05)
+    monkeypatch.setattr(turns, "PAUSE_S", 0.05)
+    target = make(Path(service.target.path), "former", "WAL")
+    service.submit(make(service.folder / "build" / f"{CORE}.db", "new"), "job")
+    with closing(sqlite3.connect(f"file:{target.path}?mode=ro", uri=True)) as reader:
+        reader.executescript("BEGIN; SELECT * FROM gene")
+        service.workers.start()
+        eventually(lambda: "another program is still reading earlier content" in service.job("job").message)
+        if ending is State.CANCELLED:
+            service.jobs.cancel("handover", "job")
+            service.ended("job")
+    assert service.ended("job").state is ending
+    published = Address.of(f"sqlite:///{shutil.copy(target.path, service.folder / 'published.db')}")
+    assert label_of(published) == label_of(target) == ("new" if ending is State.SUCCEEDED else "former")
+
+
 def test_superseded_database_that_is_in_use_is_kept_with_a_warning(site, monkeypatch):
-    monkeypatch.setattr(live, "ATTEMPT_S", 0)
+    monkeypatch.setattr(turns, "ATTEMPT_S", 0)
     monkeypatch.setattr(swap, "DROP_WAIT_S", 0)
     site.work(site.run(site.source(3, "mus_musculus_core_100_38")))
     old = site.target("mus_musculus_core_100_38")

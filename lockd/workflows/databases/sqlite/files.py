@@ -14,6 +14,13 @@ from pathlib import Path
 from lockd.workflows.databases.connections import SQLITE_JOURNALS
 
 STEP_BYTES = 1 << 20  # A backup copies this much between two checks.
+VIRTUAL_COLUMN = 2  # The value of `hidden` in PRAGMA table_xinfo for a generated column that is not stored.
+
+_COLLATIONS = (
+    "SELECT name FROM pragma_collation_list"
+    " UNION SELECT coll FROM (SELECT name AS i FROM sqlite_master WHERE type = 'index'), pragma_index_xinfo(i)"
+    " WHERE coll IS NOT NULL"
+)
 
 
 @contextmanager
@@ -41,6 +48,13 @@ def back_up(database: sqlite3.Connection, path: str, on_progress: Callable[[int,
 def pragma(connection: sqlite3.Connection, name: str) -> int:
     """Returns the value of a numeric pragma."""
     return int(connection.execute(f"PRAGMA {name}").fetchone()[0])
+
+
+def ignore_collations(connection: sqlite3.Connection) -> None:
+    """Defines stand-ins for the collations that the schema names. SQLite needs them even for a plain scan."""
+    for (name,) in connection.execute(_COLLATIONS).fetchall():
+        if name.upper() not in ("BINARY", "NOCASE", "RTRIM"):
+            connection.create_collation(name, lambda _left, _right: 0)
 
 
 def remove_database(path: str) -> None:
