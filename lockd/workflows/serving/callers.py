@@ -144,16 +144,13 @@ class TokenAuth(Callers):
 
 
 class ClusterAuth(TokenAuth):
-    """Requires access tokens from the moment at which the cluster is seen to, and allows everything before that."""
+    """Requires access tokens from the moment at which the cluster is seen to. It admits nobody until lockd answers."""
 
     requires_tokens = False
 
-    def __init__(self, lockd: LockdSettings, *, shares_jobs: bool) -> None:
-        """Prepares the connections to lockd. `shares_jobs` says whether workers may run this service's jobs."""
+    def __init__(self, lockd: LockdSettings) -> None:
         super().__init__(lockd)
         self._has_answered = False
-        # Without credentials here or in a worker, no job could run in a cluster that has tokens.
-        self._needs_answer = shares_jobs or self._nodes.has_credentials
         self._watch: asyncio.Future[None] | None = None
 
     def start(self) -> None:
@@ -162,11 +159,7 @@ class ClusterAuth(TokenAuth):
     async def identity(self, authorization: Sequence[str], _certificate: Certificate | None) -> Identity:
         """Returns the caller's identity. Raises Refused as TokenAuth does, or if lockd has yet to answer."""
         if not self._has_answered:
-            try:
-                await self._ask()
-            except Refused:
-                if self._needs_answer:
-                    raise
+            await self._ask()
         return await super().identity(authorization, None) if self.requires_tokens else Identity()
 
     async def close(self) -> None:
@@ -205,6 +198,5 @@ def _grant_from(status: pb.StatusResponse) -> Grant:
 def callers_of(requires_tokens: bool | None, common: CommonSettings) -> Callers:
     """Returns the authentication that ListenSettings.requires_tokens selects. Raises InvalidArgument."""
     if requires_tokens is None:
-        shares_jobs = bool(common.broker_uri) or not common.jobs_uri.startswith("sqlite")
-        return ClusterAuth(common.lockd, shares_jobs=shares_jobs)
+        return ClusterAuth(common.lockd)
     return TokenAuth(common.lockd) if requires_tokens else Callers()

@@ -19,14 +19,14 @@ from tests.workflows.serving.service import serving
 AUTH = Auth(tokens=(token("service", "lock"), token("ann", "read")))
 
 
-def default_callers(lockd, jobs_uri="sqlite:///jobs.db", broker_uri=""):
-    common = CommonSettings(jobs_uri=jobs_uri, broker_uri=broker_uri, lockd=lockd)
+def default_callers(lockd):
+    common = CommonSettings(jobs_uri="sqlite:///jobs.db", lockd=lockd)
     return callers.callers_of(ListenSettings.of({}, 2180).requires_tokens, common)
 
 
-def default_service(folder, port, **options):
+def default_service(folder, port):
     lockd = LockdSettings(endpoints=(f"127.0.0.1:{port}",))
-    return serving(folder, callers=default_callers(lockd, **options), lockd=lockd)
+    return serving(folder, callers=default_callers(lockd), lockd=lockd)
 
 
 async def status_of(service, path="/v1/handovers", name="", verb="GET"):
@@ -74,23 +74,19 @@ async def test_service_notices_that_its_cluster_has_got_tokens(tmp_path, monkeyp
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("has_token", "options", "expected"),
-    [
-        (True, {}, 503),
-        (False, {"jobs_uri": "postgresql://db/jobs"}, 503),
-        (False, {"broker_uri": "amqp://broker/"}, 503),
-        (False, {}, 200),
-    ],
-)
-async def test_service_waits_for_lockds_first_answer_if_its_jobs_could_run_with_a_token(
-    tmp_path, monkeypatch, has_token, options, expected
+@pytest.mark.parametrize("has_token", [True, False])
+@pytest.mark.parametrize(("requires_tokens", "expected"), [(True, 401), (False, 200)])
+async def test_service_admits_nobody_until_lockd_has_answered(
+    tmp_path, monkeypatch, has_token, requires_tokens, expected
 ):
     if has_token:
         monkeypatch.setenv("LOCKD_TOKEN", secret("service"))
-    async with default_service(tmp_path, free_port(), **options) as service:
-        assert await status_of(service) == expected
+    async with default_service(tmp_path, free_port()) as service:
+        assert await status_of(service) == 503
+        assert await status_of(service, "/v1/handovers/job/retry", verb="POST") == 503
         assert await status_of(service, "/readyz") == 200
+        monkeypatch.setattr(LockdNodes, "requires_tokens", AsyncMock(return_value=requires_tokens))
+        assert await status_of(service) == expected
 
 
 async def test_callers_token_is_not_passed_to_a_remote_node_in_clear_text(monkeypatch):

@@ -134,7 +134,8 @@ def test_service_is_stuck_but_ready_while_its_datachecks_cannot_be_read(tmp_path
     file = tmp_path / "checks.yml"
     file.write_text(valid)
     environment = {"HOME": str(tmp_path), "LOCKD_ENDPOINTS": f"127.0.0.1:{free_port()}", "DC_URI": str(file)}
-    service = Program(tmp_path, "service", ["handover", "serve", "--listen", f"127.0.0.1:{port}"], environment)
+    words = ["handover", "serve", "--listen", f"127.0.0.1:{port}", "--set", "ask_tokens=false"]
+    service = Program(tmp_path, "service", words, environment)
     with ExitStack() as stack:
         service.start()
         stack.callback(service.kill)
