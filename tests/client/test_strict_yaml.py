@@ -124,5 +124,12 @@ def test_yaml_beyond_a_limit_is_refused_with_that_limit(text: str, message: str)
         load(text)
 
 
+def test_yaml_with_too_many_values_is_refused_before_the_rest_is_parsed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("lockd_client._config.strict_yaml.VALUES_MAX", 1000)
+    assert len(load("- a\n" * 999)) == 999
+    with pytest.raises(BadFile, match="more than the limit of 1,000 names and values"):
+        load("- a\n" * 1001 + "- [unfinished")
+
+
 def test_yaml_at_the_limit_of_nesting_is_loaded() -> None:
     assert str(load("[" * 50 + "]" * 50)) == "[" * 50 + "]" * 50

@@ -13,6 +13,9 @@ import yaml
 
 from lockd_client._config.files import DEPTH_MAX, MIB, TOO_DEEP, BadFile
 
+VALUES_MAX: Final = 40_000
+"""PyYAML needs about 600 bytes for each name or value, so the limit on a file's size would not protect the memory."""
+
 _INTEGER: Final = re.compile(r"[-+]?(0|[1-9][0-9]{0,29}|[1-9][0-9]{0,2}(_[0-9]{3}){1,9})")
 _DECIMAL: Final = re.compile(r"[-+]?((0|[1-9][0-9]{0,29})\.[0-9]*|\.[0-9]+)")
 _BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
@@ -94,6 +97,14 @@ def shown(value: object) -> str:
 
 
 class _Loader(yaml.SafeLoader):
+    _values = 0
+
+    def compose_node(self, parent: yaml.Node | None, index: yaml.Node | int | None) -> yaml.Node:
+        self._values += 1
+        if self._values > VALUES_MAX:
+            raise BadFile(f"has more than the limit of {VALUES_MAX:,} names and values")
+        return super().compose_node(parent, index)
+
     def scan_to_next_token(self) -> None:
         """Also skips tabs where indentation means nothing, as YAML allows and JSON needs, but PyYAML does not."""
         if self.flow_level + len(self.indents) > DEPTH_MAX:  # PyYAML would take seconds, and then exhaust the stack.
