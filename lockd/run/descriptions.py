@@ -4,6 +4,7 @@ import signal
 from typing import TYPE_CHECKING
 
 from lockd.escape import escaped
+from lockd.supervision.child import NOT_FOUND
 from lockd.wording import timestamp
 
 if TYPE_CHECKING:
@@ -32,7 +33,7 @@ def describe_failure(record: "RunRecord") -> str:
         "error": "exception",
         "expired": "host lost",
         "broken": "lock broken",
-        "not_started": "not started",
+        "not_started": "command missing" if code == NOT_FOUND else "not started",
     }
     return descriptions[record.failure]
 

@@ -51,7 +51,11 @@ def test_lock_without_a_ttl_is_only_checked(cli):
 
 
 def test_hold_of_a_session_is_refused(cli, lockd_server):
-    with lockd_server.client() as client, client.open_session() as session, client.lock("deploy", session=session) as lock:
+    with (
+        lockd_server.client() as client,
+        client.open_session() as session,
+        client.lock("deploy", session=session) as lock,
+    ):
         refused = cli(f"renew deploy --token {lock.token}")
     assert refused.exit_code == 65
     assert "belongs to a session" in refused.stderr

@@ -7,12 +7,10 @@ from contextlib import suppress
 
 import click
 
-from lockd.cli import exits
 from lockd.cli.groups import SectionedCommand
 from lockd.cli.output import hints
 from lockd.escape import escaped
 from lockd.run.execution import Command
-from lockd.supervision.child import NOT_FOUND
 from lockd.supervision.scripts import main_program, refuses_commands
 
 _AFTER_DASHES = "lockd.cli.run.command"
@@ -72,17 +70,17 @@ def own_arguments(ctx: click.Context) -> list[str]:
     return arguments[: arguments.index("--")] if "--" in arguments else arguments
 
 
-def check_executable(ctx: click.Context, names: tuple[str, ...], command: Command) -> None:
-    """Exits with 127 unless the command's program exists."""
+def why_not_executable(ctx: click.Context, names: tuple[str, ...], command: Command) -> str:
+    """Returns the error message if the command's program is missing or not executable, or else an empty string."""
     if shutil.which(command.arguments[0]) is not None:
-        return
+        return ""
     text = f"{escaped(command.arguments[0])}: not found or not executable"
     if hints.is_given("script"):
         text += ". -c uses the shell that $SHELL names"
     elif _has_program(names):  # The command's own `--` was mistaken for ours.
         corrected = hints.insert_dashes(ctx.command, ctx, hints.arguments_of(ctx))
         text += f". If that `--` belongs to the command, put another before the command. Try:\n  {corrected}"
-    exits.fail(text, NOT_FOUND)
+    return text
 
 
 def _has_program(names: Sequence[str]) -> bool:

@@ -355,3 +355,23 @@ def test_run_without_retries_is_not_repeated_after_its_failure(sh):
     assert (code, stdout) == (1, "ran\n")
     assert "has had its turn" in stderr
     assert "(exit code 3)" in stderr
+
+
+@pytest.mark.parametrize(("schedule", "program"), [("--every=1d", "no-such-command"), ("--cron=@daily", "/")])
+def test_scheduled_job_that_cannot_start_is_shown_as_failed_and_keeps_its_attempt(lockd, sh, schedule, program):
+    job = ("run", "cron/sync", schedule, "--no-retry", "--attempts=1")
+    missing = lockd(*job, "--", program)
+    assert missing.exit_code == 127
+    assert missing.stderr == f"lockd: {program}: not found or not executable\n"
+    assert re.search(r"^cron/sync .* failed +command missing", lockd("runs", "jobs").stdout, re.MULTILINE)
+
+    assert sh.run(f"lockd {shlex.join(job)} -- sh -c 'echo $LOCKD_ATTEMPT'")[:2] == (0, "1\n")
+    assert lockd(*job, "--", program).exit_code == 127
+    assert " succeeded " in lockd("runs", "jobs").stdout
+
+
+def test_missing_command_of_a_scheduled_job_is_reported_even_if_the_cluster_is_down():
+    missing = run(None, "run", "cron/sync", "--every=1d", "--timeout=0.05", "--", "no-such-command")
+    assert missing.exit_code == 127
+    assert "the failure was not recorded" in missing.stderr
+    assert "no-such-command: not found" in missing.stderr

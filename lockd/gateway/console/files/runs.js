@@ -15,7 +15,7 @@ const FAILURES = {
   FAILURE_ERROR: () => "exception",
   FAILURE_EXPIRED: () => "host lost",
   FAILURE_BROKEN: () => "lock broken",
-  FAILURE_NOT_STARTED: () => "not started",
+  FAILURE_NOT_STARTED: (code) => (code === 127 ? "command missing" : "not started"),
 };
 
 /** Returns why a run's last attempt failed, or undefined if the cluster does not know that. */

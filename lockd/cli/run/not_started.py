@@ -1,0 +1,33 @@
+"""Records that a scheduled job could not start, so that it is shown as failed."""
+
+from lockd.cli.attempt import Attempt
+from lockd.cli.connect import Cluster, connected
+from lockd.cli.output.terminal import print_stderr
+from lockd.cli.wants import Want
+from lockd.escape import escaped
+from lockd.run.options import RunOptions
+from lockd.supervision.child import NOT_FOUND
+
+
+def record_missing_command(wants: tuple[Want, ...], options: RunOptions, cluster: Cluster) -> None:
+    """Records a failure that uses up no attempt, so a host that has the command can still run the job.
+
+    Nothing is recorded if the run is done, or if another host is running it.
+    """
+    with connected(cluster) as client:
+        from lockd_client import LockdError
+        from lockd_client._schedules.run_spec import RunSpec
+
+        assert options.record_arguments is not None
+        spec = RunSpec(**options.record_arguments, outage_limit=cluster.timeout)
+        attempt = Attempt(wants, None, options.lease, 0.0, spec)
+        try:
+            lock = attempt.new_lock(client, owner=options.owner, reason="its command is missing")
+            attempt.acquire(client, lock)
+            if attempt.token:
+                try:
+                    client.record_failure(attempt.token, "not_started", NOT_FOUND)
+                finally:
+                    lock.release()
+        except LockdError as error:
+            print_stderr(f"lockd: warning: the failure was not recorded: {escaped(error.last_error or str(error))}")
