@@ -8,7 +8,6 @@ from typing import SupportsFloat
 from lockd_client._arguments import build, unix_milliseconds, wrong_type
 from lockd_client._rpc import methods, translate
 from lockd_client._rpc.calls import PAGE, Call, Flow
-from lockd_client._rpc.translate import copied
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import Asked, EventKind, Mode
@@ -138,16 +137,31 @@ def _lasted(entry: lockd_pb2.HistoryEntry, clock_ms: int) -> float:
 
 def _entries(answer: lockd_pb2.HistoryResponse) -> Iterable[HistoryEntry]:
     for entry in answer.entries:
-        yield copied(
-            HistoryEntry,
-            entry,
+        yield HistoryEntry(
+            name=entry.name,
             mode=translate.mode_of(entry.mode),
             others=tuple((want.name, translate.mode_of(want.mode)) for want in entry.others),
+            token=entry.token,
+            owner=entry.owner,
+            identity=entry.identity,
+            session_id=entry.session_id,
+            reason=entry.reason,
             began=entry.began_unix_ms / 1000 if entry.began_unix_ms else None,
             lasted=_lasted(entry, answer.clock_ms),
             waited=entry.waited_ms / 1000,
             end=translate.event_kind(entry.end) if entry.end else None,
+            why=entry.why,
+            by=entry.by,
+            by_identity=entry.by_identity,
+            by_credential=entry.by_credential,
+            revision=entry.revision,
+            tree=entry.tree,
             held_slots=tuple(entry.held_slots),
+            replaces=entry.replaces,
+            replaced_by=entry.replaced_by,
             asked=translate.asked_in(entry, answer.clock_ms),
+            refused=entry.refused,
+            key=entry.key,
             attempt=entry.run_attempt,
+            succeeded=entry.succeeded,
         )

@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from lockd_client._arguments import build, unix_milliseconds
 from lockd_client._rpc import methods, translate
 from lockd_client._rpc.calls import Call
-from lockd_client._rpc.translate import copied
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import EventKind, Mode
 
@@ -244,12 +243,19 @@ def _report(answer: lockd_pb2.ReportResponse) -> Report:
     return Report(
         since=coverage.from_unix_ms / 1000,
         until=coverage.until_unix_ms / 1000,
-        totals=copied(
-            ReportTotals,
-            totals,
+        totals=ReportTotals(
+            holds=totals.holds,
             held=totals.held_ms / 1000,
+            waits=totals.waits,
             waited=totals.waited_ms / 1000,
             unattributed=totals.unattributed_ms / 1000,
+            timeouts=totals.timeouts,
+            expiries=totals.expiries,
+            breaks=totals.breaks,
+            contended_names=totals.contended_names,
+            blocking_owners=totals.blocking_owners,
+            refused=totals.refused,
+            refusal_groups=totals.refusal_groups,
             outages=coverage.total_outages,
             outage_wait=totals.outage_wait_ms / 1000,
         ),
@@ -281,12 +287,15 @@ def _gap(gap: lockd_pb2.HistoryGap) -> HistoryGap:
 
 
 def _refusals(row: lockd_pb2.Refusals) -> Refusals:
-    return copied(
-        Refusals,
-        row,
+    return Refusals(
+        name=row.name,
+        tree=row.tree,
+        attempts=row.attempts,
         first=row.first_unix_ms / 1000,
         last=row.last_unix_ms / 1000,
+        first_owner=row.first_owner,
         holder=_span(row.holder) if row.holds else None,
+        holds=row.holds,
     )
 
 
@@ -301,17 +310,33 @@ def _blocking_owner(row: lockd_pb2.BlockingOwner) -> BlockingOwner:
 
 
 def _contention(row: lockd_pb2.Contention) -> Contention:
-    return copied(Contention, row, waited=row.waited_ms / 1000, longest_wait=row.longest_wait_ms / 1000)
+    return Contention(
+        name=row.name,
+        tree=row.tree,
+        names=row.names,
+        waited=row.waited_ms / 1000,
+        waits=row.waits,
+        longest_wait=row.longest_wait_ms / 1000,
+        timeouts=row.timeouts,
+    )
 
 
 def _span(span: lockd_pb2.Span) -> Span:
-    return copied(
-        Span,
-        span,
+    return Span(
+        name=span.name,
         mode=Mode.EXCLUSIVE if span.mode == lockd_pb2.EXCLUSIVE else Mode.SHARED,
+        tree=span.tree,
+        other_names=span.other_names,
+        token=span.token,
+        owner=span.owner,
+        identity=span.identity,
+        reason=span.reason,
         began=span.began_unix_ms / 1000,
         ended=span.ended_unix_ms / 1000 if span.end else None,
         lasted=span.duration_ms / 1000,
         end=translate.event_kind(span.end) if span.end else None,
+        why=span.why,
+        by=span.by,
         outage=span.outage_ms / 1000,
+        refused=span.refused,
     )

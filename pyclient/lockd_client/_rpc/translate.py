@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -67,42 +67,77 @@ def asked_in(
 
 
 def _asked(asked: lockd_pb2.Asked, clock_ms: int) -> Asked:
-    return copied(Asked, asked, age=max(0, clock_ms - asked.since_ms) / 1000)
+    return Asked(
+        reason=asked.reason,
+        by=asked.by,
+        by_identity=asked.by_identity,
+        since_ms=asked.since_ms,
+        age=max(0, clock_ms - asked.since_ms) / 1000,
+    )
 
 
 def holders_of(messages: Iterable[lockd_pb2.Holder], clock_ms: int) -> tuple[Holder, ...]:
-    return tuple(
-        copied(
-            Holder,
-            message,
-            age=max(0, clock_ms - message.acquired_ms) / 1000,
-            ttl=message.ttl_ms / 1000,
-            lease_remaining=message.lease_remaining_ms / 1000,
-            metadata=dict(message.metadata),
-            mode=mode_of(message.mode),
-            held_slots=tuple(message.held_slots),
-            asked=asked_in(message, clock_ms),
-            attempt=message.run_attempt,
-            stopping=_asked(message.stopping, clock_ms) if message.HasField("stopping") else None,
-        )
-        for message in messages
+    return tuple(_holder(message, clock_ms) for message in messages)
+
+
+def _holder(message: lockd_pb2.Holder, clock_ms: int) -> Holder:
+    return Holder(
+        name=message.name,
+        token=message.token,
+        owner=message.owner,
+        acquired_ms=message.acquired_ms,
+        age=max(0, clock_ms - message.acquired_ms) / 1000,
+        ttl=message.ttl_ms / 1000,
+        lease_remaining=message.lease_remaining_ms / 1000,
+        reason=message.reason,
+        metadata=dict(message.metadata),
+        mode=mode_of(message.mode),
+        session_id=message.session_id,
+        agent=message.agent,
+        count=message.count,
+        names=message.names,
+        identity=message.identity,
+        tree=message.tree,
+        held_slots=tuple(message.held_slots),
+        slots=message.slots,
+        asked=asked_in(message, clock_ms),
+        key=message.key,
+        attempt=message.run_attempt,
+        in_use=message.in_use,
+        stopping=_asked(message.stopping, clock_ms) if message.HasField("stopping") else None,
     )
 
 
 def cycle_of(messages: Iterable[lockd_pb2.CycleLink]) -> tuple[CycleLink, ...]:
-    return tuple(CycleLink(link.owner, link.session_id, link.agent, link.name) for link in messages)
+    return tuple(
+        CycleLink(owner=link.owner, session_id=link.session_id, agent=link.agent, name=link.name) for link in messages
+    )
 
 
 def waiters_of(messages: Iterable[lockd_pb2.Waiter], clock_ms: int) -> tuple[Waiter, ...]:
-    return tuple(
-        copied(
-            Waiter,
-            message,
-            mode=mode_of(message.mode),
-            waited=max(0, clock_ms - message.since_ms) / 1000,
-            metadata=dict(message.metadata),
-        )
-        for message in messages
+    return tuple(_waiter(message, clock_ms) for message in messages)
+
+
+def _waiter(message: lockd_pb2.Waiter, clock_ms: int) -> Waiter:
+    return Waiter(
+        name=message.name,
+        mode=mode_of(message.mode),
+        position=message.position,
+        owner=message.owner,
+        session_id=message.session_id,
+        agent=message.agent,
+        waited=max(0, clock_ms - message.since_ms) / 1000,
+        until_ms=message.until_ms,
+        reason=message.reason,
+        metadata=dict(message.metadata),
+        identity=message.identity,
+        tree=message.tree,
+        take=message.take,
+        slots=message.slots,
+        arrival=message.arrival,
+        passes=message.passes,
+        key=message.key,
+        offered_to_node=message.offered_to_node,
     )
 
 
@@ -145,58 +180,140 @@ def page_of(message: lockd_pb2.ListResponse) -> Page:
 
 
 def lock_info(name: str, message: lockd_pb2.GetResponse) -> LockInfo:
-    return copied(
-        LockInfo,
-        message,
+    return LockInfo(
         name=name,
         holders=holders_of(message.holders, message.clock_ms),
         waiters=waiters_of(message.waiters, message.clock_ms),
+        holders_count=message.holders_count,
+        waiters_count=message.waiters_count,
+        delayed_until_ms=message.delayed_until_ms,
+        clock_ms=message.clock_ms,
+        size=message.size,
+        slots_held=message.slots_held,
+        slots_reserved=message.slots_reserved,
     )
 
 
 def token_check(message: lockd_pb2.CheckTokenResponse) -> TokenCheck:
     holders = holders_of(message.holders, message.clock_ms)
-    return copied(TokenCheck, message, holders=holders, asked=asked_in(message, message.clock_ms))
+    return TokenCheck(
+        is_current=message.is_current,
+        holders=holders,
+        wanted=message.wanted,
+        asked=asked_in(message, message.clock_ms),
+    )
 
 
 def event_of(message: lockd_pb2.Event) -> Event:
-    return copied(
-        Event,
-        message,
+    return Event(
+        revision=message.revision,
         kind=event_kind(message.kind),
         wants=tuple((want.name, mode_of(want.mode)) for want in message.wants),
+        clock_ms=message.clock_ms,
+        token=message.token,
+        owner=message.owner,
+        session_id=message.session_id,
+        reason=message.reason,
+        by=message.by,
+        by_identity=message.by_identity,
+        by_credential=message.by_credential,
         trees=tuple(want.tree for want in message.wants if want.tree),
         take={want.name: want.take for want in message.wants if want.take},
         held_slots={want.name: tuple(want.held_slots) for want in message.wants if want.held_slots},
+        replaces=message.replaces,
+        replaced_by=message.replaced_by,
     )
 
 
 def status_of(message: lockd_pb2.StatusResponse) -> Status:
-    return copied(
-        Status,
-        message,
-        peers=tuple(copied(Peer, peer) for peer in message.peers),
+    return Status(
+        node_id=message.node_id,
+        version=message.version,
+        role=message.role,
+        leader_id=message.leader_id,
+        leader_address=message.leader_address,
+        term=message.term,
+        epoch=message.epoch,
+        clock_ms=message.clock_ms,
+        commit_index=message.commit_index,
+        applied_index=message.applied_index,
+        first_log_index=message.first_log_index,
+        last_log_index=message.last_log_index,
+        held_locks=message.held_locks,
+        request_records=message.request_records,
+        machine_version=message.machine_version,
+        peers=tuple(map(_peer, message.peers)),
+        waiters=message.waiters,
+        sessions=message.sessions,
+        revision=message.revision,
         refused=dict(message.refused),
-        recently_refused=dict(message.recently_refused),
+        identity=message.identity,
         prefixes=tuple(message.prefixes),
+        state_bytes=message.state_bytes,
+        state_bytes_max=message.state_bytes_max,
         certificate_expires=message.certificate_expires_ms / 1000,
+        version_in_force=message.version_in_force,
         unix_time=message.unix_ms / 1000,
         disk_free=message.disk_free_bytes,
         disk_size=message.disk_bytes,
         write_time=message.write_us / 1e6,
         write_time_max=message.write_max_us / 1e6,
-        members=tuple(copied(Member, each, part=_PARTS.get(each.part, "")) for each in message.members),
+        members=tuple(map(_member, message.members)),
+        members_settled=message.members_settled,
+        members_complaint=message.members_complaint,
         quotas=tuple(map(quota, message.quotas)),
+        cluster_id=message.cluster_id,
         restored_from=tuple(message.restored_from),
-        problems=tuple(copied(Problem, each) for each in message.problems),
-        warnings=tuple(copied(Problem, each) for each in message.warnings),
+        problems=tuple(map(_problem, message.problems)),
+        slow_disk=message.slow_disk,
+        recently_refused=dict(message.recently_refused),
+        max_machine_version=message.max_machine_version,
+        has_next_peer_secret=message.has_next_peer_secret,
+        commit=message.commit,
+        restored_token=message.restored_token,
+        warnings=tuple(map(_problem, message.warnings)),
     )
 
 
+def _peer(message: lockd_pb2.Peer) -> Peer:
+    return Peer(
+        node_id=message.node_id,
+        address=message.address,
+        connected=message.connected,
+        match_index=message.match_index,
+        machine_version=message.machine_version,
+    )
+
+
+def _member(message: lockd_pb2.Member) -> Member:
+    return Member(
+        node_id=message.node_id,
+        part=_PARTS.get(message.part, ""),
+        address=message.address,
+        connected=message.connected,
+        priority=message.priority,
+        slow_disk=message.slow_disk,
+        behind=message.behind,
+    )
+
+
+def _problem(message: lockd_pb2.Problem) -> Problem:
+    return Problem(kind=message.kind, node_id=message.node_id, message=message.message)
+
+
 def quota(message: lockd_pb2.Quota) -> Quota:
-    limits: Final = ("holds", "waiters", "sessions", "runs")
-    bounds = {name: copied(QuotaBound, getattr(message, name)) if message.HasField(name) else None for name in limits}
-    return copied(Quota, message, **bounds)
+    return Quota(
+        prefix=message.prefix,
+        identity=message.identity,
+        holds=_bound(message.holds) if message.HasField("holds") else None,
+        waiters=_bound(message.waiters) if message.HasField("waiters") else None,
+        sessions=_bound(message.sessions) if message.HasField("sessions") else None,
+        runs=_bound(message.runs) if message.HasField("runs") else None,
+    )
+
+
+def _bound(message: lockd_pb2.QuotaBound) -> QuotaBound:
+    return QuotaBound(most=message.most, used=message.used)
 
 
 _ROLES = {Role.READ: lockd_pb2.READ, Role.LOCK: lockd_pb2.LOCK, Role.ADMIN: lockd_pb2.ADMIN}
@@ -214,6 +331,11 @@ def role_of(number: int) -> Role | None:
 
 
 def access_token(message: lockd_pb2.AccessToken) -> AccessToken:
-    return copied(
-        AccessToken, message, id=message.token_id, role=role_of(message.role), prefixes=tuple(message.prefixes)
+    return AccessToken(
+        id=message.token_id,
+        name=message.name,
+        role=role_of(message.role),
+        prefixes=tuple(message.prefixes),
+        created_ms=message.created_ms,
+        created_by=message.created_by,
     )
