@@ -95,7 +95,6 @@ class Commands:
         )
         self._log = RateLimitedLog(log)
         self._fallbacks = Fallbacks()
-        """The hosts whose newer commands were refused. A client with a pool may fall back over another connection."""
         self._labels = {name: f"Redis.{name.decode()}" for name in self._table}
 
     def start(self, session: Session, name: bytes, arguments: list[bytes]) -> Reply | Deferred:

@@ -110,7 +110,7 @@ class LockCommands:
     def evalsha(self, session: Session, arguments: list[bytes]) -> Deferred:
         digest = arguments[0].decode("latin-1").lower()
         if (script := self._known(digest)) is None:
-            is_lasting = _DIGEST.fullmatch(digest) and self._learned.missed.note_refusal(digest)
+            is_lasting = _DIGEST.fullmatch(digest) and self._learned.note_miss(digest)
             message = f"No matching script: {shown(arguments[0])}. Please use EVAL; {PURPOSE}"
             raise RedisError(message, "NOSCRIPT", Cause.UNKNOWN_SCRIPT if is_lasting else None)
         return self._script(session, script, arguments[1:])

@@ -3,9 +3,9 @@
 import re
 from collections import OrderedDict
 from collections.abc import Mapping
+from time import monotonic
 
 from lockd.redis_port.errors import RedisError
-from lockd.redis_port.fallbacks import Fallbacks
 from lockd.redis_port.locks import Locks, Target
 from lockd.redis_port.lua import Argument
 from lockd.redis_port.recognition import Case, Effect, Form, Number, recognise
@@ -13,6 +13,8 @@ from lockd.redis_port.resp import Reply, integer
 
 DIGESTS_MAX = 1024
 
+RESEND_S = 5.0
+"""A client that gets NOSCRIPT sends the script's text well within this time, if it ever does."""
 
 _DECIMAL = re.compile(rb"-?[0-9]{1,15}(\.[0-9]{1,17})?")
 
@@ -22,8 +24,8 @@ class LearnedScripts:
 
     def __init__(self) -> None:
         self._forms: OrderedDict[str, Form] = OrderedDict()
-        self.missed = Fallbacks()
-        """The digests that clients have called without sending their text since."""
+        self._missed_at: OrderedDict[str, float] = OrderedDict()
+        """When each digest was first asked for, if its text has not arrived since."""
 
     def get(self, digest: str) -> Form | None:
         if form := self._forms.get(digest):
@@ -32,11 +34,19 @@ class LearnedScripts:
 
     def learn(self, digest: str, text: bytes) -> Form:
         """Returns the form of a script, and remembers it. Raises NotRecognised if it has none."""
-        self.missed.note_script(digest)
+        self._missed_at.pop(digest, None)
         form = self._forms[digest] = recognise(text)
         if len(self._forms) > DIGESTS_MAX:
             self._forms.popitem(last=False)
         return form
+
+    def note_miss(self, digest: str) -> bool:
+        """Notes a call of an unknown digest. Returns True if clients keep calling it without sending its text."""
+        now = monotonic()
+        first = self._missed_at.setdefault(digest, now)
+        if len(self._missed_at) > DIGESTS_MAX:
+            self._missed_at.popitem(last=False)
+        return now - first > RESEND_S
 
 
 class ScriptCall:

@@ -5,7 +5,7 @@ from structlog.testing import capture_logs
 
 from lockd.access.redis_refusals import Cause
 from lockd.config import RedisSettings
-from lockd.redis_port import fallbacks
+from lockd.redis_port import own_scripts
 from tests.redis_port.lock_scripts import RELEASES
 from tests.redis_port.raw_client import connected
 from tests.support.metrics import metrics
@@ -62,7 +62,7 @@ async def test_what_clients_try_when_they_connect_is_not_reported():
 
 async def test_digest_whose_text_never_arrives_is_reported(monkeypatch):
     async with running_with_http(redis=STRICT) as (daemon, http), connected(daemon.redis_port) as redis:
-        for now, count in (0, 0), (fallbacks.FALL_BACK_S + 1, 1):
-            monkeypatch.setattr(fallbacks, "monotonic", lambda now=now: now)
+        for now, count in (0, 0), (own_scripts.RESEND_S + 1, 1):
+            monkeypatch.setattr(own_scripts, "monotonic", lambda now=now: now)
             await redis("EVALSHA", "0" * 40, 1, "k", "v")
             assert len(await findings(http)) == count
