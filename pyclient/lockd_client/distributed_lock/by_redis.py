@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 import redis
-from redis.backoff import ConstantBackoff, NoBackoff
+from redis.backoff import NoBackoff
 from redis.exceptions import AuthenticationError, LockError, LockNotOwnedError, RedisError, ResponseError
 from redis.lock import Lock
 from redis.retry import Retry
@@ -23,7 +23,6 @@ from lockd_client.errors import LockLost
 SOCKET_S = 5.0
 """The default socket timeout. It can be short, because no lock command blocks in the server."""
 POLL_S = 0.1
-RETRIES = 3
 
 _OBJECTS = {
     "cache",
@@ -127,9 +126,6 @@ class RedisServer:
         arguments = {"socket_timeout": SOCKET_S, "socket_connect_timeout": SOCKET_S, **config}
         self._ttl = float(arguments.pop("ttl", TTL_S))
         _probe({**arguments, "socket_timeout": PROBE_S, "socket_connect_timeout": PROBE_S})
-        if int(redis.__version__.split(".")[0]) < 6:  # Later versions retry by default.
-            arguments["retry"] = Retry(ConstantBackoff(POLL_S), RETRIES)
-            arguments["retry_on_error"] = [redis.ConnectionError, redis.TimeoutError]
         self.client = redis.Redis(**arguments)
 
     def hold(self, name: str, *, shared: bool) -> Hold:

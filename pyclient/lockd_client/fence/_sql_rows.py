@@ -49,7 +49,7 @@ class Rows:
 
     def _raise(self, key: str, token: int) -> int:
         """Increases a mark to at least `token`, locks its row, and returns the resulting mark."""
-        self._connection.execute(self._upsert(sqlite.insert, key, token))  # RETURNING would need SQLAlchemy 2.
+        self._connection.execute(self._upsert(sqlite.insert, key, token))  # RETURNING would need SQLite 3.35.
         return self._read(key)
 
     def _upsert(self, insert: Any, key: str, token: int) -> Any:

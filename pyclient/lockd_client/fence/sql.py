@@ -27,9 +27,9 @@ from lockd_client.fence._waiting import warning_if_slow
 from lockd_client.fence.values import check_not_stale, checked_name, checked_slot, checked_token
 
 try:
-    from sqlalchemy import BigInteger, Column, MetaData, String, Table, select
+    # SQLAlchemy 1.4, which commits each statement, fails here because it does not export Connection.
+    from sqlalchemy import BigInteger, Column, Connection, Engine, MetaData, String, Table, select
     from sqlalchemy.dialects import mysql
-    from sqlalchemy.engine import Connection, Engine
     from sqlalchemy.exc import DBAPIError
     from sqlalchemy.orm import Session, scoped_session
 
@@ -142,9 +142,6 @@ def _require_session(given: Any) -> None:
 
 def _refuse_autocommit(connection: Connection, dialect: str) -> None:
     """Raises InvalidArgument if the connection is in autocommit mode, unless the caller has sent an explicit BEGIN."""
-    # Outside a transaction, SQLAlchemy 1.4 commits each statement, unless the engine was created with future=True.
-    if not hasattr(connection, "commit") and not connection.in_transaction():
-        raise InvalidArgument(_AUTOCOMMIT)
     driver: Any = connection.connection.driver_connection
     if dialect == "sqlite":
         is_autocommit = getattr(driver, "isolation_level", "") is None or getattr(driver, "autocommit", None) is True
