@@ -23,12 +23,71 @@ if TYPE_CHECKING:
     from lockd_client.aio_locks import AsyncLock, AsyncSession
     from lockd_client.client import LockdClient
     from lockd_client.clock import now
-    from lockd_client.errors import *
+    from lockd_client.errors import (
+        AlreadyDone,
+        AttemptsExhausted,
+        CallFailed,
+        ClientClosed,
+        ClusterMismatch,
+        Compacted,
+        DeadlockError,
+        HoldBusy,
+        InvalidArgument,
+        LimitReached,
+        LockdError,
+        LockLost,
+        LockTimeout,
+        NotOwned,
+        OutcomeUnknown,
+        PermissionDenied,
+        RequestTooOld,
+        SessionLost,
+        SuccessNotRecorded,
+        TooFewSlots,
+        Unauthenticated,
+        Unavailable,
+        Unsupported,
+        UpgradeRefused,
+        WaitCancelled,
+    )
     from lockd_client.history import History, HistoryEntry
     from lockd_client.locks import Lock, Session
     from lockd_client.reports import BlockingOwner, Contention, HistoryGap, Outage, Refusals, Report, ReportTotals, Span
     from lockd_client.runs import PeriodicJob, RunRecord
-    from lockd_client.values import *
+    from lockd_client.values import (
+        AccessToken,
+        Asked,
+        CycleLink,
+        Event,
+        EventKind,
+        Explanation,
+        Holder,
+        Leader,
+        LockAnswer,
+        LockInfo,
+        Member,
+        MemberChange,
+        Mode,
+        NewToken,
+        Outcome,
+        Passing,
+        Peer,
+        Problem,
+        Quota,
+        QuotaBound,
+        RenewAnswer,
+        RequestId,
+        Role,
+        SemaphoreSize,
+        Slots,
+        State,
+        Status,
+        TokenCheck,
+        Tree,
+        UnlockAnswer,
+        Waiter,
+        WaitingHolder,
+    )
 
 __all__ = [
     "AccessToken",

@@ -31,3 +31,22 @@ from lockd.workflows.databases.swap import (
     scratch,
     verify_external,
 )
+
+__all__ = [
+    "Address",
+    "BadAddress",
+    "connected",
+    "copy",
+    "drop",
+    "exists",
+    "finalize",
+    "fingerprint_of",
+    "is_swapped_in",
+    "meta",
+    "replace",
+    "restore",
+    "restore_all",
+    "scratch",
+    "tables",
+    "verify_external",
+]

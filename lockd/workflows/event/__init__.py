@@ -18,3 +18,15 @@ from lockd.workflows.event.settings import NAMES, Settings
 from lockd.workflows.event.values import AlreadyRunning, EventJob, State, view_of
 from lockd.workflows.event.workflow import build_workflow
 from lockd.workflows.jobs.values import Rejected
+
+__all__ = [
+    "NAMES",
+    "AlreadyRunning",
+    "EventJob",
+    "Events",
+    "Rejected",
+    "Settings",
+    "State",
+    "build_workflow",
+    "view_of",
+]

@@ -24,3 +24,22 @@ from lockd.workflows.handover.submission import check, earlier_attempt, is_repea
 from lockd.workflows.handover.upgrade import record_order, record_unsent_events
 from lockd.workflows.handover.workflow import build_workflow
 from lockd.workflows.jobs.values import Rejected
+
+__all__ = [
+    "NAMES",
+    "CheckRecorder",
+    "Forbidden",
+    "Forecast",
+    "Rejected",
+    "Settings",
+    "build_workflow",
+    "check",
+    "check_order",
+    "dry_run",
+    "earlier_attempt",
+    "is_repeat",
+    "locks",
+    "record_order",
+    "record_unsent_events",
+    "rewind",
+]

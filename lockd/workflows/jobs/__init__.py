@@ -17,3 +17,21 @@ from lockd.workflows.jobs.database import Database, DatabaseDown, WrongDatabase
 from lockd.workflows.jobs.pool import WorkerPool
 from lockd.workflows.jobs.store import IdConflict, Jobs, UnknownJob, WrongState
 from lockd.workflows.jobs.values import Job, Level, Page, Report, State, Submission
+
+__all__ = [
+    "Backlog",
+    "Database",
+    "DatabaseDown",
+    "IdConflict",
+    "Job",
+    "Jobs",
+    "Level",
+    "Page",
+    "Report",
+    "State",
+    "Submission",
+    "UnknownJob",
+    "WorkerPool",
+    "WrongDatabase",
+    "WrongState",
+]

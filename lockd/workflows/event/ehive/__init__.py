@@ -26,3 +26,24 @@ from lockd.workflows.event.ehive.pipeline import (
     withdraw,
 )
 from lockd.workflows.event.ehive.status import JobState, NoSuchJob, Status, newest, own_state, read_state, read_states
+
+__all__ = [
+    "JobInProgress",
+    "JobState",
+    "NoSuchJob",
+    "Origin",
+    "Status",
+    "add",
+    "can_queue",
+    "cancel",
+    "check",
+    "newest",
+    "own_state",
+    "read_state",
+    "read_states",
+    "remove",
+    "reset_failed",
+    "restore",
+    "start",
+    "withdraw",
+]
