@@ -284,8 +284,15 @@ class Child:
         return self._tracked_among(self._descendants())
 
     def remaining_work(self) -> list[Process]:
-        """Works like `tracked()`, but confirms an empty result, because a process may fork and exit during a scan."""
-        return self.tracked() or self.tracked()
+        """Works like `tracked()`, but an empty result is confirmed by a second scan.
+
+        A scan first lists the processes, and then reads each one. If a process forks and exits in between, the scan
+        finds neither it nor its child, although the work goes on. The next scan lists that child.
+        """
+        found = self.tracked()
+        if not found:
+            found = self.tracked()
+        return found
 
     def _tracked_among(self, candidates: list[Process]) -> list[Process]:
         found = [process for process in candidates if self._ends_daemons or process.session in self._sessions]
