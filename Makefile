@@ -3,7 +3,10 @@
 # Tests run in JOBS parallel processes. They often wait, so it takes five to keep two cores busy.
 # JOBS=0 runs them in pytest's own process, which --pdb needs.
 
-PYTHON ?= python3
+# The interpreter is that of .python-version, or else the first of these others that runs.
+ifeq ($(origin PYTHON),undefined)
+PYTHON := $(shell for each in python$$(cat .python-version) python3.15 python3; do $$each -c '' 2>/dev/null && break; done; echo $$each)
+endif
 VENV ?= .venv
 STATE ?= .run
 CLUSTER ?= cluster.example.yml
@@ -26,7 +29,7 @@ BIN := $(VENV)/bin
 .PHONY: help
 help:
 	@awk -F ':.*## ' '/^## / { print "\n" substr($$0, 4) } /^[a-z-]+:.*## / { printf "  make %-13s%s\n", $$1, $$2 }' Makefile
-	@printf '\nARGS passes options on, and PYTHON=python3.14 chooses an interpreter.\nCONTRIBUTING.md and docs/internals/ have the other targets.\n'
+	@printf '\nARGS passes options on, and PYTHON=python3.15 chooses an interpreter.\nCONTRIBUTING.md and docs/internals/ have the other targets.\n'
 
 ## Try lockd
 
@@ -92,7 +95,7 @@ bench: $(STAMP)  ## list the benchmarks, or run one: NAME=one-lock
 nightly: $(STAMP)  ## run every preset and suite, which takes hours; ARGS=--list lists them
 	@$(BIN)/python -m tests.suites.nightly --make 'make PYTHON=$(PYTHON) VENV=$(VENV)' $(NAME) $(ARGS)
 
-floor newest:
+floor newest: check-python
 	@$(PYTHON) scripts/test_$@ -n $(JOBS) --dist loadfile $(ARGS)
 
 ## Work on the manual
@@ -101,7 +104,7 @@ floor newest:
 docs: $(STAMP)  ## regenerate the reference pages
 	@$(BIN)/python -m scripts.manual
 
-site:  ## build the manual as a website in build/site
+site: check-python  ## build the manual as a website in build/site
 	@$(PYTHON) scripts/site $(ARGS)
 
 pictures: $(STAMP)
@@ -117,33 +120,37 @@ proto: $(STAMP)
 client: $(STAMP)
 	@$(BIN)/python scripts/generate_client
 
-lock:
+lock: check-python
 	@$(PYTHON) scripts/lock $(ARGS)
 
 # Releases
 
 .PHONY: release publish deb
-release:
+release: check-python
 	@$(PYTHON) scripts/release $(ARGS)
 
-publish:
+publish: check-python
 	@$(PYTHON) scripts/release --upload '$(INDEX)' $(ARGS)
 
-deb:
+deb: check-python
 	@$(PYTHON) scripts/build_deb
 
 # The virtual environment, which is set up again when the dependencies or the interpreter change
 
-.PHONY: set-up clean
+.PHONY: set-up check-python clean
 set-up: $(STAMP)
+
+# The scripts cannot say this themselves, because an older Python may not even parse them.
+check-python:
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' 2>/dev/null || { \
+		echo "lockd needs Python 3.14 or newer, but $(PYTHON) $(if $(PYTHON_VERSION),is $(PYTHON_VERSION),does not run)."; \
+		echo "docs/install.md says how to get one. To name it, run: make $(MAKECMDGOALS) PYTHON=/path/to/python3"; \
+		exit 1; } >&2
 
 $(DEMO_STAMP): SET = demo
 $(STAMP): SET = dev
 $(DEMO_STAMP) $(STAMP): pyproject.toml pyclient/pyproject.toml scripts/set_up scripts/environments.py \
-		$(patsubst %,requirements/%.txt,build demo dev)
-ifeq ($(PYTHON_VERSION),)
-	@echo "$(PYTHON) is not a Python that runs here. Name another one: make test PYTHON=python3.14" >&2; exit 1
-endif
+		$(patsubst %,requirements/%.txt,build demo dev) | check-python
 	@$(PYTHON) scripts/set_up --venv $(VENV) --packages $(SET)
 
 clean:

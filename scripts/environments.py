@@ -1,7 +1,5 @@
 """Creates virtual environments from the lock files in requirements/, and checks every package against its hash."""
 
-from __future__ import annotations  # Python 3.9, which macOS ships, must get as far as set_up's version check.
-
 import shutil
 import subprocess
 import sys

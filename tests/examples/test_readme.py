@@ -69,7 +69,7 @@ def test_every_block_of_the_readme_shows_its_result_and_leaves_nothing_behind(tm
     first, (serve, _), *steps = [step(*block) for block in BLOCK.findall(page)]
     assert first == ("make run\n", "")
     steps.append((SERVE_ALL.format(serve=serve.strip().replace("--id 1", "--id $id")), "NODE … leader …"))
-    for name in ("Makefile", "scripts"):
+    for name in (".python-version", "Makefile", "scripts"):
         (tmp_path / name).symlink_to(ROOT / name)
     shutil.copy(ROOT / "cluster.example.yml", tmp_path)
     (tmp_path / ".venv").symlink_to(sys.prefix)

@@ -1,5 +1,6 @@
 """Tests that each way of installing lockd knows its commit. The project under test has only the files that matter."""
 
+import ast
 import os
 import shutil
 import subprocess
@@ -120,3 +121,8 @@ def test_version_option_and_node_report_the_commit_if_it_is_known(monkeypatch, f
     assert run(None, "--version").stdout == f"lockd {lockd.__version__}{ending}\n"
     with InProcessLockd() as node, node.client() as client:
         assert (client.status().version, client.status().commit) == (lockd.__version__, found)
+
+
+@pytest.mark.parametrize("file", ["packaging/build_hook.py", "lockd/build_info.py"])
+def test_files_that_run_before_pip_checks_the_version_have_the_syntax_of_older_pythons(file):
+    assert ast.parse((ROOT / file).read_text(), feature_version=(3, 9)).body
