@@ -236,6 +236,13 @@ SUITES = [
         needs=("deb",),
     ),
     Suite(
+        "debian-chroot",
+        "The package upgrades a release's, and its Python uses the system's time zones and CAs. Needs root.",
+        5,
+        ("tests.suites.debian.chroot",),
+        needs=("deb",),
+    ),
+    Suite(
         "debian-cron",
         "The documented crontabs work with the packages, in a chroot. Needs root.",
         5,

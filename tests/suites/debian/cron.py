@@ -9,7 +9,6 @@ Meanwhile, the two users run jobs.crontab with the command of the package's syst
 
 import argparse
 import re
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -17,7 +16,18 @@ from collections import Counter
 from pathlib import Path
 
 from tests.suites.debian.emulated import run
-from tests.suites.debian.packaged import SYSTEM, job_host_files, job_host_script, newest_package, require, run_isolated
+from tests.suites.debian.packaged import (
+    SYSTEM,
+    apt_install_inside,
+    inside,
+    job_host_files,
+    job_host_script,
+    new_chroot,
+    newest_package,
+    require,
+    run_isolated,
+    start_unit,
+)
 from tests.support.eventually import eventually
 from tests.support.examples import EXAMPLES
 
@@ -47,22 +57,14 @@ PROGRAMS = {
 }
 
 
-def inside(root: Path, script: str) -> str:
-    """Runs shell commands as root in the chroot, with an empty environment, and returns their output."""
-    return run("chroot", root, "env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "sh", "-ec", script)
-
-
 def make_chroot(folder: Path) -> Path:
     """Returns a copy of the Debian system with cron and lockd-client installed, and no service running."""
-    root = folder / "root"
-    run("cp", "--archive", SYSTEM.root, root)
-    run("mount", "--types", "proc", "proc", root / "proc")
+    root = new_chroot(folder)
     (root / "etc/hosts").write_text(HOSTS)
-    for name, script in (PROGRAMS | {"usr/sbin/policy-rc.d": "exit 101"}).items():
+    for name, script in PROGRAMS.items():
         (root / name).write_text(f"#!/bin/sh\n{script}\n")
         (root / name).chmod(0o755)
-    shutil.copy(newest_package("lockd-client"), root / "client.deb")
-    inside(root, "DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends cron /client.deb 2>&1")
+    apt_install_inside(root, newest_package("lockd-client"), "cron")
     inside(root, "install -m 666 /dev/null /tmp/runs")
     imports = inside(root, "PYTHONVERBOSE=1 lockd run --help 2>&1")
     assert not re.search(r"code object from /usr/lib/lockd/.*\.py$", imports, re.MULTILINE), "the bytecode is stale"
@@ -81,17 +83,6 @@ def add_users(root: Path, folder: Path) -> None:
         (root / f"etc/lockd/{user}.crontab").write_text(own.replace("cron/backup", "cron/own").replace("shop.", "own."))
 
 
-def start_scheduler(root: Path, user: str) -> "subprocess.Popen[str]":
-    """Starts the command of the systemd unit as that unit would."""
-    unit = (root / "lib/systemd/system/lockd-cron@.service").read_text().replace("%i", user)
-    (command,) = re.findall("^ExecStart=(.*)", unit, re.MULTILINE)
-    environment = ("env", "-i", "PATH=/usr/local/bin:/usr/bin:/bin", f"HOME=/home/{user}")
-    as_user = ("setpriv", f"--reuid={user}", f"--regid={user}", "--init-groups")
-    return subprocess.Popen(
-        ["chroot", root, *environment, *as_user, *command.split()], stdout=subprocess.PIPE, text=True
-    )
-
-
 def run_cron(root: Path) -> None:
     """Runs cron until it has started the users' jobs three times, and waits for those jobs to end."""
     sessions = root / "tmp/sessions"
@@ -102,7 +93,7 @@ def run_cron(root: Path) -> None:
         log = sessions.read_text() if sessions.exists() else ""
         return all(log.count(f"close_session\n{user}\n") >= MINUTES for user in (*USERS, FAILING_USER))
 
-    schedulers = [start_scheduler(root, user) for user in USERS]
+    schedulers = [start_unit(root, "lockd-cron@.service", user) for user in USERS]
     with subprocess.Popen(["chroot", root, "env", "-i", "/usr/sbin/cron", "-f"]) as cron:
         try:
             eventually(have_all_ended, PATIENCE_S, every_s=1.0)

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from lockd_client import LockdClient
-from tests.compatibility.released import NEWEST, unpack
+from tests.compatibility.released import COMMITS, unpack
 from tests.suites.debian.emulated import System, run
 from tests.support.examples import blocks
 from tests.support.load import Load
@@ -27,6 +27,9 @@ ROUND_EVERY_S = 2.0
 """Clients that never paused would take most of an emulated host's processor, and leave little for apt."""
 
 JOB_HOSTS = ("install.md", "Hosts that only run jobs")
+
+NEWEST = [each for each in COMMITS if each != "8931b8d0"][-1]
+"""The newest release whose packages Debian 12 and 13 can build. Those of 0.19 need a newer system Python."""
 
 UPGRADED = (NEWEST, "44382b68")
 """The releases whose packages are upgraded: the newest, and 0.11, whose /etc/default/lockd has another text."""
@@ -43,6 +46,38 @@ def run_isolated(module: str, *arguments: str | Path) -> int:
     """Runs a Python module with its own network, mounts and processes, and returns its exit code."""
     unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
     return subprocess.run([*unshare, sys.executable, "-m", module, *arguments]).returncode
+
+
+def inside(root: Path, script: str) -> str:
+    """Runs shell commands as root in a chroot, with an empty environment, and returns their output."""
+    return run("chroot", root, "env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "sh", "-ec", script)
+
+
+def new_chroot(folder: Path) -> Path:
+    """Returns a copy of the Debian system, in which installing a package starts no service."""
+    root = folder / "root"
+    run("cp", "--archive", SYSTEM.root, root)
+    run("mount", "--types", "proc", "proc", root / "proc")
+    (root / "usr/sbin/policy-rc.d").write_text("#!/bin/sh\nexit 101\n")
+    (root / "usr/sbin/policy-rc.d").chmod(0o755)
+    return root
+
+
+def apt_install_inside(root: Path, package: Path, *others: str) -> None:
+    shutil.copy(package, root / "package.deb")
+    names = " ".join(["/package.deb", *others])
+    inside(root, f"DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends {names} </dev/null")
+
+
+def start_unit(root: Path, name: str, user: str) -> subprocess.Popen[str]:
+    """Starts the command of a systemd unit in a chroot, as that unit would without options."""
+    unit = (root / "lib/systemd/system" / name).read_text().replace("%i", user).replace("$LOCKD_OPTIONS", "")
+    (command,) = re.findall("^ExecStart=(.*)", unit, re.MULTILINE)
+    environment = ("env", "-i", "PATH=/usr/local/bin:/usr/bin:/bin", f"HOME=/home/{user}")
+    as_user = ("setpriv", f"--reuid={user}", f"--regid={user}", "--init-groups")
+    return subprocess.Popen(
+        ["chroot", root, *environment, *as_user, *command.split()], stdout=subprocess.PIPE, text=True
+    )
 
 
 def job_host_files(folder: Path) -> dict[str, bytes]:

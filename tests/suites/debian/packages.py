@@ -111,9 +111,14 @@ def apt_install(host: Host, package: Path) -> None:
 
 
 def install(hosts: list[Host], package: Path) -> None:
+    """Installs the package on each host, and holds the newest release's machine version, so that one can roll back."""
+    on_each(hosts[: len(UPGRADED)], lambda host: apt_install(host, released_package(commit=UPGRADED[host.number - 1])))
+    held = version_in_force(hosts[0])
+
     def install_on(host: Host) -> None:
+        host.run(f"echo LOCKD_MAX_MACHINE_VERSION={held} >>/etc/default/lockd")
         if host.number <= len(UPGRADED):
-            upgrade_release(host, UPGRADED[host.number - 1], package)
+            upgrade_release(host, package, held)
         else:
             apt_install(host, package)
             shut_down_under_job(host)
@@ -123,15 +128,11 @@ def install(hosts: list[Host], package: Path) -> None:
     report(f"installed on {len(hosts)} hosts, and a lock taken on each")
 
 
-def upgrade_release(host: Host, commit: str, package: Path) -> None:
+def upgrade_release(host: Host, package: Path, held: int) -> None:
     """Upgrades a release's package, whose node must keep running with its locks, records and settings."""
-    apt_install(host, released_package(commit=commit))
     token = host.run(f"lockd lock kept {PATIENT} --ttl 0").strip()
     assert host.run(f"lockd run job {PATIENT} --once key -- echo ran") == "ran\n"
     host.run("echo '# edited' >>/etc/lockd/cluster.yml")
-    held = version_in_force(host)
-    hold = f"LOCKD_MAX_MACHINE_VERSION={held}"
-    host.run(f"echo {hold} >>/etc/default/lockd")
     old, before = host.run("lockd --version").strip(), main_process(host)
     apt_install(host, package)
     assert state(host) == "active"
@@ -140,9 +141,8 @@ def upgrade_release(host: Host, commit: str, package: Path) -> None:
     host.run("systemctl is-enabled lockd && grep -q '# edited' /etc/lockd/cluster.yml")
     assert host.run(f"lockd run job {PATIENT} --once key -- echo ran") == ""
     host.run(f"lockd unlock kept {PATIENT} --token {token}")
-    host.run(f"grep -qxz {hold} /proc/{main_process(host)}/environ")
+    host.run(f"grep -qxz LOCKD_MAX_MACHINE_VERSION={held} /proc/{main_process(host)}/environ")
     assert version_in_force(host) == held
-    host.run("sed -i /^LOCKD_MAX_MACHINE_VERSION/d /etc/default/lockd")
     report(f"upgraded from {old}: the node kept its lock, its record, its cluster.yml and machine version {held}")
 
 
