@@ -164,7 +164,7 @@ def restored_logging() -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def restored_structlog() -> Iterator[None]:
-    """Undoes a test's configuration of structlog, which is not installed where only the client is tested.
+    """Undoes a test's configuration of structlog, without importing it for the tests that do not use it.
 
     Even `structlog.testing.capture_logs()` leaves structlog configured, so that later nodes would log to stdout.
     """

@@ -32,6 +32,7 @@ def _equivalent_ctype() -> str | None:
     """
     has_option = "utf8" in sys._xoptions  # noqa: SLF001 - documented despite its name
     is_explained = os.environ.get("LC_ALL") or os.environ.get("PYTHONUTF8") or has_option
-    if is_explained or not sys.flags.utf8_mode or sys.version_info >= (3, 15):
+    is_utf8_the_default = sys.version_info >= (3, 15)
+    if is_explained or not sys.flags.utf8_mode or is_utf8_the_default:
         return os.environ["LC_CTYPE"]
     return None if os.environ.get("LANG", "") in ("", "C", "POSIX") else "C"

@@ -10,6 +10,10 @@ class Lockd < Formula
   depends_on "leveldb"
   depends_on "python@3.14"
 
+  on_macos do
+    depends_on arch: :arm64 # cryptography does not support Intel Macs.
+  end
+
   def install
     venv = virtualenv_create(libexec, "python3.14", system_site_packages: false)
     # The virtual environment has no pip, so Homebrew's pip installs into it.

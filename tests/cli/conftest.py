@@ -1,10 +1,8 @@
 from collections.abc import Iterator
 from contextlib import closing
-from functools import partialmethod
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
 
 from lockd.cli.output import hints
 from lockd.testing import InProcessLockd
@@ -45,11 +43,3 @@ def sh(request: pytest.FixtureRequest, tmp_path: Path, lockd_server: InProcessLo
     forks = request.node.get_closest_marker("forked_lockd") is not None
     with closing(Shell(tmp_path, lockd_server.endpoint, forks=forks)) as shell:
         yield shell
-
-
-@pytest.fixture(autouse=True)
-def separate_stderr(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Makes click 8.1's CliRunner keep stderr apart from stdout, as later versions do."""
-    if hasattr(CliRunner(), "mix_stderr"):
-        monkeypatch.setattr(CliRunner, "__init__", partialmethod(CliRunner.__init__, mix_stderr=False))
-        monkeypatch.setattr(Result, "output", property(lambda result: result.stdout + result.stderr))

@@ -344,7 +344,7 @@ def test_token_revoke_asks_for_confirmation(node: FakeNode) -> None:
             os.write(mine, answer.encode())
             ended, out, err = process.end()
         os.close(mine)
-        assert (ended, out.strip()) == (code, "")  # click 8.1 writes the prompt's last space to stdout.
+        assert (ended, out) == (code, "")
         assert "Revoke the token of ci? [y/N]:" in err
         assert len(node.guard.access.created) == left
     for arguments in (("1",), ("1", "--yes")):

@@ -274,10 +274,9 @@ def test_break_asks_for_confirmation(node: FakeNode, typed: str, code: int, is_h
         keyboard.write(typed.encode())
         keyboard.flush()
         with Process(node, "break", "a", "--token", "1", "--reason", "x", stdin=terminal) as process:
-            ended, out, err = process.end()
+            ended, _, err = process.end()
     assert (ended, bool(node.holds)) == (code, is_held)
-    space = "" if out.startswith(" ") else " "  # click 8.1 writes the prompt's last space to stdout.
-    assert err.startswith(f"a is held by ann for 0s: token 1, no TTL\nBreak the lock of ann? [y/N]:{space}")
+    assert err.startswith("a is held by ann for 0s: token 1, no TTL\nBreak the lock of ann? [y/N]: ")
 
 
 @pytest.mark.slow

@@ -1,1 +1,1 @@
-from tests.cli.conftest import _midday, node, separate_stderr  # noqa: F401  # fixtures
+from tests.cli.conftest import _midday, node  # noqa: F401  # fixtures

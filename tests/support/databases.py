@@ -12,7 +12,6 @@ import socket
 import subprocess
 import tempfile
 from collections.abc import Iterator, Sequence
-from importlib.util import find_spec
 from pathlib import Path
 
 from sqlalchemy import create_engine, text
@@ -39,8 +38,7 @@ def postgresql() -> Iterator[str]:
         _run([*as_user, *create], folder)
         server = [*as_user, str(Path(initdb).with_name("postgres")), "-D", data, "-k", folder]
         server += ["-c", "listen_addresses=", "-c", "fsync=off"]
-        driver = "psycopg" if find_spec("psycopg") else "psycopg2"  # The tests with SQLAlchemy 1.4 use psycopg2.
-        url = f"postgresql+{driver}://lockd@/postgres?host={folder}"
+        url = f"postgresql+psycopg://lockd@/postgres?host={folder}"
         with _serving(server, folder, f"{folder}/.s.PGSQL.5432", url):
             yield url
 

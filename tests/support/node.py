@@ -30,7 +30,7 @@ class Refusal(Exception):
 
     def __init__(self, error: grpc.aio.AioRpcError) -> None:
         self.code, self.message = error.code(), error.details() or ""
-        self.trailers = dict(iter(error.trailing_metadata() or ()))  # keys() is broken in grpcio 1.73.
+        self.trailers = dict(error.trailing_metadata() or ())
         super().__init__(f"{self.code.name} {self.reason}: {self.message}")
 
     @property

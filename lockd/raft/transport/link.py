@@ -72,7 +72,7 @@ class TcpLink:
             return
         self._is_running = False
         # asyncio accepts a socket in one loop iteration and creates its transport in the next. Closing the server in
-        # between leaks the socket (CPython 3.11). Sleeping on a timer resumes this task only after both steps.
+        # between leaks the socket. Sleeping on a timer resumes this task only after both steps.
         await asyncio.sleep(1e-9)
         self._server.close()
         diallers, self._diallers = self._diallers, {}

@@ -254,9 +254,8 @@ func (s *stream) serves(cluster string) bool {
 }
 
 // isReady reports whether a node has a leader and a cluster ID, which a new cluster gets just after its first election.
-// One that was upgraded from before 0.5 has none while a member is down, so this stops waiting after a minute.
 func isReady(report *lockdpb.StatusResponse) bool {
-	return report.GetLeaderId() != 0 && (report.GetClusterId() != "" || report.GetClockMs() > 60_000)
+	return report.GetLeaderId() != 0 && report.GetClusterId() != ""
 }
 
 func failureIn(result *lockdpb.Result) *failure {

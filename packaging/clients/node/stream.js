@@ -163,12 +163,9 @@ export class Stream {
   }
 }
 
-/**
- * Returns whether a node has a leader and a cluster ID, which a new cluster gets just after its first election.
- * One that was upgraded from before 0.5 has none while a member is down, so this stops waiting after a minute.
- */
+/** Returns whether a node has a leader and a cluster ID, which a new cluster gets just after its first election. */
 function isReady(status) {
-  return status?.leader_id > 0 && (status.cluster_id !== '' || status.clock_ms > 60_000)
+  return status?.leader_id > 0 && status.cluster_id !== ''
 }
 
 function failureIn({ error, status }) {

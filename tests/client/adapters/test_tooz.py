@@ -73,7 +73,6 @@ def result_of(url: str, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], unit
     def run(name: str) -> unittest.TestResult:
         used = f"{url}?lock_timeout=10" if "broken" in name else url  # A break waits for the end of the lease.
         monkeypatch.setenv("TOOZ_TEST_URL", used)
-        monkeypatch.setattr(theirs.TestAPI, "url", used, raising=False)  # tooz 6 reads the variable on import.
         monkeypatch.setattr(theirs, "try_to_lock_job", job)
         result = unittest.TestResult()
         theirs.TestAPI(name).run(result)

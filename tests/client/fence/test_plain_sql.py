@@ -204,7 +204,6 @@ def test_transaction_that_checks_two_locks_at_once_fails_if_either_token_is_stal
 def test_idle_timeout_rolls_back_a_frozen_holder_and_admits_the_next(engine, row):
     (timeout,) = re.findall(rf"^\| {row} \| `(.*?)`", section(*SECTION), re.MULTILINE)
     with engine.connect() as frozen:
-        frozen.begin()  # Otherwise SQLAlchemy 1.4 commits each statement.
         plain_sql(frozen, "orders", 7)
         frozen.exec_driver_sql("UPDATE orders SET shipped = true")
         frozen.exec_driver_sql(timeout.replace("30", "1"))  # This comes last, so that a stall cannot trigger it early.

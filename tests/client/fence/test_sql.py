@@ -205,11 +205,7 @@ OWN_AUTOCOMMIT = {
 
 def engine_in_autocommit(url: str) -> Engine:
     """Returns an engine whose driver is in autocommit mode without SQLAlchemy's knowledge."""
-    if make_url(url).get_driver_name() != "psycopg2":
-        return engine_of(url, connect_args=OWN_AUTOCOMMIT[make_url(url).get_backend_name()])
-    engine = engine_of(url)
-    event.listen(engine, "connect", lambda driver, _: driver.set_session(autocommit=True))
-    return engine
+    return engine_of(url, connect_args=OWN_AUTOCOMMIT[make_url(url).get_backend_name()])
 
 
 def test_fencing_token_check_rejects_driver_level_autocommit_and_records_no_token(database, name):

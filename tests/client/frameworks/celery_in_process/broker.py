@@ -18,9 +18,10 @@ class Broker:
 
     def __init__(self, endpoint: str) -> None:
         self.app = Celery(broker="memory://", backend="cache+memory://", set_as_current=False, fixups=[])
-        self.app.conf.update(lockd_options={"endpoints": endpoint}, task_default_queue=uuid.uuid4().hex)
+        self.app.conf.update(
+            lockd_options={"endpoints": endpoint}, lockd_prefix="celery/", task_default_queue=uuid.uuid4().hex
+        )
         self.connection = self.app.connection_for_read()
-        self.app.conf.lockd_prefix = "celery/"  # Celery 5.3 cannot delete what was set before it loaded its settings.
 
     def task(self, base: type, name: str = "job", **options: Any) -> Any:
         def decorate(function: Any) -> Any:

@@ -71,7 +71,6 @@ class Experiment:
 
     def run(self, kind, step, error):
         """Returns the steps that were completed, and the final state."""
-        # Celery 5.3 can overlook a receiver that is connected after the task's first delivery.
         receivers = {name: lambda name=name, **_: self.step(name) for name in SIGNALS}
         for name, receiver in receivers.items():
             getattr(signals, name).connect(receiver)

@@ -24,15 +24,14 @@ def test_delayed_message_keeps_its_routing_key_and_loses_the_brokers_headers(bro
         broker.app.amqp.queues.add(queue)
     sent = []
     monkeypatch.setattr(Producer, "publish", lambda _self, _body, **options: sent.append(options))
-    monkeypatch.setattr(base, "detect_quorum_queues", lambda *_: (True, "celery"), raising=False)
-    has_delay_queues = hasattr(base, "calculate_routing_key")  # They came with Celery 5.5.
+    monkeypatch.setattr(base, "detect_quorum_queues", lambda *_: (True, "celery"))
     one_second = "0." * 27 + "1."
     message.delivery_info.update(exchange="shop", routing_key=key)
     with other.lock("a" if how == "postponed" else "b"):
         for _ in range(3):
             Request(message, app=broker.app).execute()
             published = sent.pop()
-            assert published["routing_key"] == (one_second + key if has_delay_queues else key)
+            assert published["routing_key"] == one_second + key
             assert [name for name in published["headers"] if name.startswith("x-")] == []
             message.headers = published["headers"] | {"x-death": [{"count": 1}], "x-first-death-queue": "delayed"}
             message.delivery_info.update(exchange="celery_delayed_delivery", routing_key=one_second + key)

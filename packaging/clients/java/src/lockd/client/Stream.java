@@ -89,12 +89,9 @@ final class Stream extends ClientCall.Listener<StreamResponse> {
         return cause == null && Clock.now() - clockRead < CLOCK_FRESH ? clock : -1;
     }
 
-    /**
-     * Returns whether a node has a leader and a cluster ID, which a new cluster gets just after its first election.
-     * One that was upgraded from before 0.5 has none while a member is down, so this stops waiting after a minute.
-     */
+    /** Returns whether a node has a leader and a cluster ID, which a new cluster gets just after its first election. */
     static boolean isReady(StatusResponse status) {
-        return status.getLeaderId() != 0 && (!status.getClusterId().isEmpty() || status.getClockMs() > 60_000);
+        return status.getLeaderId() != 0 && !status.getClusterId().isEmpty();
     }
 
     /** Returns the ID of the node's cluster. */
