@@ -1,6 +1,8 @@
 """Elects one leader among the copies of this program. Start it in two terminals, and stop the one that leads."""
 
+import signal
 import socket
+import sys
 import time
 from collections.abc import Callable
 
@@ -31,5 +33,6 @@ def step(token: int) -> None:
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # leaves the block, so the next leader need not wait
     with LockdClient() as client:
         lead(client, socket.gethostname(), step)

@@ -2,6 +2,7 @@
 
 import re
 import runpy
+import signal
 import sys
 from collections.abc import Iterator
 from contextlib import closing
@@ -35,15 +36,20 @@ def test_page_prints_the_example_as_it_is_after_its_opening_comment(file: str, p
     assert (EXAMPLES / file).read_text().split("\n\n", 1)[-1] in blocks(page, "", language)
 
 
-def test_leader_example_works_while_it_is_the_leader(lockd_client: LockdClient) -> None:
+def test_leader_example_works_while_it_is_the_leader_and_resigns_on_sigterm(lockd_client: LockdClient) -> None:
     def report(_: str, token: int, **__: object) -> None:
         leader = lockd_client.leader("leader/scheduler")
         assert leader is not None
         assert leader.token == token
-        raise SystemExit
+        signal.raise_signal(signal.SIGTERM)
 
-    with pytest.raises(SystemExit):
-        runpy.run_path(str(EXAMPLES / "python" / "leader.py"), {"print": report}, "__main__")
+    before = signal.signal(signal.SIGTERM, lambda *_: pytest.fail("the example does not handle SIGTERM"))
+    try:
+        with pytest.raises(SystemExit, match="143"):
+            runpy.run_path(str(EXAMPLES / "python" / "leader.py"), {"print": report}, "__main__")
+    finally:
+        signal.signal(signal.SIGTERM, before)
+    assert lockd_client.leader("leader/scheduler") is None
 
 
 @pytest.mark.slow
