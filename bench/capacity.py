@@ -1,4 +1,4 @@
-"""Measures how lockd serves thousands of idle clients, and prints their tables for bench/README.md.
+"""Measures how lockd serves thousands of idle clients.
 
 Each client has its own connection and renews one lock. Three nodes and all clients run on this machine, on loopback.
 

@@ -1,4 +1,4 @@
-"""Compares lockd with etcd and Redis, and writes the tables into docs/performance.md and bench/README.md.
+"""Compares lockd with etcd and Redis, and writes the main tables into docs/performance.md.
 
 It starts three lockd nodes, three etcd nodes and one Redis server on loopback. All of them sync to disk before they
 respond. Clients lock and unlock as fast as they can. The services are measured in alternating rounds, so background
@@ -44,7 +44,6 @@ from tests.support.cluster import ROOT
 from tests.support.json_process import JsonProcess
 
 MANUAL = ROOT / "docs" / "performance.md"
-DETAILS = ROOT / "bench" / "README.md"
 IN_THE_MANUAL = ("processes", "tasks", "kills")
 PARTS = ("processes", "tasks", "kills", "leader", "million")
 HEADLINES: dict[str, tuple[int, NameOf]] = {
@@ -152,7 +151,7 @@ def main() -> int:
     )
     parser.add_argument("--part", choices=PARTS, action="append", help="may be given more than once")
     parser.add_argument("--checkout", type=Path, help="another checkout of lockd to compare with")
-    parser.add_argument("--page", type=Path, help="write all tables here; default: the page that has each part")
+    parser.add_argument("--page", type=Path, help="write all tables here, instead of the main ones in the manual")
     options = parser.parse_args()
     plan = Plan(options.rounds, options.seconds, options.kills, options.tasks_max)
     harness.require("etcd", "redis-server")
@@ -162,7 +161,8 @@ def main() -> int:
         for part, text in measured(folder, parts, plan, options.checkout):
             print(f"\n{part}, after {time.monotonic() - began:.0f} s ({load()}):\n\n{text}", flush=True)
             source = caption("compare", f"--part {part} --rounds {plan.rounds} --seconds {plan.seconds:g}", folder)
-            write(options.page or (MANUAL if part in IN_THE_MANUAL else DETAILS), part, f"{text}\n\n{source}")
+            if options.page or part in IN_THE_MANUAL:
+                write(options.page or MANUAL, part, f"{text}\n\n{source}")
     return 0
 
 

@@ -30,7 +30,7 @@ import uvloop
 from bench import harness
 from bench.delays import HOST, slow_network, slow_syncs, with_slow_syncs
 from bench.etcd import Etcd
-from bench.figures import caption, table, with_range, write_block
+from bench.figures import table, with_range
 from bench.services import NOT_WAITING, EtcdService, Lockd, Locker
 from lockd_client import LockdError
 from tests.support.cluster import Cluster
@@ -188,18 +188,10 @@ async def report(folder: Path, options: argparse.Namespace) -> None:
     parts = options.part or PARTS
     if rows := [row for part in parts if part in STEADY for row in await steady_rows(folder, part, options)]:
         text = table(["ms per pair", "lower bound", "lockd", "etcd", "ratio", "failed calls"], rows)
-        publish(text, "bench/deployments.py", folder, options)
+        print(text, "\n", flush=True)
     if "slow-leader" in parts:
         text = await slow_leader_table(folder, options)
-        publish(text, "bench/deployments.py --part slow-leader", folder, options)
-
-
-def publish(text: str, block: str, folder: Path, options: argparse.Namespace) -> None:
-    """Prints a table. With --page, it also replaces that block of the page."""
-    print(text, "\n", flush=True)
-    if options.page:
-        arguments = f"--rounds {options.rounds} --seconds {options.seconds} --clients {options.clients}"
-        write_block(options.page, block, f"{text}\n\n{caption('deployments', arguments, folder)}")
+        print(text, "\n", flush=True)
 
 
 def main() -> int:
@@ -210,7 +202,6 @@ def main() -> int:
         "--seconds", type=harness.count, default=5, help="per measurement, tripled on a slow leader; default: 5"
     )
     parser.add_argument("--clients", type=harness.count, default=12, help="default: 12")
-    parser.add_argument("--page", type=Path, help="also write the tables here, such as bench/README.md")
     options = parser.parse_args()
     harness.require("etcd", "strace")
     with harness.workspace(options.folder) as folder:
