@@ -16,7 +16,6 @@ from lockd.testing import InProcessLockd
 from lockd_client import AsyncLockdClient, LockdClient
 from tests.support.cluster import ROOT, Cluster, running
 from tests.support.eventually import TIMEOUT_S, eventually
-from tests.support.examples import examples
 
 pytestmark = pytest.mark.slow
 
@@ -115,7 +114,7 @@ def test_client_example_of_blocking_work_returns_the_functions_result(here: None
     async def main() -> object:
         async with AsyncLockdClient() as client:
             given["async_client"] = client
-            exec(examples("reference/limits.md", "The Python client")[1], given)
+            exec(guide_example("def export_both"), given)
             await given["export_both"](written.append)
             return await given["export"](client, lambda path, fence: (path, fence > 0))
 
@@ -135,7 +134,7 @@ def test_client_examples_run_and_release_their_locks(here: None, capsys: pytest.
         exec(guide_example("except LockLost"), given)
         exec(guide_example("progress_within"), given)
         exec(guide_example("def rewrite"), given)
-        exec(examples("reference/limits.md", "The Python client")[0], given)
+        exec(guide_example("wait_for_release=False"), given)
         assert not list(client.list())
     assert loaded == [1, 2, 1, 2]
     assert capsys.readouterr().out.splitlines()[-2:] == ["host1:8080", "False"]

@@ -89,10 +89,10 @@ def test_new_pod_is_not_ready_until_dns_caches_have_dropped_its_old_address() ->
     ids=["pod answers", "pod is down"],
 )
 def test_kubernetes_upgrade_holds_the_version_that_a_pod_reports_or_fails(tmp_path, status, changes):
-    place = "operations/upgrading.md", "Other installations"
+    place = "operations/upgrading.md", "Holding the machine version"
     (hold,) = re.findall(r"\| hold the machine version \| `(.+)`", section(*place))
-    stand_ins = 'lockd() { :; }; kubectl() { case $3 in exec) echo "$STATUS" ;; set) echo "$6" ;; esac; }'
-    script = "\n".join([stand_ins, *blocks(*place, "sh"), hold])
+    stand_ins = 'kubectl() { case $3 in exec) echo "$STATUS" ;; set) echo "$6" ;; esac; }'
+    script = "\n".join([stand_ins, blocks(*place, "sh")[-1], hold])
     env = {"PATH": os.defpath, "STATUS": status}
     done = subprocess.run(["sh", "-c", script], cwd=tmp_path, env=env, capture_output=True, text=True)
     assert done.stdout.split() == changes

@@ -38,7 +38,7 @@ def use_newest_commands(hosts: Hosts) -> None:
 
 
 def try_upgrade(hosts: Hosts) -> None:
-    """Follows "Trying an upgrade" in docs/operations/upgrading.md, until all nodes run the new release."""
+    """Follows docs/operations/upgrading.md with the machine version held, until all nodes run the new release."""
     for variables in hosts.variables.values():
         variables.append(f"{LIMIT_VARIABLE}={OLD_VERSION}")
     install(hosts, is_old=False)
