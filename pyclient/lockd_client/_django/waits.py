@@ -34,7 +34,7 @@ def within_limit(wait: float, argument: str) -> Iterator[float]:
             error.last_error = f"{error} {_WHY_LIMITED.format(DEFAULT_WAIT_S, argument)}"
         raise
     except DeadlockError as error:
-        error._is_in_transaction = len(error.cycle) > 1  # The usual advice is right for a thread that waits for itself.
+        error._is_in_transaction = True
         raise
 
 

@@ -11,7 +11,7 @@ from django.db import connections, transaction
 from redis.exceptions import LockError
 
 from lockd.testing import InProcessLockd
-from lockd_client import DeadlockError, LockdClient, LockTimeout, distributed_lock, redis_lock
+from lockd_client import DeadlockError, LockdClient, LockTimeout, Slots, distributed_lock, redis_lock
 from lockd_client.distributed_lock.choice import CHOICE
 from lockd_client.django import atomic_lock, get_client
 from tests.client.frameworks.django_settings import configure_django
@@ -141,3 +141,10 @@ def test_deadlock_of_two_transactions_advises_a_retry_which_succeeds(server):
         pool.submit(connections.close_all)
     assert "independent" not in str(raised.value)
     assert "Release" not in str(raised.value)
+
+
+def test_transaction_that_would_wait_for_its_own_kept_slots_is_not_told_to_release_them(server):
+    with transaction.atomic():
+        use(get_client().lock_all(["b", Slots(NAME, slots=1)]))
+        with pytest.raises(DeadlockError, match="keeps its locks until it ends. .* take it only once"):
+            use(get_client().semaphore(NAME, slots=1))
