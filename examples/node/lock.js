@@ -7,7 +7,6 @@ import { readFileSync } from 'node:fs'
 import { isIP } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { checkServerIdentity } from 'node:tls'
-import { fileURLToPath } from 'node:url'
 import grpc from '@grpc/grpc-js'
 import { loadSync } from '@grpc/proto-loader'
 
@@ -24,7 +23,7 @@ const OPTIONS = {
 
 const [addresses, name, steps] = process.argv.slice(2)
 if (!/^\d+$/.test(steps)) fail('Usage: node lock.js HOST:PORT,HOST:PORT,HOST:PORT NAME STEPS')
-const proto = fileURLToPath(new URL('../../lockd/proto/lockd.proto', import.meta.url))
+const proto = `${import.meta.dirname}/../../lockd/proto/lockd.proto`
 const { lockd } = grpc.loadPackageDefinition(loadSync(proto, { longs: Number, enums: String, defaults: true }))
 
 /** Returns the contents of the file that an environment variable names, or null if the variable is not set. */

@@ -162,4 +162,4 @@ function lockFields(name, ttl, { shared = false, owner, reason = '', slots = 0, 
  * Replaces unpaired surrogates with U+FFFD, as Node's own UTF-8 encoder does. In a short string, protobuf.js would
  * encode them as invalid UTF-8, and the node would end the stream that all calls share.
  */
-const wellFormed = (text) => (typeof text === 'string' ? Buffer.from(text).toString() : text)
+const wellFormed = (text) => (typeof text === 'string' ? text.toWellFormed() : text)

@@ -1,7 +1,7 @@
 // Carries all operations to one node, on a single Stream call.
 
 import { existsSync } from 'node:fs'
-import { fileURLToPath } from 'node:url'
+import { join } from 'node:path'
 import grpc from '@grpc/grpc-js'
 import loader from '@grpc/proto-loader'
 import { now } from './clock.js'
@@ -21,7 +21,7 @@ const RETRYABLE = codes('UNAVAILABLE', 'DEADLINE_EXCEEDED', 'CANCELLED', 'ABORTE
 const STREAM_REFUSED = codes('UNAUTHENTICATED', 'PERMISSION_DENIED')
 
 const PROTO = ['../../../lockd/proto/lockd.proto', './lockd.proto'] // A clone's file is newer than the copy.
-  .map((path) => fileURLToPath(new URL(path, import.meta.url)))
+  .map((path) => join(import.meta.dirname, path))
   .find(existsSync)
 const definitions = loader.loadSync(PROTO, { keepCase: true, longs: Number, enums: String, defaults: true })
 const METHOD = definitions['lockd.v1.LockService'].Stream
