@@ -5,6 +5,7 @@ idempotent, and use the job's memory (memory.py) to find out what an earlier att
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
@@ -113,6 +114,12 @@ class Run(Store, Protocol):
         """Releases locks. A group that was acquired together stays held until its last name is released.
 
         Raises Stopped if a lock had already been lost.
+        """
+
+    def recording(self, name: str, key: str, keep: float) -> AbstractContextManager[None]:
+        """Holds the lock of a new run record during a block. lockd keeps that record for `keep` seconds.
+
+        The name must be new. The lock counts as one of the job's. Raises Stopped.
         """
 
     def check(self) -> None:

@@ -9,6 +9,7 @@ waits, stalls     report a server that keeps a job waiting
 processlist       tells what a server's connections are doing
 preflight         checks that a copy can be made
 swap              copies a database, swaps the copy in for its target, and drops databases
+changes           records when a handover changes a database, for the events that read it
 mysql/, sqlite/   implement copying and swapping for each engine
 datachecks        runs lockd's own datachecks
 metadata          records what was handed over

@@ -11,16 +11,19 @@ docs/workflows/copying.md describes: MySQL and MariaDB move tables atomically, b
 events.
 
 The caller's locks must keep others away from the target. `check` is called right before each action that cannot be
-undone, and periodically during long work. An exception from it ends the call.
+undone, and periodically during long work. An exception from it ends the call. Whatever may change a target is recorded
+in lockd (changes.py).
 
 All functions raise Failed or TryAgain on errors.
 """
 
 import hashlib
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Protocol
 
 from lockd.workflows.databases.address import Address
+from lockd.workflows.databases.changes import DROPPED, UNKNOWN, changing
 from lockd.workflows.databases.connections import exists
 from lockd.workflows.databases.fingerprint import Fingerprint
 from lockd.workflows.databases.heartbeat import Activity, Heartbeat, OnProgress, Progress, ignore_progress
@@ -126,9 +129,10 @@ def scratch(target: Address, token: str) -> Address:
     return _engine(target).scratch(target, _id(token))
 
 
-def replace(target: Address, token: str, check: Check = lambda: None) -> None:
-    """Makes the copy in scratch() the target. Does nothing if that has already happened."""
-    _engine(target).replace(target, _id(token), check)
+def replace(target: Address, token: str, check: Check = lambda: None, content: str = UNKNOWN) -> None:
+    """Makes the copy in scratch() the target, unless that has already happened. `content` is a hash of the copy."""
+    with changing(target, content):
+        _engine(target).replace(target, _id(token), check)
 
 
 def is_swapped_in(target: Address, token: str) -> bool:
@@ -146,13 +150,19 @@ def restore(target: Address, token: str, check: Check = lambda: None) -> None:
 
     If the target did not exist before, it is dropped too.
     """
-    _engine(target).restore(target, _id(token), check)
+    _restore(target, _id(token), check)
 
 
 def restore_all(target: Address, check: Check = lambda: None) -> None:
     """Rolls back every unfinished handover that has left a copy or a backup beside this target."""
     for owner in _engine(target).owners(target):
-        _engine(target).restore(target, owner, check)
+        _restore(target, owner, check)
+
+
+def _restore(target: Address, owner: str, check: Check) -> None:
+    engine = _engine(target)
+    with changing(target, UNKNOWN) if engine.may_have_changed(target, owner) else nullcontext():
+        engine.restore(target, owner, check)
 
 
 def drop(database: Address, check: Check = lambda: None) -> bool:
@@ -160,10 +170,11 @@ def drop(database: Address, check: Check = lambda: None) -> bool:
     if not exists(database):
         return False
     check()
-    if database.engine == "sqlite":
-        sqlite_swap.drop(database, check)
-    else:
-        exclusive.drop_database(database, check)
+    with changing(database, DROPPED):
+        if database.engine == "sqlite":
+            sqlite_swap.drop(database, check)
+        else:
+            exclusive.drop_database(database, check)
     return True
 
 
@@ -174,6 +185,7 @@ class _Engine(Protocol):
     def owners(self, target: Address) -> list[str]: ...
     def replace(self, target: Address, owner: str, check: Check) -> None: ...
     def is_swapped_in(self, target: Address, owner: str) -> bool: ...
+    def may_have_changed(self, target: Address, owner: str) -> bool: ...
     def finalize(self, target: Address, owner: str, check: Check) -> None: ...
     def restore(self, target: Address, owner: str, check: Check) -> None: ...
 

@@ -2,9 +2,25 @@
 
 import uuid
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, TypedDict
 
 from lockd.workflows.memory import Field, JobMemory, Phase, Values
+
+
+class Version(TypedDict):
+    """Identifies the version of an event's database at which a run began."""
+
+    change: str
+    """The name of the latest record in databases.changes, or "" if there was none."""
+    since: float
+    """The Unix time at which it was read."""
+
+
+class Repetition(TypedDict):
+    """Identifies the eHive job that has taken the place of the one in a job's spec."""
+
+    id: int
+    timestamp: str
 
 
 class EventMemory(JobMemory):
@@ -19,6 +35,9 @@ class EventMemory(JobMemory):
     ready_since = Field("began", 0.0)  # the Unix time at which eHive could first claim it
     timeout_reason = Field("timed_out", "")  # its reason to fail, once its time limit has passed
     has_alerted = Field("alerted", False)  # Its failure has been reported as an error.
+    version = Field[Version | None]("version", None)
+    repetitions = Field("repetitions", 0)  # how often its process has run again, because its database had changed
+    repetition_in_ehive = Field[Repetition | None]("repetition", None)
 
     @property
     def phase(self) -> Phase:
@@ -37,6 +56,9 @@ class EventMemory(JobMemory):
     def begin_in_ehive(self) -> None:
         self.store.remember(under_way=Phase.BEGUN.value)
 
+    def repeat_in_ehive(self, repetition: Repetition) -> None:
+        self.store.remember(repetition=repetition, repetitions=self.repetitions + 1, version=None, began=0.0)
+
     def begin_command(self, stage: str) -> None:
         self.store.remember(state=stage, output=None, under_way=Phase.BEGUN.value, starts=self.starts + 1)
 
@@ -47,8 +69,8 @@ class EventMemory(JobMemory):
         self.store.remember(output=output, under_way=Phase.FINISHED.value, follow_up_seed=str(uuid.uuid4()))
 
     def for_new_attempt(self) -> Values:
-        """Returns the memory with which a retry starts the process over."""
-        values = Values(reset_failed=True)
+        """Returns the memory with which a retry starts the process over. eHive keeps its finished work."""
+        values = Values(reset_failed=True, version=self.version, repetition=self.repetition_in_ehive)
         phase = self.phase_before_retry if self.phase is Phase.NOT_BEGUN else self.phase
         if phase is not Phase.NOT_BEGUN:
             values.remember(was_under_way=phase.value)

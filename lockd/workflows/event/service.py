@@ -17,7 +17,14 @@ from lockd.workflows.event.checks import DEPTH_MAX, check_for_ehive, processes_o
 from lockd.workflows.event.lookups import PROCESS_MAX, Process
 from lockd.workflows.event.memory import EventMemory
 from lockd.workflows.event.settings import Settings
-from lockd.workflows.event.submit import check_runnable, create_jobs, hive_of, jobs_of_event, jobs_of_request, origin_of
+from lockd.workflows.event.submit import (
+    check_runnable,
+    create_jobs,
+    ehive_job_of,
+    hive_of,
+    jobs_of_event,
+    jobs_of_request,
+)
 from lockd.workflows.event.values import (
     IN_PROGRESS,
     KIND,
@@ -62,10 +69,10 @@ class Events:
     """
 
     def __init__(self, settings: Settings, jobs: Jobs, lockd: LockdClient) -> None:
-        """Creates the service. The lockd client is used only for submissions with if_running="refuse"."""
+        """Creates the service. The lockd client serves if_running="refuse", and reads the changes of databases."""
         self.settings = settings
         self.jobs = jobs
-        self._lockd = lockd
+        self.lockd = lockd
         self._backlog = Backlog(jobs.database, KIND, order.place_of)
 
     @cached_property
@@ -167,7 +174,7 @@ class Events:
         numbers = (id for id in ehive.newest(hive, analysis, FOREIGN_MAX) if not before or id < before)
         wanted = [id for id in numbers if self._newest(process, str(id)) is None]
         found = ehive.read_states(hive, wanted)
-        return tuple(self._foreign(process, id, remote) for id, remote in found.items())
+        return tuple(self._foreign(process, id, remote) for id, remote in found.items() if not _is_repetition(remote))
 
     def has_older_foreign_jobs(self, process: str) -> bool:
         """Returns whether other programs created any of the 100 eHive jobs before those that `foreign_jobs()` reads."""
@@ -247,8 +254,12 @@ class Events:
             raise WrongState(f"{refusal}, so it cannot be cancelled{details}")
         self._withdraw_from_ehive(found, ehive.cancel)
         cancelled = self.jobs.cancel(KIND, found.id, by=by)
-        self._withdraw_again(found)
+        self._withdraw_again(cancelled)
         return self.view(cancelled)
+
+    def ehive_job_of(self, job: Job) -> tuple[int, ehive.Origin]:
+        """Returns the id and the origin of the eHive job that a stored job tracks."""
+        return ehive_job_of(job.spec, EventMemory.of(job.memory), self.settings.lookups)
 
     def _check_no_worker_runs(self, job: Job) -> None:
         """Raises Failed if eHive's workers are running any of a failed job's other eHive jobs.
@@ -256,7 +267,7 @@ class Events:
         Ready jobs are no obstacle to a retry, because a `wait_for` rule may block them until the failed ones are reset.
         """
         if hive := hive_of(job.spec, self.settings.lookups):
-            remote = ehive.read_state(hive, int(job.spec["job"]), origin_of(job.spec, self.settings.lookups))
+            remote = ehive.read_state(hive, *self.ehive_job_of(job))
             if remote.working:
                 raise Failed(f"it still has jobs in eHive that may run. {remote.remaining}")
 
@@ -281,7 +292,7 @@ class Events:
         """Cancels or removes a job in its eHive pipeline, if it has one. Raises AlreadyRunning if it may still run."""
         try:
             if hive := hive_of(found.spec, self.settings.lookups):
-                withdraw(hive, int(found.spec["job"]), origin_of(found.spec, self.settings.lookups))
+                withdraw(hive, *self.ehive_job_of(found))
         except ehive.JobInProgress as error:
             raise AlreadyRunning(str(error)) from None
         except ehive.NoSuchJob:
@@ -362,10 +373,10 @@ class Events:
         later take the locks again, one by one.
         """
         names = _locks(event, processes)
-        lock = self._lockd.lock_all(names, reason="submitting an event with if_running=refuse")
+        lock = self.lockd.lock_all(names, reason="submitting an event with if_running=refuse")
         try:
             is_free = lock.acquire(blocking=False)
-            holders = () if is_free else tuple(each for name in names for each in self._lockd.holders(name))
+            holders = () if is_free else tuple(each for name in names for each in self.lockd.holders(name))
         except LockdError as error:
             raise TryAgain(f"cannot take the locks of this event; is `lockd serve` running? {error}") from None
         try:
@@ -402,6 +413,10 @@ def _rewind(job: Job, *, request_id: str, out_of_order: bool) -> Job:
 
 def _locks(event: Mapping[str, Any], processes: Sequence[Process]) -> tuple[str, ...]:
     return tuple(lock_of(process.name, event["genome"]) for process in processes)
+
+
+def _is_repetition(remote: ehive.JobState) -> bool:
+    return isinstance(remote.input, dict) and ehive.REPEATS in remote.input
 
 
 def _has_failed(job: Job) -> bool:

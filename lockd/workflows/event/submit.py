@@ -17,6 +17,7 @@ import structlog
 from lockd.workflows.databases import Address
 from lockd.workflows.event import ehive
 from lockd.workflows.event.lookups import Lookups, Process
+from lockd.workflows.event.memory import EventMemory
 from lockd.workflows.event.portable import is_same_json
 from lockd.workflows.event.values import KIND
 from lockd.workflows.jobs import DatabaseDown, IdConflict, Job, Jobs, Submission, UnknownJob
@@ -128,9 +129,12 @@ def hive_of(spec: Mapping[str, Any], lookups: Lookups) -> Address | None:
     return process.hive
 
 
-def origin_of(spec: Mapping[str, Any], lookups: Lookups) -> ehive.Origin:
-    """Returns what identifies a job's row in the pipeline that hive_of() has returned."""
-    return ehive.Origin(lookups.processes[spec["process"]].analysis, spec["event"], spec.get("timestamp"))
+def ehive_job_of(spec: Mapping[str, Any], memory: EventMemory, lookups: Lookups) -> tuple[int, ehive.Origin]:
+    """Returns the id and the origin of a job's present row in the pipeline that hive_of() has returned."""
+    first, analysis = int(spec["job"]), lookups.processes[spec["process"]].analysis
+    if repetition := memory.repetition_in_ehive:
+        return repetition["id"], ehive.Origin(analysis, spec["event"], repetition["timestamp"], repeats=first)
+    return first, ehive.Origin(analysis, spec["event"], spec.get("timestamp"))
 
 
 def _is_of(event: Mapping[str, Any], job: Job) -> bool:

@@ -19,7 +19,7 @@ from lockd.workflows.databases.stalls import reporting_stalls
 from lockd.workflows.event import ehive
 from lockd.workflows.event.checks import check_for_ehive
 from lockd.workflows.event.lookups import Process
-from lockd.workflows.event.memory import EventMemory
+from lockd.workflows.event.memory import EventMemory, Repetition
 from lockd.workflows.event.polling import Poller
 from lockd.workflows.event.portable import portable
 from lockd.workflows.event.values import State, label_of
@@ -36,7 +36,13 @@ RECHECK_S: Final = 5.0
 
 
 def run_in_ehive(
-    run: Run, process: Process, origin: ehive.Origin, poller: Poller, depth_max: int, on_blocked: Callable[[], None]
+    run: Run,
+    process: Process,
+    id: int,
+    origin: ehive.Origin,
+    poller: Poller,
+    depth_max: int,
+    on_blocked: Callable[[], None],
 ) -> Any:
     """Starts the eHive job, waits for its end, and returns its output. Raises Failed if it has failed.
 
@@ -46,8 +52,8 @@ def run_in_ehive(
     try:
         if not memory.ready_since:
             with reporting_stalls(run):
-                _start(run, poller.address, origin)
-        remote = _follow(run, process, origin, poller, on_blocked)
+                _start(run, poller.address, id, origin)
+        remote = _follow(run, process, id, origin, poller, on_blocked)
     except ehive.NoSuchJob:
         run.pause(RECHECK_S)  # Delete and Cancel remove the eHive job first, so give them time to stop this job too
         raise
@@ -62,8 +68,26 @@ def run_in_ehive(
     return output
 
 
+def repeat_in_ehive(run: Run, hive: Address, id: int, origin: ehive.Origin) -> None:
+    """Replaces a complete eHive job with a new one, which run_in_ehive() can start.
+
+    Under its old id, eHive would take the jobs that it creates for those that are already done.
+    """
+    timestamp = _now()
+    new = replace(origin, timestamp=timestamp, repeats=int(run.spec["job"]))
+    (new_id,) = ehive.add(hive, [(new.analysis, new.input)], above=id)
+    try:
+        EventMemory(run).repeat_in_ehive(Repetition(id=new_id, timestamp=timestamp))
+    except Stopped:
+        with suppress(Failed, TryAgain):  # It is blocked, so it does no harm.
+            ehive.withdraw(hive, {new_id: new})
+        raise
+    with suppress(ehive.NoSuchJob, ehive.JobInProgress):
+        ehive.remove(hive, id, origin)  # Its row in the table `result` must not pass for the event's.
+
+
 def wait_for_untracked(
-    run: Run, other: Job, origin: ehive.Origin, poller: Poller, check_turn: Callable[[], object]
+    run: Run, other: Job, id: int, origin: ehive.Origin, poller: Poller, check_turn: Callable[[], object]
 ) -> None:
     """Waits until eHive cannot run any more of a job that has ended early, as it does if its pipeline was missing.
 
@@ -72,15 +96,14 @@ def wait_for_untracked(
     wait = POLL_MIN_S
     run.pause(0)  # The first answer can take a while, in which the worker may start another job.
     with suppress(ehive.NoSuchJob):
-        while (remote := poller.read(run, int(other.spec["job"]), origin)).may_run:
+        while (remote := poller.read(run, id, origin)).may_run:
             run.status(f"Waiting for the remaining eHive jobs of {label_of(other)}. {remote.remaining}")
             run.pause(wait)
             check_turn()
             wait = min(wait * 1.5, POLL_MAX_S)
 
 
-def _start(run: Run, hive: Address, origin: ehive.Origin) -> None:
-    id = int(run.spec["job"])
+def _start(run: Run, hive: Address, id: int, origin: ehive.Origin) -> None:
     memory = EventMemory(run)
     try:
         check_for_ehive(run.spec["event"])
@@ -91,24 +114,22 @@ def _start(run: Run, hive: Address, origin: ehive.Origin) -> None:
     memory.begin_in_ehive()
     if memory.must_reset_failed:
         run.check()
-        count = 0 if _restore(run, hive, origin) else ehive.reset_failed(hive, id, origin)
+        count = 0 if _restore(run, hive, id, origin) else ehive.reset_failed(hive, id, origin)
         if count:
             run.report(f"failed jobs reset in eHive: {count}")
         memory.must_reset_failed = False
     try:
         ehive.start(hive, id, origin)
     except ehive.NoSuchJob:
-        if ehive.can_queue(hive, origin.analysis) or not _restore(run, hive, origin):
+        if ehive.can_queue(hive, origin.analysis) or not _restore(run, hive, id, origin):
             raise
         ehive.start(hive, id, origin)
     memory.ready_since = time.time()
 
 
-def _restore(run: Run, hive: Address, origin: ehive.Origin) -> bool:
+def _restore(run: Run, hive: Address, id: int, origin: ehive.Origin) -> bool:
     """Creates the eHive job if it was cancelled, or only had its id reserved. Returns False if that id is in use."""
-    id = int(run.spec["job"])
-    timestamp = origin.timestamp or datetime.now(UTC).isoformat(timespec="microseconds")
-    if not ehive.restore(hive, id, replace(origin, timestamp=timestamp)):
+    if not ehive.restore(hive, id, replace(origin, timestamp=origin.timestamp or _now())):
         return False
     try:
         run.report(f"job {id} was created in eHive")
@@ -118,11 +139,14 @@ def _restore(run: Run, hive: Address, origin: ehive.Origin) -> bool:
     return True
 
 
+def _now() -> str:
+    return datetime.now(UTC).isoformat(timespec="microseconds")
+
+
 def _follow(
-    run: Run, process: Process, origin: ehive.Origin, poller: Poller, on_blocked: Callable[[], None]
+    run: Run, process: Process, id: int, origin: ehive.Origin, poller: Poller, on_blocked: Callable[[], None]
 ) -> ehive.JobState:
     """Polls the eHive job until it is complete, or has failed and nothing of it can run. Returns its last state."""
-    id = int(run.spec["job"])
     memory = EventMemory(run)
     limit_at = memory.ready_since + (process.time_limit or math.inf)
     last: ehive.JobState | None = None
@@ -143,7 +167,7 @@ def _follow(
         if remote != last:
             if remote.is_blocked and not (last and last.is_blocked):
                 on_blocked()
-            _report_state(run, remote, last)
+            _report_state(run, id, remote, last)
             last = remote
             changed = time.monotonic()
             wait = POLL_MIN_S
@@ -201,13 +225,13 @@ def _alert(run: Run, remote: ehive.JobState) -> None:
         memory.has_alerted = True
 
 
-def _report_state(run: Run, remote: ehive.JobState, last: ehive.JobState | None) -> None:
+def _report_state(run: Run, id: int, remote: ehive.JobState, last: ehive.JobState | None) -> None:
     """Stores the eHive job's progress and message, and adds a report if its status or eHive's message has changed."""
     run.progress(remote.complete, remote.total)
     failure = _failure(run, remote)
     if remote.status is ehive.Status.COMPLETE or (failure and not remote.may_run):
         return  # The job is about to end with a report of its own.
-    message = failure or remote.message or f"job {run.spec['job']} of {remote.analysis} is {remote.status} in eHive"
+    message = failure or remote.message or f"job {id} of {remote.analysis} is {remote.status} in eHive"
     if remote.is_blocked and not failure:
         message = f"{message}. {remote.remaining}"
     if last is None or (remote.status, remote.message, remote.may_run) != (last.status, last.message, last.may_run):

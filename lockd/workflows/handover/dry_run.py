@@ -3,6 +3,7 @@
 import threading
 import uuid
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Any
 
@@ -103,6 +104,9 @@ class _TransientRun:
 
     def newer_marks(self, subject: str) -> Sequence[tuple[str, Mark]]:
         return ()
+
+    def recording(self, name: str, key: str, keep: float) -> AbstractContextManager[None]:
+        return nullcontext()
 
     def lease_remaining(self) -> float:
         return KEEPALIVE_TIMEOUT_S  # A dry run holds no locks that could expire.

@@ -4,7 +4,7 @@ import json
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from enum import Enum
 from typing import Any
 
@@ -157,6 +157,10 @@ class JobRun:
         before = self._identity_locks()
         self._identities = {name: each for name, each in self._identities.items() if name not in names}
         self._locks.release([*before.keys() - self._identity_locks().keys(), *names])
+
+    def recording(self, name: str, key: str, keep: float) -> AbstractContextManager[None]:
+        self.check()
+        return self._locks.recording(name, key, keep)
 
     def check(self) -> None:
         with self._halted:

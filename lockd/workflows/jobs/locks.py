@@ -5,8 +5,8 @@ The locks are released when the session is closed, or one TTL after the worker's
 
 import threading
 import time
-from collections.abc import Callable, Collection
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 import structlog
@@ -132,6 +132,25 @@ class JobLocks:
                 except LockdError:
                     self._doubtful.update(held.modes)
                     raise
+
+    @contextmanager
+    def recording(self, name: str, key: str, keep: float) -> Iterator[None]:
+        """Holds the lock of a run record during a block, and records whether that has succeeded.
+
+        Such a lock has a lease of its own. Raises LocksLost, or TryAgain if it is not free.
+        """
+        lock = self._client.run_lock(name, key, keep=keep, ttl=TTL_S, owner=self._owner)
+        if not self._acquire(lock, blocking=False):
+            raise TryAgain(f"{name} is locked")
+        held, has_succeeded = self._holds[-1], False
+        try:
+            yield
+            self.check()
+            has_succeeded = True
+        finally:
+            self._holds.remove(held)
+            with suppress(LockdError):  # The record exists either way, and the lease ends by itself.
+                lock.release(succeeded=has_succeeded)
 
     def check(self) -> None:
         """Raises LocksLost if any lock may have been lost.

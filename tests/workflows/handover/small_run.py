@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable, Collection, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 from lockd.workflows.handover import Settings, build_workflow
@@ -95,6 +96,10 @@ class SmallRun:
         for name in names:
             if lock := self._locks.pop(name, None):
                 lock.release()
+
+    def recording(self, name: str, key: str, keep: float) -> AbstractContextManager[None]:
+        """Records nothing. event/test_changed_database.py covers that, with the real engine."""
+        return nullcontext()
 
     def check(self) -> None:
         self.moment()

@@ -12,7 +12,7 @@ encoding       reads text in any encoding
 tables         declares the eHive tables and job statuses that lockd uses
 """
 
-from lockd.workflows.event.ehive.origin import Origin
+from lockd.workflows.event.ehive.origin import REPEATS, Origin
 from lockd.workflows.event.ehive.pipeline import (
     JobInProgress,
     add,

@@ -5,11 +5,14 @@ A job's id is not enough, because ids start at 1 again when a pipeline's databas
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from lockd.workflows.event.ehive import perl
 from lockd.workflows.event.portable import is_same_json
 from lockd.workflows.passwords import mask_passwords
+
+REPEATS: Final = "repeats_job"
+"""Only the input of a job that runs an event's process again has this key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,11 +23,13 @@ class Origin:
     event: Mapping[str, Any]
     timestamp: str | None
     """The unique timestamp in the job's input. It is None for a job from before 0.11, which did not store it."""
+    repeats: int = 0
+    """The id of the event's first eHive job, if this one runs the process again."""
 
     @property
     def input(self) -> Mapping[str, Any]:
         """The input with which the job is created."""
-        return {"event": self.event, "timestamp": self.timestamp}
+        return {"event": self.event, "timestamp": self.timestamp} | ({REPEATS: self.repeats} if self.repeats else {})
 
     def matches(self, analysis: str, input: Any) -> bool:
         """Returns whether a job with this analysis and this parsed input is the one that was created for the event."""
