@@ -9,6 +9,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 
 from lockd.run.descriptions import signal_name
+from lockd.supervision import processes
 from lockd.supervision.child import BY_SIGNAL, exit_code
 from lockd.supervision.launchers import PARALLEL, WAITING_FORMS
 from lockd.wording import duration
@@ -111,8 +112,8 @@ class Facts(NamedTuple):
     """Whether the supervisor was told to stop, as opposed to the work alone."""
     ended_by: int = 0
     """The terminating signal that was forwarded to background processes after the command had exited."""
-    background_failure: tuple[int, int] | None = None
-    """The process ID and the exit status of a background process that failed."""
+    background_failure: processes.Failure | None = None
+    """The background process that failed first."""
     has_survivors: bool = False
     """Whether processes on this host may have outlived SIGKILL."""
     launchers: tuple[str, ...] = ()
@@ -225,10 +226,10 @@ def _after_exit(facts: Facts) -> Outcome:
     notes: list[str] = []
     if failure and facts.work:
         code = failure
-        notes += [
-            f"{why}, so {facts.work} is not recorded as done.",
-            "If its exit code always says whether the work is finished, pass --trust-exit-code.",
-        ]
+        notes.append(f"{why}, so {facts.work} is not recorded as done.")
+        if not (facts.stopped_by or facts.warned_by):
+            notes.append(f"{processes.HELPER_ADVICE}.")
+        notes.append("If the command's exit code always says whether the work is finished, pass --trust-exit-code.")
     elif failure and not facts.stopped_by:
         notes.append(f"warning: {why}. To pass that failure on, `wait` for the process.")
     if _has_abandoned_work(facts, code):
@@ -292,9 +293,9 @@ def _unfinished(facts: Facts) -> tuple[int, str]:
     if number := facts.stopped_by or (facts.warned_by if facts.work else 0):
         return BY_SIGNAL + number, f"{facts.what} exited with 0 after {signal_name(number)}"
     if facts.waits_for_background and facts.background_failure:
-        pid, status = facts.background_failure
+        which, status = facts.background_failure.described(), facts.background_failure.status
         how = f"exited with {status}" if status > 0 else f"was killed by {signal_name(-status)}"
-        return exit_code(status), f"{facts.what} exited with 0, but its background process {pid} {how}"
+        return exit_code(status), f"{facts.what} exited with 0, but its background process {which} {how}"
     return 0, ""
 
 

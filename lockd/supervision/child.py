@@ -107,8 +107,8 @@ class Child:
         """The command's exit status, which is -N if signal N killed it, or None until it has exited."""
         self.start_error = ""
         """After `close()`, this says why the command could not be executed, if it could not."""
-        self.background_failure: tuple[int, int] | None = None
-        """The process ID and the exit status of the first tracked process that failed after the command had exited."""
+        self.background_failure: processes.Failure | None = None
+        """The first tracked process that failed after the command had exited."""
         self.is_terminated = self.is_killed = False
         """These say whether the work was sent SIGTERM or SIGKILL because of its deadline, here or by the watchdog."""
         self.may_kill = True
@@ -391,14 +391,15 @@ class Child:
             self.kill()
             yield self.pid, signal.SIGKILL  # Nobody is left to report the command's status.
 
-    def _reported_changes(self, reports: Iterator[tuple[int, int, int]]) -> Iterator[tuple[int, int]]:
+    def _reported_changes(self, reports: Iterator[tuple[int, int, int, bytes]]) -> Iterator[tuple[int, int]]:
         """Yields the changes among the watchdog's reports, and records the others."""
-        for kind, pid, status in reports:
+        for kind, pid, status, name in reports:
             match kind:
                 case Report.CHANGED if not os.WIFSTOPPED(status) or processes.is_stopped(pid):  # It may have continued.
                     yield pid, status
                 case Report.FAILED:
-                    self.background_failure = pid, os.waitstatus_to_exitcode(status)
+                    shown = name.rstrip(b"\0").decode(errors="replace")
+                    self.background_failure = processes.Failure(pid, os.waitstatus_to_exitcode(status), shown)
                 case Report.TERMINATED:
                     self.is_terminated = True
                 case Report.KILLED:

@@ -28,6 +28,11 @@ class Process(NamedTuple):
     """The ID under which /proc shows the process, if that is not `pid`."""
     is_fork: bool = False
     """Whether the process still runs the program of the process that forked it."""
+    handled: int = 0
+    """The mask of the signals that it catches or ignores."""
+
+    def handles(self, number: int) -> bool:
+        return bool(self.handled >> (number - 1) & 1)
 
     @property
     def is_stopped(self) -> bool:
@@ -52,6 +57,21 @@ class Process(NamedTuple):
         text = escaped(words or self.name)
         shown = text if len(text) <= _SHOWN_MAX else text[: _SHOWN_MAX - 1] + "…"
         return f"`{shown}` (pid {self.pid})"
+
+
+class Failure(NamedTuple):
+    """A process that has failed. A negative `status` is the signal that killed it, and `name` may be empty."""
+
+    pid: int
+    status: int
+    name: str = ""
+
+    def described(self) -> str:
+        return f"`{escaped(self.name)}` (pid {self.pid})" if self.name else str(self.pid)
+
+
+HELPER_ADVICE = "If it is only a helper, let it exit with 0, as in `grep … || true`, or stop it with `kill $!; wait`"
+"""The remedy for a background process whose failure does not matter."""
 
 
 def group_of(pid: int) -> Process:
@@ -105,6 +125,11 @@ def is_stopped(pid: int) -> bool:
         return True
     process = next((each for each in _all() if each.pid == pid), None) if _depth() else _read(pid)
     return process is not None and process.is_stopped
+
+
+def name_of(pid: int) -> str:
+    """Returns the name of a process, even of one that has exited and is not reaped yet, or "" if it is unknown."""
+    return "" if _depth() else _stat(str(pid))[0]
 
 
 def title_area() -> tuple[int, int]:
@@ -219,7 +244,8 @@ def _read(pid: int) -> Process | None:
     if state == "Z" and int(fields[17]) > 1:  # Only its main thread has exited.
         state = "R"
     is_fork = bool(int(fields[6]) & _PF_FORKNOEXEC)
-    return Process(pid, name, state, int(parent), int(group), int(session), is_fork=is_fork)
+    handled = int(fields[30]) | int(fields[31])
+    return Process(pid, name, state, int(parent), int(group), int(session), is_fork=is_fork, handled=handled)
 
 
 def _stat(process: str) -> tuple[str, list[str]]:

@@ -1,13 +1,14 @@
 """Reads a command line, and the shell scripts that it runs, to find the programs that it names.
 
 A program such as sbatch exits too quickly for a scan of the processes to see it. This reading is approximate, because
-it expands no variables and follows no branches. So only a script without branches may cause a refusal.
+it expands no variables and follows no branches. So a script may cause a warning, but never a refusal.
 """
 
 import os
 import re
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import pairwise, takewhile
 from typing import NamedTuple
@@ -18,7 +19,7 @@ _DEPTH_MAX = 4
 _FILES_MAX = 200
 _BYTES_MAX = 64 * 1024
 
-_SHELLS = frozenset({"sh", "bash", "dash", "ash", "ksh", "mksh", "zsh", "csh", "tcsh"})
+SHELLS = frozenset({"sh", "bash", "dash", "ash", "ksh", "mksh", "zsh", "csh", "tcsh"})
 _WRAPPERS = frozenset(
     {"env", "exec", "time", "nice", "ionice", "chrt", "taskset", "numactl", "nohup", "setsid", "stdbuf", "timeout"}
     | {"sudo", "doas", "su", "runuser", "setpriv", "flock", "chronic", "xargs", "parallel", "salloc", "eval"}
@@ -39,11 +40,10 @@ _TOKEN = re.compile(
     | (?P<word>(?:{_QUOTED}|\$(?!\()|[^\s;&|()`<>'"\\$])+)""",
     re.VERBOSE | re.DOTALL,
 )
-_BRANCH = re.compile(r"\|\||[(`]|\b(?:if|case|function)\b")
-"""With one of these, the command that is written last may not be the last to run."""
 _ASSIGNMENT = re.compile(r"\w+=")
 _PLAIN_NAME = re.compile(r"[\w.+-]+")
-_WAIT_DIRECTIVE = re.compile(r"^#SBATCH[^#\n]*[ \t](--wait|-W)(\s|$)", re.MULTILINE)
+_DIRECTIVE = re.compile(r"^#(?:SBATCH|PBS|\$|BSUB)[ \t]([^#\n]*)", re.MULTILINE)
+"""A job's script can give its submitter options in such a line."""
 _WAITS = {
     "sbatch": re.compile(r"--wait|-[HOQsv]*W[HOQsv]*|--test-only|--help|--usage|--version|-V"),
     "qsub": re.compile(r"-I|(-W ?)?(\S+,)?block=[tT]rue\S*|-sync y(es)?|--version"),
@@ -78,18 +78,10 @@ def find_launches(arguments: Sequence[str], environment: Mapping[str, str]) -> L
     return Launches(frozenset(name for name, _ in calls if name), next(submitters, ""))
 
 
-def final_submitter(arguments: Sequence[str], environment: Mapping[str, str]) -> str:
-    """Returns the program with which a command ends, if that is certain and it submits a job without waiting for it."""
-    files = _Files(environment)
-    for _ in range(_DEPTH_MAX + 1):
-        program = os.path.basename(arguments[0])
-        if program in SUBMITTERS:
-            return "" if _waits(program, arguments[1:], environment) else program
-        commands, script = _inner_commands(arguments, files)
-        if not commands or _BRANCH.search(re.sub(r"(?m)^\s*#.*", "", script)):
-            break
-        arguments = commands[-1]
-    return ""
+def own_submitter(arguments: Sequence[str], environment: Mapping[str, str]) -> str:
+    """Returns the name of a command's own program if that submits a job without waiting for it, and otherwise ""."""
+    program = os.path.basename(arguments[0])
+    return program if program in SUBMITTERS and not _waits(program, arguments[1:], environment) else ""
 
 
 def main_program(script: str) -> str | None:
@@ -112,33 +104,36 @@ def refuses_commands(shell: str) -> bool:
 
 
 def _waits(submitter: str, arguments: Sequence[str], environment: Mapping[str, str]) -> bool:
-    if submitter == "sbatch":
-        scripts = (_read_script(argument, _Files(environment), is_program=False) for argument in arguments)
-        if "SBATCH_WAIT" in environment or any(map(_WAIT_DIRECTIVE.search, scripts)):
-            return True
-    return any(map(_WAITS[submitter].fullmatch, [*arguments, *map(" ".join, pairwise(arguments))]))
+    if submitter == "sbatch" and "SBATCH_WAIT" in environment:
+        return True
+    scripts = [_read_script(argument, _Files(environment), is_program=False) for argument in arguments]
+    with suppress(OSError):  # As in `bsub < FILE`. This fails for a pipe, and leaves a file's offset alone.
+        scripts.append(os.fsdecode(os.pread(0, _BYTES_MAX, 0)))
+    options = [
+        *arguments,
+        *(word for script in scripts for line in _DIRECTIVE.findall(script) for word in line.split()),
+    ]
+    return any(map(_WAITS[submitter].fullmatch, [*options, *map(" ".join, pairwise(options))]))
 
 
 def _calls(words: Sequence[str], depth: int, files: _Files) -> Iterator[Sequence[str]]:
     """Yields a command, and the commands that it runs in turn."""
     yield words
     if depth:
-        for command in dict.fromkeys(map(tuple, _inner_commands(words, files)[0])):
+        for command in dict.fromkeys(map(tuple, _inner_commands(words, files))):
             yield from _calls(command, depth - 1, files)
 
 
-def _inner_commands(words: Sequence[str], files: _Files) -> tuple[list[Sequence[str]], str]:
-    """Returns the commands that a command runs on this host, and the text in which they were found."""
+def _inner_commands(words: Sequence[str], files: _Files) -> list[Sequence[str]]:
+    """Returns the commands that a command runs on this host."""
     program, arguments = os.path.basename(words[0]), words[1:]
     if launcher_named(program):
-        return [], ""
+        return []
     if program in _WRAPPERS:
-        return _wrapped(arguments, files), " ".join(arguments)
-    if program in _SHELLS or program in (".", "source"):
-        script = _shell_input(arguments, files)
-    else:
-        script = _read_script(words[0], files, is_program=True)
-    return _split(script), script
+        return _wrapped(arguments, files)
+    if program in SHELLS or program in (".", "source"):
+        return _split(_shell_input(arguments, files))
+    return _split(_read_script(words[0], files, is_program=True))
 
 
 def _wrapped(arguments: Sequence[str], files: _Files) -> list[Sequence[str]]:
@@ -179,7 +174,7 @@ def _read_script(name: str, files: _Files, *, is_program: bool) -> str:
     try:
         with open(path, "rb") as file:
             first = os.fsdecode(file.readline(200))
-            is_script = first.startswith("#!") and not _SHELLS.isdisjoint(re.split(r"[/\s]", first))
+            is_script = first.startswith("#!") and not SHELLS.isdisjoint(re.split(r"[/\s]", first))
             if is_program and not is_script:
                 return ""
             return first + os.fsdecode(file.read(_BYTES_MAX))

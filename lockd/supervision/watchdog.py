@@ -21,7 +21,7 @@ from lockd.supervision import kernel, killing
 from lockd.supervision.hidden import ChildSearch, proc_hides_processes
 from lockd.supervision.kernel import clock, try_signal
 from lockd.supervision.launchers import LAUNCHERS, launcher_named
-from lockd.supervision.processes import Process, attached, descendants
+from lockd.supervision.processes import Process, attached, descendants, name_of
 
 TICK_S = 1.0 if kernel.IS_LINUX else 0.1
 """The watchdog sleeps at most this long. Timers pause while the machine is suspended, and only Linux signals the death
@@ -29,18 +29,21 @@ of a parent.
 """
 HELPER_EXIT_S = 0.3
 """A process that a terminating signal ends this soon after the command is a helper that the command has killed."""
+HELPER_SHUTDOWN_S = 10.0
+"""A helper that handles the signal has this long to shut down. One without a handler would have died at once."""
 
 _ORDER = struct.Struct("ddi")
 """The supervisor sends the times for SIGTERM and for SIGKILL on `kernel.clock()`, or else a session to kill too."""
 _DISMISSED = -math.inf
 """This deadline tells the watchdog to exit without killing anything."""
-_REPORT = struct.Struct("iii")
-"""The watchdog sends a kind of report, a process ID and a wait status."""
+_REPORT = struct.Struct("iii16s")
+"""The watchdog sends a kind of report, a process ID, a wait status and the name of a process that has failed."""
 
 _RELAYED = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2}
 """If the command sends one of these signals to its parent, the watchdog passes it on to the supervisor."""
 _WAKING = {signal.SIGCHLD, signal.SIGCONT, signal.SIGALRM}
-_CLEANUP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGKILL, signal.SIGPIPE)
+_STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+_CLEANUP_SIGNALS = (*_STOP_SIGNALS, signal.SIGKILL, signal.SIGPIPE)
 
 
 class Report(IntEnum):
@@ -84,7 +87,7 @@ class Watchdog:
         if self.pid == 0:
             try:
                 command = _start(run_child)
-                os.write(reports, _REPORT.pack(Report.CHANGED, command, 0))
+                os.write(reports, _REPORT.pack(Report.CHANGED, command, 0, b""))
                 kernel.become_helper(f"watchdog {parent}", {reports, deadlines, *self._tripwire.fds})
                 _Guard(parent, command, reports, deadlines, ends_daemons).run()
             finally:  # The parent's code must never run in this process.
@@ -119,11 +122,11 @@ class Watchdog:
         """Tells the watchdog to send only SIGKILL."""
         self.set_deadlines(math.inf, self._sent[1])
 
-    def reports(self) -> Iterator[tuple[int, int, int]]:
-        """Returns the kind, the process ID and the wait status of each new report, without blocking."""
+    def reports(self) -> Iterator[tuple[int, int, int, bytes]]:
+        """Returns the kind, the process ID, the wait status and the name of each new report, without blocking."""
         return _REPORT.iter_unpack(kernel.read_available(self._reports))
 
-    def dismiss(self) -> Iterator[tuple[int, int, int]]:
+    def dismiss(self) -> Iterator[tuple[int, int, int, bytes]]:
         """Ends the watchdog, and returns its last reports, which cover every process that has exited so far.
 
         Processes that are left below it keep running, except that the command itself is stopped.
@@ -174,6 +177,7 @@ class _Guard:
         self._search_steps: Iterator[bool] | None = None
         self._has_work_exited = False  # Whether a process of the work has exited since the last search began.
         self._found: list[int] = []
+        self._left: dict[int, Process] | None = None  # the processes as they were when the command exited
 
     def run(self) -> None:
         """Guards the command until no process is left or the parent has died."""
@@ -190,6 +194,8 @@ class _Guard:
             elif self._kill_at != _DISMISSED:
                 self._enforce(now)
                 self._advance_search()
+                if self._left is None and self._exited_at < math.inf:
+                    self._left = {process.pid: process for process in descendants()}
             if (self._flush() and is_finished) or self._kill_at == _DISMISSED:
                 return
             self._sleep()
@@ -277,7 +283,7 @@ class _Guard:
         """Reaps the children that have exited, reports on them, and returns whether any child is left."""
         try:
             while changed := _next_change():
-                pid, session, status = changed
+                pid, session, status, name = changed
                 self._must_wake_parent |= self._exited_at < math.inf  # The parent is waiting for the last process.
                 self._has_work_exited |= pid == self._command or session in self._sessions or self._ends_daemons
                 if os.WIFSTOPPED(status):
@@ -285,9 +291,9 @@ class _Guard:
                 elif self._exited_at == math.inf and pid == self._command:
                     self._exited_at = clock()
                     self._report(Report.CHANGED, pid, status)
-                elif session in self._sessions and not self._has_failure and self._is_failure(status):
+                elif session in self._sessions and not self._has_failure and self._is_failure(pid, status):
                     self._has_failure = True
-                    self._report(Report.FAILED, pid, status)
+                    self._report(Report.FAILED, pid, status, name)
                 if _DISMISSED < min(self._terminate_at, self._kill_at) <= clock():
                     break  # The work may leave orphans faster than they can be reaped.
         except ChildProcessError:
@@ -296,14 +302,17 @@ class _Guard:
             self._group_exists()
         return True
 
-    def _is_failure(self, status: int) -> bool:
+    def _is_failure(self, pid: int, status: int) -> bool:
         """Returns whether an orphan with this wait status is background work that the command left unfinished."""
         code, age = os.waitstatus_to_exitcode(status), clock() - self._exited_at
-        is_helper = age < HELPER_EXIT_S and (-code in _CLEANUP_SIGNALS or code - 128 in _CLEANUP_SIGNALS)
+        number = -code if code < 0 else code - 128
+        process = (self._left or {}).get(pid)
+        has_shut_down = number in _STOP_SIGNALS and process is not None and process.handles(number)
+        is_helper = number in _CLEANUP_SIGNALS and age < (HELPER_SHUTDOWN_S if has_shut_down else HELPER_EXIT_S)
         return code != 0 and age >= 0 and not is_helper
 
-    def _report(self, kind: Report, pid: int = 0, status: int = 0) -> None:
-        report = _REPORT.pack(kind, pid, status)
+    def _report(self, kind: Report, pid: int = 0, status: int = 0, name: str = "") -> None:
+        report = _REPORT.pack(kind, pid, status, name.encode())
         if report not in self._unsent:
             self._unsent.append(report)
         self._must_wake_parent = True
@@ -320,14 +329,18 @@ class _Guard:
         return not self._unsent
 
 
-def _next_change() -> tuple[int, int, int] | None:
-    """Returns the ID, the session and the wait status of a child that has exited or stopped, without blocking."""
+def _next_change() -> tuple[int, int, int, str] | None:
+    """Returns the ID, the session and the wait status of a child that has exited or stopped, without blocking.
+
+    The last item is its name, unless it has succeeded.
+    """
     if not kernel.IS_LINUX:  # The command is the only child.
         pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED)
-        return (pid, 0, status) if pid else None
+        return (pid, 0, status, "") if pid else None
     while child := os.waitid(os.P_ALL, 0, os.WEXITED | os.WSTOPPED | os.WNOHANG | os.WNOWAIT):
         session = os.getsid(child.si_pid)  # This works only until it is reaped.
+        name = name_of(child.si_pid) if child.si_status else ""
         pid, status = os.waitpid(child.si_pid, os.WNOHANG | os.WUNTRACED)
         if pid:
-            return pid, session, status
+            return pid, session, status, name
     return None

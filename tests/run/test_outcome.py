@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from lockd.run.outcome import Answer, Cause, Facts, Release, Termination, decide
+from lockd.supervision import processes
 
 AS_SUCCESS, NOW, AFTER_MINIMUM, NEVER = Release
 PLAIN = Facts("job", "a", 0, "12:00", runs_command="lockd runs list a", error="no leader", loss="the lock a was lost")
@@ -17,7 +18,7 @@ SRUN, SSH = {"launchers": ("srun",)}, {"launchers": ("ssh",)}
 SBATCH = {"launchers": ("sbatch",), "submitter": "sbatch"}
 MINIMUM, LIMIT = {"has_minimum_left": True}, {"exceeded_limit": 7200.0}
 TRUST, CLOSE = {"trusts_exit_code": True}, {"waits_for_background": False}
-STOPPED, ORPHAN = {"stopped_by": SIGTERM}, {"background_failure": (77, 3)}
+STOPPED, ORPHAN = {"stopped_by": SIGTERM}, {"background_failure": processes.Failure(77, 3)}
 CRASH = {"code": 137, "crashed_by": 9}
 UNKILLED = {"termination": Termination(Cause.TAKEN, "job", "11:59", is_killed=False)}
 
@@ -34,8 +35,18 @@ ROWS = {
     "background work was signalled": (ONCE | TRUST | {"ended_by": SIGTERM}, NOW, 143, ""),
     "background work failed": (ONCE | ORPHAN, NOW, 3, "its background process 77 exited with 3, so a (key v1) is not"),
     "background work failed without a record": (ORPHAN, NOW, 0, "warning: job exited with 0, but its background"),
-    "background work exited with 1": (ONCE | {"background_failure": (77, 1)}, NOW, 1, "77 exited with 1"),
-    "background work was killed": (ONCE | {"background_failure": (77, -9)}, NOW, 137, "77 was killed by SIGKILL"),
+    "background work exited with 1": (
+        ONCE | {"background_failure": processes.Failure(77, 1)},
+        NOW,
+        1,
+        "77 exited with 1",
+    ),
+    "background work was killed": (
+        ONCE | {"background_failure": processes.Failure(77, -9)},
+        NOW,
+        137,
+        "77 was killed by SIGKILL",
+    ),
     "background work is ignored": (ONCE | ORPHAN | CLOSE, AS_SUCCESS, 0, ""),
     "lease was ending": (EXPIRING, NOW, 75, "11:59: job was terminated because a could not be renewed"),
     "lease ended": (EXPIRED | {"answer": Answer.LOST}, NOW, 75, "a was lost because it could not be renewed; job was"),

@@ -6,6 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from lockd.supervision import processes
 from lockd_client import Unavailable
 
 
@@ -303,7 +304,7 @@ def test_children_may_clean_up_if_the_command_has_signalled_its_own_group(run):
 @pytest.mark.parametrize(("close", "code", "events"), [(False, 3, {"released": 5}), (True, 0, {"succeeded": 1})])
 def test_close_option_neither_awaits_nor_judges_background_work(run, close, code, events):
     run.child.background = ["worker"]
-    run.child.background_failure = (77, 3)
+    run.child.background_failure = processes.Failure(77, 3)
     run.at(1, run.child.exit)
     run.at(5, run.child.end_background)
     assert run.execute(once="v1", close=close) == code

@@ -91,7 +91,7 @@ def test_signal_to_the_commands_group_is_still_seen_after_a_forwarded_sigprof(sh
 
 
 def test_watchdog_stops_reaping_an_endless_stream_of_orphans_at_its_deadline(monkeypatch):
-    orphans = iter([(pid, 0, 0) for pid in range(2, 1000)])
+    orphans = iter([(pid, 0, 0, "") for pid in range(2, 1000)])
     monkeypatch.setattr(watchdog, "_next_change", lambda: next(orphans))
     guard = watchdog._Guard(parent=0, command=1000, reports=-1, deadlines=-1, ends_daemons=False)
     guard._kill_at = 0.0

@@ -99,9 +99,41 @@ def test_background_work_that_is_killed_after_the_last_poll_counts_as_failed():
         os.kill(work, signal.SIGKILL)
         os.waitid(os.P_PID, child._watchdog.pid, os.WEXITED | os.WNOWAIT)
         child.close()
-        print(child.background_failure == (work, -signal.SIGKILL))
+        print(child.background_failure == (work, -signal.SIGKILL, "sleep"))
     """
     assert supervise(program) == "True"
+
+
+@pytest.mark.parametrize(
+    ("handler", "limit", "failure"),
+    [
+        ("exit 143", "math.inf", None),
+        ("trap - TERM; kill $$", "math.inf", None),
+        ("exit 143", "0", 143),
+        ("exit 1", "math.inf", 1),
+        ("-", "math.inf", -15),
+    ],
+    ids=["exits with 143", "sends the signal again", "takes too long", "fails", "has no handler"],
+)
+def test_helper_that_shuts_down_slowly_after_sigterm_is_no_failure(handler, limit, failure):
+    helper = f"trap '{handler}' TERM; echo $$; while :; do sleep 0.05; done"
+    program = f"""
+        from lockd.supervision import watchdog
+        watchdog.HELPER_EXIT_S, watchdog.HELPER_SHUTDOWN_S = 0, {limit}
+        watchdog.descendants = lambda scan=watchdog.descendants: (scan(), os.kill(os.getppid(), signal.SIGUSR1))[0]
+        (reading, writing), (input, feeding) = os.pipe(), os.pipe()
+        child = Child(["sh", "-c", 'sh -c "$0" & read line', {helper!r}], streams=(input, writing, 2))
+        child.start({{}})
+        helper = int(os.read(reading, 100))
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+        os.write(feeding, b"exit\\n")
+        signal.sigwait([signal.SIGUSR1])
+        os.kill(helper, signal.SIGTERM)
+        os.waitid(os.P_PID, child._watchdog.pid, os.WEXITED | os.WNOWAIT)
+        child.close()
+        print(child.background_failure and child.background_failure.status)
+    """
+    assert supervise(program) == str(failure)
 
 
 def test_witness_that_is_killed_after_the_last_poll_counts_as_lost():

@@ -10,7 +10,7 @@ OUTPUT = "connecting as ada:S3c"
 
 
 def result_of(**ending):
-    leftovers = {"killed_work": [], "killed_daemons": [], "background_status": 0}
+    leftovers: dict[str, object] = {"killed_work": [], "killed_daemons": [], "background_failure": None}
     report = {"status": 0, "timed_out": False, **leftovers, "stdout": OUTPUT, "stderr": OUTPUT, **ending}
     return subprocesses._parse_result(json.dumps(report).encode(), "dump", ["t0ken"])
 

@@ -195,9 +195,29 @@ def test_background_work_is_waited_for_but_a_daemon_is_not(monkeypatch, status):
     set_background_wait(monkeypatch, 1e9)
     ended = run(f"setsid sleep 1000 & (while [ -e /proc/$$ ]; do sleep 0.1; done; sleep 1; echo late; exit {status}) &")
     assert ended.stdout == "late\n"
-    assert ended.background_status == status
+    failure = ended.background_failure
+    assert (failure and (failure.name, failure.status)) == (("sh", 3) if status else None)
     assert ended.killed_work == ()
     assert len(ended.killed_daemons) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+@pytest.mark.parametrize(
+    "script",
+    [
+        "(trap 'sleep 0.5; exit 143' TERM; touch up; while :; do sleep 0.05; done) & {stop}; wait",
+        "exec 2> >(grep -v noise || true); true",
+    ],
+    ids=["stop it", "let it exit with 0"],
+)
+def test_advice_for_a_helper_that_fails_makes_the_command_succeed(monkeypatch, tmp_path, script):
+    set_background_wait(monkeypatch, 1e9)
+    monkeypatch.chdir(tmp_path)
+    script = script.format(stop="until [ -e up ]; do sleep 0.05; done; kill $!")
+    ended = subprocesses.run(["bash", "-c", script], "", {}, wait, lambda: TIMEOUT_S)
+    assert ended.status == 0
+    assert ended.background_problem() is None
 
 
 @pytest.mark.slow

@@ -25,6 +25,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
+from lockd.workflows.shell_syntax import unexpanded
 from lockd.workflows.steps import Failed
 from lockd_client._config import files
 from lockd_client._config.strict_yaml import as_number, load
@@ -128,7 +129,7 @@ class _Reader:
             equals=self._text("equals") if "equals" in self._given else None,
             at_least=least,
             at_most=most,
-            command=self._list("command"),
+            command=self._command(),
             seconds=self._seconds(),
             folder=self._path.absolute().parent,
         )
@@ -166,6 +167,12 @@ class _Reader:
         if field in self._given and not value:
             raise self._bad(f"{field} is empty")
         return tuple(map(str.strip, value) if field == "groups" else map(str, value))
+
+    def _command(self) -> tuple[str, ...]:
+        command = self._list("command")
+        if syntax := unexpanded(command, ("DATABASE", "DATABASE_URI")):
+            raise self._bad(f"command has {syntax!r}, but no shell runs it; write [sh, -c, '…'] to use one")
+        return command
 
     def _groups(self) -> tuple[str, ...]:
         """Returns the groups in lower case. An unknown group is an error, since its datacheck would never run."""

@@ -18,7 +18,7 @@ NAMES: Final[Mapping[str, str]] = {
     "process_lookup_file": "JSON file that defines the processes (default: process_lookup.json)",
     "event_lookup": "older name of event_lookup_file (default: event_lookup.json)",
     "process_lookup": "older name of process_lookup_file (default: process_lookup.json)",
-    "commands_at_once": "maximum number of commands that one process runs at a time (default: one for each CPU)",
+    "commands_at_once": "maximum number of commands that one process runs at a time (default: one per usable CPU)",
     "event_uri": "event service that receives follow-up events, http://HOST:PORT/ (default: this one)",
     "event_token_file": "file with the access token for event_uri (default: this service's own lockd token)",
     "services_cacert": (
@@ -49,7 +49,7 @@ class Settings:
         overridden = [name for name in ("event_lookup", "process_lookup") if {name, f"{name}_file"} <= values.keys()]
         ignored = (f"{name} has no effect, because {name}_file is set too" for name in overridden)
         found = replace(found, warnings=(*found.warnings, *ignored))
-        at_once = get_int(values, "commands_at_once", os.cpu_count() or 1, 1, 1000)
+        at_once = get_int(values, "commands_at_once", os.process_cpu_count() or 1, 1, 1000)
         credentials = ServiceCredentials.of(values)
         return cls(lookups=found, event_uri=event_uri, commands_at_once=at_once, credentials=credentials, values=values)
 

@@ -7,7 +7,7 @@ import sys
 import psutil
 import pytest
 
-from lockd.supervision.scripts import final_submitter, find_launches
+from lockd.supervision.scripts import find_launches, own_submitter
 from tests.cli.running import ENDLESS
 from tests.cli.shell import finish
 from tests.support.eventually import eventually
@@ -78,21 +78,20 @@ def test_launcher_that_the_watchdog_has_killed_is_reported(sh):
 
 
 @pytest.mark.slow
-def test_run_record_around_a_possible_submission_warns_even_with_quiet(sh):
+@pytest.mark.parametrize("command", ["-c 'sbatch job.sh'", "-- submit"])
+def test_run_record_around_a_script_with_a_submission_warns_even_with_quiet(sh, command):
     install(sh, "sbatch", "#!/bin/sh\necho Submitted batch job 7")
-    install(sh, "submit", "#!/bin/sh\nif true; then sbatch job.sh; fi")
-    code, stdout, stderr = sh.run("lockd run a --once v1 --quiet -- submit")
+    install(sh, "submit", "#!/bin/sh\nsbatch job.sh")
+    code, stdout, stderr = sh.run(f"lockd run a --once v1 --quiet {command}")
     assert (code, stdout) == (0, "Submitted batch job 7\n")
     assert "a (key v1) counts as done even if the job fails" in stderr
     assert "sbatch --wait" in stderr
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("command", ["-- sbatch job.sh", "-c 'cd . && sbatch job.sh'", "-- submit"])
-def test_once_refuses_a_command_that_ends_with_a_submission(sh, lockd_client, command):
+def test_once_refuses_a_command_that_is_a_submission(sh, lockd_client):
     install(sh, "sbatch", "#!/bin/sh\necho Submitted batch job 7")
-    install(sh, "submit", "#!/bin/sh\n# Run this if (and only if) the input is there.\nsbatch job.sh")
-    code, stdout, stderr = sh.run(f"lockd run a --once v1 {command}")
+    code, stdout, stderr = sh.run("lockd run a --once v1 -- sbatch job.sh")
     assert (code, stdout) == (64, "")
     assert "use `sbatch --wait`. If only the submission matters, pass --trust-exit-code" in stderr
     assert lockd_client.run_record("a", "v1") is None
@@ -112,20 +111,13 @@ def test_submission_that_waits_is_trusted_or_is_scheduled_runs(sh, rest):
     ("line", "submitter"),
     [
         ("/opt/slurm/bin/sbatch job", "sbatch"),
-        ("sudo -u backup qsub job", "qsub"),
-        ("su ada -c 'cd /srv && bsub < job'", "bsub"),
-        ("sh -c 'prepare; sbatch job'", "sbatch"),
         ("sbatch --wait job", ""),
-        ("sh -c 'sbatch job && wait-for-job'", ""),
-        ("sh -c 'wait-for-job $(sbatch --parsable job)'", ""),
-        ("su ada -c 'wait-for-job `sbatch --parsable job`'", ""),
-        ("sh -c 'train || sbatch again'", ""),
-        ("sh -c 'if late; then sbatch again; fi'", ""),
-        ("sh -c 'echo sbatch'", ""),
+        ("sudo -u backup qsub job", ""),
+        ("sh -c 'sbatch job'", ""),
     ],
 )
-def test_submitter_is_final_only_if_the_command_certainly_ends_with_it(line, submitter):
-    assert final_submitter(shlex.split(line), {}) == submitter
+def test_submitter_is_certain_only_if_it_is_the_command_itself(line, submitter):
+    assert own_submitter(shlex.split(line), {}) == submitter
 
 
 @pytest.mark.parametrize(
@@ -167,7 +159,24 @@ def test_launchers_are_found_in_nested_scripts_but_not_in_here_documents(tmp_pat
     assert find_launches(["sh", "outer"], {}) == (frozenset({"sbatch", "bsub"}), "bsub")
 
 
-@pytest.mark.parametrize("script", ["#SBATCH --wait\n", "#SBATCH -W\n"])
-def test_sbatch_counts_as_waiting_if_the_job_script_says_so(tmp_path, script):
-    (tmp_path / "job").write_text(f"#!/bin/sh\n{script}work\n")
-    assert not find_launches(["sbatch", str(tmp_path / "job")], {}).submitter
+@pytest.mark.parametrize(
+    ("program", "line", "waits"),
+    [
+        ("sbatch", "#SBATCH --mem=8G --wait", True),
+        ("sbatch", "#SBATCH -W", True),
+        ("sbatch", "#SBATCH --mem=8G # --wait", False),
+        ("qsub", "#$ -sync y", True),
+        ("qsub", "#PBS -W block=true", True),
+        ("bsub", "#BSUB -K", True),
+        ("bsub", "#BSUB -W 60", False),
+    ],
+)
+def test_submitter_counts_as_waiting_if_the_job_script_says_so(tmp_path, program, line, waits):
+    (tmp_path / "job").write_text(f"#!/bin/sh\n{line}\nwork\n")
+    assert own_submitter([program, str(tmp_path / "job")], {}) == ("" if waits else program)
+
+
+@pytest.mark.slow
+def test_once_accepts_a_submitter_whose_script_on_standard_input_makes_it_wait(sh):
+    install(sh, "bsub", "#!/bin/sh\ncat")
+    assert sh.run("echo '#BSUB -K' > job; lockd run a --once v1 -- bsub < job") == (0, "#BSUB -K\n", "")

@@ -285,6 +285,9 @@ def test_refusal_of_an_output_file_says_how_to_restore_a_result_that_it_has_empt
     [
         "lockd run job --once v1 -c 'echo rows > out'",
         "{ lockd run job --once v1 -- echo rows 2>&1; } > out 2> errors",
+        "lockd run job --once v1 -- echo rows > out 2> errors",
+        "lockd run job --once v1 -- echo rows > out 2> /dev/null",
+        "echo old > out; lockd run job --once v1 -- echo rows 1<> out",
         "lockd run job --once v1 -- echo rows >> out",
         "lockd run job --once v1 -- echo rows > out 2>&1",
         "{ printf ro; lockd run job --once v1 -- echo ws; } > out",
@@ -293,7 +296,7 @@ def test_refusal_of_an_output_file_says_how_to_restore_a_result_that_it_has_empt
         "lockd run job -- echo rows > out",
     ],
 )
-def test_run_accepts_a_redirection_that_is_locked_is_a_log_or_cannot_be_skipped(sh, line):
+def test_run_accepts_a_redirection_that_is_locked_is_a_log_cannot_be_skipped_or_would_hide_a_refusal(sh, line):
     assert sh.run(f"{line}; cat out") == (0, "rows\n", "")
 
 

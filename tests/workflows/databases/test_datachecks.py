@@ -7,9 +7,11 @@ from pathlib import Path
 import pytest
 from sqlalchemy import text
 
+from lockd.supervision.processes import Failure
 from lockd.workflows import subprocesses
 from lockd.workflows.databases import Address, connected, datachecks
 from lockd.workflows.databases.datachecks import BadDatachecks, problems, read
+from lockd.workflows.jobs.texts import fit_message
 from lockd.workflows.steps import Failed
 from tests.workflows.databases.making import make_empty
 
@@ -268,17 +270,42 @@ def test_command_passes_only_if_its_background_work_has_ended(
     database: Address, tmp_path: Path, script: str, passes: bool
 ) -> None:
     found = checks(tmp_path, f"- {{name: A, expects: x, command: [sh, -c, '{script}']}}")
-    reason = "sh exited with 0, but its background work then was killed unfinished; make it wait for that"
-    assert problems(database, found, []) == ([] if passes else [f"A expects that x: {reason}"])
+    reasons = [each.partition(" (pid")[0] for each in problems(database, found, [])]
+    assert reasons == ([] if passes else ["A expects that x: sh exited with 0, but left `sleep 3000`"])
 
 
 @pytest.mark.parametrize("database", ["sqlite"], indirect=True)
 def test_command_fails_if_its_background_work_has_failed(database: Address, tmp_path: Path, monkeypatch) -> None:
-    result = subprocesses.CommandResult(0, "", "", background_status=3)
+    result = subprocesses.CommandResult(0, "", "", background_failure=Failure(7, 3, "gzip"))
     monkeypatch.setattr(subprocesses, "run", lambda *_, **__: result)
     found = checks(tmp_path, "- {name: A, expects: x, command: [sh]}")
-    reason = "sh exited with 0, but its background work then failed; make it wait for that"
-    assert problems(database, found, []) == [f"A expects that x: {reason}"]
+    (problem,) = problems(database, found, [])
+    assert "sh exited with 0, but its background process `gzip` (pid 7) then ended with exit status 3. If" in problem
+
+
+@pytest.mark.parametrize("database", ["sqlite"], indirect=True)
+@pytest.mark.parametrize("ending", [{"status": 1}, {"status": -15, "has_timed_out": True}], ids=["fails", "times out"])
+def test_failed_command_shows_the_end_of_both_streams(database: Address, tmp_path: Path, monkeypatch, ending) -> None:
+    stdout, stderr = "ok\n" * 9000 + "2 genes lack a name\n", "slow\n" * 9000 + "cannot read ftp://ada:S3cret@x/\n"
+    result = subprocesses.CommandResult(stdout=stdout, stderr=stderr, **ending)
+    monkeypatch.setattr(subprocesses, "run", lambda *_, **__: result)
+    kept: list[str] = []
+    found = checks(tmp_path, "- {name: A, expects: x, command: [sh]}")
+    (problem,) = problems(database, found, [], on_output=kept.append)
+    assert "ok 2 genes lack a name; on stderr: …" in problem
+    assert problem.endswith("slow cannot read ftp://ada:***@x/")
+    assert [(lines[0], lines[-1]) for lines in map(str.splitlines, kept)] == [
+        ("A wrote to stdout:", "2 genes lack a name"),
+        ("A wrote to stderr:", "cannot read ftp://ada:***@x/"),
+    ]
+    assert list(map(fit_message, kept)) == kept
+
+
+@pytest.mark.parametrize("word", ["$HOME/genes", "~/genes", "./check_$DATABASE"])
+def test_command_with_a_variable_is_refused_unless_it_is_a_shells_script(tmp_path: Path, word: str) -> None:
+    with pytest.raises(BadDatachecks, match="but no shell runs it"):
+        checks(tmp_path, f"- {{name: A, expects: x, command: [check, '{word}']}}")
+    assert checks(tmp_path, f"- {{name: A, expects: x, command: [sh, -c, '{word}']}}")
 
 
 @pytest.mark.parametrize("database", ["sqlite"], indirect=True)

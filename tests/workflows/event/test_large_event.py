@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from lockd.workflows.event import Events, Rejected, Settings, State
+from lockd.workflows.event.checks import validate
 from lockd.workflows.event.ehive import read_state
 from lockd.workflows.jobs import Database, Jobs
 from tests.support import databases
@@ -15,6 +16,10 @@ from tests.workflows.event.progress import is_now
 pytestmark = pytest.mark.slow
 
 GENES = [f"ENSMUSG{number:011}.12" for number in range(100_000)]
+
+
+def test_event_has_room_for_100000_ids_of_25_characters():
+    assert validate({"type": "new", "genome": "mus_musculus", "genes": ["x" * 25] * 100_000})
 
 
 def test_command_gets_a_large_event_on_standard_input_and_a_notice_in_the_variable(tmp_path, jobs, lockd_client, serve):

@@ -1,6 +1,7 @@
 """Tests reading the two lookup files, including the mistakes that people make in them."""
 
 import json
+import os
 
 import pytest
 
@@ -35,6 +36,14 @@ def test_lookup_files_of_the_legacy_event_service_load_without_changes():
     )
     assert peptide.hive
     assert (peptide.hive.password, found.warnings) == ("pass", ())
+
+
+def test_service_runs_as_many_commands_at_once_as_it_may_use_cpus(load, tmp_path, monkeypatch):
+    load({}, {})
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(os, "cpu_count", lambda: 128)
+    monkeypatch.setattr(os, "process_cpu_count", lambda: 4)
+    assert Settings.of({}).commands_at_once == 4
 
 
 def test_event_service_config_accepts_a_process_command_as_a_string_or_a_list(load):
@@ -155,7 +164,18 @@ def test_commands_that_inherit_secrets_without_listing_them_cause_one_warning(lo
     ("command", "syntax"),
     [
         ("rm /data/*.tmp", "*"),
-        ("dump ~/data", "~/"),
+        ("dump '~/data' '$HOME' \\$HOME", None),
+        (["sh", "-c", "./dump_$EVENT_GENOME.sh"], None),
+        ('sh -c "./dump_$EVENT_GENOME.sh"', None),
+        ("sh -c ~/dump_$EVENT_GENOME.sh", None),
+        (["nice", "/bin/bash", "-o", "pipefail", "-ec", "--", "$HOME/dump"], None),
+        (["flock", "/tmp/lock", "-c", "~/dump"], None),
+        (["sbatch", "--wait", "--wrap=dump_$EVENT_GENOME"], None),
+        (["ssh", "farm", "~/dump", "$HOME/out"], None),
+        (["rsync", "-a", "dumps", "ftp:~/dumps"], None),
+        (["awk", "$NF", "genes"], None),
+        (["tr", "~", "-"], None),
+        (["perl", "-e", "print $HOME"], None),
         ("grep -c '>' genes.fa\n", None),
         ('cut -d "|" -f 1', None),
         ("envsubst '$EVENT_GENOME'", None),
@@ -189,6 +209,18 @@ def test_command_with_shell_syntax_gets_a_warning_unless_it_is_quoted(load, comm
         ("dump `date`", "`"),
         ('dump "$EVENT_GENOME"', "$EVENT_GENOME"),
         (["dump", "--genome=${EVENT_GENOME}"], "${EVENT_GENOME}"),
+        (["mkdir", "$HOME/dumps"], "$HOME"),
+        (["mkdir", "${LOCKD_UNSET}/my dumps"], "${LOCKD_UNSET}"),
+        (["dump", "--to=/scratch/$PATH"], "$PATH"),
+        ('mkdir "$HOME/my dumps"', "$HOME"),
+        ("mkdir ~/dumps", "~/"),
+        (["~/bin/dump"], "~/"),
+        (["dump", "--to=~/dumps"], "~/"),
+        (["gzip", "-c", "~/dump"], "~/"),
+        (["bash", "dump.sh", "$EVENT_GENOME"], "$EVENT_GENOME"),
+        (["sh", "-c", 'dump "$1"', "sh", "$HOME"], "$HOME"),
+        (["ssh", "farm", "dump", "$EVENT_GENOME"], "$EVENT_GENOME"),
+        ("sh -c dump | gzip", "|"),
         (["dump", "|", "gzip"], "|"),
         (["dump", ">", "out"], ">"),
         (["dump", "&&", "publish"], "&&"),
@@ -203,15 +235,15 @@ def test_command_line_that_needs_a_shell_is_refused(load, command, syntax):
 
 @pytest.mark.parametrize(
     ("command", "advice"),
-    [("sbatch dump.sh", "sbatch --wait"), (["sh", "-c", "cd /data && bsub <dump.sh"], "bsub -K")],
+    [("sbatch dump.sh", "sbatch --wait"), (["/opt/lsf/bsub", "dump"], "bsub -K")],
 )
 def test_command_that_only_submits_a_batch_job_is_refused(load, command, advice):
     with pytest.raises(ConfigError, match=f"only submits a job.*{advice}"):
         load({}, {"dump": {"command": command}})
 
 
-@pytest.mark.parametrize("command", ["sbatch --wait dump.sh", "bsub -K dump", "sh -c 'sbatch dump.sh && true'"])
-def test_command_that_waits_for_its_batch_job_or_goes_on_after_submitting_it_is_accepted(load, command):
+@pytest.mark.parametrize("command", ["sbatch --wait dump.sh", "bsub -K dump", "sh -c 'sbatch dump.sh'"])
+def test_command_that_waits_for_its_batch_job_or_submits_it_in_a_script_is_accepted(load, command):
     assert not load({}, {"dump": {"command": command}}).warnings
 
 

@@ -122,6 +122,13 @@ def test_one_failed_datacheck_among_others_keeps_the_target_also_in_a_retry(serv
     assert genes(service.target) == 1
 
 
+def test_output_of_a_failed_datacheck_is_stored_with_the_handover(service):
+    write_checks(service.folder, {"command": ["sh", "-c", "echo 2 genes; echo no name >&2; exit 1"]})
+    service.submit(service.source(3), "job")
+    assert work(service, "job").message.endswith("2 genes; on stderr: no name")
+    assert service.messages("job")[-3:-1] == ["Check1 wrote to stdout:\n2 genes", "Check1 wrote to stderr:\nno name"]
+
+
 def test_superseded_database_is_dropped_only_once_its_successor_is_final(service, old):
     assert work(service, "job", "recorded").state is State.FAILED
     assert databases.exists(old)

@@ -28,6 +28,7 @@ from lockd.workflows.event.ehive.pipeline import (
 from lockd.workflows.event.ehive.status import JobState, NoSuchJob, Status, newest, own_state, read_state, read_states
 
 __all__ = [
+    "REPEATS",
     "JobInProgress",
     "JobState",
     "NoSuchJob",
