@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from lockd.cron.crontab import CrontabJob
+from lockd.run.descriptions import describe_pause
 from lockd.wording import duration
 from lockd_client import PeriodicJob, RunRecord
 from lockd_client._schedules.cron import Occurrence
@@ -119,7 +120,9 @@ class Timetable:
         if known.due_at and known.due_at < time.moment and not differs(job.schedule, last):
             yield Note(job, f"no host ran {_span(job, job.schedule.latest(round(known.due_at)), time)}")
         is_running = last.key == time.key and last.running  # If that attempt fails, this host must take over.
-        if (is_recent or is_running) and (entry.started is None or entry.started.moment < time.moment):
+        if not is_running and (pause := known.pause) and pause.since <= time.moment < (pause.until or 0):
+            yield Note(job, f"{time.key} is not caught up on, because the job was {describe_pause(pause)}")
+        elif (is_recent or is_running) and (entry.started is None or entry.started.moment < time.moment):
             entry.started = time
             yield Due(job, time)
         elif entry.started != time:

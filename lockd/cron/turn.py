@@ -3,6 +3,7 @@
 import asyncio
 import math
 import os
+import shlex
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -180,9 +181,9 @@ class Turn:
         text = f"did not run {self._key}: the run {holder.key} by {holder.owner} is still going"
         if self._job.overlaps:
             return f"{text}. --overlap must be set on all hosts"
-        break_line = self._services.suggest("break", self.name, f"--token {holder.token}")
+        cancel_line = self._services.suggest("runs cancel", self.name, f"{shlex.quote(holder.key)} --reason WHY")
         return (
-            f"{text}. If it is stuck, stop it with `{break_line}`, and add --time-limit to the job's comment. "
+            f"{text}. If it is stuck, stop it with `{cancel_line}`, and add --time-limit to the job's comment. "
             "Add --overlap only if several runs may safely work at once"
         )
 

@@ -93,22 +93,16 @@ class Proposer:
 
     # -- acquisitions
 
-    async def acquire(
-        self, build: Build, caller: Caller, deliver: Callable[[o.Granted], Awaitable[None]], *, is_numbered: bool
-    ) -> bool:
+    async def acquire(self, build: Build, caller: Caller, deliver: Callable[[o.Granted], Awaitable[None]]) -> bool:
         """Commits an Acquire, and returns whether it was granted. `deliver` prepares the reply to a grant.
 
         The request is withdrawn if its outcome is unknown, if the task is cancelled, or if `deliver` raises.
 
-        A numbered request identifies this port as its client. The cluster then waits for the holder when an operator
-        stops it, even if it has no lease.
+        The request is numbered, which identifies this port as its client. The cluster then waits for the holder when
+        an operator stops it, even if it has no lease.
         """
         call = self.new_call()
-        if is_numbered:
-            request = self._numbered_request(call, caller)
-        else:
-            request = generate_request(call, caller.identity, self._admission.clock_ms)
-        command = build(call, request)
+        command = build(call, self._numbered_request(call, caller))
         pending = Pending(command, weight(command), caller, time.monotonic())
         try:
             outcome = await self._submit(pending)

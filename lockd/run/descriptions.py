@@ -5,15 +5,19 @@ from typing import TYPE_CHECKING
 
 from lockd.escape import escaped
 from lockd.supervision.child import NOT_FOUND
-from lockd.wording import timestamp
+from lockd.wording import actor, timestamp
 
 if TYPE_CHECKING:
-    from lockd_client import Asked, RunRecord
+    from lockd_client import Asked, Intervention, RunRecord
 
 
 def state_of(record: "RunRecord") -> str:
     if record.succeeded:
         return "succeeded"
+    if record.cancelled:
+        return "stopping" if record.running else "cancelled"
+    if record.paused and record.failure == "not_started":
+        return "skipped"
     return "running" if record.running else "failed"
 
 
@@ -23,6 +27,8 @@ def signal_name(number: int) -> str:
 
 def describe_failure(record: "RunRecord") -> str:
     """Returns why the last attempt failed, such as `exit code 3`, or an empty string if that is not known."""
+    if record.cancelled or record.paused:
+        return _describe_intervention(record)
     code = record.failure_code
     descriptions = {
         None: "",
@@ -38,6 +44,22 @@ def describe_failure(record: "RunRecord") -> str:
     return descriptions[record.failure]
 
 
+def describe_pause(pause: "Intervention") -> str:
+    """Returns text such as `paused until 2026-03-29 06:00:00 by ann@desk: repairs`."""
+    return f"paused until {timestamp(int(1000 * (pause.until or 0)))} {_who_and_why(pause)}"
+
+
+def _describe_intervention(record: "RunRecord") -> str:
+    if cancelled := record.cancelled:
+        return f"cancelled at {timestamp(int(1000 * cancelled.since))} {_who_and_why(cancelled)}"
+    assert record.paused is not None
+    return describe_pause(record.paused)
+
+
+def _who_and_why(intervention: "Intervention") -> str:
+    return escaped(f"by {actor(intervention.by, intervention.by_identity) or 'an admin'}: {intervention.reason}")
+
+
 def time_of(record: "RunRecord") -> str:
     """Returns the local time at which the last attempt ended or, if it is running, began."""
     return timestamp(int(1000 * (record.ended or record.began)))
@@ -45,6 +67,8 @@ def time_of(record: "RunRecord") -> str:
 
 def describe_attempt(record: "RunRecord") -> str:
     """Returns text such as `attempt 2 by ann@web1:7 succeeded at 2026-03-29 04:10:07`."""
+    if record.cancelled or record.paused:
+        return _describe_intervention(record)
     state = "has been running since" if record.running else f"{state_of(record)} at"
     why = f" ({describe_failure(record)})" if record.failure else ""
     return f"attempt {record.attempts} by {escaped(record.owner) or 'an unnamed owner'} {state} {time_of(record)}{why}"

@@ -280,7 +280,8 @@ groups:
           runbook: docs/alerts.md#lockdperiodicjoboverdue
           description: >-
             The job fails, hangs or is no longer started. Use lockd explain NAME to see its holder and its last
-            attempts. If the job was retired, remove it with lockd runs forget NAME --job.
+            attempts. Stop a hung run with lockd runs cancel NAME, because after lockd break another host would start
+            it again. If the job was retired, remove it with lockd runs forget NAME --job.
 
       - alert: LockdRunRecordsNearlyFull
         expr: >-

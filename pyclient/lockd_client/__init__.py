@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from lockd_client.history import History, HistoryEntry
     from lockd_client.locks import Lock, Session
     from lockd_client.reports import BlockingOwner, Contention, HistoryGap, Outage, Refusals, Report, ReportTotals, Span
-    from lockd_client.runs import PeriodicJob, RunRecord
+    from lockd_client.runs import CancelAnswer, Intervention, PeriodicJob, RunRecord
     from lockd_client.values import (
         AccessToken,
         Asked,
@@ -99,6 +99,7 @@ __all__ = [
     "AttemptsExhausted",
     "BlockingOwner",
     "CallFailed",
+    "CancelAnswer",
     "ClientClosed",
     "ClusterMismatch",
     "Compacted",
@@ -113,6 +114,7 @@ __all__ = [
     "HistoryGap",
     "HoldBusy",
     "Holder",
+    "Intervention",
     "InvalidArgument",
     "Leader",
     "LimitReached",
@@ -184,6 +186,8 @@ _ELSEWHERE = {
     "HistoryEntry": "history",
     "Lock": "locks",
     "LockdClient": "client",
+    "CancelAnswer": "runs",
+    "Intervention": "runs",
     "PeriodicJob": "runs",
     "Report": "reports",
     "ReportTotals": "reports",

@@ -15,6 +15,7 @@ from lockd_client._rpc.retry import AttemptLog, Failure, Repeat
 from lockd_client._sync.responses import read
 from lockd_client.client import LockdClient
 from lockd_client.errors import CallFailed
+from lockd_client.runs import PeriodicJob, RunRecord
 from lockd_client.values import Holder
 
 
@@ -91,3 +92,13 @@ def hold(client: LockdClient, name: str, token: int) -> Holder | None:
 def forget_runs(client: LockdClient, prefix: str) -> tuple[int, int]:
     """Removes the run records under a prefix, and returns how many were removed and how many were kept."""
     return client._transport.run(runs.forget_prefix(prefix))
+
+
+def current_run(client: LockdClient, name: str) -> RunRecord | None:
+    """Returns the run that `cancel_run()` would cancel without a key."""
+    return client._transport.run(runs.current_run(name))
+
+
+def job(client: LockdClient, name: str) -> PeriodicJob | None:
+    """Returns the scheduled job with this name, if there is one."""
+    return next(iter(client._transport.run(runs.jobs_named([name]))), None)

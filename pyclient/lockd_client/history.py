@@ -15,7 +15,7 @@ from lockd_client.values import Asked, EventKind, Mode
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryEntry:
-    """One hold on one lock, or a wait that ended without a grant.
+    """One hold on one lock, a wait that ended without a grant, or an admin's cancellation, pause or resumption.
 
     Attributes:
         name: The name of the lock.
@@ -31,7 +31,7 @@ class HistoryEntry:
         waited: How many seconds the request waited for the grant.
         end: How it ended, or None if the lock is still held.
         why: Why it ended.
-        by: The label of whoever broke the hold.
+        by: The label of whoever broke the hold, or cancelled, paused or resumed its work.
         by_identity: The authenticated identity of whoever broke the hold.
         by_credential: The access token or certificate that they used.
         revision: The revision of the event that ended it.
@@ -44,6 +44,7 @@ class HistoryEntry:
         key: The run key, or an empty string if the request had none.
         attempt: Which attempt at that run this hold was, counting from 1, or 0 for a wait.
         succeeded: Whether the run had succeeded when this hold ended.
+        pause: For how many seconds the job was paused, if `end` is `PAUSED`.
     """
 
     name: str
@@ -72,6 +73,7 @@ class HistoryEntry:
     key: str = ""
     attempt: int = 0
     succeeded: bool = False
+    pause: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -164,4 +166,5 @@ def _entries(answer: lockd_pb2.HistoryResponse) -> Iterable[HistoryEntry]:
             key=entry.key,
             attempt=entry.run_attempt,
             succeeded=entry.succeeded,
+            pause=entry.pause_ms / 1000,
         )

@@ -7,6 +7,25 @@ FailureCause = Literal["exit_code", "signal", "time_limit", "stopped", "error", 
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Intervention:
+    """Says who cancelled a run or paused a scheduled job, and why.
+
+    Attributes:
+        reason: Why they did it.
+        by: The label that they gave.
+        by_identity: Their authenticated identity. It is empty if authentication is off.
+        since: The Unix time at which they did it.
+        until: The Unix time at which a pause ends or has ended, or None for a cancellation.
+    """
+
+    reason: str
+    by: str
+    by_identity: str
+    since: float
+    until: float | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class RunRecord:
     """The record of the attempts at one piece of work.
 
@@ -31,6 +50,8 @@ class RunRecord:
         is_final: Whether that failure is final, so that nobody repeats the work.
         next_due: With a cron expression, the Unix time at which the run after this one is due. It is None in
             records from before release 0.11.
+        cancelled: Who cancelled the run and why, or None. A cancelled run is final.
+        paused: The pause because of which the run was skipped, or None. A skipped run is final too.
     """
 
     name: str
@@ -50,6 +71,28 @@ class RunRecord:
     failure_code: int = 0
     is_final: bool = False
     next_due: float | None = None
+    cancelled: Intervention | None = None
+    paused: Intervention | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CancelAnswer:
+    """The result of `cancel_run()`, which is true if the run is cancelled.
+
+    Attributes:
+        cancelled: False if there is no such run, or if it has succeeded.
+        record: The run record as it is now, or None if there is none.
+        confirmed: Whether the holder confirmed that it has stopped, or None if no holder was told to stop.
+        may_run_for: If it did not confirm, for how many more seconds it may believe that it has the lock.
+    """
+
+    cancelled: bool
+    record: RunRecord | None
+    confirmed: bool | None = None
+    may_run_for: float = 0.0
+
+    def __bool__(self) -> bool:
+        return self.cancelled
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,6 +109,8 @@ class PeriodicJob:
         schedule: Its cron expression, followed by the time zone if one was given. It is empty with `every`.
         due_at: The Unix time at which the run after the last attempt is due, or None if the node is too old to say.
         failed: Whether the last attempt that has ended failed. It stays true while the next one runs.
+        paused: Whether the job is paused. It is not overdue meanwhile.
+        pause: Its latest pause, which may have ended, or None.
     """
 
     name: str
@@ -77,3 +122,5 @@ class PeriodicJob:
     schedule: str = ""
     due_at: float | None = None
     failed: bool = False
+    paused: bool = False
+    pause: Intervention | None = None

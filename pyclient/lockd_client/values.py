@@ -415,8 +415,8 @@ class Event:
         token: The fencing token of the hold, or 0.
         owner: The label of the holder or waiter.
         session_id: The session of the holder or waiter, or 0.
-        reason: The holder's reason, why the hold was broken or asked for, or why the waiter left.
-        by: The label of whoever broke the hold or asked for it.
+        reason: The holder's reason, that of the caller in `by`, or why the waiter left.
+        by: The label of whoever broke the hold, asked for it, or cancelled, paused or resumed its work.
         by_identity: Their authenticated identity.
         by_credential: The access token or certificate that they used.
         trees: The prefixes of the tree locks among `wants`.
@@ -424,6 +424,8 @@ class Event:
         held_slots: The numbers of the held slots of each semaphore among `wants`.
         replaces: For a grant by a conversion or a takeover, the fencing token of the previous hold, or else 0.
         replaced_by: For a release by a conversion or a takeover, the fencing token of the next hold, or else 0.
+        key: The key of the run that was cancelled.
+        pause: For how many seconds the job was paused.
     """
 
     revision: int
@@ -442,6 +444,8 @@ class Event:
     held_slots: Mapping[str, tuple[int, ...]] = field(default_factory=dict, hash=False)
     replaces: int = 0
     replaced_by: int = 0
+    key: str = ""
+    pause: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -171,3 +171,11 @@ def test_holder_confirms_a_break_after_its_node_has_died(tmp_path):
             cluster.kill(leader)
             assert json.loads(sh.run(f"{BREAK} --token {token} -o json")[1])["confirmed"]
             assert (is_alive(pid), finish(job)[0]) == (False, 75)
+
+
+def test_break_waits_for_a_program_that_took_its_lock_by_name_with_a_ttl(sh, lockd_server, lockd_client):
+    assert lockd_client.Lock("a", ttl=600)
+    breaking = sh.start(f"{BREAK} --token {lockd_server.holders('a')[0].token}")
+    eventually(lambda: lockd_server.holders("a")[0].stopping)
+    assert lockd_client.Unlock("a")
+    assert finish(breaking)[2].endswith("The holder of a confirmed that it has stopped.\n")

@@ -7,7 +7,7 @@ import pytest
 
 from lockd.cron.crontab import CrontabJob
 from lockd.cron.timetable import Due, Timetable
-from lockd_client import PeriodicJob, RunRecord
+from lockd_client import Intervention, PeriodicJob, RunRecord
 from lockd_client._schedules.cron import checked_cron
 from tests.cron.schedulers import unix
 from tests.support.time_zones import time_zone
@@ -127,3 +127,17 @@ def test_time_before_the_start_is_made_up_for_according_to_the_clusters_records(
     said = told(timetable.catch_up(timetable.undecided, jobs, at(time)))
     assert [text[: len(start)] for text, start in zip(said, expected, strict=True)] == expected
     assert timetable.undecided == []
+
+
+@pytest.mark.parametrize(
+    ("until", "expected"),
+    [
+        ("02T03:59", "start 2024-01-02T04:00"),
+        ("02T04:01", "2024-01-02T04:00 is not caught up on, because the job was paused"),
+    ],
+)
+def test_time_within_a_pause_is_not_caught_up_on_even_if_no_host_asked_for_it(until, expected):
+    pause = Intervention(reason="repairs", by="ann", by_identity="", since=at("02T01:00"), until=at(until))
+    paused = replace(known("0 4 * * *", "01T04:00"), pause=pause)
+    (said,) = told(loaded("0 4 * * *", "02T04:05").catch_up(["a"], [paused], at("02T04:05")))
+    assert said.startswith(expected)

@@ -129,6 +129,15 @@ async def test_holder_can_neither_extend_nor_end_a_lock_that_is_being_broken():
         assert not (await node.lock("k")).acquired
 
 
+async def test_break_of_a_lock_without_a_timeout_waits_until_its_holder_releases_it():
+    async with serving() as (node, redis):
+        await redis("SET", "k", "v", "NX")
+        (holder,) = (await node.get("k")).holders
+        assert (await node.unlock(token=holder.token, force=True, stop_ms=-1)).told_to_stop
+        assert [await redis(*script("release", "k", "other")), await redis("SETNX", "k", "w")] == [0, 0]
+        assert [await redis(*script("release", "k", "v")), await redis("SETNX", "k", "w")] == [1, 1]
+
+
 @pytest.mark.slow
 async def test_long_pipeline_is_answered_in_order_shares_entries_and_leaves_few_records():
     count = 4 * PIPELINE_MAX

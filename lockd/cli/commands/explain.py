@@ -20,13 +20,14 @@ from lockd.cli.output.locks import (
     is_free,
     is_freeze,
 )
+from lockd.cli.output.runs import cancel_line
 from lockd.cli.output.tables import mode_of
 from lockd.cli.output.terminal import print_json, print_stderr, print_wrapped
 from lockd.cli.output.text import duration
 from lockd.cli.params import NAME
 from lockd.escape import escaped
 from lockd.machine.constants import NODE_LEASE_MS
-from lockd.run.descriptions import describe_attempt
+from lockd.run.descriptions import describe_attempt, describe_pause
 
 if TYPE_CHECKING:
     from lockd_client import Explanation, Holder, LockInfo, Waiter, WaitingHolder
@@ -50,7 +51,10 @@ def explain_command(name: str, output: str, cluster: Cluster) -> None:
       lockd explain db/main
     """
     with connected(cluster) as client:
+        from lockd_client import _operator
+
         found = client.explain(name)
+        job = _operator.job(client, name) if output != "json" else None
     if is_free(found.lock):
         note_wildcard(name, "list")
     if output == "json":
@@ -63,6 +67,10 @@ def explain_command(name: str, output: str, cluster: Cluster) -> None:
         print_stderr(f"{escaped(name)} is free: it has no holder and no waiters{f' ({usage})' if usage else ''}")
     else:
         print_wrapped(*_lines(found))
+    if job and job.paused and job.pause:
+        print_wrapped(
+            "", f"Its job is {describe_pause(job.pause)}", f"To resume it: {command_line('runs resume', name)}"
+        )
     if found.runs:
         print_wrapped("", "Its latest runs:", *(f"  {escaped(run.key)}: {describe_attempt(run)}" for run in found.runs))
 
@@ -167,5 +175,8 @@ def _remedy(holder: "Holder", pending_waits: "list[WaitingHolder]") -> list[str]
         lines[0] += f": {unlock_line(held, holder.token)}"
     if holder.ttl:
         lines.append(f"{name}: its lease expires in {duration(holder.lease_remaining)} unless {who} renews it")
-    lines.append(f"{name}: an admin breaks it: {break_line(held, holder.token)}")
+    if holder.key:
+        lines.append(f"{name}: an admin cancels its run: {cancel_line(holder)}")
+    again = ", and another host starts the run again" if holder.key else ""
+    lines.append(f"{name}: an admin breaks it{again}: {break_line(held, holder.token)}")
     return lines

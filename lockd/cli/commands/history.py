@@ -47,6 +47,7 @@ _HEADINGS = (
 )
 _FLEXIBLE = ("OWNER", "NAME", "KEY", "ENDED", "IDENTITY", "REASON", "ASKED BY")
 _SPARE = ("IDENTITY", "REASON", "ASKED BY", "MODE")
+_INTERVENTIONS = ("CANCELLED", "PAUSED", "RESUMED")
 
 
 @click.command("history", short_help="Show who held a lock, when, and how each hold ended.")
@@ -63,7 +64,8 @@ def history_command(
     name: str | None, prefix: bool, limit: int, moment: float | None, since: float | None, output: str, cluster: Cluster
 ) -> None:
     """Show who held the lock NAME, when and for how long, how long they waited for it, and how each hold ended.
-    Requests that waited without getting the lock are included. A tree lock is found under its prefix.
+    Requests that waited without getting the lock are included, and so are cancelled runs and pauses. A tree lock is
+    found under its prefix.
 
     The newest entries come first. With --prefix, or without NAME, they are grouped by lock name.
 
@@ -138,7 +140,7 @@ def table(entries: "tuple[HistoryEntry, ...]", *, names: bool) -> list[str]:
             escaped(each.name) if names else "",
             local_time(each.began) if each.began is not None else "?",
             duration(each.lasted) if each.token else "",
-            duration(each.waited if each.token else each.lasted) if each.waited or not each.token else "",
+            _waited(each),
             str(each.refused or ""),
             str(each.token or ""),
             escaped(each.key),
@@ -155,10 +157,20 @@ def table(entries: "tuple[HistoryEntry, ...]", *, names: bool) -> list[str]:
     return aligned(_HEADINGS, rows, terminal.width(), flexible=_FLEXIBLE, spare=_SPARE)
 
 
+def _waited(each: "HistoryEntry") -> str:
+    if each.token or each.end in _INTERVENTIONS:
+        return duration(each.waited) if each.waited else ""
+    return duration(each.lasted)
+
+
 def _describe_end(each: "HistoryEntry") -> str:
     """Describes how a hold or a wait ended, for the ENDED column."""
     if each.end is None:
         return "still held"
+    if each.end in _INTERVENTIONS:
+        length = f" for {duration(each.pause)}" if each.pause else ""
+        text = f"{each.end.lower()}{length} by {escaped(actor(each.by, each.by_identity)) or 'an admin'}"
+        return f"{text}: {escaped(each.why)}" if each.why else text
     if not each.token:
         return f"not granted: {escaped(each.why)}"
     if each.replaced_by:

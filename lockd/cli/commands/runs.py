@@ -1,8 +1,11 @@
-"""Implements `lockd runs`, which lists and forgets run records and scheduled jobs."""
+"""Implements `lockd runs`, which lists, forgets and cancels runs, and lists and pauses scheduled jobs."""
 
+import math
 import re
+import sys
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
+from dataclasses import replace
 from datetime import datetime, timedelta
 from itertools import islice
 from typing import TYPE_CHECKING
@@ -12,19 +15,21 @@ import click
 from lockd.cli import exits
 from lockd.cli.completion import candidates
 from lockd.cli.connect import Cluster, connected
-from lockd.cli.filters import visible_prefixes_with_note
+from lockd.cli.filters import user_at_host, visible_prefixes_with_note
 from lockd.cli.groups import OrderedGroup
-from lockd.cli.options import cluster_options, combined, output_option
-from lockd.cli.output.hints import note_more, note_wildcard, see
-from lockd.cli.output.runs import state_of_job
-from lockd.cli.output.terminal import print_json, print_stderr, print_table
+from lockd.cli.options import cluster_options, combined, output_option, yes_option
+from lockd.cli.output.hints import WHY, command_line, note_more, note_wildcard, see
+from lockd.cli.output.locks import describe_holder
+from lockd.cli.output.runs import forget_line, state_of_job
+from lockd.cli.output.terminal import confirm, is_terminal, print_json, print_stderr, print_table
 from lockd.cli.output.text import duration, local_time
-from lockd.cli.params import NAME, TEXT
+from lockd.cli.params import DURATION, NAME, TEXT
+from lockd.cli.stops import describe_stop, noting_wait, wait_option
 from lockd.escape import escaped
-from lockd.run.descriptions import describe_failure, state_of
+from lockd.run.descriptions import describe_attempt, describe_failure, describe_pause, describe_work, state_of
 
 if TYPE_CHECKING:
-    from lockd_client import LockdClient, PeriodicJob, RunRecord
+    from lockd_client import CancelAnswer, LockdClient, PeriodicJob, RunRecord
 
 _RUN_HEADINGS = ("NAME", "KEY", "STATE", "REASON", "ATTEMPTS", "WHEN", "TOOK", "OWNER", "EXPIRES IN")
 _JOB_HEADINGS = ("NAME", "SCHEDULE", "STATE", "REASON", "ATTEMPTS", "LAST SUCCESS", "NEXT DUE", "BY")
@@ -33,13 +38,15 @@ _PERIOD_KEY = re.compile(r"(\d{4}-[-\dT:Z]+)/\d+[dhms]")
 _output_options = combined(output_option, click.option("--json", "as_data", is_flag=True, help="Same as -o json."))
 
 
-@click.group("runs", cls=OrderedGroup, short_help="List or forget the records of work that runs once.")
+@click.group("runs", cls=OrderedGroup, short_help="List, cancel or pause work that runs once or on a schedule.")
 def runs_command() -> None:
-    """List or forget the run records that `lockd run` keeps with --once, --every or --cron.
+    """Manage the runs and scheduled jobs of `lockd cron`, and of `lockd run` with --once, --every or --cron.
 
     \b
     lockd runs list cron/
     lockd runs jobs
+    lockd runs cancel cron/report --reason "its query hangs"
+    lockd runs pause cron/report --for 2h --reason "database repairs"
     lockd runs forget index/GRCh38 v110
     """
 
@@ -66,7 +73,7 @@ def list_command(prefix: str, limit: int | None, output: str, as_data: bool, clu
         print_table(
             _RUN_HEADINGS,
             map(_run_row, records),
-            flexible=("KEY", "NAME"),
+            flexible=("REASON", "KEY", "NAME"),
             last_resort=("OWNER",),
             spare=("EXPIRES IN", "TOOK"),
         )
@@ -84,9 +91,9 @@ def list_command(prefix: str, limit: int | None, output: str, as_data: bool, clu
 def jobs_command(prefix: str, output: str, as_data: bool, cluster: Cluster) -> None:
     """List the jobs that use --every or --cron, or those whose names begin with PREFIX.
 
-    REASON says why the last attempt failed, ATTEMPTS counts the attempts at the latest run, and BY is who succeeded
-    last. A job stays failed until it succeeds again. It is overdue if it has not succeeded by the time that a run is
-    due plus an allowance. By default, that is half the time between runs, and at most 12 hours.
+    REASON says why the job is paused or why its last attempt failed, ATTEMPTS counts the attempts at the latest run,
+    and BY is who succeeded last. A job stays failed until it succeeds again. It is overdue if it has not succeeded by
+    the time that a run is due plus an allowance. By default, that is half the time between runs, and at most 12 hours.
     """
     with connected(cluster) as client:
         jobs = [job for each in visible_prefixes_with_note(client, prefix) for job in client.periodic_jobs(each)]
@@ -95,10 +102,135 @@ def jobs_command(prefix: str, output: str, as_data: bool, cluster: Cluster) -> N
             return
         rows = [_job_row(client, job) for job in jobs]
     if rows:
-        print_table(_JOB_HEADINGS, rows, flexible=("NAME", "BY"), last_resort=("SCHEDULE",), spare=("BY", "ATTEMPTS"))
+        print_table(
+            _JOB_HEADINGS, rows, flexible=("REASON", "NAME", "BY"), last_resort=("SCHEDULE",), spare=("BY", "ATTEMPTS")
+        )
     else:
         print_stderr("there are no matching scheduled jobs" if prefix else "there are no scheduled jobs")
         note_wildcard(prefix, "runs jobs")
+
+
+@runs_command.command("cancel", short_help="Stop a run, and keep all hosts from starting it again.")
+@click.argument("name", type=NAME, shell_complete=candidates.run_names)
+@click.argument("run_key", metavar="[KEY]", type=TEXT, required=False, shell_complete=candidates.run_keys)
+@click.option("--reason", type=TEXT, default="", help="Why you cancel the run. Its callers see this.")
+@wait_option
+@yes_option
+@_output_options
+@cluster_options
+def cancel_command(
+    name: str, run_key: str | None, reason: str, waits: bool, yes: bool, output: str, as_data: bool, cluster: Cluster
+) -> None:
+    """Cancel the run of NAME that is going, or else its newest, or the one with KEY.
+
+    The holder is stopped as by `lockd break`, but no host starts that run again until `lockd runs forget` removes its
+    record. The next scheduled time runs as usual. This requires the admin role.
+
+    The command shows the run and asks for confirmation. In a script, pass --yes. If there is no such run, if it has
+    succeeded, or if you decline, nothing changes and the exit code is 1.
+
+    \b
+    Examples:
+      lockd runs cancel cron/report --reason "its query hangs"
+      lockd runs cancel index/GRCh38 v110 --reason "wrong input" --yes
+    """
+    is_given = bool(reason.strip())
+    if not is_given and not is_terminal(sys.stdin):
+        exits.fail("cancel requires --reason, which the run's callers see", exits.USAGE)
+    with connected(cluster) as client:
+        from lockd_client import _operator
+
+        record = _operator.current_run(client, name) if run_key is None else client.run_record(name, run_key)
+        if record is None:
+            key = "" if run_key is None else f" with the key {escaped(run_key)}"
+            exits.fail(f"{escaped(name)} has no run{key}; {see('runs list')}", exits.ANSWER_IS_NO)
+        if record.succeeded:
+            exits.fail(_already_done(record), exits.ANSWER_IS_NO)
+        hold = _operator.hold(client, name, record.token) if record.running else None
+        print_stderr(describe_holder(hold) if hold else f"{describe_work(record)}: {describe_attempt(record)}")
+        if not is_given or (reason == WHY and is_terminal(sys.stdin)):
+            reason = click.prompt("Reason for cancelling it (others will see this)", err=True)
+        if not yes:
+            confirm(f"Cancel {describe_work(record)}?")
+        with noting_wait(hold) if hold and hold.in_use and waits else nullcontext():
+            answer = client.cancel_run(name, record.key, reason=reason, owner=user_at_host(), now=not waits)
+    if hold and hold.in_use and not waits:
+        answer = replace(answer, confirmed=False, may_run_for=hold.ttl or math.inf)
+    _show_cancelled(name, answer, as_data=as_data or output == "json")
+
+
+def _already_done(record: "RunRecord") -> str:
+    return f"{describe_work(record)} is done, so there is nothing to cancel: {describe_attempt(record)}"
+
+
+def _show_cancelled(name: str, answer: "CancelAnswer", *, as_data: bool) -> None:
+    record = answer.record
+    if as_data:
+        may_run_for = None if answer.may_run_for == math.inf else answer.may_run_for
+        content = {"cancelled": answer.cancelled, "run": record, "confirmed": answer.confirmed}
+        print_json(content | {"may_run_for": may_run_for})
+    if record and record.succeeded:
+        exits.fail(_already_done(record), exits.ANSWER_IS_NO)
+    if not (record and answer.cancelled):
+        exits.fail(f"the run of {escaped(name)} was forgotten meanwhile, so it can start again", exits.ANSWER_IS_NO)
+    if answer.confirmed is not None:
+        print_stderr(describe_stop(name, answer))
+    print_stderr(f"{describe_work(record)} is cancelled. To let it run again:\n{forget_line(record)}")
+
+
+@runs_command.command("pause", short_help="Keep all hosts from starting a scheduled job for a while.")
+@click.argument("name", type=NAME, shell_complete=candidates.run_names)
+@click.option("--for", "length", type=DURATION, required=True, help="How long the pause lasts, such as 2h.")
+@click.option("--reason", type=TEXT, required=True, help="Why you pause the job. Its callers see this.")
+@_output_options
+@cluster_options
+def pause_command(name: str, length: float, reason: str, output: str, as_data: bool, cluster: Cluster) -> None:
+    """Pause the scheduled job NAME. No host starts it meanwhile, and the skipped times are not made up.
+
+    An attempt that is running goes on. To stop that too, use `lockd runs cancel`. Pausing a job again replaces its
+    pause. This requires the admin role. If the cluster has never seen the job, the exit code is 1.
+
+    \b
+    Example:
+      lockd runs pause cron/report --for 2h --reason "database repairs"
+    """
+    if not length:
+        raise click.UsageError("--for must be longer than 0. To end a pause, use `lockd runs resume`")
+    with connected(cluster) as client:
+        job = client.pause_job(name, length, reason=reason, owner=user_at_host())
+    if job is None or job.pause is None:
+        exits.fail(_not_a_job(name), exits.ANSWER_IS_NO)
+    if as_data or output == "json":
+        print_json({"job": job})
+    print_stderr(f"{escaped(name)} is {describe_pause(job.pause)}")
+    if job.last_attempt.running and not job.last_attempt.cancelled:
+        line = command_line("runs cancel", name, f"--reason {WHY}")
+        print_stderr(f"Its run {escaped(job.last_attempt.key)} goes on. To stop it:\n{line}")
+
+
+@runs_command.command("resume", short_help="End the pause of a scheduled job early.")
+@click.argument("name", type=NAME, shell_complete=candidates.run_names)
+@_output_options
+@cluster_options
+def resume_command(name: str, output: str, as_data: bool, cluster: Cluster) -> None:
+    """End the pause of the scheduled job NAME. It next runs at its next scheduled time.
+
+    This requires the admin role. If the job is not paused, the exit code is 1.
+
+    \b
+    Example:
+      lockd runs resume cron/report
+    """
+    with connected(cluster) as client:
+        is_resumed = client.resume_job(name, owner=user_at_host())
+    if as_data or output == "json":
+        print_json({"name": name, "resumed": is_resumed})
+    if not is_resumed:
+        exits.fail(f"{escaped(name)} is not a paused job; {see('runs jobs')}", exits.ANSWER_IS_NO)
+
+
+def _not_a_job(name: str) -> str:
+    return f"{escaped(name)} is not a scheduled job; {see('runs jobs')}"
 
 
 @runs_command.command("forget", short_help="Forget a run, so that its work can run again.")
@@ -144,7 +276,7 @@ def forget_command(
     if is_forgotten:
         return
     if run_key is None:
-        exits.fail(f"{escaped(name)} is not a scheduled job; {see('runs jobs')}", exits.ANSWER_IS_NO)
+        exits.fail(_not_a_job(name), exits.ANSWER_IS_NO)
     exits.fail(f"{escaped(name)} has no record with the key {escaped(run_key)}; {see('runs list')}", exits.ANSWER_IS_NO)
 
 
@@ -193,7 +325,7 @@ def _job_row(client: "LockdClient", job: "PeriodicJob") -> tuple[str, ...]:
         escaped(job.name),
         escaped(job.schedule) or in_units(job.every),
         state_of_job(job) + (", may run again" if is_forgotten else ""),
-        describe_failure(job.last_attempt),
+        describe_pause(job.pause) if job.paused and job.pause else describe_failure(job.last_attempt),
         str(job.last_attempt.attempts),
         _minute(success.ended or success.began) if success else "never",
         _next_due(job),

@@ -102,6 +102,10 @@ def _format(event: "Event", moment: str) -> str:
     kind = event.kind.lower().replace("_", " ")
     names = ", ".join(_describe_want(event, name, mode) for name, mode in event.wants)
     who = [f"token {event.token}"] if event.token else []
+    if event.key:
+        who.append(f"key {escaped(event.key)}")
+    if event.pause:
+        who.append(f"for {duration(event.pause)}")
     if event.replaces:
         who.append(f"replaces {event.replaces}")
     if event.replaced_by:
@@ -122,6 +126,6 @@ def _describe_want(event: "Event", name: str, mode: str) -> str:
 
 
 def _breaker(event: "Event") -> str:
-    """Describes who broke a hold or asked for it, by their own label and by their authenticated identity."""
+    """Describes who broke a hold, asked for it or intervened, by their own label and their authenticated identity."""
     known = ", ".join(escaped(each) for each in (event.by_identity, event.by_credential) if each)
     return f"by {escaped(event.by)} ({known})" if event.by and known else f"by {escaped(event.by) or known}"

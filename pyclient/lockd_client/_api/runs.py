@@ -30,7 +30,12 @@ from lockd_client._schedules.run_spec import RunSpec
 from lockd_client._transport import Transport
 from lockd_client._usage_checks import explaining_keywords
 from lockd_client.errors import AlreadyDone, AttemptsExhausted, LockdError, LockTimeout
-from lockd_client.runs import FailureCause, PeriodicJob, RunRecord
+from lockd_client.runs import CancelAnswer, FailureCause, PeriodicJob, RunRecord
+
+
+def _is_held_back(error: LockdError) -> bool:
+    """Returns whether an admin has cancelled or paused the work. No other call has then reported a failure."""
+    return isinstance(error, AttemptsExhausted) and bool(error.record.cancelled or error.record.paused)
 
 
 class _Runs:
@@ -120,7 +125,8 @@ class _Runs:
             keep: How many seconds the record lasts after the last attempt, as for `run_lock()`.
             attempts: Do not run if this many attempts have failed. By default, there is no limit.
             retry: If False, an exception from the function is final, and later calls return None without running. They
-                still run it if the process died, was interrupted or lost the lock.
+                still run it if the process died, was interrupted or lost the lock. A cancelled or paused run raises
+                `AttemptsExhausted` either way.
             wait: How many seconds a call waits for the lock. None waits indefinitely, or until the period ends.
             at_least: For how many seconds from its start a call keeps others from running. Choose a time that is longer
                 than the differences between the hosts' schedules, and shorter than the interval between runs.
@@ -174,7 +180,7 @@ class _Runs:
                                 raise
                             return checked_result(function, result, is_async=False, is_recorded=at_least is None)
                 except skipping as reason:
-                    if has_started:
+                    if has_started or _is_held_back(reason):
                         raise
                     logging.getLogger("lockd_client").info("Skipping a call: %s", reason)
                     return None
@@ -217,9 +223,9 @@ class _Runs:
     ) -> locks.Lock:
         """Create an exclusive lock object for work that should succeed only once. `run_once()` is built on this.
 
-        Acquiring it raises `AlreadyDone` if the work has succeeded, and `AttemptsExhausted` if it has failed too often.
-        Success is recorded by `release(succeeded=True)`, or when the block ends without an exception. A process can die
-        just before that, so the work must be safe to repeat.
+        Acquiring it raises `AlreadyDone` if the work has succeeded, and `AttemptsExhausted` if it has failed too often,
+        was cancelled or is paused. Success is recorded by `release(succeeded=True)`, or when the block ends without an
+        exception. A process can die just before that, so the work must be safe to repeat.
 
         After a schedule was edited, a late start is skipped until the old schedule would be due again. The first start
         of a run that another schedule keeps out raises `InvalidArgument`, and further ones raise `AlreadyDone`.
@@ -337,6 +343,55 @@ class _Runs:
         """
         return (self._transport.run(runs.forget_prefix(prefix))).forgotten
 
+    def cancel_run(
+        self, name: str, key: str | None = None, *, reason: str, owner: str | None = None, now: bool = False
+    ) -> CancelAnswer:
+        """Stop a run as `break_hold()` does, and keep everyone from starting it again. This requires the admin role.
+
+        The call waits until the holder has stopped or its lease has ended. Interrupting it does not undo it. The run's
+        callers get `AttemptsExhausted` until `forget_run()` removes its record. A success stays a success.
+
+        Args:
+            name: The name of the lock.
+            key: The key of the run. The default is the run that is going, or else the newest.
+            reason: Why the run is cancelled. Its callers see this.
+            owner: A label for whoever cancels it. The default is `user@host:pid`.
+            now: Do not wait for the holder. Its work may then overlap the next holder's.
+
+        Raises:
+            InvalidArgument: No key was given, and several runs overlap.
+            Unsupported: Some nodes run a release before 0.20.
+        """
+        return self._transport.run(runs.cancel_run(name, key, reason, owner, now=now))
+
+    def pause_job(
+        self, name: str, duration: float | timedelta, *, reason: str, owner: str | None = None
+    ) -> PeriodicJob | None:
+        """Keep all hosts from starting a scheduled job, and return it, or None if there is no such job.
+
+        A running attempt goes on. Each run that is requested meanwhile is skipped for good, and its callers get
+        `AttemptsExhausted`. This requires the admin role.
+
+        Args:
+            name: The name of the lock.
+            duration: How many seconds from now the pause lasts. It replaces any current pause.
+            reason: Why the job is paused. Its callers see this.
+            owner: A label for whoever pauses it. The default is `user@host:pid`.
+
+        Raises:
+            Unsupported: Some nodes run a release before 0.20.
+        """
+        return self._transport.run(runs.pause_job(name, duration, reason, owner))
+
+    def resume_job(self, name: str, *, owner: str | None = None) -> bool:
+        """End the pause of a scheduled job early, and return whether it was paused. This requires the admin role.
+
+        Args:
+            name: The name of the lock.
+            owner: A label for whoever resumes it. The default is `user@host:pid`.
+        """
+        return self._transport.run(runs.resume_job(name, owner))
+
     def periodic_jobs(self, prefix: str = "") -> tuple[PeriodicJob, ...]:
         """Return the jobs that use `every` or `cron`, sorted by name, each with its last attempt and last success.
 
@@ -348,7 +403,7 @@ class _Runs:
     def forget_job(self, name: str) -> bool:
         """Stop reporting a retired scheduled job as overdue, and return whether there was one. Its records remain.
 
-        The permissions and errors are those of `forget_run()`.
+        The permissions and errors are those of `forget_run()`. A paused job must be resumed first.
 
         Args:
             name: The name of the lock.

@@ -43,6 +43,9 @@ LIST_SIZES = Method(f"{_SERVICE}/ListSizes", pb.ListSizesRequest, pb.ListSizesRe
 LIST_RUNS = Method(f"{_SERVICE}/ListRuns", pb.ListRunsRequest, pb.ListRunsResponse, Repeat.READ)
 LIST_JOBS = Method(f"{_SERVICE}/ListPeriodicJobs", pb.ListPeriodicJobsRequest, pb.ListPeriodicJobsResponse, Repeat.READ)
 FORGET_RUN = Method(f"{_SERVICE}/ForgetRun", pb.ForgetRunRequest, pb.ForgetRunResponse, Repeat.BY_ID)
+CANCEL_RUN = Method(f"{_SERVICE}/CancelRun", pb.CancelRunRequest, pb.CancelRunResponse, Repeat.BY_ID)
+PAUSE_JOB = Method(f"{_SERVICE}/PauseJob", pb.PauseJobRequest, pb.PauseJobResponse, Repeat.BY_ID)
+RESUME_JOB = Method(f"{_SERVICE}/ResumeJob", pb.ResumeJobRequest, pb.ResumeJobResponse, Repeat.BY_ID)
 OPEN_SESSION = Method(
     f"{_SERVICE}/OpenSession", pb.OpenSessionRequest, pb.OpenSessionResponse, Repeat.BY_ID, "open_session"
 )
@@ -53,6 +56,9 @@ CLOSE_SESSION = Method(
 RENEWALS = (RENEW, KEEP_ALIVE)
 """The methods that renew leases. They are sent first, so that a burst of lock requests cannot make held locks expire.
 """
+
+STOPS = (UNLOCK, CANCEL_RUN)
+"""The methods that can tell a holder to stop. They are repeated for as long as their outcome is STOPPING."""
 
 _CLUSTER = "/lockd.v1.ClusterService"
 

@@ -222,6 +222,8 @@ def event_of(message: lockd_pb2.Event) -> Event:
         held_slots={want.name: tuple(want.held_slots) for want in message.wants if want.held_slots},
         replaces=message.replaces,
         replaced_by=message.replaced_by,
+        key=message.key,
+        pause=message.pause_ms / 1000,
     )
 
 

@@ -454,6 +454,15 @@ def test_scheduled_django_command_runs_until_it_returns_once(caplog: pytest.LogC
     assert [call_command(command(**schedule)) for _ in range(2)] == ["ran", None]
 
 
+def test_paused_django_command_fails_with_who_and_why_instead_of_running(other: LockdClient) -> None:
+    schedule: dict[str, Any] = {"lock_name": "paused", "lock_cron": "@yearly", "skip_if_locked": True}
+    with pytest.raises(ZeroDivisionError):
+        call_command(command(lambda _: 1 / 0, **schedule))
+    other.pause_job("paused", 60, reason="repairs", owner="ann")
+    with pytest.raises(CommandError, match=r"The command was not run\. .* paused until .* by ann: repairs"):
+        call_command(command(**schedule))
+
+
 @pytest.mark.parametrize(("attributes", "ttl"), [({}, 300), ({"lock_ttl": 30}, 30)])
 def test_scheduled_django_command_has_the_default_ttl_of_its_schedule(other: LockdClient, attributes, ttl) -> None:
     name, seen = f"ttl-{ttl}", []

@@ -99,6 +99,37 @@ def a_failure_postpones_the_report() -> Off:
         yield
 
 
+@contextlib.contextmanager
+def a_cancelled_run_is_retried() -> Off:
+    """A cancellation only breaks the hold, so the next caller starts the run again."""
+    refuses = Run.refuses
+
+    def unless_cancelled(self: Run, max_attempts: int) -> bool:
+        return refuses(replace(self, is_final=self.is_final and not self.cancelled), max_attempts)
+
+    with patch.object(Run, "refuses", unless_cancelled):
+        yield
+
+
+@contextlib.contextmanager
+def new_requests_ignore_a_pause() -> Off:
+    """A pause turns away only the requests that are waiting."""
+    skip = Transaction.skip_if_paused
+
+    def only_waiters(self: Transaction, row: c.Acquire | Waiter) -> bool:
+        return isinstance(row, Waiter) and skip(self, row)
+
+    with patch.object(Transaction, "skip_if_paused", only_waiters):
+        yield
+
+
+@contextlib.contextmanager
+def waiters_ignore_a_pause() -> Off:
+    """A pause is checked only when a request arrives, so those that were already waiting start the job."""
+    with patch.object(Transaction, "skip_waiters", lambda _self, _name: None):
+        yield
+
+
 RUNS = {
     "expired-hold-succeeds": (an_expired_hold_records_success, 3),
     "success-in-two-steps": (success_takes_two_steps, 3),
@@ -106,5 +137,8 @@ RUNS = {
     "backlog-ignores-success": (a_backlog_ignores_success, 3),
     "unused-grant-counts": (an_unused_grant_counts, 3),
     "failure-postpones-report": (a_failure_postpones_the_report, 3),
+    "cancelled-run-retried": (a_cancelled_run_is_retried, 3),
+    "requests-ignore-pause": (new_requests_ignore_a_pause, 3),
+    "waiters-ignore-pause": (waiters_ignore_a_pause, 3),
 }
 """These mutants are merged into MUTANTS in mutants.py."""

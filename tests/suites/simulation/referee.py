@@ -18,6 +18,7 @@ from lockd.machine.tables import VOTER
 from lockd.persistence.memory import MemoryStore
 from lockd.proto import log_pb2
 from lockd.raft.journal import Journal, WriteBatch
+from tests.suites.simulation.interventions import Interventions
 from tests.suites.simulation.queues import Queues
 from tests.suites.simulation.quotas import Quotas
 from tests.suites.simulation.reference import Reference
@@ -80,6 +81,7 @@ class Referee:
         """For each release that nobody waits for, the number of epochs before it."""
         self._queues, self._quotas = Queues(), Quotas()
         self.stops = Stops(world)
+        self._interventions = Interventions()
         self.reference: Reference | None = None
         """The model that checks the queues instead of `_queues`, if the seed uses slots, trees or stops."""
         self.has_plain_locks = True
@@ -124,6 +126,8 @@ class Referee:
             self._check_quorum("the first batch of new members was applied", index, self._world.now)
         stamped_at = self._stamped_at.get((entry.epoch, entry.stamp_ms), 0.0)
         self._note_leases(stamped_at, entry, applied, state)
+        if problem := self._interventions.problem(applied, state):
+            raise Violation(f"entry {index}: {problem}")
         for event in applied.events:
             self.counts[event.kind.value] += 1
             if event.kind is EventKind.GRANTED:

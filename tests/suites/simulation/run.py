@@ -41,7 +41,7 @@ from tests.suites.simulation.python_client import PythonClient, PythonProcess
 from tests.suites.simulation.quota_operator import QuotaOperator
 from tests.suites.simulation.referee import Referee, Violation
 from tests.suites.simulation.reference import Reference, tiny_limits
-from tests.suites.simulation.runs_client import Ledger, RunsClient
+from tests.suites.simulation.runs_client import Ledger, RunOperator, RunsClient
 from tests.suites.simulation.steering import STEERING
 from tests.suites.simulation.stock_callers import Calm, Crowd, StockClient
 from tests.suites.simulation.stops_client import StopOperator, StopsClient
@@ -178,6 +178,8 @@ class Simulation:
         self.referee.has_plain_locks = not self.uses_modes
         if self.uses_modes:
             operators.append(SizeOperator(self.world, self.network, self.referee))
+        if self.uses_runs:
+            operators.append(RunOperator(self.world, self.network, self.referee))
         if self.uses_stops:
             operators.append(StopOperator(self.world, self.network, self.referee))
         operators += self._further_clients()

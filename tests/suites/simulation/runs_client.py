@@ -1,5 +1,6 @@
-"""Simulates programs that run work once, and checks what they are told without relying on the model."""
+"""Simulates programs that run work once and their operator, and checks what they are told without the model."""
 
+import asyncio
 from collections import defaultdict
 from contextlib import suppress
 from typing import Any
@@ -13,14 +14,14 @@ from lockd_client import (
     RunRecord,
     SuccessNotRecorded,
 )
+from lockd_client.proto import lockd_pb2 as pb
+from tests.suites.simulation.client import SimClient
+from tests.suites.simulation.interventions import BRIEF, LASTING
 from tests.suites.simulation.modes_client import ModesClient
 from tests.suites.simulation.network import Network
 from tests.suites.simulation.python_client import LONG_TTL, SHORT_TTLS, LockBelief
 from tests.suites.simulation.referee import Referee, Violation
 from tests.suites.simulation.world import World
-
-LASTING, BRIEF = "d/1", "a"
-"""The records of the first lock outlast the simulation. Those of the second expire, and are forgotten."""
 
 SCHEDULES: tuple[dict[str, Any], ...] = ({"every": 1, "keep": 2}, {"every": 2, "keep": 4}, {"cron": "* * * * *"})
 
@@ -110,3 +111,38 @@ class RunsClient(ModesClient):
             else:
                 self._referee.counts["runs succeeded"] += 1
                 self._ledger.check(name, key, belief.token, has_succeeded=True)
+
+
+class RunOperator(SimClient):
+    """An operator who now and then cancels the newest run of a lock, or pauses or resumes the scheduled job."""
+
+    def __init__(self, world: World, network: Network, referee: Referee) -> None:
+        super().__init__(world, network, referee, "run operator")
+
+    def _start(self) -> None:
+        self.threads = 1
+        self.process.start(self._live("run operator"))
+
+    async def _live(self, thread: str) -> None:
+        rng = self._rng
+        while not self.stopping:
+            await asyncio.sleep(rng.uniform(0.1, 2.0))
+            choice = rng.random()
+            if choice < 0.2:
+                await self._send(
+                    "PauseJob", pb.PauseJobRequest(name=BRIEF, duration_ms=rng.choice((500, 3_000)), reason="repairs")
+                )
+            elif choice < 0.4:
+                await self._send("ResumeJob", pb.ResumeJobRequest(name=BRIEF))
+            else:
+                page = await self._ask_once("ListRuns", pb.ListRunsRequest(name=rng.choice((LASTING, BRIEF)), limit=1))
+                for run in page.message.runs if page else ():
+                    await self._send("CancelRun", pb.CancelRunRequest(name=run.name, key=run.key, reason="it hangs"))
+        self.threads = 0
+        self.is_done = True
+
+    async def _send(self, method: str, ask: pb.CancelRunRequest | pb.PauseJobRequest | pb.ResumeJobRequest) -> None:
+        ask.request.CopyFrom(self._request())
+        self._tell(ask.request)
+        await self._ask(method, ask)
+        self._is_answered(ask.request)
