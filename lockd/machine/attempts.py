@@ -22,7 +22,7 @@ from lockd.machine.commands import Acquire, Failure, Mode, Renew, Schedule, Want
 from lockd.machine.outcomes import AttemptsExhausted, Done, EventKind
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Intervention, Run, RunKey, Undo, Waiter
-from lockd.machine.versions import FAILURES, OVERLAPS, SCHEDULES
+from lockd.machine.versions import FAILURES, INTERVENTIONS, OVERLAPS, SCHEDULES
 
 _FAILURES = {EventKind.EXPIRED: Failure.EXPIRED, EventKind.BROKEN: Failure.BROKEN}
 
@@ -136,6 +136,7 @@ def begin(state: State, hold: Hold, schedule: Schedule | None, since_ms: int, un
         period_ms=hold.once.period_ms,
         schedule=schedule.text if schedule else "",
         next_due_unix_ms=schedule.due_unix_ms if schedule and state.scalars.version >= OVERLAPS else 0,
+        max_attempts=hold.once.max_attempts if state.scalars.version >= INTERVENTIONS else 0,
     )
     undo = Undo(before if before.attempts else None, state.jobs.get(name) if run.is_periodic else None)
     state.put_run(run)

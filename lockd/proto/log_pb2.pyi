@@ -1112,7 +1112,7 @@ class Intervention(_message.Message):
     def __init__(self, reason: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., since_ms: _Optional[int] = ..., since_unix_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ...) -> None: ...
 
 class Run(_message.Message):
-    __slots__ = ("name", "key", "attempts", "succeeded", "first_token", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "keep_ms", "period_ms", "until_ms", "schedule", "failure", "failure_code", "is_final", "next_due_unix_ms", "cancelled", "paused")
+    __slots__ = ("name", "key", "attempts", "succeeded", "first_token", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "keep_ms", "period_ms", "until_ms", "schedule", "failure", "failure_code", "is_final", "next_due_unix_ms", "cancelled", "paused", "max_attempts")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
@@ -1133,6 +1133,7 @@ class Run(_message.Message):
     NEXT_DUE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     CANCELLED_FIELD_NUMBER: _ClassVar[int]
     PAUSED_FIELD_NUMBER: _ClassVar[int]
+    MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     name: str
     key: str
     attempts: int
@@ -1153,7 +1154,8 @@ class Run(_message.Message):
     next_due_unix_ms: int
     cancelled: Intervention
     paused: Intervention
-    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., attempts: _Optional[int] = ..., succeeded: _Optional[bool] = ..., first_token: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., failure: _Optional[int] = ..., failure_code: _Optional[int] = ..., is_final: _Optional[bool] = ..., next_due_unix_ms: _Optional[int] = ..., cancelled: _Optional[_Union[Intervention, _Mapping]] = ..., paused: _Optional[_Union[Intervention, _Mapping]] = ...) -> None: ...
+    max_attempts: int
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., attempts: _Optional[int] = ..., succeeded: _Optional[bool] = ..., first_token: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., failure: _Optional[int] = ..., failure_code: _Optional[int] = ..., is_final: _Optional[bool] = ..., next_due_unix_ms: _Optional[int] = ..., cancelled: _Optional[_Union[Intervention, _Mapping]] = ..., paused: _Optional[_Union[Intervention, _Mapping]] = ..., max_attempts: _Optional[int] = ...) -> None: ...
 
 class Job(_message.Message):
     __slots__ = ("last", "success", "since_unix_ms", "until_ms", "next", "expected", "is_retrying", "gap_ms", "pause")

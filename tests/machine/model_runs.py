@@ -79,6 +79,7 @@ class ModelRuns(ModelQuotas):
             failure_code=0,
             is_final=False,
             next_due_unix_ms=schedule.due_unix_ms if self.is_v11 else 0,
+            max_attempts=once.max_attempts if self.scalars.version >= 13 else 0,
         )
         if is_periodic and self.is_v9:
             due = self.next_due(once, waiter, job)

@@ -10,7 +10,7 @@ from lockd.machine import jobs
 from lockd.machine import outcomes as o
 from lockd.machine.constants import DAY_MS, JOB_KEEP_MS
 from lockd.machine.tables import Run
-from lockd.machine.versions import BASELINE
+from lockd.machine.versions import BASELINE, INTERVENTIONS
 from tests.machine.driver import Machine, again, call, client_key, free_key, lock, request, take_over, unlock
 
 HOUR_MS = 3_600_000
@@ -204,5 +204,12 @@ def test_paused_job_neither_expires_nor_can_be_forgotten():
 
 def test_job_is_stored_as_before_until_version_13_is_in_force():
     m = Machine(version=BASELINE)
-    m.hold("a", **daily("mon"))
+    limited: dict[str, Any] = daily("mon") | {"once": c.Once("mon", DAY_MS, max_attempts=3)}
+    m.hold("a", **limited)
     assert m.state.jobs["a"].gap_ms == 0
+    assert m.state.runs["a", "mon"].max_attempts == 0
+    m.begin(1, version=INTERVENTIONS)
+    m.run(unlock(1))
+    m.hold("a", **limited)
+    assert m.state.jobs["a"].gap_ms == DAY_MS
+    assert m.state.runs["a", "mon"].max_attempts == 3

@@ -614,6 +614,7 @@ def run(found: Run | None) -> Fields | None:
         "next_due_unix_ms": found.next_due_unix_ms,
         "cancelled": intervention(found.cancelled),
         "paused": intervention(found.paused),
+        "max_attempts": found.max_attempts,
     }
 
 
