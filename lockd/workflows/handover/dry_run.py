@@ -11,7 +11,7 @@ from lockd.workflows import databases
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.interruption import interrupting
 from lockd.workflows.databases.preflight import check_copy
-from lockd.workflows.handover.checks import check_access, check_replacement
+from lockd.workflows.handover.checks import check_access, check_division, check_replacement, check_source
 from lockd.workflows.handover.replacement import check_same_database
 from lockd.workflows.handover.required_checks import OwnChecks
 from lockd.workflows.handover.settings import Settings
@@ -49,6 +49,11 @@ def _forecast(settings: Settings, run: Run) -> Forecast:
     plan = Plan.of(settings, run.spec)
     problems: list[str] = []
     notes: list[str] = []
+    try:  # The submission has skipped these if a database was locked.
+        check_source(settings, plan.source, plan.name)
+        check_division(plan)
+    except (Failed, TryAgain) as error:
+        problems.append(str(error))
     for target in plan.targets:
         try:
             check_access(settings, plan, target)

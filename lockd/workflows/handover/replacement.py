@@ -3,13 +3,17 @@
 A target is compared with the source by its table `meta` and by its name. What the source contains may agree with
 either, so that a handover can correct a wrong value in the target's `meta`. A renamed copy also goes by the name of its
 last source, but only as far as its `meta` agrees, because someone may have put another database in its place.
+
+A source whose name contradicts its `meta` could be either of two databases, so it replaces only its own earlier copy.
 """
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from lockd.workflows.databases import Address, connected, exists, metadata, tables
+from lockd.workflows.databases import Address, connected, exists, metadata
 from lockd.workflows.databases.mysql.schema import read_schema
+from lockd.workflows.handover.contents import own_tables
 from lockd.workflows.handover.names import BadName, DatabaseName
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.steps import Failed
@@ -17,6 +21,7 @@ from lockd.workflows.steps import Failed
 _SPECIES, _TYPE, _RELEASE, _ASSEMBLY = "species.production_name", "schema_type", "schema_version", "assembly.default"
 _META = f"SELECT meta_key, meta_value FROM meta WHERE meta_key IN {(_SPECIES, _TYPE, _RELEASE, _ASSEMBLY)}"  # noqa: S608 - constants
 _WITH_CORE_SCHEMA = ("rnaseq", "cdna", "otherfeatures", "ancestral")
+_NUMBERED_ASSEMBLIES = {"homo_sapiens": r"grch(\d+)", "mus_musculus": r"grcm(\d+)"}  # Names end in their number.
 _GRCH37 = "SELECT 1 FROM genome_db WHERE name = 'homo_sapiens' AND assembly = 'GRCh37'"
 
 
@@ -32,30 +37,46 @@ class _Content:
         return self.meta.get(key, set())
 
 
-def check_same_database(settings: Settings, source: Address, target: Address, *, waits: bool = True) -> None:
+def check_same_database(settings: Settings, source: Address, target: Address) -> None:
     """Checks that the target is missing, empty or an earlier copy of the source's database, and raises Failed if not.
 
-    Raises TryAgain if a database is unreachable or, without `waits`, if one of its tables is locked.
+    Raises TryAgain if a database is unreachable or locked.
     """
     if not exists(target):
         return
     unreadable = ""
     try:
-        old = _read(target, waits)
+        old = _read(target)
         if not old.tables and not _has_objects(target):
             return
     except Failed as error:  # A damaged copy may be replaced, but only its name can show what it was.
         old, unreadable = _Content(), f" and cannot be read ({error})"
-    if difference := _objection(settings, source, target, _read(source, waits), old):
+    new = _read(source)
+    if difference := _objection(settings, source, target, new, old):
         raise Failed(
             f"{source} must not replace {target}, which {difference}{unreadable}."
             " Choose another target, or drop that one first"
         )
+    found = _contradictions(_parsed(source.name), new) - _contradictions(_parsed(target.name), old)
+    if found and (found := found - _contradictions(_last_source(settings, target), old)):
+        raise Failed(
+            f"{source} must not replace {target}, because its name contradicts its table meta, which has {min(found)}."
+            " Rename the source, or correct its meta"
+        )
+
+
+def contradiction(new: Address, old: Address) -> str:
+    """Returns a value in a database's meta that contradicts its name, unless the one it supersedes has the same fault.
+
+    The result is empty if there is none. Raises Failed, TryAgain.
+    """
+    ours, theirs = (_contradictions(_parsed(each.name), _read(each)) for each in (new, old))
+    return min(ours - theirs, default="")
 
 
 def compares_grch37(database: Address) -> bool:
     """Returns whether a compara database has the human assembly GRCh37. Raises Failed, TryAgain."""
-    return bool(_read(database, waits=True).compares_grch37)
+    return bool(_read(database).compares_grch37)
 
 
 def _objection(settings: Settings, source: Address, target: Address, new: _Content, old: _Content) -> str:
@@ -66,11 +87,40 @@ def _objection(settings: Settings, source: Address, target: Address, new: _Conte
     by_own_name = _difference(name, new, own_name, old)
     if own_name and not by_own_name:
         return ""
-    if last_source := _parsed(metadata.source_name(settings.metadata_store, target)):
+    if last_source := _last_source(settings, target):
         return _difference(name, new, None, old) or _difference(name, new, last_source, old)
     if own_name or old[_SPECIES] or old[_TYPE] or (old[_RELEASE] and old.tables <= new.tables):
         return by_own_name
     return "is not recognisable as an Ensembl database"
+
+
+def _contradictions(name: DatabaseName | None, content: _Content) -> set[str]:
+    """Returns the keys and values in a database's meta that rule out this name."""
+    if name is None:
+        return set()
+    species = f"_{name.species.lower()}_"  # The name of a personal copy has further words.
+    numbers = {
+        int(match[1])
+        for known, pattern in _NUMBERED_ASSEMBLIES.items()
+        for value in content[_ASSEMBLY]
+        if species.endswith(f"_{known}_") and (match := re.match(pattern, value))
+    }
+    agrees = {
+        _SPECIES: not _has_one_species(name)
+        or any(f"_{s}_" in species or species in f"_{s}_" for s in content[_SPECIES]),
+        _TYPE: not content[_TYPE].isdisjoint(_schema_types(name)),
+        _RELEASE: str(name.release) in content[_RELEASE],
+        _ASSEMBLY: not numbers or int(name.assembly) in numbers,
+    }
+    return {f"the {key} {value}" for key, does_agree in agrees.items() if not does_agree for value in content[key]}
+
+
+def _schema_types(name: DatabaseName) -> set[str]:
+    return {name.type, "core"} if name.type in _WITH_CORE_SCHEMA else {name.type}
+
+
+def _last_source(settings: Settings, target: Address) -> DatabaseName | None:
+    return _parsed(metadata.source_name(settings.metadata_store, target))
 
 
 def _parsed(name: str) -> DatabaseName | None:
@@ -84,8 +134,7 @@ def _difference(name: DatabaseName, new: _Content, old_name: DatabaseName | None
     """Compares the source with the target's content and, if there is one, with a name for the target."""
     if old_name and old_name.type != name.type:
         return f"is of type {old_name.type}"
-    types = {name.type, "core"} if name.type in _WITH_CORE_SCHEMA else {name.type}
-    if not _agrees(new[_TYPE], old[_TYPE], types if old_name else set()):
+    if not _agrees(new[_TYPE], old[_TYPE], _schema_types(name) if old_name else set()):
         return f"has the schema_type {min(old[_TYPE])}"
     if species := _other_species(name, new[_SPECIES], old_name, old[_SPECIES]):
         return f"belongs to {species}"
@@ -139,19 +188,17 @@ def _is_grch37(name: DatabaseName | None, content: _Content) -> bool | None:
 
 
 def _has_objects(database: Address) -> bool:
-    """Returns whether a database has views, routines or events, which can exist without any table."""
+    """Returns whether a database that has no ordinary table has virtual ones, views, routines or events."""
     if database.engine == "mysql":
         return bool(read_schema(database).objects)
     with connected(database) as connection:
-        return bool(connection.exec_driver_sql("SELECT 1 FROM sqlite_master WHERE type = 'view'").first())
+        return bool(connection.exec_driver_sql("SELECT 1 FROM sqlite_master WHERE rootpage = 0").first())
 
 
-def _read(database: Address, waits: bool) -> _Content:
-    names = frozenset(tables(database))
+def _read(database: Address) -> _Content:
+    names = own_tables(database).ordinary
     meta: dict[str, set[str]] = {}
     with connected(database) as connection:
-        if not waits and database.engine == "mysql":
-            connection.exec_driver_sql("SET SESSION lock_wait_timeout = 1")
         for key, value in connection.exec_driver_sql(_META) if "meta" in names else ():
             if value:
                 meta.setdefault(key, set()).add(str(value).lower())

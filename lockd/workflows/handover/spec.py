@@ -26,6 +26,8 @@ class Plan:
     """The prefixes of the submitter's lockd token, if it has any."""
     drop_unreadable: bool = False
     """Whether a target may lack the views, routines, triggers and events that the source's user may not read."""
+    allowed_divisions: tuple[str, ...] = ()
+    """The service's setting, if a locked database kept the submission from checking it."""
 
     @classmethod
     def of(cls, settings: Settings, spec: Mapping[str, Any]) -> "Plan":
@@ -41,7 +43,8 @@ class Plan:
         if dispatch and dispatch.resource in (source.resource, target.resource):
             dispatch = None  # that database is already the source or the target
         prefixes, drop_unreadable = tuple(spec.get("prefixes", ())), spec.get("drop_unreadable", False)
-        return cls(source, target, name, has_metadata, dispatch, prefixes, drop_unreadable)
+        divisions = tuple(spec.get("allowed_divisions", ()))
+        return cls(source, target, name, has_metadata, dispatch, prefixes, drop_unreadable, divisions)
 
     @property
     def targets(self) -> tuple[Address, ...]:

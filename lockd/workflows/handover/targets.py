@@ -7,6 +7,7 @@ from pathlib import Path
 from sqlalchemy import text
 
 from lockd.workflows.databases import Address, connected
+from lockd.workflows.databases.connections import waiting_briefly
 from lockd.workflows.databases.identity import is_same_database
 from lockd.workflows.handover.access import check_not_own
 from lockd.workflows.handover.errors import rejecting
@@ -54,9 +55,9 @@ def check_target(settings: Settings, source: Address, target: Address) -> None:
         if target.engine == "mysql":
             with connected(target.location) as connection:
                 connection.execute(text("SELECT 1"))
-        with suppress(TryAgain):  # a target that is busy now is checked again before the copy
+        with suppress(TryAgain), waiting_briefly():  # a target that is busy now is checked again before the copy
             check_not_own(settings, target)
-            check_same_database(settings, source, target, waits=False)
+            check_same_database(settings, source, target)
     if target.engine == "sqlite":
         _check_folder(source, target)
 

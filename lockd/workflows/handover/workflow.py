@@ -6,12 +6,13 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from lockd.workflows.databases import Address, BadAddress
+from lockd.workflows.databases.connections import waiting_briefly
 from lockd.workflows.databases.heartbeat import Activity
 from lockd.workflows.databases.interruption import interrupting
 from lockd.workflows.databases.preflight import check_copy
 from lockd.workflows.databases.stalls import reporting_stalls
 from lockd.workflows.handover import aftermath, order, required_checks
-from lockd.workflows.handover.checks import check_access, check_replacement
+from lockd.workflows.handover.checks import check_access, check_division, check_replacement
 from lockd.workflows.handover.locking import lock_databases, lock_for_copy
 from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.replacement import check_same_database
@@ -39,11 +40,13 @@ def _check(settings: Settings, run: Run) -> str:
     check_access(settings, plan)
     lock_databases(run, shared=[plan.source])
     run.status(Activity.PREFLIGHT.value)
+    check_division(plan)
     for target in plan.targets:
         with suppress(TryAgain):  # a target that is down now is checked again before its copy
-            check_access(settings, plan, target)
-            check_same_database(settings, plan.source, target, waits=False)
-            check_replacement(plan.source, target, waits=False)
+            with waiting_briefly():
+                check_access(settings, plan, target)
+                check_same_database(settings, plan.source, target)
+                check_replacement(plan.source, target)
             found = check_copy(
                 plan.source, target, settings.copy_options, run.check, drop_unreadable=plan.drop_unreadable
             )

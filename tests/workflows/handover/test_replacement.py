@@ -17,6 +17,7 @@ from tests.workflows.handover.site import Killed
 from tests.workflows.handover.small_run import SmallRun
 
 CDNA = "homo_sapiens_cdna_100_38"
+GRCH37 = "homo_sapiens_core_100_37"
 MOUSE = "mus_musculus_core_100_39"
 HUMAN_META = {"species__production_name": "homo_sapiens", "schema_type": "core"}
 MOUSE_META = {"species__production_name": "mus_musculus", "schema_type": "core"}
@@ -89,6 +90,48 @@ def test_another_database_is_replaced_only_once_it_has_been_dropped(site, name, 
 def test_earlier_copy_of_the_same_database_is_accepted(site, name, meta, old_name, old_meta):
     target = staged(site, old_name, **old_meta)
     assert spec_for(site, site.source(3, name, **meta), target)["tgt_uri"] == target.uri
+
+
+@pytest.mark.parametrize(
+    ("name", "meta", "old_name", "old_meta", "value"),
+    [
+        (CORE, GRCH37_META, CORE, {"assembly__default": "GRCh38"}, "assembly.default grch37"),
+        (CORE, GRCH37_META, "scratch", HUMAN_META, "assembly.default grch37"),
+        (f"ada_{CORE}", GRCH37_META, CORE, {}, "assembly.default grch37"),
+        (GRCH37, {"assembly__default": "GRCh38"}, GRCH37, GRCH37_META, "assembly.default grch38"),
+        (MOUSE, {"assembly__default": "GRCm38"}, MOUSE, MOUSE_META, "assembly.default grcm38"),
+        (MOUSE, HUMAN_META, CORE, HUMAN_META, "species.production_name homo_sapiens"),
+        (CORE, {"schema_type": "variation"}, CORE, {}, "schema_type variation"),
+        ("homo_sapiens_core_101_38", {}, CORE, {}, "schema_version 100"),
+    ],
+)
+def test_name_that_contradicts_its_meta_replaces_nothing(site, name, meta, old_name, old_meta, value):
+    site.values["ens_release"] = "100"
+    with pytest.raises(Rejected, match=f"its name contradicts its table meta, which has the {value}. Rename"):
+        spec_for(site, site.source(3, name, **meta), staged(site, old_name, **old_meta))
+
+
+@pytest.mark.parametrize("old_name", ["human_core_100_38", "scratch"])
+def test_name_that_contradicts_its_meta_still_replaces_its_own_earlier_copy(site, old_name):
+    target = site.target(old_name)
+    for genes in (2, 3):
+        source = site.source(genes, "human_core_100_38", **HUMAN_META)
+        site.work(SmallRun(site.client, spec_for(site, source, target), f"job-{genes}"))
+    assert samples.genes(target) == 3
+
+
+def test_name_that_contradicts_its_meta_supersedes_nothing(site):
+    site.work(site.run(site.source(2, MOUSE, assembly__default="GRCm39")))
+    run = site.run(site.source(3, "mus_musculus_core_100_40", assembly__default="GRCm38"), "job-2")
+    site.work(run)
+    assert samples.genes(site.target(MOUSE)) == 2
+    assert any("contradicts its table meta" in message for _, message in run.reports)
+
+
+def test_database_with_nothing_but_a_virtual_table_is_not_taken_for_an_empty_one(site):
+    samples.execute(Path(site.target("notes").path), "CREATE VIRTUAL TABLE note USING fts5 (text)")
+    with pytest.raises(Rejected, match="is not recognisable"):
+        spec_for(site, site.source(3), site.target("notes"))
 
 
 @pytest.mark.parametrize("old_name", ["scratch", "staged_core_100_38"])

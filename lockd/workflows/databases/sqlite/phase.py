@@ -21,7 +21,7 @@ from lockd.workflows.databases.address import Address
 
 
 class Phase(Enum):
-    """What a swap has done to its target."""
+    """A phase says what a swap has done to its target."""
 
     UNCHANGED = auto()
     """The target is as it was before the swap."""

@@ -11,9 +11,10 @@ from lockd.workflows.databases import Address, metadata
 from lockd.workflows.databases.sqlite.live import InUse
 from lockd.workflows.handover import order
 from lockd.workflows.handover.access import check_not_own, is_covered
-from lockd.workflows.handover.checks import is_loaded
+from lockd.workflows.handover.contents import lacks_data_of
 from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.memory import HandoverMemory
+from lockd.workflows.handover.replacement import contradiction
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps.metadata import remaining_work
@@ -69,8 +70,10 @@ def _content_problem(settings: Settings, old: Address, new: Address) -> str:
         check_not_own(settings, old)
         if not metadata.is_as_recorded(settings.metadata_store, old):
             return "its species, assembly or genebuild has changed since it was handed over"
-        if not is_loaded(new) and is_loaded(old):
+        if lacks_data_of(new, old):
             return f"it has data, and {new.name}, which supersedes it, has not been loaded"
+        if found := contradiction(new, old):
+            return f"the name of {new.name}, which supersedes it, contradicts its table meta, which has {found}"
     except Failed as error:
         return str(error)
     return ""
