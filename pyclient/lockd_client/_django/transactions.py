@@ -30,7 +30,7 @@ class TransactionLocks:
         self._postponed: list[_Callback] = []
         self._connection = connection
         self._commit, self._rollback = connection.commit, connection.rollback
-        connection.commit, connection.rollback = self._checked_commit, _followed_by(self._rollback, self._release)
+        connection.commit, connection.rollback = self._checked_commit, _followed_by(self._rollback, self._finish)
         for name in ("close", "set_autocommit", "savepoint_commit"):
             setattr(connection, name, _followed_by(getattr(connection, name), self.release_if_ended))
 
@@ -66,9 +66,7 @@ class TransactionLocks:
         """Releases the locks if no block uses them and the transaction has ended, and runs the postponed callbacks."""
         if (self._held or self._postponed) and not self.open_blocks and self._has_ended():
             self._release()
-            callbacks, self._postponed = self._postponed, []
-            if callbacks and self in _in_use():  # A forked child leaves them to its parent.
-                _run(callbacks)
+            self._run_postponed()
 
     def _has_ended(self) -> bool:
         """Returns whether the connection has no transaction that could commit."""
@@ -93,7 +91,13 @@ class TransactionLocks:
         if self._postponed or self._successor():
             self._postponed += self._connection.run_on_commit
             self._connection.run_on_commit = []
+        self._finish()
+
+    def _finish(self) -> None:
+        """Follows a commit or a rollback. After an atomic block's, callbacks wait until autocommit is on again."""
         self._release()
+        if not self._connection.commit_on_exit:  # The program has turned autocommit off, and may never turn it on.
+            self._run_postponed()
 
     def _successor(self) -> TransactionLocks | None:
         """Returns another transaction that keeps one of these locks, or has callbacks that must run first."""
@@ -109,6 +113,11 @@ class TransactionLocks:
             hold.transactions -= 1
             if not hold.transactions:
                 hold.release()
+
+    def _run_postponed(self) -> None:
+        callbacks, self._postponed = self._postponed, []
+        if callbacks and self in _in_use():  # A forked child leaves them to its parent.
+            _run(callbacks)
 
 
 def _in_use() -> Iterator[TransactionLocks]:

@@ -152,6 +152,17 @@ def test_callbacks_of_a_commit_wait_for_another_database_that_keeps_its_lock(ser
     assert seen == [(name, False, True) for name in names]
 
 
+def test_postponed_callbacks_run_at_the_manual_commit_if_autocommit_is_off(server):
+    seen = []
+    transaction.set_autocommit(False, "archive")
+    with transaction.atomic("archive"), transaction.atomic():
+        use(get_client().lock("a"))
+        transaction.on_commit(lambda: seen.append(server.holders("a")))
+    assert not seen
+    transaction.commit("archive")
+    assert seen == [()]
+
+
 def test_callbacks_are_not_postponed_if_no_other_database_keeps_a_lock():
     seen = []
     use(atomic_lock("a"))
