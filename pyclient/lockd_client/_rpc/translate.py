@@ -2,9 +2,6 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any
-
-from google.protobuf.message import Message
 
 from lockd_client.clock import deadline_of
 from lockd_client.errors import InvalidArgument
@@ -31,14 +28,6 @@ from lockd_client.values import (
     TokenCheck,
     Waiter,
 )
-
-
-def copied[T](kind: type[T], message: Message, /, **converted: Any) -> T:
-    """Creates a dataclass from the `converted` fields, and from the message's scalars that have the others' names."""
-    for name in vars(kind)["__dataclass_fields__"]:
-        if name not in converted:
-            converted[name] = getattr(message, name)
-    return kind(**converted)
 
 
 def mode_message(shared: bool) -> lockd_pb2.Mode:
