@@ -146,3 +146,8 @@ def test_every_outcome_in_the_protobuf_enum_is_produced_by_some_server_response(
     said |= {METHODS["Convert"].encode(answer, 0)["outcome"] for answer in ANSWERS[-5:-1]}
     said |= {METHODS["Ask"].encode(ANSWERS[-1], 0)["outcome"]}
     assert said == set(pb.Outcome.values()) - {pb.OUTCOME_UNSPECIFIED}
+
+
+@pytest.mark.parametrize("name", METHODS)
+def test_row_of_an_rpc_names_the_command_that_its_decoder_returns(name):
+    assert METHODS[name].command_type is get_type_hints(METHODS[name].command)["return"]
