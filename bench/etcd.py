@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import subprocess
 from collections.abc import Iterator, Sequence
+from itertools import batched
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -193,8 +194,8 @@ class EtcdClient:
 
     async def hold(self, names: list[str]) -> None:
         """Writes the keys that Lock would leave for these names, attached to the client's lease."""
-        for first in range(0, len(names), TXN_KEYS_MAX):
-            keys = [f"{name}/{self._lease:x}".encode() for name in names[first : first + TXN_KEYS_MAX]]
+        for batch in batched(names, TXN_KEYS_MAX, strict=False):
+            keys = [f"{name}/{self._lease:x}".encode() for name in batch]
             puts = [M["Change"](put=M["PutRequest"](key=key, lease=self._lease)) for key in keys]
             await self._txn(M["TxnRequest"](success=puts))
 

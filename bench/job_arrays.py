@@ -12,6 +12,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
+from itertools import batched
 from multiprocessing.connection import Connection
 
 import psutil
@@ -90,8 +91,8 @@ async def run_array(cluster: Cluster, shape: Shape, jobs: int) -> Phases:
         await operator.freeze("farm/", reason="maintenance")
         with phase(cluster, phases, "queue"):
             for half in range(jobs // 2), range(jobs // 2, jobs):
-                for start in range(0, len(half), SUBMITTED_TOGETHER):
-                    tasks += [group.create_task(job(number)) for number in half[start : start + SUBMITTED_TOGETHER]]
+                for batch in batched(half, SUBMITTED_TOGETHER, strict=False):
+                    tasks += [group.create_task(job(number)) for number in batch]
                     await until_queued(len(tasks))
             with suppress(LockTimeout):
                 await asyncio.create_task(operator.freeze("farm", reason="another operator", wait=0.1))

@@ -7,7 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
-from itertools import cycle, islice
+from itertools import batched, cycle, islice
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Protocol, Self
@@ -336,6 +336,6 @@ class Redis(Service):
 async def in_batches(work: list[Any]) -> list[Any]:
     """Awaits the coroutines in batches, so that a server never gets hundreds of new connections at once."""
     found = []
-    for first in range(0, len(work), BATCH_SIZE):
-        found += await asyncio.gather(*work[first : first + BATCH_SIZE])
+    for batch in batched(work, BATCH_SIZE, strict=False):
+        found += await asyncio.gather(*batch)
     return found

@@ -7,6 +7,7 @@ kernel still tells a process whether a given ID belongs to a child of its own, s
 import os
 from collections.abc import Iterator
 from functools import cache
+from itertools import batched
 from pathlib import Path
 
 _PID_MAX = 1 << 22
@@ -31,8 +32,8 @@ class ChildSearch:
     def batches(self) -> Iterator[list[int]]:
         """Yields the children in each batch of IDs, so that the caller can do other work in between."""
         pids = self._possible_ids()
-        for start in range(0, len(pids), _BATCH):
-            yield list(filter(_is_child, pids[start : start + _BATCH]))
+        for batch in batched(pids, _BATCH, strict=False):
+            yield list(filter(_is_child, batch))
 
     def _possible_ids(self) -> range:
         """Returns the IDs that were handed out after this process's own, or all of them if they may have wrapped."""

@@ -1,6 +1,7 @@
 """Records the service's present datachecks in the handovers that have not ended. See required_checks.py."""
 
 from collections import deque
+from itertools import batched
 
 import structlog
 from sqlalchemy import ColumnElement, Connection, Text, cast, select, update
@@ -55,9 +56,9 @@ class CheckRecorder:
         with self._database.reading() as connection:
             rows = connection.execute(select(_jobs.c.number, _SPEC).where(may_run, condition))
             numbers = sorted(number for number, text in rows if _updated_spec(own, text))
-        for start in range(0, len(numbers), BATCH):
+        for batch in batched(numbers, BATCH, strict=False):
             with self._database.writing() as connection:
-                for number in numbers[start : start + BATCH]:
+                for number in batch:
                     _update_job(connection, number, own)
         if numbers:
             log.info("handovers now require this service's datachecks", handovers=len(numbers), datachecks=own.origin)

@@ -9,6 +9,7 @@ Two kinds of stored jobs need this:
 import time
 from collections.abc import Collection, Iterator
 from contextlib import suppress
+from itertools import batched
 
 from sqlalchemy import ColumnElement, Text, cast, select
 
@@ -54,9 +55,9 @@ def record_order(settings: Settings, jobs: Jobs) -> None:
     """Leaves the marks for the copies that releases up to 0.11 have made, so that no older handover undoes them."""
     with jobs.database.reading() as connection:
         ids = marks.unmarked(connection, KIND, _contains("memory", FINISHED_COPY_JSON))
-    for start in range(0, len(ids), BATCH):
+    for batch in batched(ids, BATCH, strict=False):
         found: list[tuple[Job, str, Mark]] = []
-        for id in ids[start : start + BATCH]:
+        for id in batch:
             with suppress(UnknownJob, KeyError, ValueError):  # The job has just been deleted, or is damaged.
                 found += _marks_of(settings, jobs.get(KIND, id))
         with jobs.database.writing() as connection:

@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
+from itertools import batched
 from typing import NamedTuple
 
 from sqlalchemy import Connection, func, select
@@ -131,8 +132,8 @@ class Backlog:
 
     def _load(self, connection: Connection, numbers: Sequence[int]) -> Iterator[Entry]:
         query = select(*COLUMNS, _jobs.c.failure).where(~HAS_ENDED)
-        for start in range(0, len(numbers), BATCH):
-            for row in connection.execute(query.where(_jobs.c.number.in_(numbers[start : start + BATCH]))).all():
+        for batch in batched(numbers, BATCH, strict=False):
+            for row in connection.execute(query.where(_jobs.c.number.in_(batch))).all():
                 job = job_of(row)
                 place = Place() if job.damage else self._place_of(job.id, job.spec, job.memory)
                 is_ending = job.state is State.CANCELLED or row.failure is not None
